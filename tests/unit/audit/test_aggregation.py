@@ -21,7 +21,7 @@ def total(events) -> int:
     return sum(event.details["count"] for event in events)
 
 
-def test_the_first_use_is_an_event_and_the_rest_a_count() -> None:
+def test_audit_records_the_first_use_as_an_event_and_counts_the_rest() -> None:
     decisions = Decisions(each=False)
     events = [decisions.decided(ALICE, WRITE, ALLOW) for _ in range(1000)]
     assert events[0] is not None and events[1:] == [None] * 999
@@ -32,7 +32,7 @@ def test_the_first_use_is_an_event_and_the_rest_a_count() -> None:
     assert list(decisions.counts()) == []
 
 
-def test_the_next_period_has_no_first_use_again() -> None:
+def test_audit_does_not_repeat_the_first_use_event_in_the_next_period() -> None:
     decisions = Decisions(each=False)
     decisions.decided(ALICE, WRITE, ALLOW)
     list(decisions.counts())
@@ -40,7 +40,7 @@ def test_the_next_period_has_no_first_use_again() -> None:
     assert total(decisions.counts()) == 1
 
 
-def test_denials_are_single_events_up_to_a_rate_and_counted_beyond() -> None:
+def test_denials_are_audited_singly_up_to_a_rate_and_counted_beyond_it() -> None:
     decisions = Decisions(each=False)
     events = [decisions.decided(ALICE, WRITE, DENY) for _ in range(DENIALS_PER_PERIOD + 40)]
     assert sum(event is not None for event in events) == DENIALS_PER_PERIOD
@@ -48,7 +48,7 @@ def test_denials_are_single_events_up_to_a_rate_and_counted_beyond() -> None:
     assert (rest.result, rest.details["count"]) == ("denied", 40)
 
 
-def test_no_more_of_a_name_is_kept_than_a_line_shows() -> None:
+def test_audit_aggregation_keeps_no_more_of_a_name_than_a_line_shows() -> None:
     decisions, name = Decisions(each=False), "n" * TEXT_CHARS_MAX
     for end in ("", "a", "b"):
         for _ in range(2):
@@ -58,7 +58,7 @@ def test_no_more_of_a_name_is_kept_than_a_line_shows() -> None:
     assert (count.resource, count.details["count"]) == (f"topic:{name}", 5), "one was the first use"
 
 
-def test_each_makes_an_event_of_everything() -> None:
+def test_audit_mode_each_writes_an_event_for_every_decision() -> None:
     decisions = Decisions(each=True)
     events = [decisions.decided(ALICE, WRITE, ALLOW) for _ in range(200)]
     assert None not in events and total(events) == 200
@@ -79,7 +79,7 @@ OTHERS = {
 
 
 @pytest.mark.parametrize("attribute", OTHERS)
-def test_counts_are_apart_for_every_attribute_a_rule_can_use(attribute: str) -> None:
+def test_audit_counts_are_separate_for_every_attribute_that_a_rule_can_use(attribute: str) -> None:
     decisions = Decisions(each=False)
     other = replace(ALICE, **{attribute: OTHERS[attribute]})
     for subject in (ALICE, other, ALICE, other):
@@ -87,11 +87,11 @@ def test_counts_are_apart_for_every_attribute_a_rule_can_use(attribute: str) -> 
     assert [event.details["count"] for event in decisions.counts()] == [1, 1]
 
 
-def test_no_attribute_of_a_subject_is_forgotten_here() -> None:
+def test_audit_aggregation_tests_cover_every_attribute_of_a_subject() -> None:
     assert {field.name for field in fields(Subject) if field.init} == set(OTHERS)
 
 
-def test_another_reason_is_another_count_and_equal_subjects_share_one() -> None:
+def test_audit_counts_differ_by_reason_and_are_shared_by_equal_subjects() -> None:
     decisions = Decisions(each=False)
     for reason in ("a", "b", "a"):
         decisions.decided(ALICE, WRITE, Decision.allow(reason))
@@ -101,7 +101,7 @@ def test_another_reason_is_another_count_and_equal_subjects_share_one() -> None:
     assert sorted(event.details["count"] for event in decisions.counts()) == [2]
 
 
-def test_the_request_is_named_where_one_event_stands_for_one_decision() -> None:
+def test_audit_event_names_the_request_if_it_stands_for_one_decision() -> None:
     event = Decisions(each=False).decided(ALICE, WRITE, DENY, lambda: "req-1")
     assert event is not None and event.request_id == "req-1"
 
@@ -110,7 +110,7 @@ def about(name: str):
     return WRITE._replace(resource_name=name)
 
 
-def test_whoever_makes_up_names_causes_so_many_lines_and_then_a_count() -> None:
+def test_invented_names_cause_a_limited_number_of_audit_lines_and_then_a_count() -> None:
     decisions, names = Decisions(each=False), 10_000
     single = [decisions.decided(ALICE, about(f"made-up-{number}"), DENY) for number in range(names)]
     events = [event for event in single if event is not None]
@@ -124,7 +124,7 @@ def test_whoever_makes_up_names_causes_so_many_lines_and_then_a_count() -> None:
     assert len(counts) == 1 and "together" in together.reason
 
 
-def test_the_next_minute_has_room_for_lines_again() -> None:
+def test_limit_on_audit_lines_resets_each_minute() -> None:
     decisions = Decisions(each=False)
     for number in range(1_000):
         decisions.decided(ALICE, about(f"made-up-{number}"), DENY)
@@ -135,7 +135,7 @@ def test_the_next_minute_has_room_for_lines_again() -> None:
     assert decisions.decided(ALICE, about("a third"), DENY) is not None
 
 
-def test_another_name_of_the_client_gives_no_room_but_another_address_of_nobody_does() -> None:
+def test_audit_line_limit_is_not_reset_by_a_new_client_id_but_by_a_new_anonymous_address() -> None:
     decisions = Decisions(each=False)
     nobody = replace(ALICE, principal=ANONYMOUS)
     for subject in (ALICE, nobody):
@@ -146,7 +146,7 @@ def test_another_name_of_the_client_gives_no_room_but_another_address_of_nobody_
     assert decisions.decided(replace(nobody, host="10.9.9.9"), WRITE, DENY) is not None
 
 
-def test_what_is_allowed_has_room_for_all_topics_of_a_broker() -> None:
+def test_audit_limit_for_allowed_access_has_room_for_all_topics_of_a_broker() -> None:
     decisions = Decisions(each=False)
     events = [decisions.decided(ALICE, about(f"topic-{number}"), ALLOW) for number in range(20_000)]
     assert None not in events

@@ -45,7 +45,7 @@ def all_lines(files: CrashFiles) -> list[bytes]:
     return [line for path in chain_files(files, LOG) for line, _ in lines_of(open_lines(files, path))]
 
 
-def test_compressed_file_is_ordinary_gzip_of_the_same_bytes() -> None:
+def test_compressed_audit_file_is_ordinary_gzip_of_the_same_bytes() -> None:
     trail = trail_with_closed_file()
     plain = trail.files.content(FIRST)
     compress_all(compressing_sink(trail.files))
@@ -55,7 +55,7 @@ def test_compressed_file_is_ordinary_gzip_of_the_same_bytes() -> None:
     assert Verifier(trail.files).verify(chain_files(trail.files, LOG)).intact
 
 
-def test_reader_that_listed_the_plain_file_gets_the_compressed_one() -> None:
+def test_reader_that_listed_an_uncompressed_audit_file_gets_the_compressed_one() -> None:
     trail = trail_with_closed_file()
     plain = trail.files.content(FIRST)
     compress_all(compressing_sink(trail.files))
@@ -64,7 +64,7 @@ def test_reader_that_listed_the_plain_file_gets_the_compressed_one() -> None:
         assert file.read(size, position) == plain[position : position + size]
 
 
-def test_one_step_compresses_one_block_so_that_changes_wait_little() -> None:
+def test_audit_compression_handles_one_block_per_step_so_that_changes_wait_little() -> None:
     trail = trail_with_closed_file(3_000)
     blocks = trail.files.size(FIRST) // BLOCK_BYTES
     sink, steps = compressing_sink(trail.files), 0
@@ -102,11 +102,13 @@ def check_power_cuts(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_power_cut_at_any_step_of_a_compression_loses_no_line(seed: int) -> None:
+def test_power_cut_at_any_step_of_audit_compression_loses_no_line(seed: int) -> None:
     check_power_cuts(seed)
 
 
-def test_power_cuts_lose_lines_if_the_compressed_file_is_not_synced(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_power_cuts_lose_audit_lines_if_the_compressed_file_is_not_synced(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     replace = closed_files.Compression._replace
 
     def without_sync(compression: closed_files.Compression) -> None:
@@ -120,7 +122,7 @@ def test_power_cuts_lose_lines_if_the_compressed_file_is_not_synced(monkeypatch:
 
 
 @pytest.mark.parametrize("operation", ["write", "sync", "rename"])
-def test_failed_compression_keeps_the_plain_file_and_is_tried_again(operation: str) -> None:
+def test_failed_audit_compression_keeps_the_original_file_and_is_retried(operation: str) -> None:
     trail = trail_with_closed_file()
     sink = compressing_sink(trail.files)
     trail.files.faults.append(Fault(operation, times=1))
@@ -132,14 +134,14 @@ def test_failed_compression_keeps_the_plain_file_and_is_tried_again(operation: s
     assert all_lines(trail.files) == trail.lines
 
 
-def test_compression_leaves_the_last_free_bytes_alone() -> None:
+def test_audit_compression_does_not_use_the_last_free_disk_space() -> None:
     trail = trail_with_closed_file()
     trail.files.capacity_bytes = 1 << 20
     assert not compressing_sink(trail.files).compress_step()
 
 
 @pytest.mark.parametrize("damage", ["bit", "cut", "appended", "earlier file time", "earlier block time"])
-def test_verify_finds_damage_and_an_index_that_would_hide_lines(damage: str) -> None:
+def test_audit_verify_finds_damage_and_an_index_that_would_hide_lines(damage: str) -> None:
     trail = trail_with_closed_file()
     compress_all(compressing_sink(trail.files))
     content = trail.files.content(FIRST + COMPRESSED)
@@ -158,7 +160,7 @@ def test_verify_finds_damage_and_an_index_that_would_hide_lines(damage: str) -> 
     assert report.findings[0].file == FIRST + COMPRESSED
 
 
-def test_size_bound_removes_the_oldest_files_after_a_signed_line_that_verify_shows() -> None:
+def test_audit_size_limit_removes_the_oldest_files_after_a_signed_line_that_verify_shows() -> None:
     trail = Written(empty_disk())
     for _ in range(10):
         trail.add(100)
@@ -186,7 +188,7 @@ def test_size_bound_removes_the_oldest_files_after_a_signed_line_that_verify_sho
     assert "no record says" in Verifier(files, PUBLIC).verify(paths[1:]).findings[0].reason
 
 
-def test_closed_file_under_a_wrong_number_is_a_finding_because_searches_skip_it() -> None:
+def test_closed_audit_file_with_a_wrong_number_is_reported_because_searches_skip_it() -> None:
     trail = trail_with_closed_file(5)
     compress_all(compressing_sink(trail.files))
     trail.files.rename(FIRST + COMPRESSED, f"{LOG}.{999:020d}{COMPRESSED}")

@@ -22,7 +22,7 @@ from rivven.types import CLUSTER_NAME, ResourceType
 AT = 1_769_337_000_123  # 2026-01-25T10:30:00.123Z
 
 
-def test_the_example_of_the_security_document() -> None:
+def test_audit_event_encodes_like_the_example_in_the_security_document() -> None:
     event = AuditEvent(
         "authorization",
         "produce",
@@ -51,14 +51,14 @@ def test_the_example_of_the_security_document() -> None:
     }
 
 
-def test_a_line_is_one_line_of_ascii_whatever_the_names_hold() -> None:
+def test_audit_event_is_one_ascii_line_whatever_the_names_contain() -> None:
     event = AuditEvent("x", "a\nb\r\x00", 'topic:"},{"sequence":9', principal="user:\ud800\u2028é")
     data = encode(event, AT, 0, "")
     assert b"\n" not in data and data.isascii()
     assert json.loads(data)["sequence"] == 0
 
 
-def test_texts_lists_and_lines_are_bounded() -> None:
+def test_audit_event_texts_lists_and_lines_are_limited_in_size() -> None:
     event = AuditEvent("x", "a", "r" * 10_000, details={f"d{i}": ["n" * 10_000] * 1000 for i in range(100)})
     data = encode(event, AT, 0, "")
     fields = json.loads(data)
@@ -69,20 +69,20 @@ def test_texts_lists_and_lines_are_bounded() -> None:
     assert small["details"]["d"][-1] == "and 3 more" and len(small["details"]["d"]) == 101
 
 
-def test_the_configuration_names_the_same_types() -> None:
+def test_audit_configuration_lists_the_same_event_types_as_the_code() -> None:
     assert EVENT_NAMES == EVENT_TYPES
     assert set(CHANGES) < set(EVENT_TYPES)
 
 
 @pytest.mark.parametrize("kind", VALID_OPERATIONS)
-def test_every_question_can_be_read_back(kind: ResourceType) -> None:
+def test_every_audited_action_and_resource_can_be_parsed_back(kind: ResourceType) -> None:
     name = CLUSTER_NAME if kind is ResourceType.CLUSTER else "a:b"
     for operation in VALID_OPERATIONS[kind]:
         found = operation_of(action_word(operation, kind), resource_text(kind, name))
         assert found == (operation, kind, name)
 
 
-def test_what_is_no_question_is_refused() -> None:
+def test_invalid_audited_action_or_resource_is_refused_by_the_parser() -> None:
     for action, resource in (("fly", "topic:x"), ("produce", "planet:x"), ("", "")):
         with pytest.raises(ValueError, match="no "):
             operation_of(action, resource)

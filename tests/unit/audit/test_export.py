@@ -30,7 +30,7 @@ def event(event_type: str = "authorization", action: str = "produce", **fields) 
 
 @pytest.mark.parametrize("event_type", [*EVENT_TYPES, "audit"])
 @pytest.mark.parametrize("principal", ["user:alice", ""])
-def test_every_type_becomes_a_valid_object(event_type: str, principal: str) -> None:
+def test_every_audit_event_type_exports_as_a_valid_ocsf_object(event_type: str, principal: str) -> None:
     made = to_ocsf(event(event_type, "create", resource="topic:t", result="denied", principal=principal))
     assert set(made) >= ALWAYS | OF_CLASS[made["class_uid"]]
     assert made["type_uid"] == made["class_uid"] * 100 + made["activity_id"]
@@ -40,7 +40,7 @@ def test_every_type_becomes_a_valid_object(event_type: str, principal: str) -> N
     json.dumps(made)
 
 
-def test_a_login_is_an_authentication() -> None:
+def test_login_exports_as_an_ocsf_authentication_event() -> None:
     made = to_ocsf(event("authentication", "login", client_ip="10.0.0.1", mechanism="PLAIN"))
     assert (made["class_uid"], made["activity_id"], made["status_id"]) == (3002, 1, 1)
     assert made["user"]["name"] == "alice" and made["src_endpoint"] == {"ip": "10.0.0.1"}
@@ -48,7 +48,7 @@ def test_a_login_is_an_authentication() -> None:
     assert to_ocsf(event("session", "end"))["activity_id"] == 2
 
 
-def test_a_decision_is_api_activity_with_its_outcome() -> None:
+def test_authorization_decision_exports_as_ocsf_api_activity_with_its_outcome() -> None:
     made = to_ocsf(event(resource="topic:orders", result="denied", reason="no rule", request_id="req-1"))
     assert (made["class_uid"], made["activity_id"], made["activity_name"]) == (6003, 99, "produce")
     assert made["api"]["operation"] == "produce"
@@ -57,7 +57,7 @@ def test_a_decision_is_api_activity_with_its_outcome() -> None:
     assert made["metadata"]["correlation_uid"] == "req-1"
 
 
-def test_nothing_is_lost() -> None:
+def test_ocsf_export_keeps_unmapped_details_and_the_intent_status() -> None:
     made = to_ocsf(event("acl_change", "create", result="intent", details={"operation": "read"}))
     assert made["unmapped"]["details"] == {"operation": "read"} and made["privileges"] == ["read"]
     assert (made["status_id"], made["status"]) == (99, "intent")
@@ -72,7 +72,7 @@ def test_nothing_is_lost() -> None:
         ("user_change", "delete", {}, (3001, "Delete", "ops", None)),
     ],
 )
-def test_whose_account_or_rights_change_is_the_user(
+def test_ocsf_export_names_the_account_whose_rights_changed_as_the_user(
     event_type: str, action: str, details: dict, expected: tuple
 ) -> None:
     kind = "user" if event_type == "user_change" else "role"
@@ -82,7 +82,7 @@ def test_whose_account_or_rights_change_is_the_user(
     assert told == expected
 
 
-def test_csv_is_parsed_back() -> None:
+def test_audit_csv_export_can_be_parsed_back() -> None:
     text = csv_header() + "\n" + to_csv(event(reason='a "b",\nc', details={"x": 1}))
     header, row = csv.reader(io.StringIO(text))
     cells = dict(zip(header, row, strict=True))
@@ -91,6 +91,6 @@ def test_csv_is_parsed_back() -> None:
 
 
 @pytest.mark.parametrize("name", ["=1+1", "+x", "-x", "@x", "\tx"])
-def test_a_name_is_no_formula(name: str) -> None:
+def test_audit_csv_export_keeps_names_from_becoming_spreadsheet_formulas(name: str) -> None:
     (row,) = csv.reader(io.StringIO(to_csv(event(resource=name))))
     assert "'" + name in row

@@ -34,7 +34,7 @@ def all_lines(files: CrashFiles) -> list[bytes]:
     return found
 
 
-async def test_a_full_file_is_renamed_and_the_next_begins_with_its_last_hash() -> None:
+async def test_full_audit_file_is_renamed_and_the_next_begins_with_its_last_hash() -> None:
     world = await file_world(rules=FileRules(bytes_max=2000))
     await write(world, 20)
     names = sorted(world.files.list("/data/audit"))
@@ -44,7 +44,7 @@ async def test_a_full_file_is_renamed_and_the_next_begins_with_its_last_hash() -
     assert all(world.files.size(f"/data/audit/{name}") <= 2000 for name in names)
 
 
-async def test_a_file_is_rotated_by_age_of_its_first_line() -> None:
+async def test_audit_file_is_rotated_by_the_age_of_its_first_line() -> None:
     world = await file_world(rules=FileRules(age_ms_max=DAY))
     await write(world)
     world.clock.ms += DAY - 1
@@ -55,7 +55,7 @@ async def test_a_file_is_rotated_by_age_of_its_first_line() -> None:
     assert len(world.files.list("/data/audit")) == 2
 
 
-async def test_a_restart_knows_how_old_the_file_is() -> None:
+async def test_audit_file_keeps_its_age_across_a_restart() -> None:
     world = await file_world(rules=FileRules(age_ms_max=DAY))
     await write(world)
     later = await file_world(
@@ -65,7 +65,7 @@ async def test_a_restart_knows_how_old_the_file_is() -> None:
     assert len(world.files.list("/data/audit")) == 2
 
 
-async def test_retention_removes_whole_files_and_says_so_first() -> None:
+async def test_audit_retention_records_a_removal_before_it_removes_entire_files() -> None:
     world = await file_world(rules=FileRules(bytes_max=1000, keep_files_max=2))
     await write(world, 20)
     assert len(world.files.list("/data/audit")) > 4, "nothing is removed before its record can be signed"
@@ -83,7 +83,7 @@ async def test_retention_removes_whole_files_and_says_so_first() -> None:
     assert report.intact, report.findings
 
 
-async def test_retention_by_age_keeps_what_is_young() -> None:
+async def test_audit_retention_by_age_keeps_recent_files() -> None:
     world = await file_world(rules=FileRules(bytes_max=600, keep_ms_max=10 * DAY))
     world.trail.sign_with(KEY.sign, "key")
     for _ in range(30):
@@ -94,7 +94,7 @@ async def test_retention_by_age_keeps_what_is_young() -> None:
     assert Verifier(world.files, PUBLIC).verify(chain_files(world.files, LOG)).intact
 
 
-async def test_files_that_vanish_without_a_record_are_found() -> None:
+async def test_audit_files_that_vanish_without_a_record_are_detected() -> None:
     world = await file_world(rules=FileRules(bytes_max=1000))
     await write(world, 10)
     world.files.remove("/data/audit/audit.log." + "0" * 20)
@@ -102,7 +102,7 @@ async def test_files_that_vanish_without_a_record_are_found() -> None:
     assert "no record says" in report.findings[0].reason
 
 
-async def test_a_torn_last_line_is_cut_kept_and_recorded() -> None:
+async def test_torn_last_audit_line_is_cut_off_saved_and_recorded() -> None:
     world = await file_world()
     await write(world, 3)
     file = world.files.open(LOG, "write")
@@ -119,7 +119,7 @@ async def test_a_torn_last_line_is_cut_kept_and_recorded() -> None:
 
 
 @pytest.mark.parametrize("seed", range(60))
-async def test_after_a_power_loss_the_chain_is_whole_and_holds_every_intent(seed: int) -> None:
+async def test_audit_chain_is_intact_with_every_intent_after_a_power_loss(seed: int) -> None:
     """Unsynced pages are lost in any combination; what `intent` had confirmed is there."""
     print(f"seed {seed}")
     dice = random.Random(seed)
@@ -141,7 +141,7 @@ async def test_after_a_power_loss_the_chain_is_whole_and_holds_every_intent(seed
     assert actions.count("create") + actions.count("login") - 1 >= confirmed
 
 
-async def test_a_file_whose_end_is_nothing_of_ours_is_kept_aside() -> None:
+async def test_audit_file_with_an_unrecognised_end_is_set_aside() -> None:
     files = CrashFiles()
     files.make_directory("/data")
     files.make_directory("/data/audit")
@@ -154,7 +154,7 @@ async def test_a_file_whose_end_is_nothing_of_ours_is_kept_aside() -> None:
 
 
 @pytest.mark.parametrize("how", ["removed", "truncated", "appended"])
-async def test_a_file_that_somebody_changes_is_noticed_at_the_next_line(how: str) -> None:
+async def test_outside_change_of_the_audit_file_is_noticed_at_the_next_write(how: str) -> None:
     world = await file_world()
     await write(world, 3)
     if how == "removed":
@@ -172,7 +172,7 @@ async def test_a_file_that_somebody_changes_is_noticed_at_the_next_line(how: str
     assert ("kept_as" in events[1]["details"]) is (how != "removed")
 
 
-async def test_a_full_disk_refuses_changes_and_leaves_no_half_line() -> None:
+async def test_full_disk_refuses_changes_and_leaves_no_partial_audit_line() -> None:
     world = await file_world()
     await write(world)
     world.files.faults.append(Fault("write", written=30, times=1))
@@ -185,7 +185,7 @@ async def test_a_full_disk_refuses_changes_and_leaves_no_half_line() -> None:
     assert len(world.events()) == 3
 
 
-async def test_a_failed_fsync_is_final() -> None:
+async def test_failed_fsync_of_the_audit_file_is_not_retried() -> None:
     world = await file_world()
     world.files.faults.append(Fault("sync"))
     with pytest.raises(AuditUnavailable):
@@ -197,7 +197,7 @@ async def test_a_failed_fsync_is_final() -> None:
 
 
 @pytest.mark.parametrize("wrong_ms", [400 * DAY, -400 * DAY])
-async def test_a_wrong_clock_neither_hastens_retention_nor_stops_it(wrong_ms: int) -> None:
+async def test_wrong_clock_neither_hastens_nor_stops_audit_retention(wrong_ms: int) -> None:
     world = await file_world(rules=FileRules(bytes_max=600, keep_ms_max=10 * DAY))
     world.trail.sign_with(KEY.sign, "key")
     await write(world, 3)

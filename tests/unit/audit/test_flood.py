@@ -78,7 +78,7 @@ class GuardedTrail:
 
 
 @pytest.mark.parametrize("flood", FLOODS)
-def test_flood_for_the_whole_retention_stays_within_the_bound_and_is_counted(flood: str) -> None:
+def test_audit_flood_over_the_entire_retention_stays_within_the_size_limit_and_is_counted(flood: str) -> None:
     trail, events = GuardedTrail(), 400
     assert HOURS * events * len(encode(FLOODS[flood](0), 0, 0, "0" * 64)) > BOUND, "unguarded, it is too much"
     for hour in range(HOURS):
@@ -90,7 +90,7 @@ def test_flood_for_the_whole_retention_stays_within_the_bound_and_is_counted(flo
 
 
 @pytest.mark.parametrize("flood", sorted(FLOODS.keys() - {"many users"}))
-def test_during_a_flood_other_users_and_all_changes_are_written_as_they_are(flood: str) -> None:
+def test_other_users_and_all_changes_are_audited_in_full_during_a_flood(flood: str) -> None:
     trail = GuardedTrail()
     for number in range(1_000):
         trail.offer(FLOODS[flood](number))
@@ -105,7 +105,7 @@ def test_during_a_flood_other_users_and_all_changes_are_written_as_they_are(floo
 
 
 @pytest.mark.parametrize("flood", ["new client ids", "denials", "logins"])
-def test_flood_does_not_hide_which_topic_the_flooder_reads_next(flood: str) -> None:
+def test_audit_flood_does_not_hide_which_topic_the_flooder_reads_next(flood: str) -> None:
     trail = GuardedTrail()
     for number in range(1_000):
         trail.offer(FLOODS[flood](number))
@@ -113,7 +113,7 @@ def test_flood_does_not_hide_which_topic_the_flooder_reads_next(flood: str) -> N
     assert trail.offer(read) is read
 
 
-def test_coarse_counting_is_announced_at_once_and_ends_after_the_flood() -> None:
+def test_coarse_audit_counting_is_announced_at_once_and_ends_after_the_flood() -> None:
     trail = GuardedTrail()
     for number in range(1_000):
         trail.offer(FLOODS["denials"](number))
@@ -130,7 +130,7 @@ def test_coarse_counting_is_announced_at_once_and_ends_after_the_flood() -> None
     assert trail.offer(denial) is denial
 
 
-def test_restarts_give_a_flooder_no_new_share() -> None:
+def test_restarts_give_a_flooding_user_no_new_share_of_the_audit_trail() -> None:
     trail = GuardedTrail()
     for _ in range(25):
         for number in range(300):
@@ -139,7 +139,7 @@ def test_restarts_give_a_flooder_no_new_share() -> None:
     assert trail.size < BOUND * 0.8
 
 
-def test_tenant_with_many_flooding_users_leaves_the_roots_users_alone() -> None:
+def test_audit_flood_by_a_tenants_many_users_does_not_affect_root_users() -> None:
     trail, dice = GuardedTrail(), random.Random(1)
     for number in range(3_000):
         trail.offer(replace(decision(f"user:u{dice.randrange(50)}", f"topic:{number}"), tenant="acme"))
@@ -147,7 +147,7 @@ def test_tenant_with_many_flooding_users_leaves_the_roots_users_alone() -> None:
     assert [trail.offer(read) for read in reads] == reads
 
 
-async def test_user_whose_changes_have_filled_the_trail_waits_and_others_do_not() -> None:
+async def test_user_whose_changes_filled_the_audit_trail_waits_and_others_do_not() -> None:
     world = await memory_world((MemorySink(), True))
     change = AuditEvent("config_change", "alter", "topic:t", "intent", "user:eve")
     world.trail.guard.measured(TrailBudget(BOUND, 0, HOURS * HOUR_MS))
@@ -159,7 +159,7 @@ async def test_user_whose_changes_have_filled_the_trail_waits_and_others_do_not(
     await world.done(world.trail.intent(replace(change, principal="user:admin")))
 
 
-async def test_reports_can_neither_flood_the_trail_nor_use_up_the_share_of_others() -> None:
+async def test_frequent_audit_reports_can_neither_flood_the_trail_nor_use_others_shares() -> None:
     sink = MemorySink()
     world = await memory_world((sink, True))
     world.trail.guard.measured(TrailBudget(BOUND // 8, 0, HOURS * HOUR_MS))
@@ -174,7 +174,7 @@ async def test_reports_can_neither_flood_the_trail_nor_use_up_the_share_of_other
     assert sink.events[-1]["resource"] == "topic:other"
 
 
-def test_flooder_among_thousands_of_users_does_not_blur_those_who_come_later() -> None:
+def test_flooder_among_thousands_of_users_does_not_coarsen_the_audit_of_later_users() -> None:
     guard = FloodGuard(lambda: 0)
     guard.measured(TrailBudget(64 * BOUND, 0, HOURS * HOUR_MS))
     for number in range(ACCOUNTS_MAX):
@@ -194,14 +194,14 @@ def change_until_refused(trail: GuardedTrail, who: str) -> None:
         trail.measure()
 
 
-def test_changes_of_one_user_leave_room_for_the_reads_of_others() -> None:
+def test_changes_of_one_user_leave_audit_space_for_the_reads_of_others() -> None:
     trail = GuardedTrail()
     change_until_refused(trail, "user:eve")
     reads = [decision("user:bob", f"topic:{number}") for number in range(50)]
     assert [trail.offer(read) for read in reads] == reads
 
 
-def test_changes_of_many_users_push_nothing_out_and_a_further_user_may_still_act() -> None:
+def test_changes_of_many_users_evict_no_audit_events_and_a_further_user_can_still_act() -> None:
     trail = GuardedTrail()
     for number in range(60):
         change_until_refused(trail, f"user:eve{number}")
@@ -209,7 +209,7 @@ def test_changes_of_many_users_push_nothing_out_and_a_further_user_may_still_act
     assert not trail.guard.must_wait(AuditEvent("user_change", "delete", "user:eve0", "intent", "user:admin"))
 
 
-def test_large_series_of_changes_through_one_of_many_writers_is_not_refused_while_there_is_room() -> None:
+def test_large_series_of_changes_through_one_of_many_audit_writers_passes_while_there_is_room() -> None:
     guard = FloodGuard(lambda: 0)
     change = AuditEvent("topic_create", "create", "topic:t", "intent", "user:ci")
     for _ in range(BOUND // 600):

@@ -39,7 +39,7 @@ def pieces(secret: str) -> list[str]:
 
 @pytest.mark.parametrize("kind", SECRETS)
 @pytest.mark.parametrize("before", ["", "app", "app-", "'", "x" * (TEXT_CHARS_MAX - 40)], ids=len)
-def test_no_field_keeps_a_secret(kind: str, before: str) -> None:
+def test_secrets_are_hidden_in_every_audit_field(kind: str, before: str) -> None:
     text = before + "".join(SECRETS[kind])
     event = AuditEvent("session", **dict.fromkeys(TEXTS, text), details={"one": text, "many": [text]})
     written = encode(event, 0, 0, "").decode() + redact_text(text)
@@ -47,7 +47,7 @@ def test_no_field_keeps_a_secret(kind: str, before: str) -> None:
 
 
 @pytest.mark.parametrize("kind", SECRETS)
-def test_no_cut_leaves_a_part_that_is_not_recognised(kind: str) -> None:
+def test_truncating_an_audit_text_leaves_no_unrecognised_part_of_a_secret(kind: str) -> None:
     text = "client " + "".join(SECRETS[kind])
     for characters in range(len(text)):
         short = cut_short(text, characters)
@@ -55,7 +55,7 @@ def test_no_cut_leaves_a_part_that_is_not_recognised(kind: str) -> None:
         assert not any(piece in hide_secrets(short) for piece in pieces(SECRETS[kind][1]))
 
 
-def test_ordinary_names_stay() -> None:
+def test_secret_hiding_leaves_ordinary_names_unchanged() -> None:
     for text in (
         "topic:rvi_customer_orders_v1",
         "surveyJanuaryResults.v1",
@@ -68,20 +68,20 @@ def test_ordinary_names_stay() -> None:
         assert hide_secrets(text) == text
 
 
-def test_metrics_keep_a_tokens_id_and_their_syntax() -> None:
+def test_hiding_a_token_in_metrics_keeps_its_id_and_the_metric_syntax() -> None:
     assert hide_tokens(b'm{topic="%s"} 1' % TOKEN.text.encode()) == (
         b'm{topic="rvn_%s[hidden]"} 1' % TOKEN.token_id.encode()
     )
 
 
 @pytest.mark.parametrize("kind", SECRETS)
-def test_labels_hide_secrets_and_stay_apart(kind: str) -> None:
+def test_metric_labels_hide_secrets_and_stay_distinct(kind: str) -> None:
     before, secret, after = SECRETS[kind]
     one, other = (label_text(before + each + after) for each in (secret, secret[1::-1] + secret[2:]))
     assert one != other and not any(piece in one for piece in pieces(secret))
 
 
-def test_a_digest_depends_on_the_key_and_the_tenant_but_not_the_namespace() -> None:
+def test_name_digest_depends_on_key_and_tenant_but_not_on_the_namespace() -> None:
     digest = Decoys(b"k" * 32).name_digest
     assert digest("bob@acme/prod") == Decoys(b"k" * 32).name_digest("bob@acme")
     assert len({digest("bob"), digest("bob@acme"), Decoys(b"j" * 32).name_digest("bob")}) == 3

@@ -64,7 +64,7 @@ def since(trail: Written, at: str) -> list[dict]:
 
 
 @both_forms
-def test_search_of_the_last_hours_reads_a_small_part(
+def test_audit_search_of_the_last_hours_reads_only_a_small_part_of_the_trail(
     compressed: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     trail = trail_of_days(20)
@@ -75,7 +75,7 @@ def test_search_of_the_last_hours_reads_a_small_part(
 
 
 @both_forms
-def test_tail_reads_only_the_newest_files(compressed: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_audit_tail_reads_only_the_newest_files(compressed: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     trail = trail_of_days(20)
     reads = Reads(trail, compressed, monkeypatch)
     last = list(islice(events_backwards(trail.files, reads.paths, EventFilter()), 8))
@@ -85,7 +85,7 @@ def test_tail_reads_only_the_newest_files(compressed: bool, monkeypatch: pytest.
 
 @both_forms
 @pytest.mark.parametrize("step_ms", [3_000, 60_000, HOUR, 400 * 24 * HOUR])
-def test_lines_before_a_step_back_of_the_clock_are_found(
+def test_audit_search_finds_lines_written_before_the_clock_stepped_back(
     compressed: bool, step_ms: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     trail = Written(empty_disk())
@@ -103,7 +103,9 @@ def test_lines_before_a_step_back_of_the_clock_are_found(
     assert search_page(trail.files, LOG, wanted, 1_000).items == expected[::-1]
 
 
-def test_pages_go_on_across_a_rotation_and_a_compression(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_audit_search_pages_continue_across_a_rotation_and_a_compression(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     trail = trail_of_days(2)
     trail.add(300)
     trail.store()
@@ -122,14 +124,14 @@ def test_pages_go_on_across_a_rotation_and_a_compression(monkeypatch: pytest.Mon
 
 
 @pytest.mark.parametrize("pattern", ['topic:a"b*', "topic:[ax]?b*", "*ü?", "topic:a?b/\\*"])
-def test_patterns_match_names_that_a_line_escapes(pattern: str) -> None:
+def test_audit_search_patterns_match_names_that_are_stored_escaped(pattern: str) -> None:
     trail = Written(empty_disk())
     trail.add(1, AuditEvent("authorization", "describe", 'topic:a"b/\\üx'))
     assert len(list(events_of(trail.store().files, [LOG], EventFilter(resource=pattern)))) == 1
 
 
 @pytest.mark.parametrize(("until_minute", "found"), [(30, 1), (5, 0)])
-def test_search_within_an_hour_finds_the_count_that_was_written_at_its_end(
+def test_audit_search_within_an_hour_finds_the_count_written_at_its_end(
     until_minute: int, found: int
 ) -> None:
     times = {"counted_since": timestamp(START_MS + 600_000), "counted_until": timestamp(START_MS + HOUR)}
@@ -140,7 +142,7 @@ def test_search_within_an_hour_finds_the_count_that_was_written_at_its_end(
     assert len(search_page(trail.files, LOG, wanted, 10).items) == found
 
 
-def test_search_misses_no_line_when_the_log_rotates_while_it_reads_older_files() -> None:
+def test_audit_search_misses_no_line_when_the_log_rotates_during_the_search() -> None:
     trail = trail_of_days(1).store()
     events = events_of(trail.files, chain_files(trail.files, LOG))
     found = [next(events)]

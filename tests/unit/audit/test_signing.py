@@ -17,7 +17,7 @@ from rivven.testing.files import CrashFiles, Fault, PowerCut
 PATH = f"/audit/{PUBLIC_NAME}"
 
 
-def test_a_kept_key_gives_the_same_signer_and_shows_nothing() -> None:
+def test_stored_audit_signing_key_gives_the_same_signer_and_is_never_shown() -> None:
     secret = new_secret()
     signer, again = signer_of(secret), signer_of(secret)
     assert (signer.key_id, signer.sign(b"x")) == (again.key_id, again.sign(b"x"))
@@ -26,7 +26,7 @@ def test_a_kept_key_gives_the_same_signer_and_shows_nothing() -> None:
     assert json.loads(json.dumps(signer.key_id)) == signer.key_id
 
 
-def test_what_is_no_signing_key_is_refused_without_showing_it() -> None:
+def test_invalid_audit_signing_key_is_refused_without_being_shown() -> None:
     other = X25519PrivateKey.generate().private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
     for secret, reason in ((b"canary", "not a private key"), (other, "not an Ed25519 key")):
         with pytest.raises(SinkFailed, match=reason) as caught:
@@ -34,7 +34,7 @@ def test_what_is_no_signing_key_is_refused_without_showing_it() -> None:
         assert "canary" not in str(caught.value)
 
 
-def test_public_keys_gather_beside_the_log_oldest_first_and_once() -> None:
+def test_public_keys_are_saved_beside_the_audit_log_once_and_oldest_first() -> None:
     files = CrashFiles()
     first, second = signer_of(new_secret()), signer_of(new_secret())
     for signer in (first, first, second, second):
@@ -42,7 +42,7 @@ def test_public_keys_gather_beside_the_log_oldest_first_and_once() -> None:
     assert public_keys(files.content(PATH)) == [first.public_pem, second.public_pem]
 
 
-def test_a_file_that_is_something_else_is_left_alone() -> None:
+def test_unrecognised_file_in_place_of_the_audit_public_keys_is_not_overwritten() -> None:
     files = CrashFiles()
     files.make_directory("/audit")
     files.put(PATH, b"somebody's notes")
@@ -51,7 +51,7 @@ def test_a_file_that_is_something_else_is_left_alone() -> None:
     assert files.content(PATH) == b"somebody's notes"
 
 
-def test_a_crash_or_a_full_disk_leaves_the_old_keys_or_all() -> None:
+def test_crash_or_full_disk_leaves_the_audit_public_keys_old_or_complete() -> None:
     first, second = signer_of(new_secret()), signer_of(new_secret())
     for seed in range(12):
         files = CrashFiles()

@@ -49,7 +49,7 @@ def report(world: World, since_ms: int, until_ms: int) -> dict:
     return draft.finish({}, {})
 
 
-async def test_steady_use_gets_one_line_an_hour_and_a_stop_loses_no_count() -> None:
+async def test_steady_use_gets_one_audit_line_an_hour_and_a_stop_loses_no_count() -> None:
     world = await started()
     await run(world, 150)
     await world.done(world.trail.close())
@@ -59,7 +59,7 @@ async def test_steady_use_gets_one_line_an_hour_and_a_stop_loses_no_count() -> N
     assert hour == (timestamp(NEXT_HOUR), timestamp(NEXT_HOUR + HOUR_MS))
 
 
-async def test_first_use_denial_and_use_after_a_pause_do_not_wait_for_the_hour() -> None:
+async def test_first_use_denial_and_use_after_a_pause_are_audited_without_waiting_for_the_hour() -> None:
     world = await started()
     await run(world, 5)
     world.trail.decided(ALICE, WRITE._replace(resource_name="new"), ALLOW)
@@ -72,7 +72,7 @@ async def test_first_use_denial_and_use_after_a_pause_do_not_wait_for_the_hour()
     assert decisions(world)[-1]["details"]["count"] == 3
 
 
-async def test_report_of_whole_hours_is_exact_and_one_that_cuts_an_hour_says_so() -> None:
+async def test_audit_report_of_full_hours_is_exact_and_a_partial_hour_is_flagged() -> None:
     world = await started()
     await run(world, 150)
     (whole,) = report(world, NEXT_HOUR, NEXT_HOUR + HOUR_MS)["topics"]
@@ -82,7 +82,7 @@ async def test_report_of_whole_hours_is_exact_and_one_that_cuts_an_hour_says_so(
     assert "estimates" in cut["note"]
 
 
-async def test_use_counts_in_its_own_period_and_not_in_that_of_its_line() -> None:
+async def test_audit_report_counts_a_use_in_its_own_period_and_not_in_that_of_its_line() -> None:
     world = await started()
     await run(world, 25)
     await run(world, 60, uses=0)
@@ -91,7 +91,7 @@ async def test_use_counts_in_its_own_period_and_not_in_that_of_its_line() -> Non
     assert report(world, NEXT_HOUR + 20 * MINUTE_MS, world.clock.ms)["topics"] == []
 
 
-async def test_report_fetches_the_open_count_of_the_hour() -> None:
+async def test_audit_report_includes_the_unwritten_count_of_the_current_hour() -> None:
     world = await started()
     await run(world, 10)
     await world.done(world.trail.catch_up())
@@ -100,7 +100,7 @@ async def test_report_fetches_the_open_count_of_the_hour() -> None:
     assert sum(event["details"]["count"] for event in decisions(world)) == 250
 
 
-async def test_gap_of_a_crash_reaches_back_to_the_hour_whose_counts_were_open() -> None:
+async def test_audit_gap_after_a_crash_reaches_back_to_the_hour_of_unwritten_counts() -> None:
     world = await started()
     await run(world, 50)
     world.trail.decided(ALICE, WRITE, DENY)
@@ -111,7 +111,7 @@ async def test_gap_of_a_crash_reaches_back_to_the_hour_whose_counts_were_open() 
     assert (gap["since"], gap["reason"]) == (timestamp(NEXT_HOUR), "the node did not stop in order")
 
 
-async def test_report_states_the_time_in_which_a_flood_was_counted_without_names() -> None:
+async def test_audit_report_states_when_a_flood_was_counted_without_names() -> None:
     world = await started()
     world.trail.guard.measured(TrailBudget(1 << 20, 0, DAY_MS))
     for number in range(500):
@@ -124,7 +124,7 @@ async def test_report_states_the_time_in_which_a_flood_was_counted_without_names
     assert ["user:alice were counted together" in gap["reason"] for gap in found["gaps"]] == [True]
 
 
-def test_default_bound_follows_the_volume_and_is_shared_by_processes() -> None:
+def test_default_audit_size_limit_follows_the_volume_and_is_shared_by_processes() -> None:
     assert default_bound(Volume(20 * GIB, GIB, shared=True), 1) == 2 * GIB
     assert default_bound(Volume(20 * GIB, GIB, shared=True), 4) == GIB // 2
     assert default_bound(Volume(20 * GIB, GIB, shared=False), 1) == 10 * GIB
@@ -140,7 +140,7 @@ def test_default_bound_follows_the_volume_and_is_shared_by_processes() -> None:
         (30, FileRules(keep_ms_max=30 * DAY_MS), "over a quarter of the data volume"),
     ],
 )
-def test_warning_comes_months_ahead_unless_retention_stops_the_growth(
+def test_audit_growth_warning_comes_months_ahead_unless_retention_stops_the_growth(
     days: int, rules: FileRules, warning: str
 ) -> None:
     files = [StoredFile(200 << 20, (day + 1) * DAY_MS, compressed=False) for day in range(days)]

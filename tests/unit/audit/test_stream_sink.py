@@ -14,7 +14,9 @@ from rivven.audit.stream_sink import StreamSink
 from tests.shipped.authority import Authority
 
 
-def test_after_a_failure_authorities_are_read_anew(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_audit_stream_sink_rereads_its_cas_after_a_failure(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Who changes the other cluster's authority restarts nothing."""
     monkeypatch.setattr(stream_sink, "DELIVERY_SECONDS_MAX", 0.3)
     ca = tmp_path / "ca.crt"

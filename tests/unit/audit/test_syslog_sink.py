@@ -102,7 +102,7 @@ def check(received: list[bytes], sent: list[Line]) -> None:
         assert parsed[4] == line.data, "the line is the very same bytes"
 
 
-def test_datagrams() -> None:
+def test_syslog_sink_sends_rfc_5424_messages_as_datagrams() -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as server:
         server.bind(("127.0.0.1", 0))
         server.settimeout(5)
@@ -115,7 +115,7 @@ def test_datagrams() -> None:
 
 
 @pytest.mark.parametrize("name", ["x", '\\"', "é", "\U0001f642"], ids=ascii)
-def test_a_long_line_goes_in_parts_that_every_server_takes(name: str) -> None:
+def test_syslog_sink_splits_a_long_line_into_parts_that_every_server_accepts(name: str) -> None:
     """Servers cut what is longer than 8,192 octets: in the middle of JSON, and the chain with it."""
     details = {f"fact-{number}": name * 1000 for number in range(8)}
     event = AuditEvent(
@@ -140,7 +140,7 @@ def test_a_long_line_goes_in_parts_that_every_server_takes(name: str) -> None:
     server.close()
 
 
-def test_a_line_that_just_fits_is_sent_as_it_is() -> None:
+def test_syslog_sink_does_not_split_a_line_that_just_fits() -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as server:
         server.bind(("127.0.0.1", 0))
         server.settimeout(5)
@@ -156,7 +156,7 @@ def test_a_line_that_just_fits_is_sent_as_it_is() -> None:
 
 
 @pytest.mark.parametrize("transport", ["tcp", "tls"])
-def test_counted_octets(transport: str, tmp_path: Path) -> None:
+def test_syslog_sink_frames_stream_messages_by_octet_counting(transport: str, tmp_path: Path) -> None:
     pki = make_pki(tmp_path)
     context = None
     if transport == "tls":
@@ -173,7 +173,7 @@ def test_counted_octets(transport: str, tmp_path: Path) -> None:
     server.close()
 
 
-def test_a_server_that_hung_up_is_connected_again() -> None:
+def test_syslog_sink_reconnects_after_the_server_hangs_up() -> None:
     server = TcpServer()
     server.hang_up_after = 1
     made = sink(server.port, "tcp")
@@ -189,7 +189,7 @@ def test_a_server_that_hung_up_is_connected_again() -> None:
     server.close()
 
 
-def test_a_certificate_that_is_not_trusted_is_a_failure(tmp_path: Path) -> None:
+def test_syslog_sink_fails_on_an_untrusted_certificate(tmp_path: Path) -> None:
     pki, other = make_pki(tmp_path / "one"), make_pki(tmp_path / "two")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(pki.certificate, pki.key)
@@ -199,7 +199,7 @@ def test_a_certificate_that_is_not_trusted_is_a_failure(tmp_path: Path) -> None:
     server.close()
 
 
-def test_authorities_are_read_at_every_connection(tmp_path: Path) -> None:
+def test_syslog_sink_reads_its_cas_at_every_connection(tmp_path: Path) -> None:
     """Who changes the server's authority restarts no broker."""
     old, new = make_pki(tmp_path / "old"), make_pki(tmp_path / "new")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -216,7 +216,7 @@ def test_authorities_are_read_at_every_connection(tmp_path: Path) -> None:
     server.close()
 
 
-def test_no_server_is_a_failure() -> None:
+def test_syslog_sink_fails_when_no_server_listens() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
     with pytest.raises(SinkFailed, match=rf"syslog tcp 127.0.0.1:{port}"):

@@ -30,19 +30,19 @@ def report_of(lines):
     return verifier.reports(from_beginning=True)[1]
 
 
-def test_a_backlog_of_hours_is_signed_to_its_end_and_counts_its_losses():
+def test_tenant_audit_backlog_of_hours_is_signed_to_its_end_and_counts_its_losses():
     report = report_of(written([0] * 250 + list(range(0, 7_200_000, 30_000)), lost=7))
     assert (report.findings, report.dropped_events, report.signed_below) == ([], 7, report.lines)
 
 
 @pytest.mark.parametrize(("end", "recovered"), [(STOP, 0), (EVENT, 1)])
-def test_a_start_continues_the_chain_and_marks_a_crash(end, recovered):
+def test_tenant_audit_chain_continues_after_a_restart_and_marks_a_crash(end, recovered):
     lines = written([0], event=end)
     report = report_of(lines + written([1], last=lines[-1]))
     assert (report.findings, report.recovered) == ([], recovered)
 
 
-def test_a_repeated_batch_is_no_finding_but_a_missing_or_forged_line_is():
+def test_tenant_audit_verify_accepts_a_repeated_batch_but_no_missing_or_forged_line():
     lines = written([0, 1, 2])
     assert report_of(lines + lines).intact
     assert not report_of(lines[:1] + lines[2:]).intact
@@ -54,7 +54,7 @@ def test_a_repeated_batch_is_no_finding_but_a_missing_or_forged_line_is():
     ("stored", "shown"),
     [("@acme/prod.7/x", "x"), ("x", "x"), ("@acme/production.8/x", ""), ("@zeta/prod.9/x", "")],
 )
-def test_only_own_names_are_shown(stored, shown):
+def test_tenant_audit_events_show_only_the_tenants_own_names(stored, shown):
     event = in_realm(
         AuditEvent("group_change", "delete", f"group:{stored}", details={"topics": [stored]}), "acme/prod"
     )

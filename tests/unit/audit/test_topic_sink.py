@@ -45,7 +45,7 @@ def delivery() -> tuple[TopicDelivery, list]:
     return made, heard
 
 
-def test_lines_wait_for_their_topic_and_for_its_commit() -> None:
+def test_audit_topic_sink_waits_for_the_topic_and_for_the_commit() -> None:
     made, heard = delivery()
     sent = lines(3)
     made.write(sent, True, heard.append)
@@ -57,7 +57,7 @@ def test_lines_wait_for_their_topic_and_for_its_commit() -> None:
     assert heard == [()]
 
 
-def test_large_deliveries_become_several_batches() -> None:
+def test_audit_topic_sink_splits_large_deliveries_into_several_batches() -> None:
     made, heard = delivery()
     store = Store()
     made.connect(store, None)
@@ -67,7 +67,7 @@ def test_large_deliveries_become_several_batches() -> None:
     assert store.values == [line.data for line in sent]
 
 
-def test_what_a_crash_kept_from_the_topic_is_said_once() -> None:
+def test_audit_topic_sink_reports_lines_lost_in_a_crash_once() -> None:
     made, heard = delivery()
     store = Store()
     made.connect(store, 6)
@@ -79,7 +79,7 @@ def test_what_a_crash_kept_from_the_topic_is_said_once() -> None:
     assert heard[1] == ()
 
 
-def test_a_topic_that_takes_nothing_is_a_failure() -> None:
+def test_audit_topic_sink_fails_when_the_topic_accepts_nothing() -> None:
     made, heard = delivery()
     store = Store()
     made.connect(store, None)
@@ -91,7 +91,7 @@ def test_a_topic_that_takes_nothing_is_a_failure() -> None:
     assert [type(item) for item in heard] == [SinkFailed, SinkFailed]
 
 
-def test_nothing_to_write_is_done() -> None:
+def test_audit_topic_sink_completes_an_empty_write_at_once() -> None:
     made, heard = delivery()
     made.connect(Store(), None)
     made.write([], True, heard.append)

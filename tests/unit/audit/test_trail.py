@@ -33,7 +33,7 @@ CHANGE = AuditEvent("acl_change", "create", "topic:t", "intent")
 LOGIN = AuditEvent("authentication", "login")
 
 
-async def test_every_sink_gets_the_same_bytes_in_one_chain() -> None:
+async def test_every_audit_sink_gets_the_same_bytes_in_one_chain() -> None:
     one, two = MemorySink(), MemorySink()
     world = await file_world(extra=[(one, False), (two, True)])
     for _ in range(3):
@@ -46,7 +46,7 @@ async def test_every_sink_gets_the_same_bytes_in_one_chain() -> None:
     assert len(one.lines) == 4
 
 
-async def test_events_before_the_start_are_kept_in_order() -> None:
+async def test_audit_events_from_before_the_start_are_kept_in_order() -> None:
     world = await file_world(start=False)
     world.trail.event(LOGIN)
     await world.done(world.trail.start())
@@ -54,14 +54,14 @@ async def test_events_before_the_start_are_kept_in_order() -> None:
     assert [event["action"] for event in world.events()] == ["login"]
 
 
-async def test_an_intent_is_on_stable_storage_when_it_returns() -> None:
+async def test_audit_intent_is_on_stable_storage_when_the_call_returns() -> None:
     world = await file_world()
     await world.done(world.trail.intent(CHANGE, CHANGE))
     world.files.crash(random.Random(1))
     assert [event["result"] for event in world.events()] == ["intent", "intent"]
 
 
-async def test_a_stored_head_survives_a_power_failure() -> None:
+async def test_stored_audit_head_survives_a_power_failure() -> None:
     world = await file_world()
     world.trail.event(LOGIN)
     await world.run()
@@ -70,7 +70,7 @@ async def test_a_stored_head_survives_a_power_failure() -> None:
     assert len(world.events()) == head.next_sequence == 1
 
 
-async def test_a_stored_head_names_no_line_that_a_required_sink_lacks() -> None:
+async def test_stored_audit_head_names_no_line_that_a_required_sink_lacks() -> None:
     sink = MemorySink()
     world = await memory_world((sink, True))
     world.trail.event(LOGIN)
@@ -80,7 +80,7 @@ async def test_a_stored_head_names_no_line_that_a_required_sink_lacks() -> None:
     assert await world.done(world.trail.stored_head()) == head != world.trail.head
 
 
-async def test_a_failing_required_sink_refuses_changes_at_once_and_recovers() -> None:
+async def test_failing_required_audit_sink_refuses_changes_at_once_and_recovers() -> None:
     sink = MemorySink()
     world = await memory_world((sink, True))
     sink.failure = SinkFailed("the disk is full")
@@ -101,7 +101,7 @@ async def test_a_failing_required_sink_refuses_changes_at_once_and_recovers() ->
     ]
 
 
-async def test_a_sink_that_is_not_required_never_refuses_anything() -> None:
+async def test_failing_optional_audit_sink_never_refuses_a_change() -> None:
     good, bad = MemorySink(), MemorySink()
     world = await memory_world((good, True), (bad, False))
     bad.failure = SinkFailed("unreachable")
@@ -113,7 +113,7 @@ async def test_a_sink_that_is_not_required_never_refuses_anything() -> None:
     assert bad.lines == good.lines
 
 
-async def test_a_sink_that_missed_lines_is_named_with_their_numbers() -> None:
+async def test_audit_sink_that_missed_lines_is_reported_with_their_numbers() -> None:
     good, slow = MemorySink(), MemorySink()
     world = await memory_world((good, True), (slow, False), lines_max=10)
     slow.failure = SinkFailed("unreachable")
@@ -130,7 +130,7 @@ async def test_a_sink_that_missed_lines_is_named_with_their_numbers() -> None:
     assert world.trail.queues[1].missed == 15
 
 
-async def test_a_broken_sink_is_not_tried_again() -> None:
+async def test_permanently_broken_audit_sink_is_not_retried() -> None:
     sink = MemorySink()
     world = await memory_world((sink, True))
     sink.failure = SinkBroken("fsync failed")
@@ -142,7 +142,7 @@ async def test_a_broken_sink_is_not_tried_again() -> None:
     assert sink.lines == []
 
 
-async def test_a_flood_of_one_principal_leaves_room_for_the_events_of_others() -> None:
+async def test_audit_flood_of_one_principal_leaves_room_for_the_events_of_others() -> None:
     sink = MemorySink()
     world = await memory_world((sink, True), settings=TrailSettings(backlog_max=20))
     for _ in range(2):
@@ -156,7 +156,7 @@ async def test_a_flood_of_one_principal_leaves_room_for_the_events_of_others() -
     assert [event.get("principal") for event in sink.events].count("user:other") == 2
 
 
-async def test_a_flood_of_one_principal_holds_back_only_its_own_requests() -> None:
+async def test_audit_flood_of_one_principal_delays_only_its_own_requests() -> None:
     world = await memory_world((MemorySink(), True), settings=TrailSettings(backlog_max=20, block=True))
     greedy, other = (Subject(Principal("User", name), "10.0.0.1", "l") for name in ("greedy", "other"))
     while not world.trail.congests(greedy):
@@ -167,7 +167,7 @@ async def test_a_flood_of_one_principal_holds_back_only_its_own_requests() -> No
 
 
 @pytest.mark.parametrize("block", [False, True])
-async def test_beyond_the_backlog_events_are_counted_and_the_gap_is_recorded(block: bool) -> None:
+async def test_audit_events_beyond_the_backlog_are_counted_and_the_gap_is_recorded(block: bool) -> None:
     sink = MemorySink()
     world = await memory_world((sink, True), settings=TrailSettings(backlog_max=10, block=block))
     sink.failure = SinkFailed("slow")
@@ -190,7 +190,7 @@ async def test_beyond_the_backlog_events_are_counted_and_the_gap_is_recorded(blo
 
 
 @pytest.mark.parametrize("block", [False, True])
-async def test_on_a_full_disk_the_rest_is_for_changes_that_make_room(block: bool) -> None:
+async def test_audit_reserve_on_a_full_disk_is_kept_for_changes_that_free_space(block: bool) -> None:
     sink = MemorySink()
     world = await memory_world((sink, True), settings=TrailSettings(block=block))
     full = True
@@ -212,7 +212,7 @@ async def test_on_a_full_disk_the_rest_is_for_changes_that_make_room(block: bool
     assert sink.events[-1]["action"] == "login"
 
 
-async def test_decisions_become_counts_each_minute() -> None:
+async def test_audit_trail_writes_decision_counts_each_minute() -> None:
     sink = MemorySink()
     world = await memory_world((sink, True))
     for _ in range(5):
@@ -224,7 +224,7 @@ async def test_decisions_become_counts_each_minute() -> None:
     assert [event["details"]["count"] for event in sink.events] == [1, 4]
 
 
-async def test_only_the_wanted_types_are_recorded() -> None:
+async def test_audit_trail_records_only_the_configured_event_types() -> None:
     sink = MemorySink()
     world = await memory_world((sink, True), settings=TrailSettings(types=frozenset({"acl_change"})))
     world.trail.event(LOGIN)
@@ -234,7 +234,7 @@ async def test_only_the_wanted_types_are_recorded() -> None:
     assert [event["event_type"] for event in sink.events] == ["acl_change"]
 
 
-async def test_checkpoints_are_signed_at_once_each_minute_after_many_lines_and_at_the_end() -> None:
+async def test_audit_checkpoints_are_signed_at_once_each_minute_after_many_lines_and_at_stop() -> None:
     sink = MemorySink()
     world = await memory_world((sink, True), settings=TrailSettings(backlog_max=10_000))
     signed: list[bytes] = []
@@ -261,14 +261,14 @@ async def test_checkpoints_are_signed_at_once_each_minute_after_many_lines_and_a
     assert_chained([line.data for line in sink.lines])
 
 
-async def test_an_intent_does_not_wait_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_audit_intent_times_out_instead_of_waiting_forever(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("rivven.audit.trail.INTENT_SECONDS_MAX", 0.01)
     world = await memory_world((MemorySink(), True))
     with pytest.raises(AuditUnavailable, match="in time"):
         await world.trail.intent(CHANGE)  # the threads are never moved
 
 
-async def test_a_full_trail_refuses_changes() -> None:
+async def test_full_audit_trail_refuses_changes() -> None:
     sink = MemorySink()
     world = await memory_world((sink, True), settings=TrailSettings(backlog_max=5, block=True))
     for _ in range(30):
@@ -277,14 +277,14 @@ async def test_a_full_trail_refuses_changes() -> None:
         await world.trail.intent(CHANGE)
 
 
-async def test_a_required_sink_that_cannot_be_opened_fails_the_start() -> None:
+async def test_required_audit_sink_that_cannot_be_opened_fails_the_start() -> None:
     world = await file_world(start=False)
     world.files.faults.append(Fault("open"))
     with pytest.raises(OSError):
         await world.done(world.trail.start())
 
 
-async def test_another_sink_is_opened_until_it_works() -> None:
+async def test_opening_an_optional_audit_sink_is_retried_until_it_works() -> None:
     late = MemorySink()
     late.failure = SinkFailed("unreachable")
     world = await file_world(extra=[(late, False)])
@@ -296,7 +296,7 @@ async def test_another_sink_is_opened_until_it_works() -> None:
     assert len(late.lines) == 1
 
 
-async def test_a_restart_continues_the_chain() -> None:
+async def test_restart_continues_the_audit_hash_chain() -> None:
     world = await file_world()
     world.trail.event(LOGIN)
     await world.run()
@@ -308,7 +308,7 @@ async def test_a_restart_continues_the_chain() -> None:
     assert [event["sequence"] for event in again.events()] == [0, 1]
 
 
-async def test_what_was_written_is_synced_within_the_interval() -> None:
+async def test_written_audit_lines_are_synced_within_the_interval() -> None:
     sink = MemorySink()
     world = await memory_world((sink, True))
     world.trail.event(LOGIN)
@@ -320,7 +320,7 @@ async def test_what_was_written_is_synced_within_the_interval() -> None:
 
 
 @pytest.mark.usefixtures("no_collection")
-async def test_a_repeated_decision_is_only_counted() -> None:
+async def test_repeated_decision_is_only_counted_in_the_audit_trail() -> None:
     """It is on the hot path, so it may cost one call in the trail and one in its counters."""
     world = await memory_world((MemorySink(), True))
     world.trail.decided(ALICE, WRITE, ALLOW)
@@ -333,7 +333,7 @@ async def test_a_repeated_decision_is_only_counted() -> None:
     assert calls == ["decided", "decided"]
 
 
-async def test_lines_are_json_of_one_shape() -> None:
+async def test_audit_lines_are_json_objects_of_one_shape() -> None:
     sink = MemorySink()
     world = await memory_world((sink, True))
     world.trail.event(LOGIN)
@@ -343,7 +343,7 @@ async def test_lines_are_json_of_one_shape() -> None:
     assert len(shapes) == 1
 
 
-async def test_what_waited_longer_than_a_minute_is_signed_before_anything_follows() -> None:
+async def test_audit_lines_unsigned_for_over_a_minute_are_signed_before_the_next_line() -> None:
     """The machine slept: its timers stood still, the clock did not."""
     sink = MemorySink()
     world = await memory_world((sink, True))
@@ -356,7 +356,7 @@ async def test_what_waited_longer_than_a_minute_is_signed_before_anything_follow
     assert [event["action"] for event in sink.events] == ["login", "checkpoint", "login"]
 
 
-async def test_an_output_that_is_tried_again_is_not_well_until_it_has_taken_something() -> None:
+async def test_retried_audit_output_is_unhealthy_until_it_has_accepted_a_line() -> None:
     sink = MemorySink()
     world = await memory_world((sink, True))
     sink.failure = SinkFailed("unreachable")
@@ -375,7 +375,7 @@ async def test_an_output_that_is_tried_again_is_not_well_until_it_has_taken_some
     assert [event["action"] for event in sink.events] == ["login", "create"]
 
 
-async def test_the_trail_gives_the_loop_back_between_pieces_and_changes_wait_for_their_turn() -> None:
+async def test_audit_trail_yields_to_the_event_loop_between_chunks_and_changes_wait_their_turn() -> None:
     sink = MemorySink()
     world = await memory_world((sink, True))
     for _ in range(10 * LINES_AT_ONCE):
@@ -387,7 +387,7 @@ async def test_the_trail_gives_the_loop_back_between_pieces_and_changes_wait_for
     assert_chained([line.data for line in sink.lines])
 
 
-async def test_counts_wait_for_room_instead_of_dropping_what_others_do() -> None:
+async def test_audit_counts_wait_for_room_instead_of_displacing_other_events() -> None:
     sink = MemorySink()
     world = await memory_world((sink, True), settings=TrailSettings(backlog_max=10))
     sink.failure = SinkFailed("slow")
@@ -404,7 +404,7 @@ async def test_counts_wait_for_room_instead_of_dropping_what_others_do() -> None
     assert sum(event["details"]["count"] for event in counts) + dropped == 600
 
 
-async def test_a_turn_chains_one_piece_however_often_the_trail_was_drained_directly() -> None:
+async def test_audit_trail_chains_one_chunk_per_loop_turn_however_often_it_was_drained() -> None:
     world = await file_world()
     await world.run()
     scheduled = []

@@ -43,7 +43,7 @@ class Hanging:
         await self._together.barrier.wait()
 
 
-async def test_outputs_that_hang_are_waited_for_together(
+async def test_closing_the_audit_trail_waits_for_all_hanging_outputs_at_once(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(trail_module, "TRAIL_SECONDS_TO_CLOSE", 0.01)

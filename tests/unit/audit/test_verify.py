@@ -54,7 +54,7 @@ def verify(
     return Verifier(files, key if key is not None else pem(), heads).verify(paths)
 
 
-def test_a_whole_chain_is_intact_over_files_in_any_order() -> None:
+def test_intact_audit_chain_verifies_with_its_files_in_any_order() -> None:
     made = lines(20)
     report = verify(made[13:], made[:7], made[7:13], heads=(line_hash(made[3]),))
     assert report.intact, report.findings
@@ -63,7 +63,7 @@ def test_a_whole_chain_is_intact_over_files_in_any_order() -> None:
 
 
 @pytest.mark.parametrize("number", range(23))
-def test_an_edited_line_is_found_with_its_place(number: int) -> None:
+def test_audit_verify_finds_an_edited_line_and_its_position(number: int) -> None:
     made = lines(20)
     made[number] = made[number].replace(b'"client_ip":null', b'"client_ip":"10.0.0.9"')
     report = verify(made)
@@ -73,7 +73,7 @@ def test_an_edited_line_is_found_with_its_place(number: int) -> None:
     )
 
 
-def test_deleted_moved_added_and_repeated_lines_are_found() -> None:
+def test_audit_verify_finds_deleted_moved_added_and_repeated_lines() -> None:
     made = lines(20)
     deleted = verify(made[:8] + made[10:])
     assert (deleted.findings[0].line, deleted.findings[0].reason) == (
@@ -87,14 +87,14 @@ def test_deleted_moved_added_and_repeated_lines_are_found() -> None:
     assert not verify(made[:4], made[8:]).intact
 
 
-def test_what_is_cut_off_the_end_needs_a_head_from_elsewhere() -> None:
+def test_audit_verify_detects_a_truncated_end_only_with_a_saved_head() -> None:
     made = lines(20)
     assert verify(made[:12]).intact
     report = verify(made[:12], heads=(line_hash(made[-1]),))
     assert "the end was cut off" in report.findings[0].reason
 
 
-def test_a_chain_written_anew_needs_a_head_or_the_key() -> None:
+def test_audit_verify_detects_a_rewritten_chain_only_with_a_saved_head_or_the_key() -> None:
     made = lines(20)
     forged = lines(20, every=100)
     assert verify(forged, heads=(line_hash(made[-1]),)).findings
@@ -104,14 +104,14 @@ def test_a_chain_written_anew_needs_a_head_or_the_key() -> None:
     assert verify(forged).findings[0].reason == "the signature is not of this key"
 
 
-def test_many_lines_without_a_signature_are_a_finding() -> None:
+def test_audit_verify_reports_many_lines_without_a_signature() -> None:
     assert verify(lines(UNSIGNED_MAX, every=10**9, signed_first=True)).intact
     for signed_first in (False, True):
         (finding,) = verify(lines(UNSIGNED_MAX + 2, every=10**9, signed_first=signed_first)).findings
         assert "without a signature" in finding.reason
 
 
-def test_a_short_chain_written_anew_without_any_signature_is_a_finding() -> None:
+def test_audit_verify_reports_a_short_rewritten_chain_without_any_signature() -> None:
     forged = lines(3)
     (finding,) = verify(forged).findings
     assert (finding.file, finding.line, finding.reason) == ("", 0, NOTHING_SIGNED)
@@ -119,7 +119,7 @@ def test_a_short_chain_written_anew_without_any_signature_is_a_finding() -> None
     assert Verifier(CrashFiles(), pem()).verify([]).intact, "where nothing is, nothing can be signed"
 
 
-def test_minutes_without_a_signature_are_a_finding() -> None:
+def test_audit_verify_reports_minutes_without_a_signature() -> None:
     assert verify(lines(40, every=5, apart_ms=30_000)).intact
     forged = verify(lines(40, every=100, apart_ms=30_000))
     assert [(finding.line, finding.reason) for finding in forged.findings] == [
@@ -127,7 +127,7 @@ def test_minutes_without_a_signature_are_a_finding() -> None:
     ]
 
 
-def test_a_crash_and_a_start_after_hours_are_no_finding() -> None:
+def test_audit_verify_accepts_a_crash_and_a_start_hours_later() -> None:
     chain = Chain(Head())
     made = [chain.checkpoint(1000, KEY.sign, "k").data]
     made.append(chain.append(AuditEvent("acl_change", "create"), 1000).data)
@@ -137,7 +137,7 @@ def test_a_crash_and_a_start_after_hours_are_no_finding() -> None:
     assert verify(made).intact
 
 
-def test_a_record_of_a_removal_that_is_not_signed_removes_nothing() -> None:
+def test_audit_verify_does_not_accept_an_unsigned_removal_record() -> None:
     """Whoever stops the broker can add lines after the last signature: they must not excuse missing files."""
     made = lines(20)
     last = json.loads(made[12])
@@ -151,14 +151,14 @@ def test_a_record_of_a_removal_that_is_not_signed_removes_nothing() -> None:
     ]
 
 
-def test_an_unfinished_line_and_strange_lines_are_named() -> None:
+def test_audit_verify_names_an_unfinished_line_and_foreign_lines() -> None:
     made = lines(4)
     assert verify(made, end=b"").findings[0].line == 4
     report = verify([*made[:2], b"not json", *made[2:]])
     assert (report.findings[0].line, report.findings[0].reason) == (3, "this is not an audit line")
 
 
-def test_a_chain_that_begins_later_must_say_why() -> None:
+def test_audit_chain_that_begins_late_must_record_why() -> None:
     made = lines(10, head=Head(5, "ab" * 32))
     assert "no record says" in verify(made).findings[0].reason
     chain = Chain(Head(5, "ab" * 32))
@@ -173,11 +173,11 @@ def test_a_chain_that_begins_later_must_say_why() -> None:
     assert "not those that" in verify([chain.append(wrong, 1, KEY.sign).data]).findings[0].reason
 
 
-def test_the_first_line_may_not_name_another() -> None:
+def test_first_line_of_an_audit_chain_may_not_name_a_predecessor() -> None:
     assert verify(lines(2, head=Head(0, "ab" * 32))).findings[0].line == 1
 
 
-def test_random_damage_is_always_found() -> None:
+def test_audit_verify_always_finds_random_damage() -> None:
     """Any byte of any line but the last: the last line is only protected by a signature or a head."""
     dice = Random(7)
     made = lines(30)
@@ -201,7 +201,7 @@ def rotated(signers: list[Signer]) -> list[bytes]:
     return made
 
 
-def test_a_chain_signed_across_rotations_is_verified_with_all_its_keys() -> None:
+def test_audit_chain_signed_across_key_rotations_verifies_with_all_its_keys() -> None:
     old, new = signer_of(new_secret()), signer_of(new_secret())
     both = old.public_pem + new.public_pem
     made = rotated([old, old, new, new])
@@ -214,14 +214,14 @@ def test_a_chain_signed_across_rotations_is_verified_with_all_its_keys() -> None
     assert verify(rotated([old, stranger]), key=both).findings[0].reason.endswith("not of any of these keys")
 
 
-def test_a_key_that_was_replaced_signs_nothing_any_more() -> None:
+def test_audit_verify_rejects_signatures_by_a_key_after_its_replacement() -> None:
     old, new = signer_of(new_secret()), signer_of(new_secret())
     report = verify(rotated([old, new, old]), key=old.public_pem + new.public_pem)
     assert [f.reason for f in report.findings] == ["the signature is of a key that had been replaced"]
 
 
 @pytest.mark.parametrize("content", [b"", b"garbage", pem() + b"garbage", b"x" + pem()])
-def test_what_is_no_public_key_is_refused(content: bytes) -> None:
+def test_audit_verify_refuses_an_invalid_public_key(content: bytes) -> None:
     with pytest.raises(ValueError, match="not public keys"):
         verify(lines(1), key=content)
 
@@ -239,7 +239,7 @@ FORGED = [
 
 @pytest.mark.parametrize(("action", "details"), FORGED)
 @pytest.mark.parametrize("first", [0, 3])
-def test_what_somebody_else_wrote_is_a_finding_whatever_it_says(
+def test_audit_verify_with_the_key_reports_a_forged_line_whatever_it_contains(
     action: str, details: str, first: int
 ) -> None:
     """With the keys and without: who has no key can write lines that chain."""
@@ -256,7 +256,7 @@ def test_what_somebody_else_wrote_is_a_finding_whatever_it_says(
         assert report.intact is (key is None and first == 0 and action != "checkpoint")
 
 
-def test_nesting_without_end_is_no_audit_line() -> None:
+def test_audit_verify_treats_endlessly_nested_json_as_an_invalid_line() -> None:
     deep = b'{"a":' * 5_000 + b"1" + b"}" * 5_000
     report = verify([*lines(5), deep])
     assert "this is not an audit line" in [finding.reason for finding in report.findings]

@@ -26,7 +26,7 @@ def made(admin: object = None, **changes: object) -> Config:
     return validate(values | changes, "f")
 
 
-def test_there_is_none_unless_it_is_asked_for() -> None:
+def test_admin_api_is_off_unless_configured() -> None:
     assert made().admin is None
     assert not made().admin_asks_for_certificates
     asked = made({}).admin
@@ -34,7 +34,7 @@ def test_there_is_none_unless_it_is_asked_for() -> None:
     assert (asked.enabled, asked.bind) == (True, "127.0.0.1:9094")
 
 
-def test_development_has_one() -> None:
+def test_development_profile_enables_the_admin_api() -> None:
     usual = validate(development_settings(Path("data"), ipv6=False), "f", dev=True).admin
     other = validate(development_settings(Path("data"), port=9393, ipv6=False), "f", dev=True).admin
     assert usual is not None
@@ -52,11 +52,13 @@ def test_development_has_one() -> None:
          {"fe80::1", "fd00::1", "admin.example", "broker.example"}),
     ],
 )  # fmt: skip
-def test_its_names(admin: dict[str, object], names: set[str]) -> None:
+def test_admin_api_host_names_are_derived_from_its_configuration(
+    admin: dict[str, object], names: set[str]
+) -> None:
     assert made(admin).admin_names == names
 
 
-def test_its_certificate_is_that_of_the_listeners_or_its_own() -> None:
+def test_admin_api_uses_the_listeners_certificate_or_its_own() -> None:
     own = {"cert_path": "admin.crt", "key_path": "admin.key", "client_auth": "optional", "ca_path": "ca.crt"}
     assert made({}).admin_tls == made().server.tls
     config = made({"tls": own})
@@ -66,7 +68,7 @@ def test_its_certificate_is_that_of_the_listeners_or_its_own() -> None:
     assert not made({"tls": own, "enabled": False}).admin_asks_for_certificates
 
 
-def test_without_a_certificate_only_an_insecure_broker_has_one() -> None:
+def test_admin_api_without_a_certificate_needs_an_insecure_broker() -> None:
     listener = LISTENER | {"protocol": "sasl_plaintext"}
     bare = {"listeners": [listener], "server": {}}
     with pytest.raises(ConfigError, match=r"admin: needs server\.tls or admin\.tls"):
@@ -87,6 +89,6 @@ def test_without_a_certificate_only_an_insecure_broker_has_one() -> None:
         ({"enabled": "perhaps"}, "admin.enabled"),
     ],
 )
-def test_odd_values_are_refused(admin: dict[str, object], key: str) -> None:
+def test_invalid_admin_settings_are_refused(admin: dict[str, object], key: str) -> None:
     with pytest.raises(ConfigError, match=key.replace(".", r"\.")):
         made(admin)

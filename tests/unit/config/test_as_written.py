@@ -51,17 +51,23 @@ def loaded(tmp_path: Path, content: bytes) -> object:
         ("data_dir: /srv/rivven", "data_dir:   '/srv/rivven'   # here"),
     ],
 )
-def test_the_same_configuration(tmp_path: Path, clean: str, written: str) -> None:
+def test_equivalent_spellings_of_a_config_file_load_the_same_configuration(
+    tmp_path: Path, clean: str, written: str
+) -> None:
     expected = loaded(tmp_path, CLEAN.encode())
     assert loaded(tmp_path, CLEAN.replace(clean, written).encode()) == expected
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_the_same_configuration_in_another_encoding(tmp_path: Path, encoding: str) -> None:
+def test_config_file_in_a_supported_other_encoding_loads_the_same_configuration(
+    tmp_path: Path, encoding: str
+) -> None:
     assert loaded(tmp_path, CLEAN.encode(encoding)) == loaded(tmp_path, CLEAN.encode())
 
 
-def test_a_tilde_is_the_home_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tilde_in_a_config_path_means_the_home_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("HOME", str(tmp_path / "ann"))
     config = loaded(tmp_path, CLEAN.replace("/srv/rivven", "~/data").encode())
     assert config.data_dir == tmp_path / "ann/data"
@@ -79,12 +85,14 @@ def test_a_tilde_is_the_home_directory(tmp_path: Path, monkeypatch: pytest.Monke
         ("104857600", "7d", "log.segment.bytes: '7d' is not a whole number"),
     ],
 )
-def test_what_has_no_meaning_is_refused(tmp_path: Path, clean: str, written: str, reason: str) -> None:
+def test_meaningless_spellings_in_a_config_file_are_refused(
+    tmp_path: Path, clean: str, written: str, reason: str
+) -> None:
     with pytest.raises(ConfigError, match=reason):
         loaded(tmp_path, CLEAN.replace(clean, written).encode())
 
 
-def test_another_encoding_is_refused_with_its_line(tmp_path: Path) -> None:
+def test_config_file_in_an_unsupported_encoding_is_refused_with_its_line(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="line 9: is not UTF-8"):
         loaded(tmp_path, CLEAN.encode() + "# für alle\n".encode("latin-1"))
     with pytest.raises(YamlProblem, match="UTF-16"):
@@ -109,13 +117,13 @@ def test_another_encoding_is_refused_with_its_line(tmp_path: Path) -> None:
         ("a: 1\n---\nb: 2\n", "line 2 column 1: a second document"),
     ],
 )
-def test_a_slip_is_named_as_its_writer_sees_it(text: str, reason: str) -> None:
+def test_typo_in_a_config_file_is_reported_as_its_writer_sees_it(text: str, reason: str) -> None:
     with pytest.raises(YamlProblem) as refused:
         parse_mapping(text.encode())
     assert str(refused.value).startswith(reason)
 
 
-def test_kafkas_own_settings_are_answered_with_what_to_do_each(tmp_path: Path) -> None:
+def test_each_kafka_setting_in_a_config_file_gets_advice_on_what_to_do(tmp_path: Path) -> None:
     text = CLEAN.replace("broker: {", "broker: {log.dirs: /var, offsets.topic.replication.factor: 1, ")
     with pytest.raises(ConfigError) as refused:
         loaded(tmp_path, text.encode())
@@ -124,25 +132,25 @@ def test_kafkas_own_settings_are_answered_with_what_to_do_each(tmp_path: Path) -
     assert "broker.offsets.topic.replication.factor" in second and "leave it out" in second
 
 
-def test_typing_errors_are_still_guessed() -> None:
+def test_misspelt_config_keys_get_a_suggestion() -> None:
     assert "num.partitions?" in instead_of("num.partition")
     assert instead_of("colour") == "no such broker setting"
 
 
-def test_amounts() -> None:
+def test_config_durations_and_sizes_with_units_become_plain_numbers() -> None:
     assert plain_amount("a_secs", "1.5h") == "5400"
     assert plain_amount("retention.ms", "2 weeks") == "1209600000"
     assert plain_amount("segment.bytes", "1k") == "1024"
     assert plain_amount("name", "7d") == "7d", "a name is a name"
 
 
-def test_a_hash_on_lines_of_its_own() -> None:
+def test_password_hash_may_be_quoted_or_a_yaml_block() -> None:
     made = "$scram-sha-256$4096$" + "$".join(b64encode(bytes(32)).decode() for _ in range(3))
     for written in (made, f" '{made} '", f"|\n    {made}\n"):
         assert parse_users(f"users:\n  ann:\n   password_hash: {written}".encode(), "u")["ann"].verifiers
 
 
-def test_names_keep_their_spelling() -> None:
+def test_names_in_a_config_file_keep_their_spelling() -> None:
     users = parse_users(
         b"users:\n  00123: {groups: [no, 1.10], enabled: no}\n  0x1F: {}\n  2024-01-01: {}\n", "u"
     )

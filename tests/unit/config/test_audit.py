@@ -42,7 +42,7 @@ def audit(text: bytes) -> AuditConfig:
     return validate({"listeners": [LISTENER], **parse_yaml(text, "f")}, "f").audit
 
 
-def test_the_examples_of_the_security_document() -> None:
+def test_audit_examples_of_the_security_document_are_valid_configuration() -> None:
     first, second = audit(DOCUMENT), audit(SHIPPING)
     assert (
         first.file_path(Path("data")) == second.file_path(Path("data")) == Path("/var/log/rivven/audit.log")
@@ -55,7 +55,7 @@ def test_the_examples_of_the_security_document() -> None:
     ]
 
 
-def test_nothing_said_is_a_required_file_in_the_data_directory() -> None:
+def test_default_audit_output_is_a_required_file_in_the_data_directory() -> None:
     made = AuditConfig()
     assert (
         made.enabled and [output.type for output in made.outputs] == ["file"] and made.outputs[0].is_required
@@ -63,7 +63,7 @@ def test_nothing_said_is_a_required_file_in_the_data_directory() -> None:
     assert made.file_path(Path("data")) == Path("data/audit/audit.log")
 
 
-def test_without_a_file_output_there_is_no_file() -> None:
+def test_audit_config_without_a_file_output_has_no_log_file() -> None:
     assert audit(b"audit: {output: [{type: topic}]}").file_path(Path("data")) is None
 
 
@@ -90,7 +90,7 @@ def test_without_a_file_output_there_is_no_file() -> None:
         (b"{sink: x}", "audit.sink", "unknown key"),
     ],
 )
-def test_what_makes_no_sense_is_refused(text: bytes, key: str, reason: str) -> None:
+def test_contradictory_audit_settings_are_refused(text: bytes, key: str, reason: str) -> None:
     with pytest.raises(ConfigError) as refused:
         audit(b"audit: " + text)
     (problem,) = refused.value.problems
@@ -98,5 +98,5 @@ def test_what_makes_no_sense_is_refused(text: bytes, key: str, reason: str) -> N
     assert "pw" not in str(problem).split()
 
 
-def test_facilities_have_the_codes_of_the_rfc() -> None:
+def test_syslog_facilities_have_the_codes_of_the_rfc() -> None:
     assert (FACILITIES.index("kern"), FACILITIES.index("authpriv"), FACILITIES.index("local7")) == (0, 10, 23)

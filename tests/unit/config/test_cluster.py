@@ -14,11 +14,11 @@ ALONE = {
 MEMBER = {**ALONE, "RIVVEN_CLUSTER__LISTENER__BIND": "127.0.0.1:9393"}
 
 
-def test_the_secret_alone_makes_no_cluster() -> None:
+def test_cluster_secret_alone_does_not_enable_clustering() -> None:
     assert load(None, {**ALONE, "RIVVEN_CLUSTER_SECRET": "x", "RIVVEN_CLUSTER": "blue"}).cluster is None
 
 
-def test_the_environment_can_give_the_whole_section() -> None:
+def test_cluster_section_can_be_set_entirely_from_the_environment() -> None:
     more = {"RIVVEN_CLUSTER__JOIN": "a:1, b:2", "RIVVEN_CLUSTER__VOTERS": "5", "RIVVEN_CLUSTER_SECRET": "x"}
     cluster = load(None, MEMBER | more).cluster
     assert cluster is not None
@@ -33,7 +33,7 @@ def test_a_rack_may_be_a_number() -> None:
 @pytest.mark.parametrize(
     ("env", "copies"), [(ALONE, 1), (MEMBER, 2), ({**MEMBER, "RIVVEN_BROKER__MIN_INSYNC_REPLICAS": "1"}, 1)]
 )
-def test_a_cluster_wants_two_synced_copies_by_default(env: dict[str, str], copies: int) -> None:
+def test_cluster_defaults_to_two_in_sync_replicas(env: dict[str, str], copies: int) -> None:
     config = load(None, env)
     assert config.broker["min.insync.replicas"] == copies
     assert config.topic_defaults["min.insync.replicas"] == str(copies)
@@ -49,7 +49,9 @@ def test_a_cluster_wants_two_synced_copies_by_default(env: dict[str, str], copie
         ("JOIN", "nowhere", "host:port"),
     ],
 )
-def test_refusals(key: str, value: str, reason: str) -> None:
+def test_invalid_cluster_settings_are_refused_without_quoting_the_secret(
+    key: str, value: str, reason: str
+) -> None:
     with pytest.raises(ConfigError, match=reason) as caught:
         load(None, {**MEMBER, f"RIVVEN_CLUSTER__{key}": value})
     assert "hunter2" not in str(caught.value)

@@ -45,13 +45,13 @@ def generated_files() -> dict[str, str]:
         "docs/reference/metrics.md",
     ],
 )
-def test_generated_files_are_up_to_date(name: str) -> None:
+def test_generated_configuration_docs_are_up_to_date(name: str) -> None:
     pytest.importorskip("rivven_raft", reason="the page of limits reads constants of clusters")
     wanted = generated_files()[name]
     assert (ROOT / name).read_text(encoding="utf-8") == wanted, "run `python tools/write_docs.py`"
 
 
-def test_the_default_file_is_valid_and_says_what_is_default(tmp_path: Path) -> None:
+def test_default_config_file_is_valid_and_shows_the_defaults(tmp_path: Path) -> None:
     path = tmp_path / "rivven.yaml"
     path.write_text(default_file())
     config = load(path, {})
@@ -64,7 +64,7 @@ def test_the_default_file_is_valid_and_says_what_is_default(tmp_path: Path) -> N
     assert config.admin == AdminConfig(), "a section that is there is an Admin API with the defaults"
 
 
-def test_every_commented_key_of_the_default_file_is_accepted(tmp_path: Path) -> None:
+def test_every_commented_key_of_the_default_config_file_is_accepted(tmp_path: Path) -> None:
     lines = default_file().splitlines()
     # A commented key is "# name: value"; a comment is a sentence.
     keys = [re.sub(r"^(\s*)# ([a-z_.]+: .+)$", r"\1\2", line) for line in lines]
@@ -82,7 +82,7 @@ def test_every_commented_key_of_the_default_file_is_accepted(tmp_path: Path) -> 
     assert own <= config.broker_explicit
 
 
-def test_the_page_has_every_key_and_setting() -> None:
+def test_configuration_reference_lists_every_key_and_setting() -> None:
     page = configuration_page()
     for name in (*TOPIC_SETTINGS, *BROKER_SETTINGS):
         assert f"| `{name}` |" in page
@@ -95,7 +95,7 @@ def test_the_page_has_every_key_and_setting() -> None:
         assert f"| `{key}` |" in page
 
 
-def test_default_values_hold_the_three_tables() -> None:
+def test_default_values_include_topic_broker_and_file_settings() -> None:
     values = default_values()
     assert values["topic"]["retention.ms"] == "604800000"
     assert values["broker"]["num.partitions"] == "1"
@@ -104,7 +104,7 @@ def test_default_values_hold_the_three_tables() -> None:
     yaml.safe_dump(values)
 
 
-def test_the_development_file_is_the_development_profile() -> None:
+def test_development_config_file_equals_the_development_profile() -> None:
     path = ROOT / "config" / "development.yaml"
     config = load(path, {})
     profile = load(None, {}, dev=True)
@@ -113,7 +113,7 @@ def test_the_development_file_is_the_development_profile() -> None:
     assert profile.server == config.server
 
 
-def test_the_production_file_is_valid_and_secure() -> None:
+def test_production_config_file_is_valid_and_secure() -> None:
     config = load(ROOT / "config" / "production.yaml", {})
     assert not config.insecure
     assert all(listener.uses_sasl and listener.uses_tls for listener in config.listeners)

@@ -22,7 +22,7 @@ def file(tmp_path: Path) -> Path:
     return path
 
 
-def test_every_kind_of_key_can_be_set(file: Path) -> None:
+def test_every_kind_of_config_key_can_be_set_from_the_environment(file: Path) -> None:
     config = load(
         file,
         {
@@ -56,7 +56,7 @@ def test_every_kind_of_key_can_be_set(file: Path) -> None:
     assert config.insecure
 
 
-def test_without_a_file_the_environment_can_say_it_all() -> None:
+def test_environment_alone_can_configure_the_broker() -> None:
     config = load(
         None,
         {
@@ -80,32 +80,34 @@ def test_without_a_file_the_environment_can_say_it_all() -> None:
         ("RIVVEN_DEV__ON", "no such key: dev"),
     ],
 )
-def test_a_variable_that_names_no_key_is_refused_by_its_name(file: Path, variable: str, reason: str) -> None:
+def test_environment_variable_that_names_no_config_key_is_refused_by_name(
+    file: Path, variable: str, reason: str
+) -> None:
     with pytest.raises(ConfigError, match=f"environment variable {variable}: ({reason})"):
         load(file, {variable: "x"})
 
 
-def test_a_bad_value_names_the_variable_and_the_key(file: Path) -> None:
+def test_bad_environment_value_is_reported_with_the_variable_and_the_key(file: Path) -> None:
     with pytest.raises(ConfigError) as caught:
         load(file, {"RIVVEN_LIMITS__MAX_CONNECTIONS": "many", "RIVVEN_BROKER__NUM_PARTITIONS": "0"})
     message = str(caught.value)
     assert "environment variable RIVVEN_LIMITS__MAX_CONNECTIONS: limits.max_connections: " in message
 
 
-def test_a_bad_kafka_setting_names_the_variable(file: Path) -> None:
+def test_bad_kafka_setting_from_the_environment_names_the_variable(file: Path) -> None:
     with pytest.raises(
         ConfigError, match=r"RIVVEN_BROKER__NUM_PARTITIONS: broker\.num\.partitions: 0 is less"
     ):
         load(file, {"RIVVEN_BROKER__NUM_PARTITIONS": "0"})
 
 
-def test_there_is_an_end_of_variables(file: Path) -> None:
+def test_number_of_configuration_environment_variables_is_limited(file: Path) -> None:
     settings = {f"RIVVEN_BROKER__SETTING_{item}": "x" for item in range(OVERRIDES_MAX)}
     with pytest.raises(ConfigError, match=f"more than {OVERRIDES_MAX} RIVVEN_ variables"):
         load(file, {**settings, "RIVVEN_DATA_DIR": "d"})
 
 
-def test_variables_a_platform_sets_for_a_service_called_rivven_are_left_alone(file: Path) -> None:
+def test_platform_variables_for_a_service_called_rivven_are_ignored(file: Path) -> None:
     platform = {
         "RIVVEN_SERVICE_HOST": "10.0.0.1",
         "RIVVEN_PORT_9092_TCP": "tcp://10.0.0.1:9092",

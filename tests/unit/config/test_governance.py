@@ -22,6 +22,6 @@ WARN = {"type": "warn", "severity": "high"}
         ([WARN | {"type": "drop"}], [{"name": "ssn"}], "'warn', 'mask' or 'reject'"),
     ],
 )
-def test_what_cannot_run_is_an_error(actions, patterns, why):
+def test_unusable_pii_detection_configuration_is_refused(actions, patterns, why):
     with pytest.raises(ValidationError, match=why):
         PiiDetectionConfig.model_validate({"enabled": True, "actions": actions, "patterns": patterns})

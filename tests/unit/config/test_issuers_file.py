@@ -18,13 +18,13 @@ def written(tmp_path: Path, text: str) -> Path:
     return path
 
 
-def test_issuers_are_read(tmp_path: Path) -> None:
+def test_issuers_file_is_parsed_into_issuers(tmp_path: Path) -> None:
     [one] = read_issuers(written(tmp_path, GOOD))
     assert (one.issuer, one.audiences) == ("https://a.example", ["rivven"])
 
 
 @pytest.mark.parametrize("text", ["", "# nothing\n", "issuers: []\n", "issuers:\n  # - issuer: x\n"])
-def test_a_file_may_hold_none(tmp_path: Path, text: str) -> None:
+def test_issuers_file_may_be_empty(tmp_path: Path, text: str) -> None:
     assert read_issuers(written(tmp_path, text)) == []
 
 
@@ -41,13 +41,13 @@ def test_a_file_may_hold_none(tmp_path: Path, text: str) -> None:
         ("issuers: [", "line "),
     ],
 )
-def test_a_refusal_names_file_key_and_reason(tmp_path: Path, text: str, reason: str) -> None:
+def test_issuers_file_error_names_file_key_and_reason(tmp_path: Path, text: str, reason: str) -> None:
     with pytest.raises(ConfigError) as caught:
         read_issuers(written(tmp_path, text))
     assert "issuers.yaml: " in str(caught.value)
     assert reason in str(caught.value)
 
 
-def test_a_file_that_is_not_there(tmp_path: Path) -> None:
+def test_missing_issuers_file_is_reported(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="No such file"):
         read_issuers(tmp_path / "none.yaml")

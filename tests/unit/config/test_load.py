@@ -34,7 +34,7 @@ def refusal(tmp_path: Path, text: str, env: dict[str, str] | None = None) -> str
     return str(caught.value)
 
 
-def test_a_small_file_gets_defaults(tmp_path: Path) -> None:
+def test_minimal_config_file_gets_defaults(tmp_path: Path) -> None:
     config = loaded(tmp_path, GOOD)
     assert not config.insecure
     assert config.listeners[0].sasl == ["SCRAM-SHA-256", "SCRAM-SHA-512"]
@@ -45,7 +45,7 @@ def test_a_small_file_gets_defaults(tmp_path: Path) -> None:
     assert not config.dev
 
 
-def test_tls_that_is_switched_on_must_be_used(tmp_path: Path) -> None:
+def test_enabled_tls_must_be_used_by_a_listener(tmp_path: Path) -> None:
     text = GOOD.replace("cert_path", "enabled: true, cert_path")
     assert loaded(tmp_path, text.replace("sasl_ssl", "tls")).listeners[0].protocol == "sasl_ssl"
     assert "server.tls.enabled: has no effect" in refusal(
@@ -53,7 +53,7 @@ def test_tls_that_is_switched_on_must_be_used(tmp_path: Path) -> None:
     )
 
 
-def test_required_certificates_are_authentication(tmp_path: Path) -> None:
+def test_required_client_certificates_count_as_authentication(tmp_path: Path) -> None:
     config = loaded(tmp_path, CLIENTS.replace("sasl_ssl", "ssl"))
     [listener] = config.listeners
     assert config.authenticates(listener)
@@ -152,7 +152,7 @@ def test_required_certificates_are_authentication(tmp_path: Path) -> None:
         ),
     ],
 )
-def test_a_refusal_names_file_key_and_reason(tmp_path: Path, text: str, key: str, reason: str) -> None:
+def test_config_error_names_file_key_and_reason(tmp_path: Path, text: str, key: str, reason: str) -> None:
     message = refusal(tmp_path, text)
     first = next(line for line in message.splitlines() if f"rivven.yaml: {key}" in line)
     assert reason in first
@@ -179,7 +179,7 @@ def test_text_that_is_not_plain_yaml_is_refused_with_its_place(
 
 
 @given(st.binary(max_size=200))
-def test_random_bytes_are_a_mapping_or_a_config_error(text: bytes) -> None:
+def test_random_bytes_as_config_give_a_mapping_or_a_config_error(text: bytes) -> None:
     try:
         assert isinstance(parse_yaml(text, "x"), dict)
     except ConfigError as error:
@@ -195,22 +195,22 @@ def test_random_bytes_are_a_mapping_or_a_config_error(text: bytes) -> None:
         max_leaves=10,
     )
 )
-def test_random_values_are_accepted_or_refused_with_a_key(value: object) -> None:
+def test_random_config_values_are_accepted_or_refused_with_their_key(value: object) -> None:
     with pytest.raises(ConfigError):
         validate({"listeners": value, "limits": value, "broker": value}, "x")
 
 
-def test_a_missing_or_huge_file_is_one_line(tmp_path: Path) -> None:
+def test_missing_or_huge_config_file_gives_a_one_line_error(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match=r"missing\.yaml: No such file or directory"):
         load(tmp_path / "missing.yaml", {})
     assert "larger than" in refusal(tmp_path, "#" * 1_100_000)
 
 
-def test_several_problems_are_told_at_once(tmp_path: Path) -> None:
+def test_several_config_problems_are_reported_at_once(tmp_path: Path) -> None:
     assert len(refusal(tmp_path, GOOD + "a: 1\nb: 2\n").splitlines()) == 2
 
 
-def test_kafka_names_reach_broker_values_and_topic_defaults(tmp_path: Path) -> None:
+def test_kafka_setting_names_in_the_config_set_broker_values_and_topic_defaults(tmp_path: Path) -> None:
     config = loaded(
         tmp_path,
         GOOD + "broker: {log.retention.hours: 2, log.cleanup.policy: [compact, delete], "
@@ -233,7 +233,7 @@ def test_kafka_names_reach_broker_values_and_topic_defaults(tmp_path: Path) -> N
     }
 
 
-def test_insecure_allows_what_is_refused_otherwise(tmp_path: Path) -> None:
+def test_insecure_setting_allows_configurations_that_are_otherwise_refused(tmp_path: Path) -> None:
     config = loaded(
         tmp_path,
         "insecure: true\nlisteners: [{name: open, bind: '10.0.0.1:9092', protocol: plaintext}]\n"
@@ -252,14 +252,14 @@ def test_a_password_in_the_clear_is_accepted_on_loopback_only(tmp_path: Path) ->
     ("text", "host", "port"),
     [("h:0", "h", 0), ("[::1]:65535", "::1", 65535), ("10.0.0.1:9092", "10.0.0.1", 9092)],
 )
-def test_addresses_parse_and_print(text: str, host: str, port: int) -> None:
+def test_configured_addresses_are_parsed_and_printed(text: str, host: str, port: int) -> None:
     address = parse_address(text)
     assert address == (host, port)
     assert str(address) == text
 
 
 @pytest.mark.parametrize("text", ["", ":1", "h", "h:", "h:x", "h:٣", "[h]:1", "::1:9092", "h:65536", "h:-1"])
-def test_bad_addresses_are_refused(text: str) -> None:
+def test_invalid_configured_addresses_are_refused(text: str) -> None:
     with pytest.raises(ValueError, match=r".+"):
         parse_address(text)
 
@@ -274,7 +274,7 @@ def test_the_development_profile_needs_no_file(tmp_path: Path) -> None:
     assert config.broker["offsets.topic.num.partitions"] == 1
 
 
-def test_a_file_replaces_parts_of_the_development_profile(tmp_path: Path) -> None:
+def test_config_file_overrides_parts_of_the_development_profile(tmp_path: Path) -> None:
     path = written(tmp_path, "logging: {format: json}\ndata_dir: elsewhere\n")
     config = load(path, {}, dev=True)
     assert config.logging.format == "json"
@@ -287,7 +287,7 @@ def test_another_data_directory_moves_the_files_of_the_development_profile() -> 
     assert str(config.tls_of(config.listeners[0]).cert_path) == "elsewhere/dev/server.crt"  # type: ignore[union-attr]
 
 
-def test_another_development_port_is_that_of_every_listener() -> None:
+def test_changed_development_port_applies_to_every_listener() -> None:
     config = load(None, {}, dev=True, dev_port=9192)
     assert {listener.bind.rpartition(":")[2] for listener in config.listeners} == {"9192"}
     assert config.metrics.bind == "127.0.0.1:0", "the usual one is taken when two servers run"

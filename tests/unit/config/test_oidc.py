@@ -20,7 +20,7 @@ def issuer(name: str, **keys: Any) -> OidcIssuerConfig:
     return OidcIssuerConfig.model_validate({"issuer": name, "audiences": ["rivven"], **keys})
 
 
-def test_the_defaults_are_the_strict_ones() -> None:
+def test_oidc_settings_default_to_the_strict_values() -> None:
     one = configured(ISSUER)
     assert one.algorithms == ["RS256", "ES256"]
     assert one.principal_claim == "sub"
@@ -60,7 +60,7 @@ def test_the_defaults_are_the_strict_ones() -> None:
         ({"audience": "x"}, "audience", "did you mean audiences?"),
     ],
 )
-def test_a_refusal_names_key_and_reason(keys: dict[str, Any], key: str, reason: str) -> None:
+def test_oidc_config_error_names_key_and_reason(keys: dict[str, Any], key: str, reason: str) -> None:
     with pytest.raises(ConfigError) as caught:
         configured(ISSUER | keys)
     [problem] = caught.value.problems
@@ -83,11 +83,11 @@ def test_a_refusal_names_key_and_reason(keys: dict[str, Any], key: str, reason: 
         ("//a.example", True, False),
     ],
 )
-def test_keys_come_over_https_only(url: str, insecure: bool, fine: bool) -> None:
+def test_oidc_key_urls_must_be_https(url: str, insecure: bool, fine: bool) -> None:
     assert (url_problem(url, insecure) is None) == fine
 
 
-def test_issuers_together() -> None:
+def test_several_oidc_issuers_need_distinct_prefixes_and_https() -> None:
     one, two = issuer("https://a.example", prefix="a-"), issuer("https://b.example", prefix="b-")
     assert issuers_problem([], False) is None
     assert issuers_problem([issuer("https://a.example")], False) is None
@@ -100,7 +100,7 @@ def test_issuers_together() -> None:
     assert "must be https" in str(issuers_problem([issuer("http://a.example")], False))
 
 
-def test_group_prefixes_together() -> None:
+def test_several_oidc_issuers_with_groups_need_group_prefixes() -> None:
     """Groups have a namespace of their own; issuers without groups need none."""
     one = issuer("https://a.example", prefix="a-", groups_claim="groups", group_prefix="")
     two = issuer("https://b.example", prefix="b-", groups_claim="groups")
@@ -109,7 +109,7 @@ def test_group_prefixes_together() -> None:
 
 
 @pytest.mark.parametrize(("first", "second"), [("a-", "a-"), ("a-", "a-b-"), ("a-b-", "a-")])
-def test_prefixes_that_could_be_mistaken(first: str, second: str) -> None:
+def test_oidc_prefixes_that_could_be_confused_are_refused(first: str, second: str) -> None:
     assert "can be mistaken" in str(prefixes_problem({"one": first, "two": second}, "prefix"))
     assert prefixes_problem({"one": first}, "prefix") is None
 
@@ -140,7 +140,7 @@ BY_CERTIFICATE = LISTENER | {
         {"admin": {}, "server": {"tls": ASKING}},
     ],
 )
-def test_certificates_that_name_users_are_another_source(asking: dict[str, Any]) -> None:
+def test_oidc_prefixes_must_differ_from_that_of_certificate_names(asking: dict[str, Any]) -> None:
     def given(issuer_prefix: str, prefix: str) -> dict[str, Any]:
         oidc = {"issuers": [ISSUER | {"prefix": issuer_prefix}]}
         return BASE | {"auth": {"oidc": oidc, "mtls_mapping": {"prefix": prefix}}} | asking
@@ -151,14 +151,14 @@ def test_certificates_that_name_users_are_another_source(asking: dict[str, Any])
     assert validate(given("a-", "x-"), "test").other_name_sources == {"auth.mtls_mapping": "x-"}
 
 
-def test_certificates_that_name_nobody_are_none() -> None:
+def test_certificates_that_name_no_user_need_no_prefix_beside_oidc() -> None:
     """Under SASL, without an Admin API, or with one that is off."""
     config = BASE | {"server": {"tls": ASKING}, "auth": {"oidc": {"issuers": [ISSUER]}}}
     for admin in (None, {"enabled": False}, {"tls": TLS}):
         assert validate(config | {"admin": admin}, "test").other_name_sources == {}
 
 
-def test_issuers_whose_tokens_nobody_could_show_are_a_mistake() -> None:
+def test_oidc_issuers_are_refused_if_nothing_accepts_their_tokens() -> None:
     scram = {"listeners": [LISTENER | {"sasl": ["SCRAM-SHA-256"]}]}
     for oidc in ({"issuers": [ISSUER]}, {"issuers_file": "issuers.yaml"}):
         config = BASE | scram | {"auth": {"oidc": oidc}}
@@ -175,7 +175,7 @@ def test_issuers_whose_tokens_nobody_could_show_are_a_mistake() -> None:
 
 
 @pytest.mark.parametrize("auth", [{"mtls": {"denied": ["serial:1"]}}, {"mtls_mapping": {"type": "san_uri"}}])
-def test_settings_for_certificates_nobody_asks_for_are_a_mistake(auth: dict[str, Any]) -> None:
+def test_mtls_settings_are_refused_if_no_listener_asks_for_certificates(auth: dict[str, Any]) -> None:
     with pytest.raises(ConfigError, match=rf"auth\.{next(iter(auth))}: has no effect"):
         validate(BASE | {"auth": auth}, "test")
     validate(BASE | {"auth": auth, "server": {"tls": ASKING}}, "test")

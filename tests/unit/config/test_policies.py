@@ -30,7 +30,7 @@ def authorization(**section: Any) -> Any:
         ({"authorizers": ["cedar"], "cedar": {**DIRECTORY, "policydir": "x"}}, "did you mean policy_dir?"),
     ],
 )
-def test_refusals(section: dict[str, Any], reason: str) -> None:
+def test_contradictory_authorization_settings_are_refused(section: dict[str, Any], reason: str) -> None:
     with pytest.raises(ConfigError) as refused:
         authorization(**section)
     assert reason in str(refused.value)
@@ -48,16 +48,16 @@ def test_refusals(section: dict[str, Any], reason: str) -> None:
         ({"authorizers": ["cedar"], "cedar": DIRECTORY}, True),
     ],
 )
-def test_a_candidate_is_there_when_something_of_it_is_given(shadow: dict[str, Any], given: bool) -> None:
+def test_shadow_authorizer_is_enabled_by_any_of_its_settings(shadow: dict[str, Any], given: bool) -> None:
     assert authorization(shadow=shadow).shadow.given is given
 
 
-def test_a_candidate_may_use_policies_that_decide_or_that_are_only_tried() -> None:
+def test_shadow_authorizer_may_use_live_policies_or_ones_that_are_only_tried() -> None:
     both = authorization(authorizers=["acl", "cedar"], cedar=DIRECTORY, shadow={"authorizers": ["cedar"]})
     assert both.shadow.cedar.policy_dir is None
     tried = authorization(cedar=DIRECTORY, shadow={"authorizers": ["cedar"]})
     assert str(tried.cedar.policy_dir) == "/etc/rivven/policies"
 
 
-def test_super_users_of_a_candidate_are_spelled_as_kafka_does() -> None:
+def test_super_users_of_the_shadow_authorizer_use_kafkas_spelling() -> None:
     assert authorization(shadow={"super_users": ["user:a"]}).shadow.super_users == ["User:a"]

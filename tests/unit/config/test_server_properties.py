@@ -56,7 +56,7 @@ ADVICE = {
 }
 
 
-def test_check_has_fitting_advice_for_each(tmp_path, capsys):
+def test_config_check_has_fitting_advice_for_each_kafka_setting(tmp_path, capsys):
     wanted = {name: advice for advice, names in ADVICE.items() for name in names.split()}
     file = tmp_path / "rivven.yaml"
     file.write_text("broker:\n" + "".join(f"  {name}: 1\n" for name in wanted))
@@ -65,7 +65,7 @@ def test_check_has_fitting_advice_for_each(tmp_path, capsys):
     assert {name: said.get(name) for name, advice in wanted.items() if advice not in said.get(name, "")} == {}
 
 
-def test_check_goes_through_a_file_of_kafka(tmp_path, capsys):
+def test_config_check_reads_a_kafka_server_properties_file(tmp_path, capsys):
     file = tmp_path / "server.properties"
     file.write_text("# Server basics\nlog.dirs=/var/kafka\nnum.partitions=3\nssl.key.password=canary\n")
     assert run(["config", "check", str(file)]) == 3
@@ -75,13 +75,13 @@ def test_check_goes_through_a_file_of_kafka(tmp_path, capsys):
     assert "canary" not in said
 
 
-def test_advice_names_only_keys_that_exist():
+def test_advice_for_kafka_settings_names_only_keys_that_exist():
     keys = set(re.findall(r"(\w+):", default_file()))
     named = {key for advice in _INSTEAD for key in re.findall(r"(\w+):(?: |$)", advice)}
     assert named - keys == set()
 
 
 @pytest.mark.parametrize("name", ["log.cleaner.backoff.ms", "replica.lag.time.max.ms", "max.connections"])
-def test_a_slip_in_a_name_that_counts_here_is_not_sent_away(name):
+def test_typo_in_a_supported_kafka_setting_gets_a_suggestion(name):
     assert name in BROKER_SETTINGS
     assert f"did you mean {name}?" in instead_of(name[:-1])

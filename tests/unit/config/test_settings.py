@@ -21,7 +21,7 @@ EVERY_SETTING = [*TOPIC_SETTINGS.values(), *BROKER_SETTINGS.values()]
 
 
 @pytest.mark.parametrize("setting", EVERY_SETTING, ids=lambda s: s.name)
-def test_every_default_is_valid_and_survives_its_own_text(setting: Setting) -> None:
+def test_every_setting_default_is_valid_and_round_trips_through_text(setting: Setting) -> None:
     text = setting.format(setting.default)
     if text is None:
         assert setting.default is None
@@ -31,7 +31,7 @@ def test_every_default_is_valid_and_survives_its_own_text(setting: Setting) -> N
 
 
 @given(st.text(max_size=40))
-def test_parsing_random_text_gives_a_value_in_bounds_or_a_value_error(text: str) -> None:
+def test_parsing_random_text_as_a_setting_gives_a_valid_value_or_a_value_error(text: str) -> None:
     for setting in EVERY_SETTING:
         try:
             value = setting.parse(text)
@@ -65,14 +65,14 @@ def test_parsing_random_text_gives_a_value_in_bounds_or_a_value_error(text: str)
         ("preallocate", "yes", "neither true nor false"),
     ],
 )
-def test_a_bad_value_is_refused_with_its_reason(name: str, text: str, reason: str) -> None:
+def test_bad_setting_value_is_refused_with_its_reason(name: str, text: str, reason: str) -> None:
     with pytest.raises(ValueError, match=reason):
         TOPIC_SETTINGS[name].parse(text)
     with pytest.raises(SettingError, match=name):
         topic_config({name: text})
 
 
-def test_the_value_object_has_exactly_the_settings_of_the_table_and_their_defaults() -> None:
+def test_topic_config_object_has_exactly_the_declared_settings_and_defaults() -> None:
     fields = {name.replace(".", "_") for name in TOPIC_SETTINGS}
     assert set(TopicConfig.__dataclass_fields__) == fields
     assert topic_config({}) == TopicConfig()
@@ -83,7 +83,7 @@ def test_a_topic_setting_wins_over_the_brokers_default() -> None:
     assert (config.retention_ms, config.segment_ms) == (5, 7)
 
 
-def test_equal_configurations_are_one_object() -> None:
+def test_equal_topic_configurations_share_one_object() -> None:
     assert topic_config({"retention.ms": "77"}) is topic_config({"retention.ms": "77"})
 
 
@@ -139,7 +139,7 @@ def test_an_unknown_or_bad_broker_setting_is_refused() -> None:
         parse_broker_settings({"num.partitions": "0"})
 
 
-def test_bounds_are_told_in_words() -> None:
+def test_setting_bounds_are_described_in_words() -> None:
     assert TOPIC_SETTINGS["min.cleanable.dirty.ratio"].bounds == "0 to 1"
     assert TOPIC_SETTINGS["retention.ms"].bounds == "at least -1"
     assert TOPIC_SETTINGS["cleanup.policy"].bounds == "any of compact, delete"
@@ -147,7 +147,7 @@ def test_bounds_are_told_in_words() -> None:
 
 
 @pytest.mark.parametrize("text", ["x" * 2_049, "two\nlines", "nul\0"])
-def test_a_text_is_bounded_and_printable(text: str) -> None:
+def test_text_setting_must_be_short_and_printable(text: str) -> None:
     with pytest.raises(ValueError, match="characters"):
         TOPIC_SETTINGS["encryption.key"].parse(text)
     assert TOPIC_SETTINGS["encryption.key"].parse("arn:aws:kms:eu:1:key/2") == "arn:aws:kms:eu:1:key/2"

@@ -13,7 +13,7 @@ def configured(console=True, **changed):
     return validate(BASE | {"auth": {"oidc": {"issuers": [ISSUER]}}, "admin": admin}, "test").admin.sso
 
 
-def test_a_client_is_public_unless_it_has_a_secret():
+def test_sso_client_is_public_unless_it_has_a_secret():
     assert configured().client_secret is None
 
 
@@ -29,6 +29,6 @@ def test_a_client_is_public_unless_it_has_a_secret():
         ({"console": False}, "needs the console"),
     ],
 )
-def test_what_cannot_work_is_refused(changed, problem):
+def test_unusable_sso_settings_are_refused(changed, problem):
     with pytest.raises(ConfigError, match=problem):
         configured(**changed)

@@ -31,13 +31,13 @@ def encryption(section: object, data_dir: str = "data") -> EncryptionConfig:
     return validate(content, "f").storage.encryption
 
 
-def test_the_example_of_the_security_document() -> None:
+def test_storage_example_of_the_security_document_is_valid_configuration() -> None:
     found = validate({"listeners": [LISTENER], **parse_yaml(DOCUMENT, "f")}, "f").storage.encryption
     assert found.enabled and found.key_rotation_days == 90
     assert (found.kms.key_id, found.kms.region) == ("alias/rivven-data-key", "us-east-1")
 
 
-def test_nothing_said_is_off_with_keys_in_a_file() -> None:
+def test_encryption_defaults_to_off_with_keys_in_a_file() -> None:
     found = validate({"listeners": [LISTENER]}, "f").storage.encryption
     assert not found.enabled and found.key_source == "file"
 
@@ -46,11 +46,11 @@ def test_nothing_said_is_off_with_keys_in_a_file() -> None:
     ("data_dir", "keys"),
     [("data", "data-keys"), ("/var/lib/rivven", "/var/lib/rivven-keys"), ("a/b/", "a/b-keys")],
 )
-def test_the_key_store_is_beside_the_data(data_dir: str, keys: str) -> None:
+def test_key_store_defaults_to_a_directory_beside_the_data(data_dir: str, keys: str) -> None:
     assert encryption({}).key_directory_of(Path(data_dir)) == Path(keys)
 
 
-def test_the_key_store_of_the_working_directory_is_beside_it(
+def test_key_store_is_beside_the_working_directory_if_that_holds_the_data(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "here").mkdir()
@@ -88,7 +88,7 @@ def test_the_key_store_of_the_working_directory_is_beside_it(
         ({"algorithm": "des"}, "algorithm"),
     ],
 )
-def test_contradictions_are_refused_by_name(section: dict[str, object], reason: str) -> None:
+def test_contradictory_storage_settings_are_refused_by_name(section: dict[str, object], reason: str) -> None:
     with pytest.raises(ConfigError) as refused:
         encryption(section)
     text = str(refused.value)
@@ -96,7 +96,7 @@ def test_contradictions_are_refused_by_name(section: dict[str, object], reason: 
     assert "hunter2" not in text and "u:p" not in text
 
 
-def test_an_installed_provider_has_options() -> None:
+def test_custom_key_provider_accepts_options() -> None:
     found = encryption({"key_source": "hsm", "options": {"slot": "1"}})
     assert found.options == {"slot": "1"}
 
@@ -106,7 +106,7 @@ def remote(**section):
     return validate({"listeners": [LISTENER], "storage": storage}, "f").storage.remote
 
 
-def test_a_bucket_as_people_write_it():
+def test_bucket_settings_accept_common_spellings_of_prefix_interval_and_size():
     assert [remote(prefix=text).prefix for text in ("", "prod", "a/b.1/")] == ["", "prod/", "a/b.1/"]
     assert [remote(backup_interval=each).backup_interval for each in (5, "10m", "500ms")] == [5, 600, 0.5]
     assert remote(cache_bytes="1GiB").cache_bytes == 1 << 30
@@ -128,7 +128,7 @@ def test_a_bucket_as_people_write_it():
         ({"buckets": "logs"}, "buckets"),
     ],
 )
-def test_a_faulty_bucket_is_refused_without_quoting_a_secret(section, reason):
+def test_invalid_bucket_settings_are_refused_without_quoting_a_secret(section, reason):
     with pytest.raises(ConfigError, match=reason) as failed:
         remote(**section)
     assert "hunter2" not in str(failed.value)

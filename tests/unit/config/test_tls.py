@@ -17,7 +17,7 @@ def refusal(**keys: object) -> str:
     return str(refused.value)
 
 
-def test_what_goes_together() -> None:
+def test_tls_settings_that_depend_on_each_other_must_be_set_together() -> None:
     assert "go together" in refusal(client_auth="required")
     assert "go together" in refusal(ca_path="ca.crt")
     assert "crl_path has no meaning" in refusal(crl_path="crl.pem")
@@ -25,7 +25,7 @@ def test_what_goes_together() -> None:
     TlsConfig.model_validate({**PAIR, **MTLS, "crl_path": "crl.pem", "crl_expired": "allow"})
 
 
-def test_only_sound_suites_can_be_chosen() -> None:
+def test_only_secure_cipher_suites_can_be_configured() -> None:
     assert "is none of" in refusal(ciphers=["ECDHE-RSA-AES256-SHA384"])
     assert "is none of" in refusal(ciphers=["AES256-GCM-SHA384"])
     assert "min_version refuses" in refusal(ciphers=[CIPHERS_TLS_1_2[0]], min_version="1.3")
@@ -33,11 +33,11 @@ def test_only_sound_suites_can_be_chosen() -> None:
 
 
 @pytest.mark.parametrize("name", ["Kafka.example", "a b", "", "*", "a.*.example"])
-def test_names_are_host_names_in_lower_case(name: str) -> None:
+def test_sni_names_must_be_lower_case_host_names(name: str) -> None:
     assert "is no host name" in refusal(sni={name: PAIR})
 
 
-def test_names_and_further_pairs() -> None:
+def test_tls_section_accepts_sni_names_and_up_to_three_extra_certificates() -> None:
     tls = TlsConfig.model_validate({**PAIR, "sni": {"*.example": PAIR}, "certificates": [PAIR]})
     assert str(tls.sni["*.example"].cert_path) == "a.crt"
     assert "Extra inputs" in refusal(certificates=[{**PAIR, "ca_path": "x"}])

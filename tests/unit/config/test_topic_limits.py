@@ -14,6 +14,6 @@ from rivven.config.tenants import TenantsConfig
         ({"retention.ms": {"min": 2, "max": 1}}, "max is below min"),
     ],
 )
-def test_a_bound_that_cannot_apply_is_refused(limits, reason):
+def test_tenant_topic_limit_that_cannot_apply_is_refused(limits, reason):
     with pytest.raises(ValidationError, match=reason):
         TenantsConfig(topic_limits=limits)

@@ -47,9 +47,9 @@ def reasons(given):
         ({"name": "a", "labels": "x"}, ("labels",), "must be a mapping of keys to values"),
     ],
 )
-def test_both_libraries_give_one_reason(given, path, reason):
+def test_both_validation_libraries_give_the_same_error_reason(given, path, reason):
     assert reasons(given) == {(path, reason)}
 
 
-def test_a_wrong_choice_is_not_repeated():
+def test_validation_error_for_a_wrong_choice_does_not_quote_the_value():
     assert "hunter2" not in str(reasons({"name": "a", "kind": "hunter2"}))

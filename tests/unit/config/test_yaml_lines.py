@@ -16,7 +16,7 @@ users:
 """
 
 
-def test_keys_and_entries_have_the_line_they_start_on() -> None:
+def test_yaml_keys_and_entries_map_to_the_line_that_they_start_on() -> None:
     assert lines_of(TEXT) == {
         ("users",): 2,
         ("users", "alice"): 3,
@@ -30,5 +30,5 @@ def test_keys_and_entries_have_the_line_they_start_on() -> None:
     }
 
 
-def test_an_empty_text_has_none() -> None:
+def test_empty_yaml_has_no_key_lines() -> None:
     assert lines_of(b"") == {}

@@ -55,7 +55,9 @@ async def ask(
     return int(lines[0].split()[1]), headers, body
 
 
-async def test_the_routes_answer(served: tuple[Broker, Metrics, Address]) -> None:
+async def test_metrics_server_serves_metrics_health_and_readiness(
+    served: tuple[Broker, Metrics, Address],
+) -> None:
     broker, metrics, address = served
     assert address.port != 0
     metrics.answered(0, 0.0004)
@@ -119,7 +121,9 @@ async def test_metrics_are_text_unless_openmetrics_is_asked_for(
     assert "rivven_request_seconds" in {family.name for family in parse(body.decode())}
 
 
-async def test_other_pages_and_methods_are_refused(served: tuple[Broker, Metrics, Address]) -> None:
+async def test_metrics_server_refuses_other_paths_and_methods(
+    served: tuple[Broker, Metrics, Address],
+) -> None:
     _, _, address = served
     assert (await ask(address, "/"))[0] == 404
     status, headers, _ = await ask(address, "/metrics", "POST")
@@ -129,7 +133,9 @@ async def test_other_pages_and_methods_are_refused(served: tuple[Broker, Metrics
     assert int(headers["content-length"]) > 0
 
 
-async def test_a_taken_port_is_an_os_error(served: tuple[Broker, Metrics, Address]) -> None:
+async def test_metrics_server_raises_os_error_for_a_taken_port(
+    served: tuple[Broker, Metrics, Address],
+) -> None:
     _, _, address = served
     other = MetricsServer(str(address), Metrics(), dict, lambda: True)
     with pytest.raises(OSError, match="in use"):
@@ -137,7 +143,7 @@ async def test_a_taken_port_is_an_os_error(served: tuple[Broker, Metrics, Addres
     await other.stop()
 
 
-async def test_the_address_is_known_before_serving() -> None:
+async def test_metrics_server_knows_its_address_before_serving() -> None:
     server = MetricsServer("127.0.0.1:0", Metrics(), dict, lambda: True)
     address = server.bind()
     assert address.port != 0
@@ -146,7 +152,7 @@ async def test_the_address_is_known_before_serving() -> None:
     await server.stop()
 
 
-async def test_an_open_connection_does_not_delay_the_end() -> None:
+async def test_open_connection_does_not_delay_the_metrics_servers_shutdown() -> None:
     server = MetricsServer("127.0.0.1:0", Metrics(), dict, lambda: True)
     address = await server.start()
     _reader, writer = await asyncio.open_connection(*address)
@@ -156,7 +162,7 @@ async def test_an_open_connection_does_not_delay_the_end() -> None:
     writer.close()
 
 
-async def test_connections_without_a_request_neither_add_up_nor_keep_others_out(
+async def test_silent_metrics_connections_neither_accumulate_nor_lock_others_out(
     served: tuple[Broker, Metrics, Address],
 ) -> None:
     """Each would hold one of the broker's descriptors for as long as it likes."""
@@ -177,7 +183,7 @@ async def test_connections_without_a_request_neither_add_up_nor_keep_others_out(
         writer.close()
 
 
-def test_the_library_is_imported_at_the_first_scrape():
+def test_metrics_library_is_imported_only_at_the_first_scrape():
     program = """
 import asyncio, sys, urllib.request
 from rivven.http.metrics_server import MetricsServer

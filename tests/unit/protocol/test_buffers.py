@@ -5,7 +5,7 @@ from rivven.protocol.buffers import KEPT_BYTES_MAX, LARGEST, SMALLEST, BufferPoo
 MEGABYTE = 1 << 20
 
 
-def test_a_buffer_given_back_is_used_again() -> None:
+def test_buffer_pool_reuses_a_returned_buffer() -> None:
     pool = BufferPool()
     first = pool.take(MEGABYTE)
     pool.give_back(first)
@@ -13,7 +13,7 @@ def test_a_buffer_given_back_is_used_again() -> None:
     assert pool.kept_bytes == 0
 
 
-def test_a_buffer_somebody_still_looks_at_is_not_handed_out() -> None:
+def test_buffer_pool_does_not_hand_out_a_buffer_that_is_still_referenced() -> None:
     pool = BufferPool()
     first = pool.take(MEGABYTE)
     view = memoryview(first)[10:20]
@@ -24,7 +24,7 @@ def test_a_buffer_somebody_still_looks_at_is_not_handed_out() -> None:
     assert pool.take(MEGABYTE) is first
 
 
-def test_looking_for_a_free_one_changes_no_byte() -> None:
+def test_searching_the_buffer_pool_changes_no_byte() -> None:
     pool = BufferPool()
     first = pool.take(SMALLEST)
     first[:] = bytes(range(256)) * (len(first) // 256)
@@ -33,7 +33,7 @@ def test_looking_for_a_free_one_changes_no_byte() -> None:
     assert bytes(pool.take(SMALLEST)) == before
 
 
-def test_small_and_huge_ones_are_not_kept() -> None:
+def test_buffer_pool_keeps_neither_small_nor_huge_buffers() -> None:
     pool = BufferPool()
     for size in (1, SMALLEST - 1, LARGEST + 1):
         buffer = pool.take(size)
@@ -49,7 +49,7 @@ def test_a_small_request_does_not_take_a_large_buffer() -> None:
     assert pool.take(MEGABYTE) is not large
 
 
-def test_what_is_kept_is_bounded() -> None:
+def test_buffer_pool_size_is_bounded() -> None:
     pool = BufferPool()
     for buffer in [pool.take(3 * MEGABYTE) for _ in range(40)]:
         pool.give_back(buffer)

@@ -26,14 +26,16 @@ def small_fetch_answer(records: object) -> m.FetchResponse:
 
 
 @pytest.mark.parametrize(("key", "version"), BOTH_ENDS)
-def test_both_ends_of_every_range_round_trip(key: ApiKey, version: int) -> None:
+def test_lowest_and_highest_version_of_every_api_round_trip_through_the_codec(
+    key: ApiKey, version: int
+) -> None:
     request, response = m.REQUESTS[key](), m.RESPONSES[key]()
     assert codec.parse_request(key, version, codec.write_request(key, version, request)) == request
     assert codec.parse_response(key, version, codec.write_response(key, version, response)) == response
 
 
 @pytest.mark.parametrize("key", list(ApiKey))
-def test_versions_outside_the_range_are_not_offered(key: ApiKey) -> None:
+def test_codec_refuses_api_versions_outside_the_range(key: ApiKey) -> None:
     for version in (APIS[key].decodable_from - 1, APIS[key].max + 1, -1, 32767):
         with pytest.raises(UnsupportedApi):
             codec.parse_request(key, version, b"")
@@ -41,7 +43,7 @@ def test_versions_outside_the_range_are_not_offered(key: ApiKey) -> None:
             codec.write_response(key, version, m.RESPONSES[key]())
 
 
-def test_unknown_keys_are_not_offered() -> None:
+def test_codec_refuses_unknown_api_keys() -> None:
     for key in (-1, 4, 52, 67, 94, 32767):
         with pytest.raises(UnsupportedApi):
             codec.parse_request(key, 0, b"")
@@ -49,7 +51,7 @@ def test_unknown_keys_are_not_offered() -> None:
             codec.parse_request_header(key.to_bytes(2, signed=True) + bytes(10))
 
 
-def test_the_deliberate_oddities_of_the_ranges() -> None:
+def test_produce_is_advertised_from_version_0_but_versions_below_3_are_refused() -> None:
     assert API_RANGES[ApiKey.PRODUCE] == (0, 13)
     assert API_RANGES[ApiKey.JOIN_GROUP] == (0, 9)
     for version in (0, 1, 2):
@@ -66,7 +68,7 @@ def test_request_headers_round_trip(key: ApiKey, version: int, client_id: str | 
     assert codec.parse_request_header(memoryview(bytearray(raw))) == (header, len(raw))
 
 
-def test_header_versions() -> None:
+def test_response_header_version_is_flexible_except_for_api_versions() -> None:
     assert response_header_version(ApiKey.FETCH, 12) == 1
     assert [response_header_version(ApiKey.API_VERSIONS, version) for version in range(5)] == [0] * 5
     assert response_header_version(ApiKey.METADATA, 12) == 1
@@ -92,12 +94,12 @@ def test_unknown_tags_in_a_request_header_are_skipped() -> None:
         bytes([0, 3, 0, 12, 0, 0, 0, 1, 0xFF, 0xFF, 1, 0, 9]),
     ],
 )
-def test_malformed_request_headers(raw: bytes) -> None:
+def test_malformed_request_headers_are_refused(raw: bytes) -> None:
     with pytest.raises(ProtocolError):
         codec.parse_request_header(raw)
 
 
-def test_api_versions_above_the_maximum_reads_eight_bytes_only() -> None:
+def test_api_versions_request_above_the_maximum_version_reads_only_eight_header_bytes() -> None:
     raw = bytes([0, 18, 0, 6, 0, 0, 0, 42]) + b"\xff\xff whatever v6 is"
     assert codec.parse_request_header(raw) == (RequestHeader(18, 6, 42, None), len(raw))
 
@@ -107,20 +109,20 @@ def test_what_follows_the_last_field_of_a_request_is_ignored() -> None:
     assert codec.parse_request(ApiKey.HEARTBEAT, 4, raw + b"\0 more") == m.HeartbeatRequest(group_id="g")
 
 
-def test_bytes_left_over_in_an_answer_are_an_error() -> None:
+def test_bytes_left_over_in_a_response_are_an_error() -> None:
     raw = codec.write_response(ApiKey.HEARTBEAT, 4, m.HeartbeatResponse())
     with pytest.raises(ProtocolError, match="HeartbeatResponse v4: 1 bytes left over"):
         codec.parse_response(ApiKey.HEARTBEAT, 4, raw + b"\0")
 
 
 @pytest.mark.parametrize("version", [11, 12, 13])
-def test_librdkafka_asking_for_all_topics(version: int) -> None:
+def test_librdkafkas_metadata_request_for_all_topics_is_parsed_as_null(version: int) -> None:
     """It writes the null array as four zero bytes; what follows is read as Kafka reads it."""
     request = codec.parse_request(ApiKey.METADATA, version, bytes.fromhex("00000000010000"))
     assert request.topics is None
 
 
-def test_every_truncation_is_an_error() -> None:
+def test_every_truncation_of_a_message_is_a_protocol_error() -> None:
     request = m.JoinGroupRequest(
         group_id="g",
         protocol_type="consumer",
@@ -133,7 +135,7 @@ def test_every_truncation_is_an_error() -> None:
                 codec.parse_request(ApiKey.JOIN_GROUP, version, raw[:cut])
 
 
-def test_a_count_beyond_the_frame_is_refused_before_anything_is_built() -> None:
+def test_array_count_beyond_the_frame_is_refused_before_allocation() -> None:
     # 2^31-1 topics in a frame of a few bytes.
     with pytest.raises(ProtocolError, match="topics is longer than the bytes that remain"):
         codec.parse_request(ApiKey.METADATA, 4, b"\x7f\xff\xff\xff\x01")
@@ -150,7 +152,7 @@ def test_overlong_varints_are_refused(raw: bytes) -> None:
         codec.parse_request(ApiKey.METADATA, 12, raw + bytes(10))
 
 
-def test_null_where_none_is_allowed() -> None:
+def test_null_in_a_non_nullable_field_is_refused() -> None:
     with pytest.raises(ProtocolError, match="group_id may not be null"):
         codec.parse_request(ApiKey.HEARTBEAT, 4, b"\0" * 12)
     with pytest.raises(ProtocolError, match="topics may not be null"):
@@ -160,7 +162,7 @@ def test_null_where_none_is_allowed() -> None:
     assert codec.parse_request(ApiKey.METADATA, 1, b"\xff\xff\xff\xff").topics is None
 
 
-def test_a_known_tag_must_fill_its_size() -> None:
+def test_known_tagged_field_must_fill_its_declared_size() -> None:
     raw = codec.write_request(ApiKey.FETCH, 12, m.FetchRequest(cluster_id="abc"))
     assert raw.endswith(bytes([1, 0, 4, 4]) + b"abc")
     assert codec.parse_request(ApiKey.FETCH, 12, raw).cluster_id == "abc"
@@ -179,7 +181,7 @@ def test_unknown_tags_are_skipped_and_truncated_ones_refused() -> None:
             codec.parse_request(ApiKey.HEARTBEAT, 4, raw[:-1] + bytes(tail))
 
 
-def test_the_elements_of_a_request_are_counted_over_all_arrays() -> None:
+def test_element_limit_of_a_request_counts_over_all_its_arrays() -> None:
     p = m.ProduceRequest
     full = p.TopicProduceData(partition_data=[p.PartitionProduceData() for _ in range(MAX_ELEMENTS // 2 - 2)])
     allowed = p(topic_data=[full, full])
@@ -194,7 +196,7 @@ def test_the_elements_of_a_request_are_counted_over_all_arrays() -> None:
         codec.parse_request(ApiKey.METADATA, 12, raw)
 
 
-def test_answers_may_have_more_elements_than_requests() -> None:
+def test_responses_may_have_more_elements_than_requests() -> None:
     keys = [m.ApiVersionsResponse.ApiVersion()] * (MAX_ELEMENTS + 1)
     raw = codec.write_response(ApiKey.API_VERSIONS, 0, m.ApiVersionsResponse(api_keys=keys))
     assert len(codec.parse_response(ApiKey.API_VERSIONS, 0, raw).api_keys) == MAX_ELEMENTS + 1
@@ -219,7 +221,7 @@ def test_produce_records_are_writable_views_of_the_frame() -> None:
 
 
 @pytest.mark.parametrize("version", range(4, 13))
-def test_fetch_answers_carry_the_callers_buffers(version: int) -> None:
+def test_fetch_responses_carry_the_callers_buffers_without_copying(version: int) -> None:
     batches = [memoryview(bytes(GATHERED_FROM_BYTES)), b"second", bytearray(b"third")]
     answer = small_fetch_answer(batches)
     buffers = codec.write_response_buffers(ApiKey.FETCH, version, answer, 77)
@@ -243,12 +245,12 @@ def test_records_keep_their_length_whether_copied_or_gathered(version: int, size
     assert codec.parse_response(ApiKey.FETCH, version, b"".join(buffers), 8 + (version >= 12)) == answer
 
 
-def test_fetch_answers_without_records_are_one_buffer() -> None:
+def test_fetch_response_without_records_is_one_buffer() -> None:
     for records in (None, b"", []):
         assert len(codec.write_response_buffers(ApiKey.FETCH, 12, small_fetch_answer(records), 1)) == 1
 
 
-def test_every_answer_is_framed() -> None:
+def test_every_response_is_framed_with_its_size_and_correlation_id() -> None:
     for key, api in APIS.items():
         for version in (api.decodable_from, api.max):
             (frame,) = codec.write_response_buffers(key, version, m.RESPONSES[key](), 3)
@@ -256,7 +258,7 @@ def test_every_answer_is_framed() -> None:
             assert codec.parse_response_header(key, version, frame[4:])[0] == 3
 
 
-def test_values_a_version_cannot_hold_are_refused() -> None:
+def test_codec_refuses_values_that_a_version_cannot_hold() -> None:
     for response in (
         m.HeartbeatResponse(error_code=40_000),
         m.HeartbeatResponse(throttle_time_ms="soon"),  # type: ignore[arg-type]
@@ -271,12 +273,12 @@ def test_values_a_version_cannot_hold_are_refused() -> None:
         codec.write_response_buffers(ApiKey.FETCH, 12, m.FetchResponse(session_id=2**40), 1)
 
 
-def test_fields_a_version_does_not_carry_are_left_out() -> None:
+def test_codec_omits_fields_that_a_version_does_not_carry() -> None:
     raw = codec.write_request(ApiKey.FETCH, 4, m.FetchRequest(rack_id="r1", session_id=5))
     assert codec.parse_request(ApiKey.FETCH, 4, raw) == m.FetchRequest()
 
 
-def test_stored_structs() -> None:
+def test_stored_structs_round_trip_and_unknown_versions_are_refused() -> None:
     value = m.OffsetCommitValue(
         offset=7, leader_epoch=2, metadata="m", commit_timestamp=9, expire_timestamp=3
     )

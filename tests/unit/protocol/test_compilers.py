@@ -25,7 +25,7 @@ def generated(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return texts
 
 
-def test_neighbouring_fields_are_read_and_written_at_once(generated: list[str]) -> None:
+def test_generated_codec_reads_and_writes_adjacent_fields_in_one_call(generated: list[str]) -> None:
     layout = Layout(m.FetchRequest, 12, flexible=True)
     compile_parse(layout)
     compile_write(layout)
@@ -35,7 +35,7 @@ def test_neighbouring_fields_are_read_and_written_at_once(generated: list[str]) 
     assert "pack_iiqiqix(" in write
 
 
-def test_every_array_is_checked_before_its_loop(generated: list[str]) -> None:
+def test_generated_codec_checks_every_array_length_before_its_loop(generated: list[str]) -> None:
     for message in m.REQUESTS.values():
         compile_parse(Layout(message, 0, flexible=False))
     for text in generated:
@@ -48,7 +48,7 @@ def test_every_array_is_checked_before_its_loop(generated: list[str]) -> None:
                 assert any(f"left -= {count}" in earlier for earlier in before)
 
 
-def test_smallest_elements() -> None:
+def test_layout_computes_the_minimum_size_of_array_elements() -> None:
     classic, compact = Layout(m.FetchRequest, 4, flexible=False), Layout(m.FetchRequest, 12, flexible=True)
     assert classic.minimum_size(m.FetchRequest.FetchPartition) == 4 + 8 + 4
     assert compact.minimum_size(m.FetchRequest.FetchPartition) == 4 + 4 + 8 + 4 + 8 + 4 + 1
@@ -56,7 +56,7 @@ def test_smallest_elements() -> None:
     assert compact.minimum_size(m.FetchRequest.FetchTopic) == 1 + 1 + 1
 
 
-def test_only_messages_with_records_are_gathered() -> None:
+def test_codec_uses_gathered_buffers_only_for_messages_with_records() -> None:
     carrying = {
         cls.__name__
         for cls in [*m.REQUESTS.values(), *m.RESPONSES.values()]
@@ -65,7 +65,7 @@ def test_only_messages_with_records_are_gathered() -> None:
     assert carrying == {"ProduceRequest", "FetchResponse", "ShareFetchResponse"}
 
 
-def test_a_gathered_answer_continues_after_its_records() -> None:
+def test_gathered_response_writes_the_fields_after_its_records() -> None:
     f = m.FetchResponse
     one, two = b"1" * GATHERED_FROM_BYTES, b"2" * GATHERED_FROM_BYTES
     topic = f.FetchableTopicResponse(

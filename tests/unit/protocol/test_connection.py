@@ -38,13 +38,13 @@ def bodies(frames: Iterable[Frame]) -> list[bytes]:
     return [bytes(frame.data) for frame in frames]
 
 
-def test_several_requests_in_one_read() -> None:
+def test_several_requests_in_one_read_are_split_into_frames() -> None:
     frames = feed(ProtocolCore(), framed(b"one", b"", b"three"))
     assert bodies(frames) == [b"one", b"", b"three"]
     assert [frame.sequence for frame in frames] == [0, 1, 2]
 
 
-def test_a_size_that_arrives_byte_by_byte() -> None:
+def test_frame_size_may_arrive_byte_by_byte() -> None:
     connection = ProtocolCore()
     data = framed(b"hello")
     assert [feed(connection, data[i : i + 1]) for i in range(8)] == [[]] * 8
@@ -73,7 +73,7 @@ def test_two_connections_may_share_the_scratch_buffer() -> None:
     assert bodies(feed(one, first[30:])) == [b"a" * 50]
 
 
-def test_an_announced_size_allocates_little_until_bytes_arrive() -> None:
+def test_announced_frame_size_allocates_little_until_bytes_arrive() -> None:
     connection = ProtocolCore()
     feed(connection, (500_000).to_bytes(4) + b"x")
     assert len(connection.get_buffer()) < c.FIRST_ALLOCATION_UNAUTHENTICATED
@@ -84,7 +84,7 @@ def test_an_announced_size_allocates_little_until_bytes_arrive() -> None:
     assert connection.expected_bytes == c.MAX_FRAME_BYTES
 
 
-def test_the_buffer_grows_with_the_bytes_and_ends_exact() -> None:
+def test_frame_buffer_grows_with_the_received_bytes_to_the_exact_size() -> None:
     connection = ProtocolCore(scratch=bytearray(1000))
     body = bytes(range(256)) * 1500
     (frame,) = feed(connection, framed(body))
@@ -92,7 +92,7 @@ def test_the_buffer_grows_with_the_bytes_and_ends_exact() -> None:
     assert len(frame.data) == len(body)
 
 
-def test_growing_survives_a_view_held_by_the_reader() -> None:
+def test_frame_buffer_can_grow_while_the_reader_holds_a_view() -> None:
     connection = ProtocolCore(scratch=bytearray(10))
     body = b"z" * 40_000
     data, frames, views = framed(body), [], []
@@ -107,7 +107,7 @@ def test_growing_survives_a_view_held_by_the_reader() -> None:
     assert len(views) > 2
 
 
-def test_the_limit_before_and_after_authentication() -> None:
+def test_frame_size_limit_is_lower_before_authentication_than_after() -> None:
     size = c.MAX_FRAME_BYTES_UNAUTHENTICATED
     assert feed(ProtocolCore(), size.to_bytes(4)) == []
     with pytest.raises(FrameTooLarge, match="524289 bytes"):
@@ -127,7 +127,7 @@ def test_frames_before_a_malformed_one_are_handed_out_and_the_failure_is_kept() 
     assert isinstance(connection.failure, MalformedFrameSize)
 
 
-def test_a_stranger_may_not_pipeline_without_end() -> None:
+def test_unauthenticated_peer_may_pipeline_only_a_limited_number_of_requests() -> None:
     stranger = ProtocolCore()
     assert len(feed(stranger, framed(*[b""] * 17))) == 16
     assert "more than 16 requests" in str(stranger.failure)
@@ -155,7 +155,9 @@ def test_a_stranger_may_not_pipeline_without_end() -> None:
         (b"SSH-2.0-OpenSSH", FrameTooLarge),
     ],
 )
-def test_what_is_not_kafka_is_recognised(start: bytes, error: type[ProtocolError]) -> None:
+def test_traffic_that_is_not_the_kafka_protocol_is_recognised(
+    start: bytes, error: type[ProtocolError]
+) -> None:
     with pytest.raises(error) as caught:
         feed(ProtocolCore(), start)
     assert "\n" not in str(caught.value)
@@ -168,7 +170,7 @@ def test_a_tls_hello_is_recognised_whatever_the_size_limit() -> None:
         feed(connection, b"\x16\x03\x01\x02")
 
 
-def test_answers_leave_in_request_order() -> None:
+def test_responses_are_sent_in_request_order() -> None:
     connection = ProtocolCore()
     feed(connection, framed(b"a", b"b", b"c", b"d"))
     assert connection.complete(2, [b"C1", b"C2"]) == []
@@ -181,7 +183,7 @@ def test_answers_leave_in_request_order() -> None:
     assert connection.pending == 0
 
 
-def test_an_answer_is_given_once_and_only_to_a_request() -> None:
+def test_response_can_be_given_only_once_and_only_to_a_pending_request() -> None:
     connection = ProtocolCore()
     feed(connection, framed(b"a", b"b"))
     connection.complete(1, [b"B"])

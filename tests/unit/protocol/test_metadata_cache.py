@@ -30,7 +30,7 @@ def answer(*topics: object) -> m.MetadataResponse:
 
 
 @pytest.mark.parametrize("version", ALL)
-def test_shared_and_plain_entries_are_the_same_bytes(version: int) -> None:
+def test_cached_and_plain_metadata_entries_encode_to_the_same_bytes(version: int) -> None:
     plain = answer(topic("a"), topic("b"), topic("c"))
     mixed = answer(SharedTopic(topic("a")), topic("b"), SharedTopic(topic("c")))
     assert codec.write_response(ApiKey.METADATA, version, mixed) == codec.write_response(
@@ -39,14 +39,14 @@ def test_shared_and_plain_entries_are_the_same_bytes(version: int) -> None:
 
 
 @pytest.mark.parametrize("version", ALL)
-def test_operations_are_put_into_the_shared_bytes(version: int) -> None:
+def test_authorized_operations_are_patched_into_cached_metadata_bytes(version: int) -> None:
     shared = SharedTopic(topic("a"))
     mine = codec.write_response(ApiKey.METADATA, version, answer(shared.with_operations(0x120)))
     assert mine == codec.write_response(ApiKey.METADATA, version, answer(topic("a", 0x120)))
     assert shared.encoded(version) == SharedTopic(topic("a")).encoded(version)
 
 
-def test_an_entry_is_encoded_once_per_version_and_keeps_few() -> None:
+def test_metadata_entry_is_encoded_once_per_version_and_caches_few_versions() -> None:
     shared = SharedTopic(topic("a"))
     assert shared.encoded(12) is shared.encoded(12)
     first = shared.encoded(12)
@@ -56,7 +56,7 @@ def test_an_entry_is_encoded_once_per_version_and_keeps_few() -> None:
     assert shared.encoded(12) == first
 
 
-def test_an_entry_that_does_not_fit_its_version_is_refused() -> None:
+def test_metadata_entry_that_does_not_fit_its_version_is_refused() -> None:
     nameless = SharedTopic(Topic(name=None))
     assert codec.write_response(ApiKey.METADATA, 12, answer(nameless))
     with pytest.raises(codec.ProtocolError):

@@ -8,24 +8,24 @@ from rivven.protocol import messages as m
 from rivven.protocol.schema import FOREVER, Struct, parse_span
 
 
-def test_spans() -> None:
+def test_version_spans_are_parsed_into_lowest_and_highest_version() -> None:
     assert parse_span("") == (0, FOREVER)
     assert parse_span("3+") == (3, FOREVER)
     assert parse_span("2-7") == (2, 7)
     assert parse_span("1") == (1, 1)
 
 
-def test_lists_are_not_shared_between_instances() -> None:
+def test_message_instances_do_not_share_default_lists() -> None:
     one, two = m.ProduceRequest(), m.ProduceRequest()
     one.topic_data.append(m.ProduceRequest.TopicProduceData(name="t"))
     assert two.topic_data == []
 
 
-def test_null_and_empty_lists_differ() -> None:
+def test_messages_distinguish_null_from_empty_lists() -> None:
     assert m.MetadataRequest(topics=None) != m.MetadataRequest(topics=[])
 
 
-def test_kafkas_own_defaults() -> None:
+def test_message_fields_have_kafkas_default_values() -> None:
     assert m.FetchRequest().max_bytes == 2**31 - 1
     assert m.FetchRequest().replica_id == -1
     assert m.MetadataRequest().allow_auto_topic_creation is True
@@ -36,7 +36,7 @@ def test_kafkas_own_defaults() -> None:
     assert m.MetadataRequest.MetadataRequestTopic().topic_id is m.NULL_UUID
 
 
-def test_equality_is_by_class_and_fields() -> None:
+def test_messages_are_equal_by_class_and_fields() -> None:
     assert m.HeartbeatRequest(group_id="g") == m.HeartbeatRequest(group_id="g")
     assert m.HeartbeatRequest(group_id="g") != m.HeartbeatRequest(group_id="h")
     assert m.AlterConfigsRequest() != m.IncrementalAlterConfigsRequest()
@@ -45,14 +45,14 @@ def test_equality_is_by_class_and_fields() -> None:
         hash(m.HeartbeatRequest())
 
 
-def test_only_declared_fields_exist() -> None:
+def test_messages_allow_only_declared_fields() -> None:
     with pytest.raises(TypeError):
         m.HeartbeatRequest(groupid="g")  # type: ignore[call-arg]
     with pytest.raises(AttributeError):
         m.HeartbeatRequest().groupid = "g"  # type: ignore[attr-defined]
 
 
-def test_secrets_and_records_stay_out_of_the_repr() -> None:
+def test_secrets_and_records_stay_out_of_a_messages_repr() -> None:
     upsertion = m.AlterUserScramCredentialsRequest.ScramCredentialUpsertion(
         name="alice", salt=b"canary-1", salted_password=b"canary-2"
     )
@@ -83,7 +83,7 @@ def test_nested_structs_are_attributes_of_their_message() -> None:
 PRIMITIVES = {"i8", "i16", "i32", "i64", "string", "uuid"}
 
 
-def test_entities_are_named_where_authorisation_looks() -> None:
+def test_message_fields_declare_the_entities_that_authorisation_needs() -> None:
     entities = {field.name: field.entity for field in m.ProduceRequest.__fields__}
     assert entities["transactional_id"] == "transactionalId"
     assert {f.name: f.entity for f in m.JoinGroupRequest.__fields__}["group_id"] == "groupId"

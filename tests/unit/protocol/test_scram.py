@@ -28,7 +28,7 @@ def answer(first: bytes, final: bytes, verifier: ScramVerifier = VERIFIER) -> by
     return scram.verify_client_final(verifier, client, challenge, scram.parse_client_final(final))
 
 
-def test_the_exchange_of_rfc_7677() -> None:
+def test_scram_reproduces_the_example_exchange_of_rfc_7677() -> None:
     client = scram.parse_client_first(FIRST)
     challenge = scram.server_first(client, VERIFIER, SERVER_NONCE)
     assert challenge.message == (f"r={CLIENT_NONCE}{SERVER_NONCE},s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096".encode())
@@ -38,7 +38,9 @@ def test_the_exchange_of_rfc_7677() -> None:
 @pytest.mark.parametrize("mechanism", list(ScramMechanism))
 @pytest.mark.parametrize("user", ["user", "a,b=c", "=2C", "müller", "User:x"])
 @pytest.mark.parametrize("token_auth", [False, True])
-def test_client_and_server_agree(mechanism: ScramMechanism, user: str, token_auth: bool) -> None:
+def test_scram_client_and_server_complete_an_exchange(
+    mechanism: ScramMechanism, user: str, token_auth: bool
+) -> None:
     verifier = scram.derive_verifier(mechanism, "pässword", b"salt", 4096)
     first = scram.client_first(user, "client", token_auth=token_auth)
     seen = scram.parse_client_first(first.message)
@@ -52,7 +54,7 @@ def test_client_and_server_agree(mechanism: ScramMechanism, user: str, token_aut
         scram.verify_client_final(verifier, seen, challenge, scram.parse_client_final(wrong))
 
 
-def test_kip_554_sends_the_salted_password() -> None:
+def test_scram_verifier_can_be_built_from_the_salted_password_of_kip_554() -> None:
     salted = hashlib.pbkdf2_hmac("sha512", b"pencil", b"salt", 4096)
     assert scram.verifier_from_salted_password(SHA_512, salted, b"salt", 4096) == scram.derive_verifier(
         SHA_512, "pencil", b"salt", 4096
@@ -61,7 +63,7 @@ def test_kip_554_sends_the_salted_password() -> None:
         scram.verifier_from_salted_password(SHA_512, salted[:32], b"salt", 4096)
 
 
-def test_the_authzid_may_repeat_the_user_and_is_bound() -> None:
+def test_scram_authzid_may_repeat_the_user_and_is_bound_to_the_exchange() -> None:
     first = scram.parse_client_first(b"n,a=user,n=user,r=abc")
     assert (first.gs2_header, first.authzid) == ("n,a=user,", "user")
     challenge = scram.server_first(first, VERIFIER, "xyz")
@@ -111,13 +113,13 @@ def test_the_authzid_may_repeat_the_user_and_is_bound() -> None:
         b"n,,n=user,r=" + b"a" * scram.MESSAGE_BYTES_MAX,
     ],
 )
-def test_malformed_client_first(message: bytes) -> None:
+def test_malformed_scram_client_first_message_is_refused(message: bytes) -> None:
     with pytest.raises(ScramError) as caught:
         scram.parse_client_first(message)
     assert "user" not in str(caught.value).replace("user name", "").replace("another user", "")
 
 
-def test_extensions_are_signed_and_otherwise_ignored() -> None:
+def test_scram_extensions_are_signed_and_otherwise_ignored() -> None:
     """RFC 5802 5.1: whoever does not know an optional one ignores it."""
     own = scram.client_first("user", "abc")
     first = scram.parse_client_first(own.message + b",x=1,tokenauth=false,y=a=b")
@@ -133,7 +135,7 @@ def test_extensions_are_signed_and_otherwise_ignored() -> None:
     scram.verify_server_final(answered + b",v2=1", expected)
 
 
-def test_the_token_extension() -> None:
+def test_scram_tokenauth_extension_is_parsed() -> None:
     assert scram.parse_client_first(b"n,,n=id,r=abc,tokenauth=true").token_auth
     assert not scram.parse_client_first(b"n,,n=id,r=abc,tokenauth=false").token_auth
     assert not scram.parse_client_first(b"n,,n=id,r=abc").token_auth
@@ -161,12 +163,12 @@ def test_the_token_extension() -> None:
         b"c=biws,r=abc,p=\xff",
     ],
 )
-def test_malformed_client_final_never_passes(message: bytes) -> None:
+def test_malformed_scram_client_final_message_never_passes(message: bytes) -> None:
     with pytest.raises(ScramError):
         answer(b"n,,n=user,r=abc", message)
 
 
-def test_the_nonce_must_be_the_one_of_the_challenge() -> None:
+def test_scram_final_nonce_must_match_the_challenge() -> None:
     """CVE-2024-56128: a correct proof over another nonce."""
     first = scram.parse_client_first(FIRST)
     other = scram.server_first(first, VERIFIER, "another")
@@ -181,7 +183,7 @@ def test_the_nonce_must_be_the_one_of_the_challenge() -> None:
 @pytest.mark.parametrize(
     ("prefix", "accepted"), [(CLIENT_NONCE, True), ("x", False), (CLIENT_NONCE * 2, False)]
 )
-def test_the_client_nonce_may_stand_in_front_once_more(prefix: str, accepted: bool) -> None:
+def test_scram_final_nonce_may_repeat_the_client_nonce_in_front(prefix: str, accepted: bool) -> None:
     """librdkafka before 2.6.1 (librdkafka#4895); the whole nonce of the challenge is still checked."""
     first = scram.parse_client_first(FIRST)
     challenge = scram.server_first(first, VERIFIER, SERVER_NONCE)
@@ -196,7 +198,7 @@ def test_the_client_nonce_may_stand_in_front_once_more(prefix: str, accepted: bo
 
 
 @pytest.mark.parametrize("binding", ["", "biw=", "bixz", "eSws", "cD10bHMtdW5pcXVlLCw="])
-def test_the_channel_binding_must_be_the_header_that_was_sent(binding: str) -> None:
+def test_scram_channel_binding_must_match_the_header_that_was_sent(binding: str) -> None:
     """A proof that is right for the message it came with, but the message lies about the GS2 header."""
     first = scram.parse_client_first(FIRST)
     challenge = scram.server_first(first, VERIFIER, SERVER_NONCE)
@@ -206,13 +208,13 @@ def test_the_channel_binding_must_be_the_header_that_was_sent(binding: str) -> N
 
 
 @pytest.mark.parametrize("size", [0, 31, 33, 64])
-def test_a_proof_of_another_length_is_wrong(size: int) -> None:
+def test_scram_proof_of_the_wrong_length_is_rejected(size: int) -> None:
     final = f"c=biws,r={CLIENT_NONCE}{SERVER_NONCE},p={b64encode(bytes(size)).decode()}".encode()
     with pytest.raises(ScramError, match="wrong proof"):
         answer(FIRST, final)
 
 
-def test_every_flipped_bit_of_the_proof_is_wrong() -> None:
+def test_scram_proof_with_any_flipped_bit_is_rejected() -> None:
     head, _, proof = FINAL.partition(b",p=")
     raw = b64decode(proof)
     for bit in range(256):
@@ -241,19 +243,19 @@ def test_every_flipped_bit_of_the_proof_is_wrong() -> None:
         b"m=x,r=clientX,s=c2FsdA==,i=4096",
     ],
 )
-def test_a_client_refuses_a_bad_challenge(message: bytes) -> None:
+def test_scram_client_refuses_a_bad_challenge(message: bytes) -> None:
     with pytest.raises(ScramError):
         scram.parse_server_first(message, scram.client_first("user", "client"))
 
 
-def test_a_client_refuses_a_server_that_does_not_know_the_password() -> None:
+def test_scram_client_refuses_a_server_that_does_not_know_the_password() -> None:
     for message in (b"", b"e=other-error", b"v=AAAA"):
         with pytest.raises(ScramError):
             scram.verify_server_final(message, b"v=BBBB")
 
 
 @pytest.mark.parametrize("mechanism", list(ScramMechanism))
-def test_the_text_form_of_a_verifier(mechanism: ScramMechanism) -> None:
+def test_scram_verifier_round_trips_through_its_text_form(mechanism: ScramMechanism) -> None:
     verifier = scram.derive_verifier(mechanism, "pencil", b"salt", 8192)
     text = scram.format_verifier(verifier)
     assert text.startswith(f"${mechanism.value.lower()}$8192$c2FsdA==$")
@@ -275,18 +277,18 @@ def test_the_text_form_of_a_verifier(mechanism: ScramMechanism) -> None:
         "x$scram-sha-256$4096$c2FsdA==$" + "A" * 43 + "=$" + "A" * 43 + "=",
     ],
 )
-def test_malformed_verifiers(text: str) -> None:
+def test_malformed_scram_verifier_texts_are_refused(text: str) -> None:
     with pytest.raises(ValueError, match=r"(?i)scram"):
         scram.parse_verifier(text)
 
 
-def test_iterations_out_of_bounds() -> None:
+def test_scram_iteration_count_out_of_bounds_is_refused() -> None:
     for iterations in (0, 4095, 1_000_001):
         with pytest.raises(ValueError, match="iterations"):
             scram.derive_verifier(SHA_256, "p", b"salt", iterations)
 
 
-def test_reprs_hide_keys_and_proofs() -> None:
+def test_scram_reprs_hide_keys_and_proofs() -> None:
     first = scram.parse_client_first(FIRST)
     shown = [
         VERIFIER,
@@ -300,7 +302,7 @@ def test_reprs_hide_keys_and_proofs() -> None:
             assert secret not in text
 
 
-def test_bad_nonces_of_our_own_are_refused() -> None:
+def test_invalid_locally_supplied_scram_nonces_are_refused() -> None:
     with pytest.raises(ValueError, match="nonce"):
         scram.server_first(scram.parse_client_first(FIRST), VERIFIER, "a,b")
     with pytest.raises(ValueError, match="nonce"):
@@ -309,6 +311,6 @@ def test_bad_nonces_of_our_own_are_refused() -> None:
         scram.client_first("", "abc")
 
 
-def test_mechanism_numbers() -> None:
+def test_scram_mechanisms_map_to_kafkas_numeric_codes() -> None:
     assert [ScramMechanism.from_code(code) for code in (0, 1, 2, 3)] == [None, SHA_256, SHA_512, None]
     assert (SHA_256.code, SHA_512.code) == (1, 2)

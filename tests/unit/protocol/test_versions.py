@@ -18,7 +18,7 @@ def parsed(answers: ApiVersionsAnswers, version: int) -> m.ApiVersionsResponse:
 
 
 @pytest.mark.parametrize("version", range(5))
-def test_each_version_lists_every_range(version: int) -> None:
+def test_each_api_versions_response_lists_every_version_range(version: int) -> None:
     answer = parsed(ApiVersionsAnswers(API_RANGES), version)
     assert {k.api_key: (k.min_version, k.max_version) for k in answer.api_keys} == API_RANGES
     assert answer.error_code == 0
@@ -26,12 +26,12 @@ def test_each_version_lists_every_range(version: int) -> None:
     assert all(k.min_version <= k.max_version for k in answer.api_keys)
 
 
-def test_an_answer_is_encoded_once() -> None:
+def test_api_versions_response_is_encoded_once_and_cached() -> None:
     answers = ApiVersionsAnswers(API_RANGES)
     assert answers.answer(3) is answers.answer(3)
 
 
-def test_an_unknown_version_is_answered_in_the_layout_of_version_0() -> None:
+def test_unknown_api_versions_version_is_answered_in_the_layout_of_version_0() -> None:
     frame = versions.unsupported_version_frame(bytes([0, 18, 0, 9, 1, 2, 3, 4]) + b"\xff" * 20)
     assert frame[:8] == bytes([0, 0, 0, 16, 1, 2, 3, 4])
     answer = codec.parse_response(ApiKey.API_VERSIONS, 0, frame, 8)
@@ -40,12 +40,12 @@ def test_an_unknown_version_is_answered_in_the_layout_of_version_0() -> None:
 
 
 @pytest.mark.parametrize("name", ["librdkafka", "a", "apache-kafka-java", "v1.2.3", "A--.b", "0"])
-def test_software_names_that_are_allowed(name: str) -> None:
+def test_valid_client_software_names_are_accepted(name: str) -> None:
     assert versions.is_valid_client_software(name, name)
 
 
 @pytest.mark.parametrize("name", ["", "-a", "a-", ".a", "a.", "a b", "a_b", "ä", "a\n", "a/b"])
-def test_software_names_that_are_not(name: str) -> None:
+def test_invalid_client_software_names_are_refused(name: str) -> None:
     assert not versions.is_valid_client_software(name, "1.0")
     assert not versions.is_valid_client_software("a", name)
 
@@ -58,7 +58,7 @@ def test_malformed_software_gets_invalid_request_from_version_3() -> None:
     assert answers.answer_to(3, "librdkafka", "2.16.1") is answers.answer(3)
 
 
-def test_features_with_minimum_zero_are_hidden_from_version_3() -> None:
+def test_features_with_minimum_zero_are_hidden_from_api_versions_v3() -> None:
     answers = ApiVersionsAnswers(
         API_RANGES,
         supported_features={"group.version": (0, 1), "metadata.version": (1, 25)},
@@ -87,7 +87,7 @@ PROMISED = """
 """Every API key that clients and tools of Kafka 4.x use at a broker, with its versions."""
 
 
-def test_the_ranges_are_those_that_clients_of_kafka_need() -> None:
+def test_offered_api_version_ranges_cover_what_kafka_clients_need() -> None:
     offered = [
         f"{key:d}:{low}" + (f"-{high}" if high > low else "")
         for key, (low, high) in sorted(API_RANGES.items())

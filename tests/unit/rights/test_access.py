@@ -17,7 +17,7 @@ TOPIC, READ, WRITE = ResourceType.TOPIC, Operation.READ, Operation.WRITE
 ALICE = Subject(Principal("User", "alice"), "10.0.0.1", "main")
 
 
-def test_without_a_subject_nothing_is_allowed() -> None:
+def test_access_without_a_subject_allows_nothing() -> None:
     access = Access(None, AuthorizerChain({"allow": AllowAll()}))
     assert not access.allowed(READ, TOPIC, "orders")
     assert not access.probe(READ, TOPIC, "orders")
@@ -28,7 +28,7 @@ def test_without_a_subject_nothing_is_allowed() -> None:
     assert access.decide(READ, TOPIC, "orders").reason == "not authenticated"
 
 
-def test_used_tells_whether_anything_was_asked() -> None:
+def test_access_used_flag_shows_whether_any_permission_was_checked() -> None:
     questions = [
         lambda access: access.allowed(READ, TOPIC, "x"),
         lambda access: access.decide(READ, TOPIC, "x"),
@@ -46,7 +46,7 @@ def test_used_tells_whether_anything_was_asked() -> None:
             assert access.used is True
 
 
-def test_the_observer_hears_what_answers_a_request_and_no_listing() -> None:
+def test_access_observer_sees_request_decisions_but_not_listing_filters() -> None:
     heard = Recorder()
     access = Access(ALICE, AuthorizerChain({"deny": DenyAll()}, observer=heard))
     access.allowed(READ, TOPIC, "x")
@@ -61,7 +61,7 @@ def test_the_observer_hears_what_answers_a_request_and_no_listing() -> None:
     assert heard.seen == []
 
 
-def test_a_probe_that_is_refused_is_no_denial() -> None:
+def test_refused_permission_probe_is_not_reported_as_a_denial() -> None:
     heard = Recorder()
     assert not Access(ALICE, AuthorizerChain({"deny": DenyAll()}, observer=heard)).probe(READ, TOPIC, "x")
     assert heard.seen == []
@@ -71,20 +71,20 @@ def test_a_probe_that_is_refused_is_no_denial() -> None:
     ]
 
 
-def test_filter_asks_once_for_each_name_in_one_question() -> None:
+def test_access_filter_checks_each_name_once_in_a_single_call() -> None:
     authorizer = AllowAll()
     Access(ALICE, AuthorizerChain({"it": authorizer})).filter(READ, TOPIC, ["a", "b", "a"])
     assert authorizer.asked == [("User:alice", READ, TOPIC, "a"), ("User:alice", READ, TOPIC, "b")]
 
 
-def test_authorized_operations_of_an_acl() -> None:
+def test_authorized_operations_include_what_an_acl_grants_and_implies() -> None:
     rules = (AclBinding(TOPIC, "orders", PatternType.LITERAL, "User:alice", "*", WRITE, Permission.ALLOW),)
     access = Access(ALICE, AuthorizerChain({"acl": AclAuthorizer(lambda: (1, rules))}))
     assert access.authorized_operations(TOPIC, "orders") == 1 << WRITE | 1 << Operation.DESCRIBE
     assert access.authorized_operations(TOPIC, "invoices") == 0
 
 
-def test_bit_fields_hold_kafkas_valid_operations_only() -> None:
+def test_authorized_operations_bit_fields_hold_only_kafkas_valid_operations() -> None:
     """Kafka 4.3's tables; client libraries fail on bits they do not know."""
     assert VALID_BITS[ResourceType.TOPIC] == 0b1101_1111_1000
     assert VALID_BITS[ResourceType.GROUP] == 0b1101_0100_1000
@@ -97,7 +97,7 @@ def test_bit_fields_hold_kafkas_valid_operations_only() -> None:
         assert Operation.ANY not in valid, kind
 
 
-def test_a_decision_cannot_contradict_its_verdict() -> None:
+def test_authorization_decision_cannot_contradict_its_verdict() -> None:
     with pytest.raises(ValueError, match="contradicts"):
         Decision(True, "x", Verdict.DENY)
     with pytest.raises(ValueError, match="contradicts"):

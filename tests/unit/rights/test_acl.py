@@ -36,7 +36,7 @@ def subject(name: str = "alice", host: str = "10.0.0.1", groups: tuple[str, ...]
     return Subject(Principal("User", name), host, "main", groups)
 
 
-def test_reasons_name_the_rule_that_decided() -> None:
+def test_acl_decision_reason_names_the_deciding_rule() -> None:
     rules = (
         rule("orders"),
         rule(
@@ -61,7 +61,7 @@ def test_reasons_name_the_rule_that_decided() -> None:
     assert none.verdict is Verdict.NO_OPINION
 
 
-def test_a_change_of_the_rules_takes_effect_at_once() -> None:
+def test_acl_change_takes_effect_at_once() -> None:
     stored = [(1, (rule("orders"),))]
     authorizer = AclAuthorizer(lambda: stored[0])
     action = [Action(READ, TOPIC, "orders")]
@@ -71,7 +71,7 @@ def test_a_change_of_the_rules_takes_effect_at_once() -> None:
     assert not authorizer.authorize_any(subject(), READ, TOPIC).allowed
 
 
-def test_other_rules_under_the_same_version_are_noticed() -> None:
+def test_acl_authorizer_notices_different_rules_under_the_same_version() -> None:
     """A rebuilt image may count its versions anew."""
     stored = [(1, (rule("orders"),))]
     authorizer = AclAuthorizer(lambda: stored[0])
@@ -80,7 +80,7 @@ def test_other_rules_under_the_same_version_are_noticed() -> None:
     assert not authorizer.authorize(subject(), [Action(READ, TOPIC, "orders")])[0].allowed
 
 
-def test_groups_of_a_subject_are_principals_of_their_own() -> None:
+def test_acls_match_a_subjects_groups_as_principals() -> None:
     rules = (rule("a", "Group:staff"), rule("b"), rule("b", "Group:banned", permission=Permission.DENY))
     authorizer = AclAuthorizer(lambda: (1, rules))
 
@@ -94,7 +94,7 @@ def test_groups_of_a_subject_are_principals_of_their_own() -> None:
     assert may((), "b"), "a cached answer is for the groups it was made for"
 
 
-def test_answers_do_not_leak_between_subjects() -> None:
+def test_cached_acl_decisions_do_not_leak_between_subjects() -> None:
     authorizer = AclAuthorizer(lambda: (1, (rule("orders", host="10.0.0.1"),)))
     action = [Action(READ, TOPIC, "orders")]
     assert authorizer.authorize(subject(), action)[0].allowed
@@ -104,7 +104,7 @@ def test_answers_do_not_leak_between_subjects() -> None:
     assert not authorizer.authorize(subject("alice', '10.0.0.1"), action)[0].allowed
 
 
-def test_remembered_answers_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_acl_decision_cache_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rule_index, "ANSWERS_MAX", 100)
     authorizer = AclAuthorizer(lambda: (1, (rule("t1"),)))
     for i in range(250):
@@ -113,7 +113,7 @@ def test_remembered_answers_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None
     assert authorizer.authorize(subject(), [Action(READ, TOPIC, "t1")])[0].allowed
 
 
-def test_answers_about_very_long_names_are_right_and_not_remembered() -> None:
+def test_acl_decisions_about_very_long_names_are_correct_and_not_cached() -> None:
     long = "t" * NAME_CHARACTERS_KEPT
     rules = (rule("t", pattern=PatternType.PREFIXED),)
     authorizer = AclAuthorizer(lambda: (1, rules))
@@ -155,12 +155,12 @@ def _calls_of_cold_answers(rules: list[AclBinding]) -> int:
 
 
 @pytest.mark.usefixtures("no_collection")
-def test_ten_thousand_rules_cost_what_ten_cost() -> None:
+def test_acl_check_with_ten_thousand_rules_costs_the_same_as_with_ten() -> None:
     few, many = _calls_of_cold_answers(many_rules(10)), _calls_of_cold_answers(many_rules(10_000))
     assert many < few * 2
 
 
-def test_canonical_host() -> None:
+def test_canonical_host_normalises_ip_addresses_and_leaves_other_text_alone() -> None:
     assert canonical_host("0:0:0:0:0:0:0:1") == "::1"
     assert canonical_host("::FFFF:10.1.2.3") == "10.1.2.3"
     assert canonical_host("2001:DB8:0::A") == "2001:db8::a"

@@ -28,7 +28,7 @@ def parsed(*rules: Any) -> tuple[AclBinding, ...]:
     return parse_rules(json.dumps(rules).encode(), "acl.json")
 
 
-def test_what_the_command_prints_is_read() -> None:
+def test_acl_file_accepts_the_json_that_acl_list_prints() -> None:
     printed = asdict(Rule("Group:staff", "10.0.0.1", "transactional-id", "*", "literal", "all", "deny"))
     assert parsed(RULE, printed, RULE) == (
         AclBinding(
@@ -53,7 +53,7 @@ def test_what_the_command_prints_is_read() -> None:
     assert parsed() == ()
 
 
-def test_types_the_command_cannot_name_are_both_of_them() -> None:
+def test_unknown_resource_type_in_an_acl_file_means_user_and_delegation_token() -> None:
     kinds = [rule.resource_type for rule in parsed({**RULE, "resource_type": "unknown"})]
     assert kinds == [ResourceType.USER, ResourceType.DELEGATION_TOKEN]
     assert parsed({**RULE, "resource_type": "delegation-token"})[0].resource_type is kinds[1]
@@ -73,19 +73,19 @@ def test_types_the_command_cannot_name_are_both_of_them() -> None:
         ({"principal": "user:alice"}, "principal: is written User:NAME"),
     ],
 )
-def test_mistakes_are_named_with_their_rule(change: dict[str, Any], reason: str) -> None:
+def test_acl_file_errors_name_the_faulty_rule(change: dict[str, Any], reason: str) -> None:
     with pytest.raises(AclFileProblem, match=r"acl\.json") as refused:
         parsed(RULE, {**RULE, **change})
     assert reason in str(refused.value)
 
 
 @pytest.mark.parametrize("text", [b"", b"{}", b"[" * 100_000, b"\xff", b'"x"', b"[1]"])
-def test_what_holds_no_rules(text: bytes) -> None:
+def test_acl_file_that_is_no_list_of_rules_is_refused(text: bytes) -> None:
     with pytest.raises(AclFileProblem):
         parse_rules(text, "acl.json")
 
 
-def test_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_acl_file_is_limited_in_size_and_number_of_rules(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(acl_file, "RULES_MAX", 1)
     with pytest.raises(AclFileProblem, match="more than 1 ACLs"):
         parsed(RULE, RULE)

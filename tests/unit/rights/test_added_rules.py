@@ -18,7 +18,7 @@ def decisions(book: RuleIndex) -> list[Decision]:
     return [book.decide_any(view, READ, TOPIC), *(view.decide(Action(READ, TOPIC, name)) for name in NAMES)]
 
 
-def test_changes_keep_the_index_and_every_change_is_obeyed() -> None:
+def test_acl_index_is_updated_in_place_and_obeys_every_change() -> None:
     chance = random.Random(1)
     rules = [
         AclBinding(TOPIC, str(n), PatternType.LITERAL, "User:bob", "*", READ, Permission.ALLOW)

@@ -93,7 +93,7 @@ def check(engines, member, operation, kind, name, anywhere):
 
 
 @pytest.mark.parametrize("engines", [("acl", "rbac"), ("rbac",)], ids="+".join)
-def test_every_operation_has_exact_advice(engines):
+def test_every_denied_operation_gets_advice_for_exactly_that_right(engines):
     for operation, kind in ASKED:
         remedies = check(engines, "user:ann", operation, kind, "n" if "acl" in engines else "m", True)
         assert bool(remedies) == ((operation, kind) != (Operation.CREATE, CLUSTER))
@@ -109,11 +109,11 @@ def test_every_operation_has_exact_advice(engines):
     names,
     st.booleans(),
 )
-def test_advice_allows_nothing_but_what_was_tried(engines, prefix, who, asked, name, anywhere):
+def test_following_denial_advice_allows_only_what_was_tried(engines, prefix, who, asked, name, anywhere):
     check(engines, prefix + who, *asked, name, anywhere)
 
 
-def test_who_may_write_nowhere_is_not_offered_every_topic():
+def test_advice_for_a_user_who_may_write_nowhere_does_not_offer_every_topic():
     found = World().about("user:ann", any_of(TOPIC, WRITE))
     assert found.remedies == () and "only one topic" in found.note
 
@@ -121,21 +121,21 @@ def test_who_may_write_nowhere_is_not_offered_every_topic():
 @pytest.mark.parametrize(
     ("scope", "condition"), [('in Role::"w"', "true"), ("", 'principal in [Role::"v", Role::"w"]')]
 )
-def test_a_role_that_a_policy_names_is_not_offered(tmp_path, scope, condition):
+def test_advice_does_not_offer_a_role_that_a_policy_names(tmp_path, scope, condition):
     policy = f'@id("p") permit(principal {scope}, action, resource is Topic) when {{ {condition} }};'
     world = world_of_policies(tmp_path, policy)
     world.store.put("w", Permit("topic:orders", ("produce",)))
     assert [remedy.kind for remedy in world.about("user:ann", PRODUCE).remedies] == ["acl"]
 
 
-def test_the_name_of_a_role_is_not_taken_for_an_option():
+def test_role_name_in_advice_cannot_be_mistaken_for_a_command_option():
     world = World()
     world.store.put("-o", Permit("topic:orders", ("produce",)))
     follow(world, world.about("user:ann").remedies[1].command)
     assert world.about("user:ann").explanation.decision.allowed
 
 
-def test_create_on_the_cluster_explains_the_creation_of_a_topic():
+def test_explanation_of_a_topic_creation_credits_create_on_the_cluster():
     on_cluster = CLUSTER, CLUSTER_NAME, PatternType.LITERAL
     world = World(AclBinding(*on_cluster, "User:ann", "*", Operation.CREATE, Permission.ALLOW))
     create = Action(Operation.CREATE, TOPIC, "orders")
@@ -143,7 +143,7 @@ def test_create_on_the_cluster_explains_the_creation_of_a_topic():
     assert [world.explainer.holds(who, create).allowed for who in ("user:ann", "user:bob")] == [True, False]
 
 
-def test_what_comes_next_is_advised_unless_it_is_forbidden_or_held(tmp_path):
+def test_advice_suggests_the_next_needed_right_unless_it_is_forbidden_or_held(tmp_path):
     world = world_of_policies(tmp_path, '@id("shut") forbid(principal, action == Action::"Write", resource);')
 
     def following(who, operation):

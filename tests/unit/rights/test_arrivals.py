@@ -19,14 +19,14 @@ def test_only_allowed_networks_may_connect_and_the_reason_names_the_keys() -> No
     assert "allowed_cidrs" in str(rules.refusal("192.0.2.1"))
 
 
-def test_an_address_above_its_rate_is_held_and_others_are_not() -> None:
+def test_address_above_its_connection_rate_is_delayed_and_others_are_not() -> None:
     rules = arrivals()
     assert rules.hold("10.0.0.1", now=0) == 0
     assert rules.hold("10.0.0.1", now=0) == pytest.approx(1.0)
     assert rules.hold("10.0.0.2", now=0) == 0
 
 
-def test_accepting_pauses_while_all_together_are_above_the_rate() -> None:
+def test_accepting_pauses_while_the_total_connection_rate_is_exceeded() -> None:
     rules = arrivals(rate=2)
     assert [rules.pause(now=0) for _ in range(3)] == [0, 0, pytest.approx(0.5)]
     assert rules.pause(now=2) == 0

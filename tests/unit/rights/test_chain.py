@@ -66,7 +66,9 @@ class OneTopic:
     ],
     ids=lambda value: "+".join(type(item).__name__ for item in value) if isinstance(value, list) else None,
 )
-def test_a_chain_allows_if_somebody_does_and_nobody_denies(engines: list[Authorizer], allowed: bool) -> None:
+def test_authorizer_chain_allows_if_one_engine_allows_and_none_denies(
+    engines: list[Authorizer], allowed: bool
+) -> None:
     access = Access(ALICE, AuthorizerChain({str(i): engine for i, engine in enumerate(engines)}))
     assert access.allowed(READ, TOPIC, "orders") is allowed
     assert access.probe(READ, TOPIC, "orders") is allowed
@@ -79,7 +81,7 @@ def test_a_chain_allows_if_somebody_does_and_nobody_denies(engines: list[Authori
         assert access.allowed_any(WRITE, TOPIC) is allowed
 
 
-def test_the_deciding_reason_is_kept() -> None:
+def test_authorizer_chain_keeps_the_reason_of_the_deciding_engine() -> None:
     chain = AuthorizerChain({"silent": Silent(), "allow": AllowAll(), "deny": DenyAll()})
     assert chain.decide(ALICE, ORDERS) == Decision.deny("DenyAll")
     assert AuthorizerChain({"s": Silent(), "a": AllowAll()}).decide(ALICE, ORDERS).reason == "AllowAll"
@@ -87,7 +89,7 @@ def test_the_deciding_reason_is_kept() -> None:
     assert AuthorizerChain({"a": Silent(), "b": Silent()}).decide(ALICE, ORDERS).reason == "silent"
 
 
-def test_an_engine_that_raises_denies_and_says_so_without_its_text() -> None:
+def test_authorizer_that_raises_denies_without_revealing_the_exception_text() -> None:
     failures: list[tuple[str, Exception]] = []
     chain = AuthorizerChain(
         {"policy": Raising(), "allow": AllowAll()},
@@ -100,7 +102,7 @@ def test_an_engine_that_raises_denies_and_says_so_without_its_text() -> None:
     assert "hunter2" not in repr(decision)
 
 
-def test_super_users_pass_first_and_are_named() -> None:
+def test_authorizer_chain_allows_super_users_first_and_says_why() -> None:
     chain = AuthorizerChain({"deny": DenyAll(), "broken": Raising()}, ["User:alice"])
     decision = chain.decide(ALICE, ORDERS)
     assert (decision.allowed, decision.engine) == (True, SUPER_USERS)
@@ -111,7 +113,7 @@ def test_super_users_pass_first_and_are_named() -> None:
 
 
 @pytest.mark.parametrize("super_users", [(), ("User:alice",)])
-def test_a_scope_is_a_ceiling_for_everyone(super_users: tuple[str, ...]) -> None:
+def test_token_scope_limits_even_a_super_user(super_users: tuple[str, ...]) -> None:
     chain = AuthorizerChain({"allow": AllowAll()}, super_users, OneTopic())
     scoped = replace(ALICE, scope=("orders",))
     other = ORDERS._replace(resource_name="invoices")
@@ -124,14 +126,14 @@ def test_a_scope_is_a_ceiling_for_everyone(super_users: tuple[str, ...]) -> None
     assert not chain.authorize_any(nothing, READ, TOPIC).allowed
 
 
-def test_a_scope_grants_nothing() -> None:
+def test_token_scope_grants_no_right_by_itself() -> None:
     chain = AuthorizerChain({"silent": Silent()}, (), OneTopic())
     scoped = replace(ALICE, scope=("orders",))
     assert chain.decide(scoped, ORDERS) == Decision.no_opinion("silent")
     assert not chain.authorize_any(scoped, READ, TOPIC).allowed
 
 
-def test_a_scope_nobody_can_evaluate_lets_nothing_through() -> None:
+def test_token_scope_that_cannot_be_evaluated_denies_everything() -> None:
     chain = AuthorizerChain({"allow": AllowAll()}, ["User:alice"])
     scoped = replace(ALICE, scope=("topic:orders:produce",))
     assert not chain.decide(scoped, ORDERS).allowed
@@ -139,7 +141,7 @@ def test_a_scope_nobody_can_evaluate_lets_nothing_through() -> None:
     assert not any(item.allowed for item in chain.authorize(scoped, [ORDERS, ORDERS]))
 
 
-def test_the_version_rises_with_every_other_stamp() -> None:
+def test_authorizer_chain_version_rises_whenever_the_stamp_changes() -> None:
     stamp = [0]
     chain = AuthorizerChain({}, stamp=lambda: stamp[0])
     first = chain.version
@@ -151,7 +153,7 @@ def test_the_version_rises_with_every_other_stamp() -> None:
     assert chain.version > second, "an image that was rebuilt counts anew, the version does not"
 
 
-def test_an_explanation_holds_every_verdict() -> None:
+def test_authorizer_chain_explanation_lists_the_verdict_of_every_engine() -> None:
     chain = AuthorizerChain({"deny": DenyAll(), "allow": AllowAll()}, ["User:alice"], OneTopic())
     found = chain.explain(replace(ALICE, scope=("x",)), ORDERS)
     assert [name for name, _ in found.verdicts] == [SUPER_USERS, "deny", "allow", SCOPE]
@@ -168,7 +170,9 @@ verdicts = st.sampled_from([Decision.allow("a"), Decision.deny("d"), Decision.no
 
 
 @given(st.lists(verdicts, max_size=6).flatmap(lambda made: st.tuples(st.just(made), st.permutations(made))))
-def test_order_never_matters(pair: tuple[list[Decision], list[Decision]]) -> None:
+def test_order_of_authorizers_in_the_chain_never_changes_the_verdict(
+    pair: tuple[list[Decision], list[Decision]],
+) -> None:
     made, permuted = pair
     decision = combine(made)
     assert combine(permuted).verdict is decision.verdict
@@ -182,7 +186,7 @@ class Steady(AllowAll):
     steady = True
 
 
-def test_joined_decisions_are_remembered_until_the_stamp_changes() -> None:
+def test_authorizer_chain_caches_decisions_until_the_stamp_changes() -> None:
     engines, stamp = {"a": Steady(), "b": Steady()}, [0]
     chain = AuthorizerChain(engines, stamp=lambda: stamp[0])
     for _ in range(3):
@@ -218,7 +222,9 @@ class Settled(AllowAll):
     ],
     ids=lambda value: next(iter(value)),
 )
-def test_settled_engines_are_asked_anew_about_whoever_differs(other: dict[str, object]) -> None:
+def test_authorizer_chain_asks_settled_engines_again_for_a_different_subject(
+    other: dict[str, object],
+) -> None:
     engines = {"settled": Settled(), "steady": Steady()}
     chain = AuthorizerChain(engines, (), OneTopic(), stamp=lambda: 0)
     for _ in range(3):
@@ -230,7 +236,7 @@ def test_settled_engines_are_asked_anew_about_whoever_differs(other: dict[str, o
     assert [len(engine.asked) for engine in engines.values()] == [2, 2]
 
 
-def test_without_a_stamp_settled_engines_are_asked_each_time() -> None:
+def test_authorizer_chain_without_a_stamp_asks_settled_engines_each_time() -> None:
     engine = Settled()
     chain = AuthorizerChain({"it": engine})
     chain.decide(ALICE, ORDERS)
@@ -238,7 +244,7 @@ def test_without_a_stamp_settled_engines_are_asked_each_time() -> None:
     assert len(engine.asked) == 2
 
 
-def test_what_settled_engines_say_is_remembered_and_the_others_are_asked_each_time() -> None:
+def test_authorizer_chain_caches_settled_engines_and_asks_the_others_each_time() -> None:
     settled = Settled()
     turns = (Verdict.NO_OPINION, Verdict.DENY, Verdict.ALLOW)
     chain = AuthorizerChain({"turning": Turning(*turns), "settled": settled}, stamp=lambda: 0)
@@ -246,7 +252,9 @@ def test_what_settled_engines_say_is_remembered_and_the_others_are_asked_each_ti
     assert len(settled.asked) == 1
 
 
-def test_clients_that_change_their_ids_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_authorizer_chain_cache_does_not_grow_with_changing_client_ids(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Also where nothing about them is worth remembering."""
     monkeypatch.setattr(chain_module, "KNOWN_MAX", 50)
 
@@ -272,7 +280,7 @@ class Turning(Silent):
         return [Decision(verdict is Verdict.ALLOW, "turning", verdict, "turning")] * len(actions)
 
 
-def test_what_steady_engines_say_is_remembered_and_the_others_are_asked_each_time() -> None:
+def test_authorizer_chain_caches_steady_engines_and_asks_the_others_each_time() -> None:
     turns = (Verdict.NO_OPINION, Verdict.DENY, Verdict.ALLOW)
     steady = Steady()
     chain = AuthorizerChain({"turning": Turning(*turns), "steady": steady}, stamp=lambda: 0)
@@ -288,7 +296,7 @@ def test_what_steady_engines_say_is_remembered_and_the_others_are_asked_each_tim
 
 
 @pytest.mark.parametrize("engine", [AllowAll(), Steady()])
-def test_nothing_is_remembered_that_nobody_would_forget(engine: AllowAll) -> None:
+def test_authorizer_chain_caches_nothing_that_it_could_not_invalidate(engine: AllowAll) -> None:
     stamp = None if engine.__class__ is Steady else lambda: 0
     chain = AuthorizerChain({"it": engine}, stamp=stamp)
     chain.decide(ALICE, ORDERS)
@@ -296,7 +304,7 @@ def test_nothing_is_remembered_that_nobody_would_forget(engine: AllowAll) -> Non
     assert len(engine.asked) == 2
 
 
-def test_a_failure_is_not_remembered() -> None:
+def test_authorizer_chain_does_not_cache_an_engine_failure() -> None:
     class Flaky(Steady):
         def authorize(self, subject: Subject, actions: Sequence[Action]) -> list[Decision]:
             if not self.asked:
@@ -309,7 +317,7 @@ def test_a_failure_is_not_remembered() -> None:
     assert chain.decide(ALICE, ORDERS).allowed
 
 
-def test_remembered_decisions_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_authorizer_chain_cache_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(chain_module, "KNOWN_MAX", 50)
     chain = AuthorizerChain({"it": Steady()}, stamp=lambda: 0)
     for number in range(200):
@@ -318,7 +326,7 @@ def test_remembered_decisions_are_bounded(monkeypatch: pytest.MonkeyPatch) -> No
 
 
 @pytest.mark.parametrize("more", [0, 1])
-def test_very_long_names_are_decided_each_time(more: int) -> None:
+def test_authorizer_chain_does_not_cache_decisions_on_very_long_names(more: int) -> None:
     engine = Steady()
     chain = AuthorizerChain({"it": engine}, stamp=lambda: 0)
     for _ in range(3):
@@ -327,7 +335,7 @@ def test_very_long_names_are_decided_each_time(more: int) -> None:
 
 
 @pytest.mark.parametrize("scope", [None, ("orders",), ("invoices",)])
-def test_a_scope_holds_for_remembered_decisions(scope: tuple[str, ...] | None) -> None:
+def test_token_scope_also_limits_cached_decisions(scope: tuple[str, ...] | None) -> None:
     chain = AuthorizerChain({"it": Steady()}, (), OneTopic(), stamp=lambda: 0)
     assert chain.decide(ALICE, ORDERS).allowed
     assert chain.decide(replace(ALICE, scope=scope), ORDERS).allowed is (scope != ("invoices",))

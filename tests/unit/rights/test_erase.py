@@ -45,7 +45,7 @@ def granted(world, *members):
 
 
 @pytest.mark.parametrize("member", ["user:ann", "user:root"])
-def test_no_wide_grant_includes_it(member):
+def test_no_wildcard_or_admin_grant_includes_the_erase_right(member):
     open_to_all = AclAuthorizer(lambda: (0, ()), allow_everyone_if_no_acl_found=True)
     for acls in (), [rule("User:*", "*", Operation.ALL)]:
         world = World(*acls, open=open_to_all, extension=AllowsAll())
@@ -58,7 +58,7 @@ def test_no_wide_grant_includes_it(member):
 
 
 @pytest.mark.parametrize("member", ["user:ann", "user:root"])
-def test_a_denial_wins_and_a_scope_must_name_it(member):
+def test_erase_right_loses_to_a_denial_and_must_be_named_in_a_token_scope(member):
     world = granted(World(), "User:ann", "User:root")
     assert not may_erase(world, member, ("*:*", "role:admin"))
     assert may_erase(world, member, ("topic:ord*:erase",))
@@ -81,14 +81,14 @@ def test_a_denial_wins_and_a_scope_must_name_it(member):
         ('forbid(principal, action == Action::"Delete", resource);', True, True),
     ],
 )
-def test_a_permit_must_name_it_and_a_forbid_need_not(tmp_path, policy, by_role, allowed):
+def test_cedar_permit_must_name_erase_but_a_forbid_need_not(tmp_path, policy, by_role, allowed):
     world = world_of_policies(tmp_path, f'@id("p") {policy}')
     if by_role:
         granted(world, "User:ann", "User:root")
     assert may_erase(world) is may_erase(world, "user:root") is allowed
 
 
-def test_only_a_question_about_it_is_advised_and_by_a_role_with_a_warning():
+def test_erase_right_is_advised_only_when_asked_for_and_as_a_role_with_a_warning():
     world = World()
     world.store.put("more", Permit("topic:orders", ("produce", "erase")))
     assert parse_question("erase", "topic:orders") == [ERASE]
@@ -101,12 +101,12 @@ def test_only_a_question_about_it_is_advised_and_by_a_role_with_a_warning():
 
 
 @pytest.mark.parametrize("actions", [("*",), ("erase",), ("*", "erase"), ("consume", "erase")])
-def test_an_exchanged_scope_has_it_only_by_name(actions):
+def test_exchanged_token_gets_the_erase_right_only_if_named(actions):
     rights = rights_of(grants_of(Permit("topic:orders", actions)), implied=True)
     assert scope_of(rights) == (f"topic:orders:{','.join(actions)}",)
 
 
-def test_a_role_with_it_waits_until_every_node_knows_it():
+def test_role_with_the_erase_right_needs_the_cluster_level_that_knows_it():
     image = MetadataImage()
     command = PutRole(DynamicRole("erasers", (Permit("*", ("erase",)),)), False)
     image.nodes.by_id[1], image.nodes.level = Node(1, 1, "", ""), ERASE_RIGHT_LEVEL - 1

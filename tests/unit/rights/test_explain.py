@@ -30,7 +30,7 @@ from tests.unit.rights.world import (
 )
 
 
-def test_what_allows_is_named() -> None:
+def test_access_explanation_names_the_rule_that_allows() -> None:
     world = World(rule("Group:staff"))
     found = world.about("user:ann")
     assert found.explanation.decision.rule == "ALLOW WRITE on TOPIC 'orders' for Group:staff from *"
@@ -41,7 +41,7 @@ def test_what_allows_is_named() -> None:
     assert (found.denials, found.remedies) == ((), ())
 
 
-def test_the_advice_is_a_rule_and_the_narrowest_role() -> None:
+def test_access_explanation_advises_an_acl_and_the_narrowest_role() -> None:
     world = World()
     world.store.put("orders-writer", Permit("topic:orders", ("produce",)))
     found = world.about("user:ann")
@@ -52,7 +52,7 @@ def test_the_advice_is_a_rule_and_the_narrowest_role() -> None:
     assert world.about("group:staff").remedies[1].command == "rivven role grant orders-writer group:staff"
 
 
-def test_every_denial_in_the_way_is_named_and_nothing_advised() -> None:
+def test_access_explanation_names_every_blocking_denial_and_advises_nothing() -> None:
     world = World(
         rule("User:ann"),
         rule("Group:staff", permission=Permission.DENY),
@@ -69,7 +69,7 @@ def test_every_denial_in_the_way_is_named_and_nothing_advised() -> None:
     assert found.remedies == ()
 
 
-def test_super_users_are_limited_by_a_scope_only() -> None:
+def test_access_explanation_shows_super_users_limited_only_by_a_scope() -> None:
     world = World(rule("User:root", permission=Permission.DENY))
     subject = world.explainer.subject("user:root")
     allowed = world.explainer.explain(subject, PRODUCE)
@@ -79,7 +79,7 @@ def test_super_users_are_limited_by_a_scope_only() -> None:
     assert [denial.engine for denial in refused.denials] == [SCOPE]
 
 
-def test_who_can() -> None:
+def test_explainer_lists_the_users_and_groups_that_may_do_an_action() -> None:
     world = World(rule("User:eve"), rule("Group:writers"), rule("User:bob", permission=Permission.DENY))
     world.store.bind("producer", "Group:ingest", "User:bob", "User:zoe")
     may = {member: world.explainer.holds(member, PRODUCE).allowed for member in world.explainer.candidates()}
@@ -97,7 +97,7 @@ def test_who_can() -> None:
     assert world.explainer.holds("user:*", PRODUCE).allowed
 
 
-def test_effects() -> None:
+def test_explainer_lists_a_subjects_effective_permissions_with_their_source() -> None:
     world = World(rule("Group:staff"), rule("User:bob"), rule("Role:consumer", permission=Permission.DENY))
     shown = [
         (effect.verdict, effect.operation, effect.resource, effect.via)
@@ -126,7 +126,7 @@ resource == Topic::"orders");
 """
 
 
-def test_every_policy_in_the_way_is_named(tmp_path: Path) -> None:
+def test_access_explanation_names_every_blocking_policy(tmp_path: Path) -> None:
     found = world_of_policies(tmp_path, POLICIES).about("user:ann")
     place = f"{tmp_path}/a.cedar"
     assert found.denials[0] == found.explanation.decision
@@ -135,13 +135,13 @@ def test_every_policy_in_the_way_is_named(tmp_path: Path) -> None:
     assert found.remedies == ()
 
 
-def test_names_no_policy_can_take_are_one_denial(tmp_path: Path) -> None:
+def test_access_explanation_gives_one_denial_for_names_that_cedar_cannot_take(tmp_path: Path) -> None:
     world = world_of_policies(tmp_path, POLICIES)
     found = world.about("user:ann", Action(WRITE, TOPIC, "\ud800"))
     assert [denial.reason for denial in found.denials] == ["the policy engine cannot take these names"]
 
 
-def test_whom_policies_name_is_asked_about(tmp_path: Path) -> None:
+def test_who_can_query_includes_principals_named_in_policies(tmp_path: Path) -> None:
     permits = POLICIES.partition('@id("closed")')[0]
     world = world_of_policies(tmp_path, permits)
     may = {member: world.explainer.holds(member, PRODUCE).rule for member in world.explainer.candidates()}
@@ -153,7 +153,7 @@ def test_whom_policies_name_is_asked_about(tmp_path: Path) -> None:
     }
 
 
-def test_effects_of_policies(tmp_path: Path) -> None:
+def test_explainer_lists_effective_permissions_from_cedar_policies(tmp_path: Path) -> None:
     explainer = world_of_policies(tmp_path, POLICIES).explainer
     place = f"{tmp_path}/a.cedar"
     closed = (Verdict.DENY, "WRITE", "topic:*", f"policy closed ({place}:6), under conditions")
@@ -192,24 +192,26 @@ def test_effects_of_policies(tmp_path: Path) -> None:
         ("*", "group:g", sorted(VALID_OPERATIONS[ResourceType.GROUP])),
     ],
 )
-def test_questions(action: str, resource: str, operations: list[Operation]) -> None:
+def test_parse_question_maps_an_action_and_resource_to_operations(
+    action: str, resource: str, operations: list[Operation]
+) -> None:
     assert [item.operation for item in parse_question(action, resource)] == operations
 
 
 @pytest.mark.parametrize(
     ("action", "resource"), [("produce", "*"), ("eat", "topic:x"), ("join", "topic:x"), ("produce", "x")]
 )
-def test_questions_that_mean_nothing(action: str, resource: str) -> None:
+def test_parse_question_refuses_a_meaningless_action_or_resource(action: str, resource: str) -> None:
     with pytest.raises(WordError):
         parse_question(action, resource)
 
 
-def test_a_star_in_a_question_is_part_of_the_name() -> None:
+def test_star_in_an_access_question_is_part_of_the_name_and_no_wildcard() -> None:
     assert parse_question("produce", "topic:orders-*")[0].resource_name == "orders-*"
     assert parse_question("describe", "cluster")[0].resource_name == CLUSTER_NAME
 
 
-def test_explaining_reports_nothing() -> None:
+def test_explaining_access_reports_no_decision_to_observers() -> None:
     """It is no use of a right, so the audit trail hears nothing."""
     heard: list[Decision] = []
 

@@ -18,7 +18,7 @@ BINDING = "bindings:\n  readonly: {users: [alice]}\n"
     ("broken", "reason"),
     [("", "is empty"), (" \n", "is empty"), (BINDING[:-4], "ends within a line"), ("roles: [", "line")],
 )
-async def test_what_cannot_be_used_leaves_the_roles_from_before(
+async def test_unusable_roles_file_keeps_the_previous_roles(
     tmp_path: Path, broken: str, reason: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     path, directory = tmp_path / "roles.yaml", RoleDirectory()
@@ -36,7 +36,7 @@ async def test_what_cannot_be_used_leaves_the_roles_from_before(
 
 
 @pytest.mark.parametrize("text", ["", "\ufeff\n", "roles: ["])
-def test_a_start_takes_no_empty_and_no_broken_file(tmp_path: Path, text: str) -> None:
+def test_empty_or_broken_roles_file_is_refused_at_start(tmp_path: Path, text: str) -> None:
     path = tmp_path / "roles.yaml"
     path.write_text(text)
     with pytest.raises(StartFailed, match=r"authorization\.rbac\.file: .*roles\.yaml"):

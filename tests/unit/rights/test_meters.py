@@ -23,14 +23,14 @@ class Acme:
         self.test = self.meters.open("acme/test", 3, {}, self.tenant)
 
 
-def test_a_share_that_changes_keeps_its_debt():
+def test_tenant_rate_keeps_its_debt_when_the_nodes_share_changes():
     rate = SharedRate("rate", 100, 1.0, 0.0)
     assert rate.use(400, 0.0) == 3
     rate.change(100, 0.5, 1.0)
     assert rate.owes(1.0) == 4
 
 
-def test_a_small_share_mutes_only_until_the_next_report():
+def test_small_rate_share_mutes_a_tenant_only_until_the_next_usage_report():
     assert SharedRate("rate", 1000, 0.001, 0.0).use(100, 0.0) == 1
 
 
@@ -43,20 +43,20 @@ def test_the_rates_of_a_namespace_and_of_its_tenant_both_hold():
     assert acme.test.answered(0, produces=True) == 0, "a producer waits for the consumers' debt"
 
 
-def test_request_time_is_a_percentage_and_mutations_are_partitions():
+def test_tenant_meters_count_request_time_in_percent_and_mutations_in_partitions():
     acme = Acme({"request_percentage": 50, "controller_mutation_rate": 10})
     assert acme.prod.answered(0, mutations=30) == 2000
     assert acme.prod.answered(1.0) == 1000
 
 
-def test_a_claim_of_billions_of_partitions_is_repaid_within_a_minute():
+def test_quota_debt_from_requesting_billions_of_partitions_is_repaid_within_a_minute():
     acme = Acme({"controller_mutation_rate": 10})
     acme.prod.answered(0, mutations=2**31)
     acme.now = 61
     assert acme.prod.answered(0, mutations=1) == 0
 
 
-def test_a_sum_counts_other_nodes_and_other_namespaces_and_its_refusal_names_the_quota():
+def test_tenant_total_counts_other_nodes_and_namespaces_and_its_refusal_names_the_quota():
     acme = Acme({"groups": 3})
     acme.tenant.elsewhere = {"groups": 1}
     acme.prod.take("groups")
@@ -84,11 +84,13 @@ def test_a_sum_counts_other_nodes_and_other_namespaces_and_its_refusal_names_the
         (0.5, {"a": 0.5}, ("a",), False, {}),
     ],
 )
-def test_only_tenants_above_an_equal_share_of_a_busy_loop_are_held(busy, used, held, root, expected):
+def test_only_tenants_above_an_equal_share_of_a_busy_event_loop_are_throttled(
+    busy, used, held, root, expected
+):
     assert loop_parts(busy, used, held, root=root) == pytest.approx(expected)
 
 
-def test_each_hour_has_a_signed_event_for_each_namespace_that_used_anything():
+def test_each_active_namespace_gets_a_signed_usage_event_every_hour():
     acme, written, clock = Acme(), [], SimpleNamespace(now_ms=lambda: round(acme.now * 1000))
     events = UsageEvents(acme.meters, SimpleNamespace(event=written.append), clock, 7)
     acme.prod.add("storage", 50)
@@ -103,7 +105,7 @@ def test_each_hour_has_a_signed_event_for_each_namespace_that_used_anything():
     ]
 
 
-def test_the_labels_of_the_metrics_are_bounded_and_lose_nothing():
+def test_tenant_metric_labels_are_bounded_and_lose_no_counts():
     metrics = TenantMetrics(("tenant", "namespace"))
     for number in range(LABEL_VALUES_MAX + 50):
         metrics.add(("acme", str(number)), {"produced_bytes": 1})

@@ -25,7 +25,7 @@ def narrowed(name, action, *rules):
     return scope_of(held(wanted, BOB, chain)), chain
 
 
-def test_every_pair_of_patterns_gives_their_intersection():
+def test_scope_narrowing_gives_the_intersection_of_every_pair_of_patterns():
     ceiling = ScopeCeiling(RoleDirectory())
     operations = (Operation.READ, Operation.WRITE, Operation.ALL)
     for name, action, ruled, operation in product(PATTERNS, ("produce", "*"), PATTERNS, operations):
@@ -38,11 +38,11 @@ def test_every_pair_of_patterns_gives_their_intersection():
             )
 
 
-def test_an_implied_describe_is_nothing_that_remains():
+def test_scope_narrowing_does_not_keep_a_merely_implied_describe():
     assert narrowed("a", "consume", rule("a", Operation.WRITE))[0] == ()
 
 
-def test_only_a_denial_of_the_whole_pattern_takes_it_away():
+def test_scope_narrowing_drops_a_pattern_only_if_all_of_it_is_denied():
     allow = rule("ab*", Operation.WRITE)
     assert narrowed("*", "produce", allow, rule("a*", Operation.ALL, Permission.DENY))[0] == ()
     assert narrowed("*", "produce", allow, rule("ab", Operation.ALL, Permission.DENY))[0] == (
@@ -50,14 +50,14 @@ def test_only_a_denial_of_the_whole_pattern_takes_it_away():
     )
 
 
-def test_a_star_in_a_literal_name_does_not_become_a_prefix():
+def test_scope_narrowing_does_not_turn_a_star_in_a_literal_name_into_a_prefix():
     odd = AclBinding(
         ResourceType.TOPIC, "a*", PatternType.LITERAL, "User:bob", "*", Operation.WRITE, Permission.ALLOW
     )
     assert narrowed("*", "produce", odd)[0] == ()
 
 
-def test_with_very_many_rules_the_scope_is_what_was_wanted():
+def test_scope_narrowing_keeps_the_requested_scope_when_there_are_very_many_rules():
     rules = [rule(f"a{number}", Operation.WRITE) for number in range(COMPARISONS_MAX + 1)]
     assert (
         narrowed("a*", "produce", *rules)[0]

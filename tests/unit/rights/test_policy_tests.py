@@ -63,7 +63,9 @@ def entry(**changes: str) -> str:
         ),
     ],
 )
-def test_results(tmp_path: Path, changes: dict[str, str], passed: bool, actual: str) -> None:
+def test_policy_test_reports_whether_it_passed_and_the_actual_verdict(
+    tmp_path: Path, changes: dict[str, str], passed: bool, actual: str
+) -> None:
     (result,) = run(tmp_path, entry(**changes))
     assert (result.passed, result.actual) == (passed, actual), result.reason
     assert result.reason
@@ -71,7 +73,7 @@ def test_results(tmp_path: Path, changes: dict[str, str], passed: bool, actual: 
         assert "context.hour" in result.reason
 
 
-def test_an_action_of_several_operations_needs_all(tmp_path: Path) -> None:
+def test_policy_test_of_an_action_with_several_operations_needs_all_allowed(tmp_path: Path) -> None:
     """describe on a topic is Describe and DescribeConfigs; reading carries only the first."""
     (result,) = run(
         tmp_path, entry(groups="[staff]", action="describe", context="{hour: 1}", expected="allow")
@@ -105,13 +107,13 @@ def test_an_action_of_several_operations_needs_all(tmp_path: Path) -> None:
         (entry(colour="red"), "unknown key 'colour'"),
     ],
 )
-def test_refusals(text: str, reason: str) -> None:
+def test_invalid_policy_test_file_is_refused_with_its_name_and_reason(text: str, reason: str) -> None:
     with pytest.raises(TestsRefused) as refused:
         parse_tests(text.encode(), "tests.yaml")
     assert reason in str(refused.value)
     assert str(refused.value).startswith("tests.yaml: ")
 
 
-def test_names_that_look_like_patterns_are_names(tmp_path: Path) -> None:
+def test_policy_tests_treat_names_that_look_like_patterns_literally(tmp_path: Path) -> None:
     (test,) = parse_tests(entry(resource="'topic:a*'").encode(), "t")
     assert test.questions[0].action.resource_name == "a*"

@@ -65,14 +65,14 @@ def quotas(table: Mapping[QuotaEntity, Mapping[str, float]]) -> Quotas:
 
 
 @pytest.mark.parametrize("first", range(len(LEVELS)))
-def test_the_most_specific_level_wins(first: int) -> None:
+def test_most_specific_quota_level_wins(first: int) -> None:
     table = {entity: {PRODUCE_BYTES: float(rank)} for rank, entity in enumerate(LEVELS) if rank >= first}
     found = resolve(table, PRODUCE_BYTES, "u", "c")
     assert found is not None
     assert found.rate == first
 
 
-def test_each_key_is_resolved_by_itself() -> None:
+def test_each_quota_key_is_resolved_independently() -> None:
     table = {LEVELS[0]: {PRODUCE_BYTES: 1.0}, LEVELS[5]: {FETCH_BYTES: 2.0}}
     found = resolve(table, FETCH_BYTES, "u", "c")
     assert found is not None
@@ -80,11 +80,11 @@ def test_each_key_is_resolved_by_itself() -> None:
     assert resolve(table, CONNECTIONS, "u", "c") is None
 
 
-def test_a_quota_of_somebody_else_does_not_apply() -> None:
+def test_quota_of_another_user_does_not_apply() -> None:
     assert resolve({(("user", "v"),): {PRODUCE_BYTES: 1.0}}, PRODUCE_BYTES, "u", "c") is None
 
 
-def test_nothing_is_waited_for_within_the_rate_and_a_debt_is_paid_by_time() -> None:
+def test_quota_delays_nothing_within_the_rate_and_debt_is_repaid_over_time() -> None:
     limited = quotas({(("user", "u"),): {PRODUCE_BYTES: 100.0}})
     assert limited.use(PRODUCE_BYTES, "u", "c", 100, now=0) == 0
     assert limited.use(PRODUCE_BYTES, "u", "c", 50, now=0) == pytest.approx(0.5)
@@ -99,20 +99,20 @@ def test_clients_of_a_user_share_its_quota_and_users_do_not_share_a_default() ->
     assert limited.use(PRODUCE_BYTES, "v", "a", 100, now=0) == 0
 
 
-def test_a_default_for_clients_is_one_allowance_for_each_of_them() -> None:
+def test_default_client_quota_gives_each_client_its_own_allowance() -> None:
     limited = quotas({(("client-id", None),): {PRODUCE_BYTES: 100.0}})
     assert limited.use(PRODUCE_BYTES, "u", "a", 100, now=0) == 0
     assert limited.use(PRODUCE_BYTES, "v", "a", 100, now=0) == pytest.approx(1.0)
     assert limited.use(PRODUCE_BYTES, "u", "b", 100, now=0) == 0
 
 
-def test_no_wait_is_longer_than_the_maximum_but_the_debt_stays() -> None:
+def test_throttle_time_is_capped_but_the_quota_debt_remains() -> None:
     limited = quotas({(("user", "u"),): {PRODUCE_BYTES: 1.0}})
     assert limited.use(PRODUCE_BYTES, "u", "c", 1000, now=0) == WAIT_MAX_S
     assert limited.use(PRODUCE_BYTES, "u", "c", 0, now=WAIT_MAX_S) == WAIT_MAX_S
 
 
-def test_a_rate_of_zero_waits_for_the_maximum() -> None:
+def test_quota_of_zero_throttles_for_the_maximum_time() -> None:
     limited = quotas({(("ip", "10.0.0.1"),): {CONNECTIONS: 0.0}})
     assert limited.use_connection("10.0.0.1", now=0) == WAIT_MAX_S
     assert limited.use_connection("10.0.0.2", now=0) == 0
@@ -133,7 +133,7 @@ def test_topics_and_addresses_have_their_own_and_default_quotas() -> None:
     assert limited.use_connection("::1", now=0) == pytest.approx(1.0)
 
 
-def test_it_is_inactive_until_something_is_limited_and_follows_changes() -> None:
+def test_quota_manager_is_inactive_until_a_quota_is_set_and_follows_changes() -> None:
     stored = Stored({})
     limited = Charged(stored, RequestRates())
     assert not limited.active
@@ -166,7 +166,7 @@ def test_requests_are_limited_for_everybody_per_client_per_address_and_per_topic
     assert limited.use_request("v", "10.0.0.1", ["b"], now=0) == 0
 
 
-def test_what_is_remembered_is_bounded_and_time_that_goes_back_gives_nothing() -> None:
+def test_quota_state_is_bounded_and_a_backward_clock_grants_no_credit() -> None:
     allowances = Allowances()
     for number in range(ALLOWANCES_MAX + 10):
         allowances.use((str(number),), 1, 1, 1, now=0)

@@ -72,7 +72,7 @@ def may(engine: RbacAuthorizer, who: Subject, operation: Operation, kind: Resour
         ),
     ],
 )
-def test_the_built_in_roles(role, allowed, refused) -> None:
+def test_built_in_roles_allow_exactly_their_documented_actions(role, allowed, refused) -> None:
     engine = RbacAuthorizer(directory_of(users={"ann": (role,)}))
     for action in allowed:
         assert may(engine, subject(), *action), action
@@ -83,7 +83,7 @@ def test_the_built_in_roles(role, allowed, refused) -> None:
     assert not may(engine, replace(subject(), principal=Principal("Group", "ann")), *allowed[0])
 
 
-def test_a_producer_may_write_some_topic() -> None:
+def test_producer_role_passes_the_check_for_write_on_any_topic() -> None:
     """KIP-679: this is what lets an idempotent producer in without any right on the cluster."""
     engine = RbacAuthorizer(directory_of(users={"ann": ("producer",), "bob": ("consumer",)}))
     assert engine.authorize_any(subject("ann"), WRITE, TOPIC).allowed
@@ -91,7 +91,7 @@ def test_a_producer_may_write_some_topic() -> None:
     assert not engine.authorize_any(subject("eve"), WRITE, TOPIC).allowed
 
 
-def test_reasons_name_the_role_and_its_line() -> None:
+def test_rbac_decision_reason_names_the_role_and_its_line() -> None:
     text = b"roles:\n  shipping:\n    permissions:\n      - {resource: topic:orders-*, actions: [consume]}\n"
     directory = directory_of(users={"ann": ("shipping", "consumer")})
     directory.replace_file(parse_roles(text, "rbac.yaml"))
@@ -107,7 +107,7 @@ def test_reasons_name_the_role_and_its_line() -> None:
     assert decision.rule == "role:shipping (rbac.yaml:4)"
 
 
-def test_every_way_to_have_a_role() -> None:
+def test_roles_can_be_granted_by_roles_file_metadata_or_users_file() -> None:
     store = Store()
     directory = RoleDirectory(lambda: store, UserFile({"filed": ("producer",)}))
     directory.replace_file(parse_roles(b"bindings: {producer: {users: [bound], groups: [g1]}}", "r"))
@@ -125,7 +125,7 @@ def test_every_way_to_have_a_role() -> None:
     ]
 
 
-def test_changes_take_effect_at_once() -> None:
+def test_role_changes_take_effect_at_once() -> None:
     store, users = Store(), UserFile({})
     directory = RoleDirectory(lambda: store, users)
     engine = RbacAuthorizer(directory)
@@ -147,7 +147,7 @@ def test_changes_take_effect_at_once() -> None:
     assert not may(engine, *question)
 
 
-def test_a_rebuilt_image_that_counts_anew_is_noticed() -> None:
+def test_rbac_notices_a_rebuilt_metadata_image_with_restarted_versions() -> None:
     stores = [Store(), Store()]
     stores[0].bind("producer", "User:ann")
     stores[1].version = stores[0].version
@@ -158,7 +158,7 @@ def test_a_rebuilt_image_that_counts_anew_is_noticed() -> None:
     assert not may(engine, subject(), WRITE, TOPIC, "t")
 
 
-def test_a_role_of_the_file_replaces_a_built_in_one() -> None:
+def test_role_in_the_roles_file_replaces_a_built_in_role() -> None:
     directory = directory_of(users={"ann": ("producer",)})
     text = b"roles: {producer: {permissions: [{resource: topic:events-*, actions: [produce]}]}}"
     directory.replace_file(parse_roles(text, "r.yaml"))
@@ -167,7 +167,7 @@ def test_a_role_of_the_file_replaces_a_built_in_one() -> None:
     assert not may(engine, subject(), WRITE, TOPIC, "orders")
 
 
-def test_a_name_in_the_file_and_the_metadata_is_refused() -> None:
+def test_role_defined_in_both_the_file_and_the_metadata_is_refused() -> None:
     store = Store()
     store.put("shipping", Permit("topic:t", ("produce",)))
     directory = RoleDirectory(lambda: store)
@@ -179,13 +179,13 @@ def test_a_name_in_the_file_and_the_metadata_is_refused() -> None:
     assert found.source == "metadata"
 
 
-def test_a_role_nobody_defined_is_had_and_grants_nothing() -> None:
+def test_undefined_role_can_be_held_but_grants_nothing() -> None:
     directory = directory_of(users={"ann": ("ghost",)})
     assert directory.roles_of("ann", ()) == ("ghost",)
     assert not may(RbacAuthorizer(directory), subject(), WRITE, TOPIC, "t")
 
 
-def test_remembered_roles_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cache_of_users_roles_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("rivven.rights.roles.REMEMBERED_MAX", 10)
     directory = directory_of(users={"u25": ("admin",)})
     for i in range(30):
@@ -216,7 +216,7 @@ def _cold_calls(roles: int) -> int:
 
 
 @pytest.mark.usefixtures("no_collection")
-def test_the_roles_of_others_cost_nothing() -> None:
+def test_rbac_check_does_not_get_slower_with_other_users_roles() -> None:
     assert _cold_calls(3_000) < _cold_calls(10) * 1.2
 
 
@@ -238,17 +238,17 @@ def test_the_roles_of_others_cost_nothing() -> None:
         [f"topic:t{i}:produce" for i in range(101)],
     ],
 )
-def test_scopes_that_mean_nothing_are_refused(entries: list[str]) -> None:
+def test_meaningless_token_scopes_are_refused(entries: list[str]) -> None:
     with pytest.raises(WordError):
         parse_scope(entries)
 
 
-def test_scopes_are_kept_as_written_without_repetition() -> None:
+def test_token_scopes_are_kept_as_written_without_duplicates() -> None:
     entries = ("topic:orders-*:produce,describe", "role:producer", "cluster:describe", "*:list")
     assert parse_scope([*entries, entries[0]]) == entries
 
 
-def test_a_scope_cuts_what_a_user_may() -> None:
+def test_token_scope_narrows_what_a_user_may_do() -> None:
     directory = directory_of(users={"ann": ("admin",)})
     chain = AuthorizerChain({"rbac": RbacAuthorizer(directory)}, ["User:root"], ScopeCeiling(directory))
 
@@ -274,7 +274,7 @@ def test_a_scope_cuts_what_a_user_may() -> None:
     assert permitted(("group:a:b:join", "*:describe"), READ, GROUP, "a:b")
 
 
-def test_a_scope_about_some_resource() -> None:
+def test_token_scope_permits_any_resource_only_if_it_grants_the_operation_on_one() -> None:
     ceiling = ScopeCeiling(directory_of())
     assert ceiling.permits_any(("topic:orders-*:produce",), WRITE, TOPIC).allowed
     assert ceiling.permits_any(("role:producer",), WRITE, TOPIC).allowed
@@ -283,7 +283,7 @@ def test_a_scope_about_some_resource() -> None:
     assert not ceiling.permits_any(("nonsense",), WRITE, TOPIC).allowed
 
 
-def test_a_scope_follows_the_roles_it_names() -> None:
+def test_token_scope_follows_changes_of_the_roles_that_it_names() -> None:
     store = Store()
     ceiling = ScopeCeiling(RoleDirectory(lambda: store))
     action = Action(WRITE, TOPIC, "t")
@@ -308,5 +308,5 @@ def test_compiled_scopes_and_their_answers_are_bounded(monkeypatch: pytest.Monke
     assert sum(len(view._answers) for view in book.views.values()) <= 50
 
 
-def test_a_binding_names_its_source() -> None:
+def test_role_binding_from_the_metadata_has_no_file_position() -> None:
     assert RoleBinding("r", "User:a", "metadata").where == ""

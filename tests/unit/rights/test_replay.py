@@ -40,13 +40,15 @@ def replay(tmp_path: Path) -> Replay:
         (Recorded(question(tls=False), False, engine="scope"), SAME),
     ],
 )
-def test_outcomes(replay: Replay, recorded: Recorded, outcome: str) -> None:
+def test_replay_classifies_a_recorded_decision_as_same_changed_or_unknown(
+    replay: Replay, recorded: Recorded, outcome: str
+) -> None:
     assert replay.take(recorded) == outcome
     assert replay.totals == {outcome: 1}
     assert [row.outcome for row in replay.rows] == ([] if outcome == SAME else [outcome])
 
 
-def test_counts_and_what_was_missing(replay: Replay) -> None:
+def test_replay_sums_decisions_and_names_the_facts_that_were_not_recorded(replay: Replay) -> None:
     for _ in range(2):
         replay.take(Recorded(question(), True, count=10))
     replay.take(Recorded(question("s"), True, count=5))
@@ -59,7 +61,9 @@ def test_counts_and_what_was_missing(replay: Replay) -> None:
     assert (change.resource, change.recorded, change.candidate) == ("topic:s", "allowed", "denied")
 
 
-def test_rows_are_bounded_but_counting_is_not(replay: Replay, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_replay_limits_its_rows_but_counts_every_decision(
+    replay: Replay, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(replay_module, "ROWS_MAX", 2)
     for number in range(5):
         replay.take(Recorded(question(f"other-{number}"), True))

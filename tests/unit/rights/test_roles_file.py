@@ -36,7 +36,7 @@ roles:
 """A typical roles file."""
 
 
-def test_the_example_of_the_security_document() -> None:
+def test_roles_file_example_of_the_security_document_is_parsed() -> None:
     file = parse_roles(THE_DOCUMENT, "rbac.yaml")
     roles = {role.name: role for role in file.roles}
     assert list(roles) == ["admin", "producer", "consumer", "readonly"]
@@ -50,7 +50,7 @@ def test_the_example_of_the_security_document() -> None:
     assert file.bindings == ()
 
 
-def test_bindings() -> None:
+def test_roles_file_bindings_are_parsed_with_their_lines() -> None:
     text = b"""
 roles:
   shipping: {description: ships, permissions: [{resource: topic:a, actions: [produce]}]}
@@ -73,7 +73,7 @@ bindings:
     ]
 
 
-def test_members_may_be_written_as_in_access_rules() -> None:
+def test_roles_file_members_may_be_written_as_acl_principals() -> None:
     file = parse_roles(
         b"bindings: {admin: {users: ['User:ann', 'user:bob'], groups: ['group:ops']}}", "r.yaml"
     )
@@ -81,7 +81,7 @@ def test_members_may_be_written_as_in_access_rules() -> None:
 
 
 @pytest.mark.parametrize("text", [b"", b"roles:\n", b"roles: {}\nbindings:\n", b"# nothing\n"])
-def test_a_file_may_say_nothing(text: bytes) -> None:
+def test_roles_file_may_be_empty(text: bytes) -> None:
     file = parse_roles(text, "r.yaml")
     assert (file.roles, file.bindings) == ((), ())
 
@@ -122,7 +122,7 @@ def test_a_file_may_say_nothing(text: bytes) -> None:
         (b" " * (FILE_BYTES_MAX + 1), "larger than"),
     ],
 )
-def test_mistakes_are_named_with_their_line(text: bytes, problem: str) -> None:
+def test_roles_file_errors_name_their_line(text: bytes, problem: str) -> None:
     with pytest.raises(RolesFileProblem) as caught:
         parse_roles(text, "r.yaml")
     assert problem in str(caught.value)

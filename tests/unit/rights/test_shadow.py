@@ -79,7 +79,7 @@ class World:
         (AllowAll, Raising, "would_deny"),
     ],
 )
-def test_differences_are_counted_and_recorded_and_answers_stay(
+def test_shadow_authorizer_counts_and_records_differences_without_changing_decisions(
     live: type[Authorizer], candidate: type[Authorizer], outcome: str
 ) -> None:
     world = World(live(), candidate())
@@ -95,7 +95,7 @@ def test_differences_are_counted_and_recorded_and_answers_stay(
     assert len(world.heard.seen) == 2, "the observer from before hears everything"
 
 
-def test_a_difference_is_recorded_once_and_again_for_another_candidate() -> None:
+def test_shadow_difference_is_recorded_once_per_candidate() -> None:
     world = World(AllowAll(), DenyAll())
     for _ in range(3):
         world.access.allowed(READ, TOPIC, "t")
@@ -108,7 +108,7 @@ def test_a_difference_is_recorded_once_and_again_for_another_candidate() -> None
     assert len(world.records) == 2
 
 
-def test_records_are_bounded_per_minute() -> None:
+def test_recorded_shadow_differences_are_limited_per_minute() -> None:
     world = World(AllowAll(), DenyAll())
     for number in range(200):
         world.access.allowed(READ, TOPIC, f"t{number}")
@@ -121,7 +121,7 @@ def test_records_are_bounded_per_minute() -> None:
     assert len(world.records) == shadow_module.RECORDS_PER_MINUTE + 1
 
 
-def test_rules_that_changed_since_the_answer_are_no_difference() -> None:
+def test_shadow_authorizer_reports_no_difference_if_the_rules_changed_meanwhile() -> None:
     now = Switching()
     world = World(now, DenyAll())
     world.access.allowed(READ, TOPIC, "t")
@@ -131,7 +131,9 @@ def test_rules_that_changed_since_the_answer_are_no_difference() -> None:
     assert not world.records
 
 
-def test_what_does_not_fit_is_dropped_and_counted(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_shadow_authorizer_drops_and_counts_decisions_when_its_queue_is_full(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(shadow_module, "QUEUE_MAX", 3)
     world = World(AllowAll(), DenyAll())
     assert all(world.access.allowed(READ, TOPIC, "t") for _ in range(5))
@@ -142,7 +144,7 @@ def test_what_does_not_fit_is_dropped_and_counted(monkeypatch: pytest.MonkeyPatc
     assert world.dropped == 3, "very long names would fill the memory"
 
 
-def test_comparing_ends_with_its_slice_of_time() -> None:
+def test_shadow_comparison_stops_when_its_time_slice_ends() -> None:
     world = World(AllowAll(), DenyAll(), Ticking(step=shadow_module.SLICE_S / 2))
     for _ in range(10):
         world.access.allowed(READ, TOPIC, "t")

@@ -93,20 +93,20 @@ def verdict(answer: TrialAnswer) -> Verdict | tuple[str, ...]:
         ("permit(principal, action, resource) when { principal has scope }", {}, Verdict.NO_OPINION),
     ],
 )
-def test_what_is_not_known_is_named_where_it_matters(
+def test_candidate_policy_names_a_missing_fact_only_if_it_affects_the_verdict(
     tmp_path: Path, text: str, lacks: dict[str, object], expected: object
 ) -> None:
     question = Question(U, WRITE, **lacks)  # type: ignore[arg-type]
     assert verdict(candidate(tmp_path, f'@id("x") {text};').ask(question)) == expected
 
 
-def test_a_forbid_that_applies_needs_nothing_else(tmp_path: Path) -> None:
+def test_candidate_denies_by_a_matching_forbid_although_other_facts_are_missing(tmp_path: Path) -> None:
     text = """@id("no") forbid(principal == User::"u", action, resource);
     @id("maybe") permit(principal in Group::"g", action, resource) when { context.tls };"""
     assert verdict(candidate(tmp_path, text).ask(Question(U, WRITE, groups=None))) is Verdict.DENY
 
 
-def test_describing_depends_on_what_implies_it(tmp_path: Path) -> None:
+def test_candidate_verdict_on_describe_depends_on_the_operations_that_imply_it(tmp_path: Path) -> None:
     describe = Action(Operation.DESCRIBE, ResourceType.TOPIC, "t")
     text = '@id("x") {}(principal, action == Action::"Write", resource) when {{ context.tls }};'
     assert verdict(candidate(tmp_path, text.format("permit")).ask(Question(U, describe))) == ("context.tls",)
@@ -117,7 +117,7 @@ def test_describing_depends_on_what_implies_it(tmp_path: Path) -> None:
     assert verdict(candidate(tmp_path, text.format("permit")).ask(known)) is Verdict.ALLOW
 
 
-def test_some_resource(tmp_path: Path) -> None:
+def test_candidate_answers_any_resource_questions_from_policies_and_roles(tmp_path: Path) -> None:
     some = Action(Operation.WRITE, ResourceType.TOPIC, WILDCARD)
     text = '@id("x") permit(principal, action, resource == Topic::"t") when { context.hour == 9 };'
     assert verdict(candidate(tmp_path, text).ask(Question(U, some))) == ("context.hour",)
@@ -128,7 +128,7 @@ def test_some_resource(tmp_path: Path) -> None:
     assert verdict(roles.ask(Question(Principal("User", "v"), some))) is Verdict.NO_OPINION
 
 
-def test_roles_come_from_the_file_and_from_the_question(tmp_path: Path) -> None:
+def test_candidate_takes_roles_from_the_roles_file_and_from_the_question(tmp_path: Path) -> None:
     text = '@id("x") permit(principal in Role::"writer", action, resource);'
     asked = candidate(tmp_path, text, ROLES)
     assert verdict(asked.ask(Question(U, WRITE))) is Verdict.ALLOW
@@ -141,7 +141,7 @@ def test_roles_come_from_the_file_and_from_the_question(tmp_path: Path) -> None:
     assert verdict(candidate(tmp_path, text, None).ask(Question(U, WRITE))) == ("roles",)
 
 
-def test_roles_decide_only_when_asked_to(tmp_path: Path) -> None:
+def test_candidate_decides_by_roles_only_if_rbac_is_enabled(tmp_path: Path) -> None:
     nothing = "// no policy\n"
     assert verdict(candidate(tmp_path, nothing, ROLES).ask(Question(U, WRITE))) is Verdict.NO_OPINION
     both = candidate(tmp_path, nothing, ROLES, rbac=True)
@@ -150,13 +150,13 @@ def test_roles_decide_only_when_asked_to(tmp_path: Path) -> None:
     assert verdict(both.ask(Question(U, WRITE, groups=None))) is Verdict.ALLOW, "groups could only add"
 
 
-def test_a_denial_of_one_engine_needs_nothing_of_the_other(tmp_path: Path) -> None:
+def test_candidate_denial_by_one_engine_needs_no_facts_for_the_other(tmp_path: Path) -> None:
     text = '@id("no") forbid(principal, action == Action::"Write", resource);'
     both = candidate(tmp_path, text, ROLES, rbac=True)
     assert verdict(both.ask(Question(Principal("User", "v"), WRITE, groups=None))) is Verdict.DENY
 
 
-def test_scopes(tmp_path: Path) -> None:
+def test_candidate_checks_whether_a_question_lies_within_the_token_scope(tmp_path: Path) -> None:
     asked = Candidate(None, FileRoles(), decides_by_roles=True)
     assert asked.within_scope(Question(U, WRITE, scope=("topic:t:produce",))).allowed
     assert not asked.within_scope(Question(U, WRITE, scope=("topic:s:produce",))).allowed
@@ -164,7 +164,7 @@ def test_scopes(tmp_path: Path) -> None:
     assert asked.within_scope(Question(U, some, scope=("role:producer",))).allowed
 
 
-def test_what_policies_have_no_word_for(tmp_path: Path) -> None:
+def test_candidate_has_no_opinion_on_principals_and_actions_unknown_to_cedar(tmp_path: Path) -> None:
     asked = candidate(tmp_path, '@id("x") permit(principal, action, resource);')
     assert verdict(asked.ask(Question(Principal("Service", "u"), WRITE))) is Verdict.NO_OPINION
     odd = Action(Operation.CLUSTER_ACTION, ResourceType.TOPIC, "t")
@@ -196,13 +196,15 @@ def rule(
         ((rule("User:u"),), {"action": WRITE._replace(resource_name=WILDCARD)}, Verdict.ALLOW),
     ],
 )
-def test_access_rules(acls: tuple[AclBinding, ...], lacks: dict[str, object], expected: object) -> None:
+def test_candidate_decides_by_its_acls_or_names_the_missing_facts(
+    acls: tuple[AclBinding, ...], lacks: dict[str, object], expected: object
+) -> None:
     tried = Candidate(None, FileRoles(), decides_by_roles=False, acls=acls)
     question = Question(U, **{"action": WRITE, **lacks})  # type: ignore[arg-type]
     assert verdict(tried.ask(question)) == expected
 
 
-def test_access_rules_for_roles_nobody_knows_the_members_of() -> None:
+def test_candidate_acl_for_a_role_with_unknown_members_names_the_missing_fact() -> None:
     tried = Candidate(None, None, decides_by_roles=False, acls=(rule("Role:writer"),))
     assert verdict(tried.ask(Question(U, WRITE))) == ("roles",)
     by_group = Candidate(
@@ -211,7 +213,7 @@ def test_access_rules_for_roles_nobody_knows_the_members_of() -> None:
     assert verdict(by_group.ask(Question(Principal("User", "v"), WRITE, groups=None))) == ("groups",)
 
 
-def test_a_denial_by_a_rule_wins_over_a_policy(tmp_path: Path) -> None:
+def test_candidate_acl_denial_wins_over_a_policy_permit(tmp_path: Path) -> None:
     everything = rules(tmp_path, '@id("x") permit(principal, action, resource);')
     tried = Candidate(
         everything, FileRoles(), decides_by_roles=False, acls=(rule("User:u", Permission.DENY),)

@@ -31,7 +31,7 @@ def protobuf(name):
 
 
 @pytest.mark.parametrize("field", ["card", "pan", "/card", "/pan"])
-def test_a_field_is_masked_under_the_names_that_other_versions_give_it(field):
+def test_field_is_masked_under_the_names_that_other_schema_versions_give_it(field):
     config = MaskField(fields=(field,), mask_patterns={field: "#"})
     rules = Rules(config, shapes={1: avro("card"), 2: avro("cc", "card"), 3: avro("pan", "cc")})
     for version in (1, 2, 3):
@@ -41,7 +41,7 @@ def test_a_field_is_masked_under_the_names_that_other_versions_give_it(field):
         assert rules.masked(prefixed(version, b"\0\x0a\x06secret")) == prefixed(version, b"\0\x0a\x01#")
 
 
-def test_the_name_in_another_version_excepts_nothing():
+def test_fields_name_in_another_schema_version_does_not_exempt_it_from_a_mask():
     rules = Rules(
         MaskField(except_=("city",)),
         MaskField(fields=("/city/street",)),
@@ -51,11 +51,11 @@ def test_the_name_in_another_version_excepts_nothing():
 
 
 @pytest.mark.parametrize("value", [b"junk", b"{}", prefixed(1, b"\x7e"), prefixed(9, b"")])
-def test_a_bad_record_is_one_warning(value):
+def test_bad_record_causes_one_data_rule_warning(value):
     assert Rules(Validate(action="warn"), shapes={1: avro("card")}).write(batch_of(value)).warned == {"r0": 1}
 
 
-def test_the_registry_refuses_a_schema_that_no_rule_can_walk(monkeypatch):
+def test_registry_refuses_a_schema_that_data_rules_cannot_traverse(monkeypatch):
     monkeypatch.setattr(schema_jobs.resource, "setrlimit", lambda *_: None)  # This process is no worker.
     monkeypatch.setattr(schema_jobs, "SHAPE_BYTES_MAX", 100_000)
     own_tags = """syntax = "proto3"; package confluent; import "google/protobuf/descriptor.proto";
@@ -89,7 +89,7 @@ def test_many_small_masks_take_little_memory(kind):
     assert peak < 15 * len(batch)
 
 
-def test_a_long_text_keeps_its_escapes_around_a_match():
+def test_masking_a_long_text_keeps_the_escapes_around_a_match():
     around = 'é\n"' * 2_000
     rules = Rules(MaskField(patterns=(TextPattern("ssn"),)))
     masked = rules.masked(json.dumps([f"{around}123-45-6789{around}."]).encode())
@@ -102,7 +102,7 @@ def test_a_value_that_is_too_large_to_decode_is_invalid():
     assert "at most" in rules.refusal(prefixed(1, b"{}" + b" " * CHECKED_JSON_BYTES_MAX)).problem
 
 
-def test_a_record_with_too_many_headers_is_withheld_alone():
+def test_masked_read_withholds_only_the_record_with_too_many_headers():
     crowded = (None, b"{}", [("", None)] * (RECORD_HEADERS_MAX + 1))
     masked = Rules(MaskField(fields=("a",))).read(batch_of(crowded, b"{}"))
     assert [each.offset for each in records_of(masked.batches)] == [1]
@@ -126,7 +126,7 @@ def run_job(monkeypatch):
     return lambda work, data: jobs.apply_rules(0, msgpack.encode(RulePlan("t", (rule,))), [], work, data)[1]
 
 
-def test_a_batch_that_takes_too_long_is_withheld_or_refused(run_job):
+def test_batch_that_takes_too_long_to_mask_is_withheld_or_refused(run_job):
     endless, usual = batch_of(b'["endless a@b.example"]'), batch_of(b'["a@b.example"]')
     batches, withheld, *_ = run_job("read", usual + endless + usual)
     assert [each.value for each in records_of(batches)] == [b'["****"]']

@@ -78,7 +78,7 @@ def shown(text, matcher=ALL):
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_a_value_is_found_whole_as_people_type_and_paste_it(name):
+def test_pii_patterns_find_a_complete_value_in_its_common_spellings(name):
     for value in SPELLINGS[name]:
         for frame in "{}", "Use {}, please.", "x='{}'", "[{}]", "It is {}. Bye", "{} or so":
             assert shown(frame.format(value)) == frame.format(f"<{name}>")
@@ -111,12 +111,12 @@ def test_a_value_is_found_whole_as_people_type_and_paste_it(name):
         "Mozilla/5.0 Chrome/140.0.1.2 from <ip_address|192.0.2.8>",
     ],
 )
-def test_a_value_is_found_without_what_touches_it(marked):
+def test_pii_patterns_match_a_value_without_its_adjacent_characters(marked):
     text = re.sub(r"<\w+\|(.*?)>", r"\1", marked)
     assert shown(text) == re.sub(r"\|.*?>", ">", marked)
 
 
-def test_the_digits_of_a_telephone_number_or_an_iban_are_no_card():
+def test_phone_number_or_iban_is_not_detected_as_a_credit_card():
     for number in range(200):
         for layout in "+447700900{:03}", "+49 3023 1250 0{:03}", "+4930231250{:03}", "+6221555001{:03}":
             assert shown(layout.format(number)) == "<phone>"
@@ -125,7 +125,7 @@ def test_the_digits_of_a_telephone_number_or_an_iban_are_no_card():
         assert shown(f"DE{98 - int(account.replace(' ', '') + '131400') % 97:02} {account}") == "<iban>"
 
 
-def test_a_number_before_a_card_leaves_no_part_of_the_card_in_sight():
+def test_number_before_a_credit_card_leaves_no_part_of_the_card_unmasked():
     cards = Matcher([("credit_card", "", True)])
     assert shown("my+card+4222222222222", cards) == "my+card+<credit_card>"
     for number in range(5000, 5100):
@@ -137,12 +137,12 @@ def test_a_number_before_a_card_leaves_no_part_of_the_card_in_sight():
     ("name", "regex", "value"),
     [("phone", r"\d{10}", "2025550199"), ("ssn", r"\d{9}", "219099999"), ("iban", r"DE[\d_]+", IBAN)],
 )
-def test_a_check_takes_the_spelling_of_a_users_own_expression(name, regex, value):
+def test_pii_checksum_check_accepts_the_spelling_of_a_custom_expression(name, regex, value):
     value = value.replace(" ", "_").encode()
     assert Matcher([(name, regex, True)]).find(value) == [(0, len(value), 0)]
 
 
-def test_the_pass_over_raw_bytes_misses_nothing_that_a_form_matches():
+def test_pii_prefilter_on_raw_bytes_misses_nothing_that_a_pattern_matches():
     r = random.Random(0)
     values = [value for each in SPELLINGS.values() for value in each]
     values += [
@@ -172,7 +172,7 @@ def test_the_pass_over_raw_bytes_misses_nothing_that_a_form_matches():
                 assert all(matcher.may_hold(byte + match) for byte in (b"", b"\xff", b"0", b"4", b"x")), match
 
 
-def test_a_version_is_told_from_an_address_by_the_name_of_its_field():
+def test_pii_detection_tells_a_version_from_an_ip_address_by_the_field_name():
     rules = Rules(DetectPii((TextPattern("ip_address"),), (SeverityAction("mask", "high"),)))
     versions = {"app_version": "5.2.0.14", "osVersion": "10.0.1.3"}
     event = versions | {"conversion": "192.0.2.8", "version": "seen at 192.0.2.8"}
@@ -185,13 +185,13 @@ def false_alarms(count):
     return {kind: sum(bool(ALL.find(text.encode())) for text in each) for kind, each in texts.items()}
 
 
-def test_ordinary_events_are_left_alone():
+def test_pii_patterns_find_nothing_in_ordinary_events():
     alarming = {kind for kind, count in false_alarms(200).items() if count}
     assert alarming <= set(re.findall(r"^\| ([\w ]+) \| [\d.]+ % \|", FIGURES, re.MULTILINE))
 
 
 @pytest.mark.nightly
-def test_the_results_state_the_rate_of_false_alarms():
+def test_published_results_state_the_false_positive_rate_of_the_pii_patterns():
     counts = false_alarms(5_000)
     stated = dict(re.findall(r"^\| ([\w ]+) \| ([\d.]+) % \|", FIGURES, re.MULTILINE))
     assert stated == {

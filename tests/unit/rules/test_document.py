@@ -45,13 +45,13 @@ def rule(kind="MaskField", name="r", topics=("t",), **config):
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_a_fault_says_where_it_is(document, where):
+def test_error_in_a_data_rules_document_names_its_location(document, where):
     with pytest.raises(RuleFault) as refused:
         list(parse_rules([rule("Validate", "first"), document]))
     assert refused.value.where == f"rules.1.{where}"
 
 
-def test_what_is_shown_can_be_applied_again():
+def test_displayed_data_rules_can_be_applied_again():
     documents = [
         rule("Validate", "a", ["*", "t*"], subjects=["s"]),
         rule(name="b", patterns=["email"], key="clear", **{"except": []}),

@@ -30,7 +30,7 @@ def lasting(header):
 
 
 @pytest.mark.parametrize("codec", range(5))
-def test_both_ways_keep_all_but_the_masked_bytes(codec):
+def test_masks_on_write_and_on_read_change_only_the_masked_bytes_of_a_batch(codec):
     batch = batch_of(SECRET, None, b"{}", SECRET, codec=codec, **PRODUCER)
     for changed in Rules(ON_WRITE).write(batch).batch, Rules(ON_READ).read(batch[:70], batch[70:]).batches:
         assert lasting(parse_header(changed)) == lasting(parse_header(batch))
@@ -41,7 +41,7 @@ def test_a_mask_on_read_changes_nothing_that_is_stored():
     assert Rules(ON_READ, Validate()).write(batch_of((b"key", SECRET, [("h", b"v")]))).batch is None
 
 
-def test_what_is_withheld_leaves_a_gap_or_an_empty_batch():
+def test_withheld_records_leave_an_offset_gap_or_an_empty_batch():
     first, second = batch_of(CARD, SECRET, b"{" + CARD), batch_of(CARD, codec=GZIP, **PRODUCER)
     masked = Rules(ON_READ).read(first, second)
     assert masked.withheld == {"r0": 3}
@@ -51,7 +51,7 @@ def test_what_is_withheld_leaves_a_gap_or_an_empty_batch():
     assert (empty.size_bytes, empty.codec, empty.producer_id, empty.is_transactional) == (61, 0, 7, True)
 
 
-def test_a_reader_may_ask_for_a_mark_in_the_place_of_what_is_withheld():
+def test_masked_reader_may_ask_for_a_marker_in_place_of_withheld_records():
     rules, mark = Rules(ON_READ), [("rivven.withheld", b"m")]
     batch = batch_of((b"key", CARD, [("h", CARD)]), SECRET, b"{" + CARD, codec=GZIP)
     damaged = batch_of(SECRET, SECRET, **PRODUCER)[:-1] + b"x"
@@ -66,13 +66,13 @@ def test_a_reader_may_ask_for_a_mark_in_the_place_of_what_is_withheld():
     assert len(records_of(rules.read(batch).batches)) == 1
 
 
-def test_control_batches_stay_and_a_cut_batch_is_left_out():
+def test_masking_keeps_control_batches_and_drops_a_truncated_batch():
     marker = bytes(build_batch([Record(0, 0, b"\0\0\0\1", bytes(6))], control=True, **PRODUCER))
     assert Rules(ON_READ).read(marker, batch_of(SECRET)[:-1]).batches == marker
 
 
 @pytest.mark.parametrize("damage", ["crc", "control", "count", "tail", "codec"])
-def test_a_damaged_batch_gives_out_no_byte_of_its_records(damage):
+def test_masked_read_of_a_damaged_batch_reveals_no_byte_of_its_records(damage):
     batch = batch_of(b'{"open":"%s"}' % CARD, CARD)
     header, body = parse_header(batch), batch[HEADER_BYTES:]
     damaged = {
@@ -88,7 +88,7 @@ def test_a_damaged_batch_gives_out_no_byte_of_its_records(damage):
     assert masked.withheld == {"r0": parse_header(damaged).record_count}
 
 
-def test_bytes_beside_the_records_of_a_codec_are_not_sent():
+def test_masked_read_sends_no_stray_bytes_beside_the_compressed_records():
     batch = batch_of(b"{}")
     packed = compress(GZIP, batch[HEADER_BYTES:])
     named = packed[:3] + b"\x08" + packed[4:10] + CARD + b"\0" + packed[10:]
@@ -96,7 +96,7 @@ def test_bytes_beside_the_records_of_a_codec_are_not_sent():
     assert CARD not in masked.batches and records_of(masked.batches) == records_of(batch)
 
 
-def test_keys_become_tokens_and_only_listed_headers_stay():
+def test_masking_turns_record_keys_into_tokens_and_keeps_only_listed_headers():
     record = (CARD, None, [("trace", b"1"), ("who", CARD), ("__value_schema_id", b"\1" + CARD)])
     listing = MaskField(when="write", fields=("card",), headers=("trace",))
     for found in Rules(listing).seen(record), Rules(listing).stored(record):
@@ -120,7 +120,7 @@ def test_a_mask_keeps_the_time_of_a_delayed_job_and_nothing_else_in_its_header(t
     assert Rules(listing).seen(delayed(b"soon")).headers == delayed(b"soon")[2]
 
 
-def test_no_pattern_changes_or_refuses_the_time_of_a_delayed_job():
+def test_pii_patterns_never_change_or_refuse_the_time_of_a_delayed_job():
     patterns = (TextPattern("own", r"\d{13,}|rivven"),)
     masking, refusing = (
         Rules(DetectPii(patterns, (SeverityAction(each, "high"),))) for each in ("mask", "reject")
@@ -143,7 +143,7 @@ def test_with_a_key_subject_only_selected_fields_become_tokens():
     assert CARD not in Rules(ON_READ, **options).seen(number).key
 
 
-def test_a_header_names_the_schema_before_the_prefix():
+def test_schema_id_in_a_header_takes_precedence_over_the_payload_prefix():
     avro = shape("AVRO", '{"type":"record","name":"R","fields":[{"name":"card","type":"string"}]}')
     protobuf = shape("PROTOBUF", 'syntax = "proto3"; message A {} message B { string card = 1; }')
     rules = Rules(
@@ -162,7 +162,7 @@ def test_a_header_names_the_schema_before_the_prefix():
         assert rules.seen((None, value, [*headers, ("__value_schema_id", prefixed(2, b"\0"))])) is None
 
 
-def test_a_clear_key_keeps_its_schema_header_and_a_token_loses_it():
+def test_unmasked_key_keeps_its_schema_header_and_a_tokenised_key_loses_it():
     headers = [("__key_schema_id", b"\1" + guid_of(1))]
     options = {"shapes": {1: JSON}, "subjects": {}}
     clear = Rules(MaskField(fields=("card",), key="clear"), **options)
@@ -171,7 +171,7 @@ def test_a_clear_key_keeps_its_schema_header_and_a_token_loses_it():
     assert Rules(ON_READ, **options).seen((b"{}", None, headers)).headers == []
 
 
-def test_refusals_name_record_rule_and_field_but_no_value():
+def test_data_rule_refusals_name_record_rule_and_field_but_no_value():
     schema = shape("JSON", '{"properties":{"card":{"type":"integer"}}}')
     rules = Rules(Validate(), shapes={1: schema, 2: schema}, subjects={"t-value": (1,)})
     good = prefixed(1, b'{"card":1}')
@@ -184,7 +184,7 @@ def test_refusals_name_record_rule_and_field_but_no_value():
         rules.write(batch_of(good), work_max=10_000)
 
 
-def test_without_a_subject_values_are_plain_json_and_keys_anything():
+def test_data_rules_without_a_subject_treat_values_as_json_and_keys_as_anything():
     assert Rules(Validate()).refusal((b"\0\xff", b'"lone"')) is None
     assert Rules(Validate()).refusal(b"{").problem == "it is not JSON"
     keyed = Rules(Validate(), shapes={1: shape("AVRO", '"long"')}, subjects={"t-key": (1,)})
@@ -192,14 +192,14 @@ def test_without_a_subject_values_are_plain_json_and_keys_anything():
     assert keyed.refusal((b"plain", b"{}")).field == "key"
 
 
-def test_a_warning_stores_the_record_unless_a_mask_cannot_read_it():
+def test_data_rule_in_warn_mode_stores_the_record_unless_a_mask_cannot_read_it():
     written = Rules(Validate(action="warn")).write(batch_of(b"{}", b"{"))
     assert (written.refusals, [each.record for each in written.warnings]) == ([], [1])
     assert written.warned == {"r0": 1}
     assert Rules(Validate(action="warn"), ON_WRITE).refusal(b"{").rule == "r1"
 
 
-def test_detection_looks_at_values_keys_headers_and_raw_bytes():
+def test_pii_detection_scans_values_keys_headers_and_raw_bytes():
     escaped = b'{"a":[{"note":"\\u0034%s"}]}' % CARD[1:]
     records = [escaped, (CARD, None), (None, None, [("h", CARD)]), b"paid " + CARD, b'{"%s":1}' % CARD]
     batch = batch_of(b"{}", *records)
@@ -221,7 +221,7 @@ def test_detection_looks_at_values_keys_headers_and_raw_bytes():
     ]
 
 
-def test_detection_makes_a_key_a_token_or_refuses_it():
+def test_pii_detection_tokenises_a_key_or_refuses_the_record():
     rules = Rules(detect("mask"), shapes={1: JSON}, subjects={"t-key": (1,)})
     for plain in b"card " + CARD, SECRET:
         assert rules.stored((plain, None)).key == token(plain)
@@ -230,11 +230,11 @@ def test_detection_makes_a_key_a_token_or_refuses_it():
         assert rules.refusal((prefixed(1, broken), None)).field == "key"
 
 
-def test_detection_comes_after_masks():
+def test_pii_detection_runs_after_masks():
     assert Rules(detect("reject"), ON_WRITE).stored((CARD, SECRET, [("h", CARD)])).value == MASKED
 
 
-def test_the_loop_gets_only_as_much_work_as_it_allows():
+def test_data_rules_do_no_more_work_on_the_event_loop_than_its_budget_allows():
     bomb, small = batch_of(b"[" + b" " * 100_000 + b"]", codec=GZIP), batch_of(SECRET)
     tokens = Rules(MaskField(except_=(), mask_patterns={"/*": "{token}"}))
     growing = Rules(MaskField(except_=(), mask_patterns={"/*": "*" * 256}))
@@ -253,7 +253,7 @@ def test_the_loop_gets_only_as_much_work_as_it_allows():
     assert len(records_of(bounded.batches)) == 1 and not bounded.complete
 
 
-def test_ids_that_name_nothing_are_looked_up_within_bounds():
+def test_lookups_of_unknown_schema_ids_by_data_rules_are_bounded():
     rules = Rules(ON_READ, shapes={1000: JSON})
     masked = rules.read(batch_of(*[prefixed(each, SECRET) for each in range(800, 1001)]))
     assert [record.value for record in records_of(masked.batches)] == [prefixed(1000, MASKED)]
@@ -264,7 +264,7 @@ def test_ids_that_name_nothing_are_looked_up_within_bounds():
     assert rules.masked(prefixed(800, SECRET)) == prefixed(800, MASKED)
 
 
-def test_each_call_counts_what_each_rule_has_seen_and_matched():
+def test_rule_engine_counts_what_each_rule_has_seen_and_matched_per_call():
     typo, both = MaskField(fields=("crad",)), MaskField(fields=("card", "n"))
     rules = Rules(ON_READ, typo, both, MaskField(patterns=(TextPattern("email"),)))
     batch = batch_of(SECRET, b'{"card":null,"to":"a@b.example"}', (b"key", b"{}"), None)
@@ -274,7 +274,7 @@ def test_each_call_counts_what_each_rule_has_seen_and_matched():
     assert written.counts == (4, {"r0": 2, "r1": 0, "r2": 0})
 
 
-def test_a_key_that_becomes_a_token_as_a_whole_is_no_match():
+def test_key_tokenised_as_a_whole_does_not_count_as_a_rule_match():
     rules = Rules(ON_READ, shapes={1: JSON}, subjects={"t-key": (1,)})
     assert rules.read(batch_of((prefixed(1, b'"ab"'), None))).counts.matched == {"r0": 0}
     assert rules.read(batch_of((prefixed(1, SECRET), None))).counts.matched == {"r0": 1}

@@ -16,7 +16,7 @@ def key_of(schema, payload):
 
 @pytest.mark.parametrize("order", [1, -1], ids=["schema first", "payload first"])
 @pytest.mark.parametrize("config", [MaskField(fields=("row",)), MaskField(except_=("id",))])
-def test_bytes_stay_base64_and_the_schema_stays(config, order):
+def test_masking_a_connect_envelope_keeps_bytes_base64_and_the_schema_unchanged(config, order):
     row = struct(
         pay=DECIMAL,
         photos=of("array", items=of("bytes")),
@@ -33,14 +33,14 @@ def test_bytes_stay_base64_and_the_schema_stays(config, order):
         assert rules.masked(envelope(None, None)) == envelope(None, None)
 
 
-def test_a_field_may_be_named_as_a_keyword_of_the_schema():
+def test_masked_field_in_a_connect_envelope_may_be_named_like_a_schema_keyword():
     schema = struct(type=of("string"), name=DECIMAL)
     masked = Rules(MaskField(fields=("type", "name"))).masked(envelope(schema, {"type": "a", "name": "AQ=="}))
     assert masked == envelope(schema, {"type": "****", "name": "AA=="})
 
 
 @pytest.mark.parametrize("config", [MaskField(fields=("card",)), MaskField(except_=("id",))])
-def test_the_schema_carries_no_selected_data(config):
+def test_schema_of_a_masked_connect_envelope_carries_no_masked_data(config):
     hiding = [
         {"default": SECRET},
         {"doc": SECRET},
@@ -63,7 +63,7 @@ def test_the_schema_carries_no_selected_data(config):
         assert SECRET.encode() not in rules.masked(value)
 
 
-def test_json_in_bytes_and_patterns_leave_base64():
+def test_masking_json_or_patterns_inside_envelope_bytes_yields_valid_base64():
     body = b64encode(b'{"card":4111}').decode()
     masked = Rules(MaskField(fields=("card",))).masked(envelope(struct(body=of("bytes")), {"body": body}))
     assert b64decode(json.loads(masked)["payload"]["body"]) == b'{"card":0}'
@@ -73,7 +73,7 @@ def test_json_in_bytes_and_patterns_leave_base64():
     )
 
 
-def test_every_value_of_a_key_becomes_a_token_of_its_type():
+def test_every_value_of_a_connect_key_becomes_a_token_of_its_type():
     schema = struct(id=of("int16"), name=of("string"), raw=of("bytes"))
     keys = [key_of(schema, {"id": each, "name": "ada", "raw": "AQ=="}) for each in range(5)]
     assert all(key["schema"] == schema for key in keys)
@@ -94,18 +94,18 @@ def test_every_value_of_a_key_becomes_a_token_of_its_type():
         (of("int32"), 5, "write"),
     ],
 )
-def test_any_other_key_becomes_one_token_in_an_envelope(schema, payload, when):
+def test_connect_key_without_fields_becomes_one_token_in_an_envelope(schema, payload, when):
     config, key = MaskField(when, ("other",)), envelope(schema, payload)
     record = Rules(config).stored((key, None)) if when == "write" else Rules(config).seen((key, None))
     assert json.loads(record.key) == {"schema": of("string", optional=False), "payload": token(key).decode()}
 
 
 @pytest.mark.parametrize("key", [b'{"id": 1}\n', b"[1]", b'"ada"', b'{"schema": 1, "id": 2, "more": 3}'])
-def test_a_json_key_without_an_envelope_stays_json_on_read(key):
+def test_json_key_without_an_envelope_stays_json_when_masked_on_read(key):
     assert json.loads(Rules(MaskField(fields=("other",))).seen((key, None)).key) == token(key).decode()
     assert Rules(MaskField("write", ("other",))).stored((key, None)).key == token(key)
 
 
 @pytest.mark.parametrize("key", [b"ada", b"7", b"{ada}", b'"a" b', b"[", b""])
-def test_the_token_of_any_other_key_has_no_quotes(key):
+def test_token_of_a_non_json_key_has_no_quotes(key):
     assert Rules(MaskField(fields=("other",))).seen((key, None)).key == token(key)

@@ -34,7 +34,7 @@ def nested(text, levels):
 
 
 @pytest.mark.parametrize("form", FORMATS)
-def test_a_named_field_is_masked_and_every_other_byte_stays(form):
+def test_mask_reaches_a_field_of_json_inside_a_string_and_changes_no_other_byte(form):
     for frame in (
         '{"id":7,"card":"@"}',
         '  [ {"é": 1.50, "c\\u0061rd" : "@"} ] ',
@@ -49,7 +49,7 @@ def test_a_named_field_is_masked_and_every_other_byte_stays(form):
 
 
 @pytest.mark.parametrize("form", FORMATS)
-def test_other_texts_stay_and_broken_json_with_the_name_is_withheld(form):
+def test_masks_keep_ordinary_strings_and_withhold_broken_embedded_json_with_the_field(form):
     for text in ("[INFO] card accepted", "{card}", "[", '{"id":', '["card"]', "[" * 100, '"card": so', ""):
         shapes, value = carried(form, text)
         assert Rules(CARDS, shapes=shapes).masked(value) == value
@@ -65,12 +65,12 @@ def test_other_texts_stay_and_broken_json_with_the_name_is_withheld(form):
         assert "malformed" in Rules(MaskField("write", ("card",)), shapes=shapes).refusal(value).problem
 
 
-def test_the_bracket_may_be_escaped_and_follow_escaped_blanks():
+def test_embedded_json_is_masked_although_its_bracket_or_leading_blanks_are_escaped():
     masked = Rules(CARDS).masked(rb'{"body":"\n\u0020\u007b\"card\":4111}"}')
     assert json.loads(masked) == {"body": '\n {"card":0}'}
 
 
-def test_pointers_lead_into_a_text_and_exceptions_do_not():
+def test_mask_pointers_lead_into_embedded_json_but_exceptions_do_not():
     value = nested('{"a":{"card":1},"card":2}', 1).encode()
 
     def body(**config):
@@ -82,7 +82,7 @@ def test_pointers_lead_into_a_text_and_exceptions_do_not():
     assert Rules(MaskField(fields=("/body/a/card",))).masked(value.replace(b"2}", b"")) is None
 
 
-def test_patterns_see_through_inner_escapes_and_keep_the_json_whole():
+def test_pii_patterns_see_through_escapes_in_embedded_json_and_keep_it_valid():
     patterns = (TextPattern("credit_card"),)
     value = nested('{"a":"\\u0034111111111111111"}', 1).encode()
     assert Rules(MaskField(patterns=patterns)).masked(value) == nested('{"a":"****"}', 1).encode()
@@ -91,7 +91,7 @@ def test_patterns_see_through_inner_escapes_and_keep_the_json_whole():
     assert Rules(both).masked(value) == nested('{"a":"****","n":0}', 1).encode()
 
 
-def test_depth_and_work_are_bounded():
+def test_masking_embedded_json_is_bounded_in_depth_and_work():
     rules = Rules(CARDS)
     deepest = nested('{"card":4111}', TEXT_LEVELS_MAX)
     assert rules.masked(deepest.encode()) == deepest.replace("4111", "0").encode()

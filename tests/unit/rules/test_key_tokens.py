@@ -31,7 +31,7 @@ def avro_key(kind):
     return schema, key_rules(shape("AVRO", json.dumps(schema)))
 
 
-def test_the_tokens_of_numbers_are_a_permutation_that_fits_every_type():
+def test_key_tokens_of_numbers_are_a_permutation_that_fits_every_type():
     small = [TOKENS.of_number(each, 8) for each in range(-128, 128)]
     assert sorted(small) == list(range(-128, 128)) != small
     for least, beyond in ((0, 31), (2**31, 32), (2**32, 53), (2**53, 63), (2**63, 64)):
@@ -43,7 +43,7 @@ def test_the_tokens_of_numbers_are_a_permutation_that_fits_every_type():
     assert len({each.of_number(7, 64) for each in (TOKENS, *others)}) == 3
 
 
-def test_the_token_of_a_number_never_changes():
+def test_key_token_of_a_number_never_changes():
     assert [TOKENS.of_number(each, 64) for each in (7, -7, 2**40)] == [
         1929115043,
         -231770788,
@@ -60,7 +60,7 @@ def test_the_token_of_a_number_never_changes():
         (fixed(3), [b"abc", b"abd", bytes(3)]),
     ],
 )
-def test_avro_keeps_the_type(kind, values):
+def test_tokenised_avro_key_keeps_its_type_and_stays_distinct(kind, values):
     schema, rules = avro_key(kind)
     keys = [read(schema, seen(rules, written(schema, {"id": each, "region": 5}))) for each in values]
     tokens = {key["id"] for key in keys}
@@ -78,13 +78,13 @@ def test_avro_keeps_the_type(kind, values):
         (logical("int", "date"), b"\2"),
     ],
 )
-def test_a_type_without_tokens_is_withheld_with_the_reason(kind, value):
+def test_record_whose_key_type_has_no_tokens_is_withheld_with_the_reason(kind, value):
     masked = avro_key(kind)[1].read(batch_of((prefixed(1, value + b"\2"), None)))
     assert masked.withheld == {"r0": 1} and "would make keys equal" in masked.reasons[0].problem
 
 
 @pytest.mark.parametrize("kind", INTEGERS)
-def test_protobuf_has_the_same_tokens(kind):
+def test_protobuf_keys_get_the_same_tokens_as_other_formats(kind):
     text = f'syntax = "proto3"; package t; message Root {{ {kind} id = 1; repeated {kind} ids = 2; }}'
     rules, message = key_rules(shape("PROTOBUF", text), MaskField(fields=("id", "ids"))), library(text)
     bits, signed = int(kind[-2:]), kind.startswith(("int", "s"))
@@ -94,13 +94,13 @@ def test_protobuf_has_the_same_tokens(kind):
         assert message.FromString(key[1:]) == message(id=expected, ids=[expected, TOKENS.of_number(0, 64)])
 
 
-def test_protobuf_withholds_a_key_that_would_lose_a_part():
+def test_masking_withholds_a_protobuf_key_that_would_lose_a_part():
     rules = key_rules(shape("PROTOBUF", 'syntax = "proto3"; message K { bool id = 1; bytes b = 2; }'))
     assert seen(rules, b"\0\x12\1a") == b"\0\x12\1a"
     assert seen(rules, b"\0\x08\1") is None and seen(rules, b"\0\x18\1") is None
 
 
-def test_json_and_lone_keys():
+def test_json_and_primitive_keys_are_tokenised_or_withheld_if_they_cannot_be():
     rules, seven = key_rules(Shape("JSON", None)), TOKENS.of_number(7, 64)
     assert json.loads(seen(rules, b'{"id":[7,"a",null],"n":7}')) == {
         "id": [seven, token(b"a").decode(), None],
@@ -112,7 +112,7 @@ def test_json_and_lone_keys():
         assert seen(rules, b'{"id":%s}' % word) is None
 
 
-def test_a_pattern_makes_no_part_of_a_key_zero():
+def test_pattern_match_in_a_non_text_key_part_withholds_the_record_instead_of_zeroing_it():
     cards = MaskField(patterns=(TextPattern("credit_card"),))
     assert seen(key_rules(Shape("JSON", None), cards), b'{"id":4111111111111111}') is None
     assert (

@@ -83,16 +83,16 @@ NO_WEAKER = [
 
 
 @pytest.mark.parametrize(("old", "new", "said"), WEAKER)
-def test_a_rule_that_hides_less_is_named_with_what_it_shows(old, new, said):
+def test_rule_change_that_masks_less_is_reported_with_what_it_reveals(old, new, said):
     [found] = lifted(old, new)
     assert found.rule == "cards" and said in found.shows
 
 
 @pytest.mark.parametrize(("old", "new"), NO_WEAKER)
-def test_a_rule_that_hides_as_much_lifts_nothing(old, new):
+def test_rule_change_that_masks_as_much_does_not_count_as_lifting_a_mask(old, new):
     assert lifted(old, new, mask("another")) == []
 
 
-def test_long_lists_are_counted():
+def test_report_of_a_lifted_mask_shortens_long_field_lists_to_a_count():
     [found] = lifted(mask(fields=[f"f{number}" for number in range(1_000)]))
     assert "f7 and 992 more" in found.shows

@@ -35,17 +35,17 @@ def masked(value, *configs, **options):
         ("<{token}>", "é", f"<{token('é'.encode()).decode()}>"),
     ],
 )
-def test_placeholders_show_less_than_half(pattern, text, shown):
+def test_mask_placeholders_reveal_less_than_half_of_a_value(pattern, text, shown):
     assert masked({"a": text}, MaskField(fields=("a",), mask_patterns={"a": pattern})) == {"a": shown}
 
 
-def test_a_pattern_with_an_unknown_placeholder_or_too_long_is_named():
+def test_mask_pattern_that_is_too_long_or_has_an_unknown_placeholder_is_named():
     assert mask_pattern_problem("{first}***@{domain}") is None
     assert "{last5} is no placeholder" in mask_pattern_problem("{last5}")
     assert "256 bytes" in mask_pattern_problem("*" * 257)
 
 
-def test_tokens_join_within_one_key_and_domain_only():
+def test_mask_tokens_are_equal_only_within_one_key_and_domain():
     def of(spelled, domain="", **options):
         config = MaskField(fields=("a",), mask_patterns={"a": "{token}"}, token_domain=domain)
         record = Rules(config, **options).seen((b"ab", b'{"a":"%s"}' % spelled))
@@ -56,40 +56,40 @@ def test_tokens_join_within_one_key_and_domain_only():
     assert len({of(b"ab"), of(b"ab", "other"), of(b"ab", token_key=b"another")}) == 3
 
 
-def test_without_a_key_no_token_is_made():
+def test_no_mask_token_is_made_without_a_token_key():
     assert Rules(MaskField(fields=("a",)), token_key=b"").seen((b"key", b"{}")) is None
 
 
-def test_a_container_is_masked_throughout_and_types_stay():
+def test_masking_a_container_masks_all_its_values_and_keeps_their_types():
     value = {"a": {"t": "x", "n": [1.5, None, True], "card": "1234567890"}, "b": 7}
     config = MaskField(fields=("a",), mask_patterns={"card": "{last4}"})
     assert masked(value, config) == {"a": {"t": "****", "n": [0, None, False], "card": "7890"}, "b": 7}
 
 
-def test_a_selected_field_wins_over_an_exception():
+def test_field_selected_by_a_mask_wins_over_an_exception():
     config = MaskField(fields=("ssn",), except_=("who", "/list/0"))
     value = {"who": {"ssn": "1", "id": 2}, "rest": 3, "list": [4, 5]}
     assert masked(value, config) == {"who": {"ssn": "****", "id": 2}, "rest": 0, "list": [0, 0]}
 
 
-def test_an_index_selects_every_item():
+def test_array_index_in_a_mask_selects_every_item():
     assert masked([{"a": 1, "b": 1}] * 2, MaskField(fields=("/1/a",))) == [{"a": 0, "b": 1}] * 2
 
 
-def test_rules_that_differ_show_nothing():
+def test_field_with_conflicting_mask_patterns_is_masked_completely():
     one, other = (MaskField(fields=("a",), mask_patterns={"a": each}) for each in ("{last4}", "{first}"))
     assert masked({"a": "1234567890"}, one, one) == {"a": "7890"}
     assert masked({"a": "1234567890"}, one, other) == {"a": "****"}
 
 
-def test_patterns_are_masked_inside_texts_names_and_numbers():
+def test_pattern_matches_are_masked_inside_strings_names_and_numbers():
     patterns = (TextPattern("credit_card"), TextPattern("email"))
     rules = Rules(MaskField(patterns=patterns, mask_patterns={"credit_card": "..{last4}"}))
     assert rules.masked(b'{"n":"pay \\u0034111111111111111 now"}') == b'{"n":"pay ..1111 now"}'
     assert rules.masked(b'{"a@example.com":4111111111111111,"b":1.0}') == b'{"****":0,"b":1.0}'
 
 
-def test_tags_add_up_over_versions():
+def test_mask_by_tags_uses_the_tags_of_all_schema_versions():
     shapes = {
         1: Shape("JSON", None, (TaggedField("/a", "a", ("PCI",)), TaggedField("/c", "c", ("other",)))),
         2: Shape("JSON", None, (TaggedField("", "b", ("PCI",)),)),
@@ -115,11 +115,11 @@ def test_a_mask_by_tags_trusts_only_its_subjects():
     "value",
     [b'"lone"', b"4111", b"", b"plain", b"{}{}", b"[1,]", b"[01]", b"[NaN]", b'["\xff"]', b"\xef\xbb\xbf{}"],
 )
-def test_what_is_no_strict_json_with_fields_is_withheld(value):
+def test_masked_value_that_is_no_strict_json_with_fields_is_withheld(value):
     assert Rules(MaskField(fields=("a",))).masked(value) is None
 
 
-def test_nesting_and_growth_are_bounded():
+def test_masking_bounds_nesting_depth_and_output_growth():
     rules = Rules(MaskField(fields=("a",), mask_patterns={"a": "*" * 256}))
     assert rules.masked(b"[" * NESTING_MAX + b"]" * NESTING_MAX)
     assert rules.masked(b"[" * (NESTING_MAX + 1) + b"]" * (NESTING_MAX + 1)) is None
@@ -127,6 +127,6 @@ def test_nesting_and_growth_are_bounded():
     assert rules.masked(b'{"a":""}')
 
 
-def test_names_that_look_like_data_are_not_shown():
+def test_masking_does_not_reveal_field_names_that_look_like_data():
     assert [shown_name(name) for name in (b"line2", b"x-user_id")] == ["line2", "x-user_id"]
     assert {shown_name(name) for name in (b"a@b.c", b"c4111", b"Jane Doe", b"a" * 65, b"\xff")} == {"*"}

@@ -38,7 +38,7 @@ def found(text, matcher=BUILTIN):
         ("phone", "(202) 555-0143"),
     ],
 )
-def test_each_kind_is_found_alone_and_in_a_sentence(name, value):
+def test_each_pii_pattern_matches_its_value_alone_and_in_a_sentence(name, value):
     assert BUILTIN.find(value.encode()) == [(0, len(value.encode()), NAMES.index(name))]
     assert found(f"It is {value}, thanks.") == [value]
 
@@ -58,25 +58,25 @@ def test_each_kind_is_found_alone_and_in_a_sentence(name, value):
         "2026-03-01T10:00:00+0100 2026-03-01",
     ],
 )
-def test_checks_stop_false_alarms(text):
+def test_pii_pattern_checks_prevent_false_positives(text):
     assert found(text) == []
 
 
 @pytest.mark.parametrize("matcher", [BUILTIN, Matcher([("credit_card", SIXTEEN, True)])])
-def test_a_card_is_found_between_other_numbers_and_a_time_is_none(matcher):
+def test_card_pattern_matches_between_other_numbers_but_not_a_timestamp(matcher):
     assert found("2345 4111 1111 1111 1111 123", matcher) == ["4111 1111 1111 1111"]
     draw = random.Random(0).randrange
     times = [draw(1_600 * 10**digits, 1_999 * 10**digits) for digits in (9, 12, 15) for _ in range(300)]
     assert found(", ".join(map(str, times)), matcher) == []
 
 
-def test_a_check_can_be_left_out():
+def test_check_of_a_pii_pattern_can_be_turned_off():
     assert found("1234-5678-9012-3456", Matcher([("credit_card", SIXTEEN, True)])) == []
     assert found("1234-5678-9012-3456", Matcher([("credit_card", SIXTEEN, False)])) != []
 
 
 @pytest.mark.parametrize("regex", [r"^K\d+$", r"\bK\d+\b", r"\AK[^]$^]+\z", r"(?i)^\Qk\E\p{^L}[[:digit:]^]$"])
-def test_raw_bytes_pass_the_set_whatever_anchors_a_pattern_has(regex):
+def test_raw_byte_prefilter_passes_matches_whatever_anchors_a_pattern_has(regex):
     matcher = Matcher([("own", regex, True)])
     assert found("K12", matcher) == ["K12"]
     assert found("xK12x", matcher) == []
@@ -86,18 +86,18 @@ def test_raw_bytes_pass_the_set_whatever_anchors_a_pattern_has(regex):
 @pytest.mark.parametrize(
     ("regex", "why"), [("(?=a)", "RE2"), (r"(a)\1", "RE2"), ("a*", "empty"), ("", "needs a regex")]
 )
-def test_a_pattern_that_cannot_run_is_refused(regex, why):
+def test_invalid_pii_pattern_is_refused(regex, why):
     with pytest.raises(ValueError, match=why):
         Matcher([("own", regex, True)])
 
 
-def test_very_many_matches_end_in_one_that_covers_the_rest():
+def test_very_many_pattern_matches_end_in_one_that_covers_the_rest_of_the_text():
     spans = Matcher([("own", "a*b|a", True)]).find(b"a" * 5_000)
     assert len(spans) == MATCHES_MAX and spans[-1][1] == 5_000
     assert Matcher([("own", "(a+)+b", True)]).find(b"a" * 100_000) == []
 
 
-def test_a_long_text_of_false_alarms_is_left_to_a_worker():
+def test_long_text_of_false_pattern_matches_is_handed_to_a_worker():
     rule = DataRule("pii", (), DetectPii((TextPattern("iban"),)))
     engine = RuleEngine(RulePlan("orders", (rule,)))
     clean, alarming = (build_batch([Record(0, 0, None, word * 2_000, [])]) for word in (b"abcd ", b"GB12 "))
@@ -106,5 +106,5 @@ def test_a_long_text_of_false_alarms_is_left_to_a_worker():
         engine.write(alarming, 32 << 10)
 
 
-def test_the_configuration_knows_the_built_in_patterns():
+def test_configuration_lists_the_same_built_in_pii_patterns_as_the_matcher():
     assert sorted(pattern.name for pattern in PiiDetectionConfig().in_force()) == sorted(NAMES)

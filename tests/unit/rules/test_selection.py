@@ -52,13 +52,13 @@ def seen(value, *configs):
 @pytest.mark.parametrize(
     "path", ["cards.pan", "cards.*.pan", "cards[*].pan", "$.cards[0].pan", "cards.0.pan"]
 )
-def test_a_dotted_path_selects_the_nested_field_alone(kind, path):
+def test_dotted_mask_path_selects_only_the_nested_field(kind, path):
     assert clear_parts(Rules(MaskField(fields=(path,)), shapes={1: shape(kind, ORDER[kind])}), kind) == {
         "outer"
     }
 
 
-def test_a_dotted_path_begins_at_any_depth_and_still_matches_a_name_with_a_dot():
+def test_dotted_mask_path_begins_at_any_depth_and_also_matches_a_name_with_a_dot():
     value = {"a.b": "x", "a": {"b": "x", "c": {"b": "x"}}, "in": {"a": [[{"b": "x"}]]}}
     assert seen(value, MaskField(fields=("a.b",))) == {
         "a.b": "****",
@@ -68,7 +68,7 @@ def test_a_dotted_path_begins_at_any_depth_and_still_matches_a_name_with_a_dot()
     assert seen(value, MaskField(fields=("$.a.b",)))["in"] == value["in"]
 
 
-def test_a_dotted_name_in_except_exempts_no_nested_field():
+def test_dotted_name_in_a_masks_except_list_exempts_no_nested_field():
     assert seen({"a.b": "x", "a": {"b": "x"}}, MaskField(except_=("a.b",))) == {
         "a.b": "x",
         "a": {"b": "****"},
@@ -135,13 +135,13 @@ def renamed(config, relatives):
 
 @pytest.mark.parametrize("relatives", [((1, 2), ()), ((), (1,))])
 @pytest.mark.parametrize("field", ["card", "/card", "$.card"])
-def test_a_field_that_another_subject_renames_stays_masked(field, relatives):
+def test_field_that_another_schema_subject_renames_stays_masked(field, relatives):
     assert renamed(MaskField(fields=(field,), mask_patterns={field: "{last4}"}), relatives).endswith(
         b"\x041234"
     )
 
 
-def test_an_old_name_neither_exempts_nor_weakens_the_mask_of_the_new_one():
+def test_old_field_name_neither_exempts_nor_weakens_the_mask_of_the_new_name():
     for config in (
         MaskField(except_=("card",)),
         MaskField(fields=("card", "pan"), mask_patterns={"card": "{last4}"}),

@@ -48,7 +48,7 @@ def misses(*arguments, **options):
 
 
 @pytest.mark.parametrize("kind", SCHEMAS)
-def test_entries_that_select_are_not_reported(kind):
+def test_mask_entries_that_select_a_field_are_not_reported_as_unmatched(kind):
     fields = ("card_no", "cards", "cards.card_no", "/cards/*/card_no", "/cards/0", "/extra/ssn", "extra.ssn")
     fields += ("/next/next/next/cards", "$.next.cards[*].card_no")
     config = MaskField(fields=fields, tags=("PCI", "PII", "meta"), except_=("extra", "/next/extra"))
@@ -56,7 +56,7 @@ def test_entries_that_select_are_not_reported(kind):
 
 
 @pytest.mark.parametrize("kind", SCHEMAS)
-def test_each_entry_that_matches_nothing_is_reported_with_the_nearest_name(kind):
+def test_each_unmatched_mask_entry_is_reported_with_the_nearest_name(kind):
     fields = ("cards", "CardNumber", "/cards/card_no", "card.card_no")
     assert misses(MaskField(fields=fields, tags=("pii",), except_=("extar", "cards.card_no")), kind) == [
         ("tag", "pii", "PII"),
@@ -74,7 +74,7 @@ def test_a_tag_whose_path_names_no_field_is_reported(kind):
     assert misses(MaskField(tags=("meta",)), kind, metadata=metadata) == [("tag", "meta", "meta")]
 
 
-def test_records_show_what_no_schema_declares():
+def test_mask_entry_is_matched_against_sampled_records_where_no_schema_declares_it():
     samples = [(-1, b"\xff"), (-1, b"7"), (-1, b'{"a.b": 1, "user": [{"e_mail": null}]}')]
     config = MaskField(fields=("a.b", "user.e_mail", "email"))
     assert misses(config, samples=samples) == [("field", "email", "e_mail")]
@@ -86,7 +86,7 @@ def test_records_show_what_no_schema_declares():
     )
 
 
-def test_a_name_that_looks_like_data_is_never_suggested():
+def test_unmatched_mask_report_never_suggests_a_name_that_looks_like_data():
     samples = [(-1, b'{"4111111111111234": 1, "ada@example.com": 2}')]
     assert misses(MaskField(fields=("4111", "/ada")), samples=samples) == [
         ("field", "4111", ""),
@@ -94,14 +94,14 @@ def test_a_name_that_looks_like_data_is_never_suggested():
     ]
 
 
-def test_a_pattern_that_gives_way_is_reported():
+def test_mask_pattern_overruled_by_another_mask_is_reported():
     patterns = {"cards.card_no": "{last4}"}
     alone = MaskField(fields=("cards.card_no",), mask_patterns=patterns | {"card_no": "x"})
     assert not verdict(alone, "AVRO").overruled and not unused_mask_patterns(alone)
     assert verdict(MaskField(fields=("cards",), mask_patterns=patterns), "AVRO").overruled
 
 
-def test_a_name_inside_json_in_a_text_counts():
+def test_mask_entry_counts_as_matched_by_a_name_inside_embedded_json():
     samples = [(-1, json.dumps({"payload": json.dumps({"card": {"pan": "x"}})}).encode())]
     config = MaskField(fields=("pan", "card.pan", "/payload/card", "pam"))
     assert misses(config, samples=samples) == [("field", "pam", "pan")]

@@ -45,13 +45,13 @@ def masked(schema, value, hook=None, **config):
         ({"type": "map", "values": "string"}, {"k": "v"}, {"k": "****"}),
     ],
 )
-def test_a_mask_keeps_the_type(type, value, mask):
+def test_masked_avro_value_keeps_its_type(type, value, mask):
     schema = record(field("before", "int"), field("a", type), field("after", "string"))
     rest = {"before": 1, "after": "z"}
     assert masked(schema, rest | {"a": value}, fields=("a",)) == rest | {"a": mask}
 
 
-def test_names_aliases_pointers_and_the_keys_of_maps_select():
+def test_avro_masks_select_by_names_aliases_pointers_and_map_keys():
     schema = record(
         field("cc", "string", aliases=["card"]), field("more", {"type": "map", "values": "string"})
     )
@@ -61,13 +61,13 @@ def test_names_aliases_pointers_and_the_keys_of_maps_select():
     assert masked(schema, value, except_=("city",))["more"] == {"card": "****", "pin": "****", "city": "z"}
 
 
-def test_a_pointer_selects_one_level_of_a_recursive_type():
+def test_mask_pointer_selects_one_level_of_a_recursive_avro_type():
     value = {"value": 1, "next": {"value": 2, "next": {"value": 3, "next": None}}}
     shown = masked(LIST, value, fields=("/next/value",))
     assert (shown["value"], shown["next"]["value"], shown["next"]["next"]["value"]) == (1, 0, 3)
 
 
-def test_the_token_of_a_uuid_is_a_uuid():
+def test_token_of_an_avro_uuid_is_a_uuid():
     schema, config = record(field("id", logical("string", "uuid"))), {"mask_patterns": {"id": "{token}"}}
     ids = [masked(schema, {"id": UUID(int=n)}, fields=("id",), **config)["id"] for n in (1, 2, 1)]
     assert ids[0] == ids[2] and len({*ids, UUID(int=0), UUID(int=1)}) == 4
@@ -88,12 +88,12 @@ PCI = {"confluent:tags": ["PCI"]}
         (record(field("card", "string")), record(field("card", "string"), **PCI)),
     ],
 )
-def test_tags_add_up_over_versions(own, other):
+def test_avro_mask_uses_the_tags_of_all_schema_versions(own, other):
     assert masked(own, {"card": "x"}, versions=[other], tags=("PCI",)) == {"card": "****"}
     assert masked(own, {"card": "x"}, tags=("PCI",)) == {"card": "x"}
 
 
-def test_a_tag_follows_renames_whose_aliases_are_gone():
+def test_avro_tag_follows_field_renames_whose_aliases_are_gone():
     fields = [
         field("card", "string", **PCI),
         field("cc", "string", aliases=["card"]),
@@ -108,19 +108,19 @@ def test_a_tag_follows_renames_whose_aliases_are_gone():
     assert b"\0\0\0\0\4\x08****" in engine.read([bytes(batch)]).batches
 
 
-def test_a_tag_does_not_reach_a_namesake_in_another_record():
+def test_avro_tag_does_not_reach_a_field_of_the_same_name_in_another_record():
     schema = record(field("name", "string", **PCI), field("shop", record(field("name", "string"), name="S")))
     shown = masked(schema, {"name": "x", "shop": {"name": "y"}}, tags=("PCI",))
     assert shown == {"name": "****", "shop": {"name": "y"}}
 
 
-def test_blocks_lose_their_sizes_only_when_something_is_masked():
+def test_avro_blocks_lose_their_sizes_only_when_something_is_masked():
     schema, payload = record(field("a", array("string"))), b"\x01\x04\x02x" + b"\x02\x02y" + b"\0"
     assert walk(walker(schema, fields=("a",)), payload) == b"\x02\x08****" * 2 + b"\0"
     assert walk(walker(schema, fields=("b",)), payload) is None
 
 
-def test_the_hook_sees_texts_bytes_and_keys_that_no_mask_covers():
+def test_avro_walker_passes_unmasked_strings_bytes_and_keys_to_the_hook():
     class Hook(TextHook):
         def __init__(self):
             self.seen = []
@@ -144,7 +144,7 @@ def test_the_hook_sees_texts_bytes_and_keys_that_no_mask_covers():
 @pytest.mark.parametrize(
     ("schema", "payload"), [("string", b"\2x"), (["null", "long"], b"\2\2"), ("bytes", b"x")]
 )
-def test_a_lone_value_is_valid_but_has_no_field_to_mask(schema, payload):
+def test_primitive_avro_value_is_valid_but_has_no_field_to_mask(schema, payload):
     assert walk(walker(schema), payload) is None
     with pytest.raises(NotUnderstood, match="lone"):
         walk(walker(schema, fields=("a",)), payload)
@@ -174,20 +174,20 @@ def test_a_lone_value_is_valid_but_has_no_field_to_mask(schema, payload):
         (["null", "R"], b"\2" * 64 + b"\0", "levels of nesting"),
     ],
 )
-def test_what_breaks_the_schema_is_named_by_its_field(type, payload, problem):
+def test_avro_walker_names_the_field_that_violates_the_schema(type, payload, problem):
     with pytest.raises(NotUnderstood, match=problem) as refusal:
         walk(walker(record(field("a", type))), payload)
     assert refusal.value.field.startswith("/a")
 
 
-def test_trailing_bytes_are_refused_and_leave_nothing_for_the_next_value():
+def test_avro_walker_refuses_trailing_bytes_and_keeps_none_for_the_next_value():
     masking = walker(record(field("b", "string"), field("a", "string")), fields=("a",))
     with pytest.raises(NotUnderstood, match="bytes follow"):
         walk(masking, b"\2b\2a\2x")
     assert walk(masking, b"\0\0") == b"\0\x08****"
 
 
-def test_the_endless_pointers_of_a_tree_do_not_fill_the_walker():
+def test_endless_pointers_of_a_recursive_avro_type_do_not_exhaust_the_walker():
     def tree(depth):
         return b"\0\0" + b"\2x" if depth == 0 else (b"\2" + tree(depth - 1)) * 2 + b"\2x"
 
@@ -198,5 +198,5 @@ def test_the_endless_pointers_of_a_tree_do_not_fill_the_walker():
     assert len(masking._places) < 3000
 
 
-def test_a_type_that_doubles_sixty_times_without_bytes_is_one_step():
+def test_zero_byte_avro_type_that_doubles_sixty_times_is_walked_in_one_step():
     assert walk(walker(chain(60, "a", "b", first="null"), fields=("a",)), written("int", 60)) is None

@@ -133,7 +133,7 @@ def case(text, dice):
 
 @both
 @pytest.mark.parametrize("seed", SEEDS)
-def test_only_selected_fields_differ(text, seed):
+def test_protobuf_masking_changes_only_the_selected_fields(text, seed):
     dice = random.Random(seed)
     for _ in range(15):
         kind, names, payload = case(text, dice)
@@ -145,7 +145,7 @@ def test_only_selected_fields_differ(text, seed):
 
 @both
 @pytest.mark.parametrize("seed", SEEDS)
-def test_damaged_bytes_are_refused_or_read_as_the_library_reads_them(text, seed):
+def test_protobuf_walker_refuses_damaged_bytes_or_reads_them_as_the_library_does(text, seed):
     dice = random.Random(seed)
     verdicts = set()
     for _ in range(5):
@@ -174,7 +174,7 @@ def shown(message):
     return [line for line in str(message).splitlines() if not line.endswith((': "****"', ': ""'))]
 
 
-def test_a_masked_field_without_presence_does_not_tell_whether_it_was_zero():
+def test_masked_protobuf_field_without_presence_does_not_reveal_whether_it_was_zero():
     kind, walking = library(PROTO3), walker(PROTO3, "one_bool", "one_bytes", "one_double", "flags", "count")
     full = kind(one_bool=True, one_bytes=b"x", one_double=2.5).SerializeToString()
     assert walked(walking, full) == walked(walking, b"") == b""
@@ -182,7 +182,7 @@ def test_a_masked_field_without_presence_does_not_tell_whether_it_was_zero():
     assert kind.FromString(walked(walking, kind(count=3).SerializeToString())).WhichOneof("choice") == "count"
 
 
-def test_pointers_reach_into_maps_lists_wrappers_and_structs():
+def test_protobuf_mask_pointers_reach_into_maps_lists_wrappers_and_structs():
     kind = library(PROTO3)
     message = kind(texts={"a": "1", "b": "2"}, roots={-3: {"word": "x"}, 3: {"word": "y"}}, flags={True: 4})
     message.children.add(word="z").wrapped.value = "4111111111111234"
@@ -206,7 +206,7 @@ def test_pointers_reach_into_maps_lists_wrappers_and_structs():
     assert dict(kind.FromString(walked(walking, value_first)).texts) == {"a": "****"}
 
 
-def test_indexes_tags_json_names_and_extensions():
+def test_protobuf_masks_follow_message_indexes_tags_json_names_and_extensions():
     card = library(PROTO3, "t.Second")(card_number="4111").SerializeToString()
     identities = [each.identity for each in shaped(PROTO3).tagged]
     assert walked(walker(PROTO3, tagged=identities), card, (1,)) == b"\n\4****"
@@ -223,7 +223,7 @@ def test_indexes_tags_json_names_and_extensions():
             walked(walker(PROTO3), b"", indexes)
 
 
-def test_unknown_fields_and_the_contents_of_any_are_dropped_only_under_masks():
+def test_unknown_protobuf_fields_and_any_contents_are_dropped_only_under_masks():
     kind = library(PROTO3)
     known = kind(word="w", any={"type_url": "t/x", "value": b"secret"}).SerializeToString()
     payload = b"\xc2\x3e\6secret" + known + b"\xc3\x3e\x0a\6secret\xc4\x3e\xc0\x3e\7"
@@ -231,7 +231,7 @@ def test_unknown_fields_and_the_contents_of_any_are_dropped_only_under_masks():
     assert walked(walker(PROTO3, masking=False), payload) == payload
 
 
-def test_the_hook_sees_every_text_without_a_mask_and_lengths_follow_its_replacement():
+def test_protobuf_walker_passes_unmasked_strings_to_the_hook_and_adjusts_lengths():
     seen = []
 
     class Hook(TextHook):
@@ -279,13 +279,13 @@ def nested(levels):
         (b"\xd2\x0f\3abc", "beyond", "many_double"),
     ],
 )
-def test_a_refusal_names_the_field(payload, problem, field):
+def test_protobuf_walker_error_names_the_field(payload, problem, field):
     with pytest.raises(NotUnderstood, match=problem) as refusal:
         walked(walker(PROTO2, masking=False), payload)
     assert refusal.value.field == field
 
 
-def test_nesting_has_its_limit_and_the_library_refuses_what_is_cut_off():
+def test_protobuf_walker_limits_nesting_and_the_library_refuses_what_is_cut_off():
     assert walked(walker(PROTO3, "word"), nested(64)).endswith(b"****")
     with pytest.raises(NotUnderstood, match="deeper than 64"):
         walked(walker(PROTO3), nested(65))

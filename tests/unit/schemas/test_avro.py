@@ -33,7 +33,7 @@ def text_of(schema, *references, normalize=False):
     return parsed.text
 
 
-def test_the_text_is_that_of_javas_avro():
+def test_avro_schema_text_matches_that_of_the_java_library():
     inner = record(name="b.Inner", aliases=["b.Old", "c.Older", ".Oldest"])
     schema = {
         "z": 1,
@@ -56,14 +56,14 @@ def test_the_text_is_that_of_javas_avro():
     assert text_of({"type": "string"}) == '"string"'
 
 
-def test_a_type_without_a_namespace_is_not_taken_for_its_namesake_in_one():
+def test_avro_type_without_a_namespace_is_distinct_from_its_namespaced_namesake():
     schema = record(
         field("a", enum("A", namespace="")), field("b", enum("B")), field("c", ".E"), namespace="n"
     )
     assert avro.decode(source(text_of(schema)), bytes(3)) == {"a": "A", "b": "B", "c": "A"}
 
 
-def test_identity_keeps_defaults_tags_and_docs():
+def test_avro_schema_identity_includes_defaults_tags_and_docs():
     variants = [
         {},
         {"default": 1},
@@ -77,14 +77,14 @@ def test_identity_keeps_defaults_tags_and_docs():
         assert len({each.identity for each in parsed}) == len(variants)
 
 
-def test_normalising_sorts_properties_and_aliases():
+def test_normalising_an_avro_schema_sorts_properties_and_aliases():
     one = record(field("a", "double", default=0, aliases=["y", "x"], p={"b": 1, "a": 2}, o=1))
     other = record(field("a", "double", default=0.0, aliases=["x", "y"], o=1, p={"a": 2, "b": 1}))
     assert text_of(one) != text_of(other)
     assert text_of(one, normalize=True) == text_of(other, normalize=True)
 
 
-def test_references_stay_names_unless_resolved():
+def test_avro_references_stay_names_unless_resolved():
     address = record(field("city", "string"), name="a.Address")
     person = record(field("home", "Address"), name="a.Person")
     order = record(field("who", "a.Person"), field("where", "a.Address"))
@@ -95,7 +95,7 @@ def test_references_stay_names_unless_resolved():
     assert avro.formatted(source(order, address, person), "serialized") == source(order).text
 
 
-def test_two_references_may_hold_the_same_type_if_they_agree():
+def test_two_avro_references_may_define_the_same_type_if_they_agree():
     first, second = (record(field("e", enum("A")), name=name) for name in "PQ")
     assert text_of(["P", "Q"], first, second)
     with pytest.raises(InvalidSchema, match="E is defined twice, in different ways"):
@@ -117,7 +117,7 @@ def test_two_references_may_hold_the_same_type_if_they_agree():
         [],
     ],
 )
-def test_what_java_takes_is_taken(schema):
+def test_avro_schemas_that_java_accepts_are_accepted(schema):
     assert text_of(schema)
 
 
@@ -152,7 +152,7 @@ def test_what_java_takes_is_taken(schema):
         ('{"type": "int", "x": "\\ud800"}', "half a character"),
     ],
 )
-def test_a_bad_schema_is_refused_with_its_place(schema, reason):
+def test_invalid_avro_schema_is_refused_with_the_location_of_the_error(schema, reason):
     with pytest.raises(InvalidSchema, match=reason):
         avro.parse(source(schema), False)
 
@@ -184,12 +184,12 @@ def test_a_bad_schema_is_refused_with_its_place(schema, reason):
         (LIST, record(field("value", "long"), field("next", ["null", "R"])), "TYPE_MISMATCH"),
     ],
 )
-def test_compatibility(reader, writer, rule):
+def test_avro_compatibility_check_names_the_violated_rule(reader, writer, rule):
     messages = avro.incompatibilities(source(reader), source(writer), False)
     assert messages[0].startswith(f"{{errorType:'{rule}'") if rule else messages == []
 
 
-def test_a_refusal_names_the_field_even_inside_a_union():
+def test_avro_incompatibility_names_the_field_even_inside_a_union():
     def order(price):
         return source(record(field("lines", ["null", array(record(field("price", price), name="Line"))])))
 
@@ -219,14 +219,14 @@ def test_a_refusal_names_the_field_even_inside_a_union():
         (["null", {"type": "map", "values": "string"}], {"map": "x"}, {"map": "x"}),
     ],
 )
-def test_values_are_shown_as_people_write_them(schema, shown, native):
+def test_avro_values_are_decoded_to_readable_json(schema, shown, native):
     schema = record(field("a", schema))
     payload = avro.encode(source(schema), {"a": shown})
     assert fastavro.schemaless_reader(io.BytesIO(payload), schema) == {"a": native}
     assert avro.decode(source(schema), payload) == {"a": shown}
 
 
-def test_encoding_fills_in_defaults_and_takes_named_branches():
+def test_avro_encoding_fills_in_defaults_and_accepts_named_union_branches():
     schema = source(
         record(field("a", "bytes", default="ÿ"), field("b", ["null", "int"]), field("c", "float"))
     )
@@ -234,7 +234,7 @@ def test_encoding_fills_in_defaults_and_takes_named_branches():
     assert avro.encode(schema, {"b": {"int": 1}, "c": 1}) == avro.encode(schema, {"b": 1, "c": 1})
 
 
-def test_a_value_of_the_schema_bytes_has_no_length():
+def test_avro_value_of_the_plain_bytes_schema_has_no_length_prefix():
     assert avro.encode(source("bytes"), "eHl6" * 30) == b"xyz" * 30
     assert avro.decode(source("bytes"), b"xyz") == "eHl6"
 
@@ -249,7 +249,7 @@ def test_a_value_of_the_schema_bytes_has_no_length():
         ({"a": {"b": 1}, "c": 1}, "has the member 'c'"),
     ],
 )
-def test_a_value_that_does_not_fit_is_refused(value, reason):
+def test_value_that_does_not_fit_its_avro_schema_is_refused(value, reason):
     with pytest.raises(InvalidValue, match=reason) as refusal:
         avro.encode(source(record(field("a", record(field("b", decimal(4, 2)), name="S")))), value)
     assert "secret" not in str(refusal.value)
@@ -264,7 +264,7 @@ def test_a_value_that_does_not_fit_is_refused(value, reason):
         (LIST, b"\0\2" * 100, "levels of nesting"),
     ],
 )
-def test_a_hostile_payload_is_refused(schema, payload, reason):
+def test_hostile_avro_payload_is_refused(schema, payload, reason):
     with pytest.raises(InvalidValue, match=reason):
         avro.decode(source(schema), payload)
 
@@ -301,7 +301,7 @@ def try_hostile_schemas():
 
 
 @pytest.mark.slow
-def test_hostile_schemas_end_under_a_cap_on_memory_and_time():
+def test_hostile_avro_schemas_finish_within_memory_and_time_limits():
     program = f"""
 import resource
 from {__name__} import try_hostile_schemas

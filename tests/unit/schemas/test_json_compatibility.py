@@ -115,22 +115,22 @@ WIDENINGS = [
 
 
 @pytest.mark.parametrize(("narrow", "wide", "rule"), WIDENINGS, ids=[case[2] for case in WIDENINGS])
-def test_a_wider_schema_reads_a_narrower_one_but_not_the_reverse(narrow, wide, rule):
+def test_wider_json_schema_reads_a_narrower_one_but_not_the_reverse(narrow, wide, rule):
     assert rules(narrow, wide) == []
     assert rule in rules(wide, narrow)
 
 
-def test_a_list_of_types_narrows_a_schema_without_a_type():
+def test_list_of_types_narrows_a_json_schema_without_a_type():
     assert "TYPE_NARROWED" in rules({"minimum": 1}, {"minimum": 1, "type": ["number", "null"]})
 
 
 @pytest.mark.parametrize("combination", ["allOf", "oneOf"])
-def test_a_type_that_held_already_may_be_repeated(combination):
+def test_adding_an_already_implied_type_keeps_a_json_schema_compatible(combination):
     old, new = ({"type": "object", combination: [part]} for part in ({"required": ["a"]}, opened(["a"])))
     assert rules(old, new) == rules(new, old) == []
 
 
-def test_only_an_open_object_may_require_an_unlisted_name_in_place_of_a_listed_one():
+def test_only_an_open_json_object_may_require_an_unlisted_name_in_place_of_a_listed_one():
     old, new, rest = opened(["a"], a=TEXT), opened(["b"], a=TEXT), {"additionalProperties": TEXT}
     assert rules(old, new) == []
     assert (
@@ -138,12 +138,12 @@ def test_only_an_open_object_may_require_an_unlisted_name_in_place_of_a_listed_o
     )
 
 
-def test_a_default_lets_a_property_become_required():
+def test_json_schema_property_with_a_default_may_become_required():
     assert rules(closed(), closed(["a"], a=TEXT | {"default": ""})) == []
     assert rules(closed(), closed(["a"], a=TEXT)) == ["REQUIRED_PROPERTY_ADDED_TO_UNOPEN_CONTENT_MODEL"]
 
 
-def test_the_refusal_of_an_optional_property_names_it_and_the_policy_that_allows_it():
+def test_incompatible_optional_json_property_is_named_with_the_policy_that_allows_it():
     old, new = opened(inner=opened()), opened(inner=opened(note=TEXT))
     (message,) = incompatibilities(source(new), source(old), False)
     assert "#/properties/inner/properties/note" in message
@@ -154,13 +154,13 @@ def test_the_refusal_of_an_optional_property_names_it_and_the_policy_that_allows
     assert rules(opened(a=TEXT), opened(a=NUMBER), lenient=True) == ["TYPE_CHANGED"]
 
 
-def test_a_change_within_a_reference_counts():
+def test_json_schema_compatibility_sees_changes_inside_a_reference():
     schema = opened(amount={"$ref": "amount"})
     (message,) = incompatibilities(source(schema, amount=INTEGER), source(schema, amount=NUMBER), False)
     assert "TYPE_NARROWED" in message and "#/properties/amount" in message
 
 
-def test_what_passed_while_a_recursive_pair_was_open_is_judged_again():
+def test_json_compatibility_rechecks_results_assumed_during_a_recursive_comparison():
     def schema(leaf, first):
         node = closed(link={"$ref": "#/definitions/link"}, leaf=leaf)
         definitions = {"node": node, "link": closed(node={"$ref": "#/definitions/node"})}
@@ -170,7 +170,7 @@ def test_what_passed_while_a_recursive_pair_was_open_is_judged_again():
     assert rules(schema(TEXT, node), schema(NUMBER, {"anyOf": [node, {}]})) == ["TYPE_CHANGED"]
 
 
-def test_definitions_that_are_shared_exponentially_often_are_compared_once():
+def test_json_schema_definitions_shared_exponentially_often_are_compared_once():
     def schema(leaf):
         levels = {
             f"d{n}": closed(a={"$ref": f"#/definitions/d{n + 1}"}, b={"$ref": f"#/definitions/d{n + 1}"})
@@ -183,7 +183,7 @@ def test_definitions_that_are_shared_exponentially_often_are_compared_once():
 
 
 @pytest.mark.slow
-def test_a_comparison_of_too_many_alternatives_is_refused(monkeypatch):
+def test_json_schema_comparison_with_too_many_alternatives_is_refused(monkeypatch):
     monkeypatch.setattr(comparison, "STEPS_MAX", examples(comparison.STEPS_MAX))
     old, new = ({"anyOf": [{"const": sign * n} for n in range(1, examples(2_000))]} for sign in (1, -1))
     assert rules(old, {"anyOf": [*old["anyOf"][::-1], NULL]}) == []

@@ -25,7 +25,7 @@ def refusal(schema, payload):
     return refused.value.field, refused.value.problem
 
 
-def test_spaces_never_count_and_the_order_of_members_only_without_normalising():
+def test_json_schema_identity_ignores_whitespace_and_when_normalised_member_order():
     one = SchemaSource("JSON", '{ "type": "number",\n "maximum": 1.50, "title": "é" }')
     other = SchemaSource("JSON", '{"title":"\\u00e9","maximum":1.50,"type":"number"}')
     assert parse(one, False).text == '{"type":"number","maximum":1.50,"title":"é"}'
@@ -34,7 +34,7 @@ def test_spaces_never_count_and_the_order_of_members_only_without_normalising():
 
 
 @pytest.mark.parametrize("pattern", ["^(?!b)a", r"(a)\1", "(?<=a)a"])
-def test_a_pattern_that_backtracks_is_registered_and_checked(pattern):
+def test_json_schema_with_a_backtracking_pattern_is_registered_and_checked(pattern):
     of_text, of_names = (
         source({"pattern": pattern}),
         source({"patternProperties": {pattern: {"type": "null"}}}),
@@ -63,7 +63,7 @@ COSTLY = "^(?!b)(a|a(?=a))*$"
         ({"patternProperties": {COSTLY: False}}, {"a" * 60 + "c": 1}),
     ],
 )
-def test_a_text_that_exhausts_the_steps_of_a_pattern_is_refused(schema, value):
+def test_string_that_exhausts_the_step_limit_of_a_json_schema_pattern_is_refused(schema, value):
     assert "steps of backtracking" in refusal(source(schema), json.dumps(value).encode())[1]
 
 
@@ -80,7 +80,7 @@ def test_a_text_that_exhausts_the_steps_of_a_pattern_is_refused(schema, value):
         (r"^.{2,65535}$", "ab", "a"),
     ],
 )
-def test_a_pattern_means_what_ecma_262_says(pattern, good, bad):
+def test_json_schema_patterns_follow_ecma_262(pattern, good, bad):
     of_text = source({"pattern": pattern})
     of_names = source({"patternProperties": {pattern: True}, "additionalProperties": False})
     assert json.loads(parse(of_text, False).text) == {"pattern": pattern}
@@ -89,14 +89,14 @@ def test_a_pattern_means_what_ecma_262_says(pattern, good, bad):
         refusal(schema, json.dumps(refused).encode())
 
 
-def test_a_pointer_may_lead_through_a_pattern():
+def test_json_schema_pointer_may_lead_through_a_pattern():
     schema = {"patternProperties": {r"\d": {"type": "null"}}, "items": {"$ref": r"#/patternProperties/\d"}}
     assert refusal(source(schema), b"[1]")[0] == "/0"
 
 
 @pytest.mark.parametrize("own", [DRAFTS[4], DRAFTS[2020]])
 @pytest.mark.parametrize("meta", [*DRAFTS.values(), "https://json-schema.org/draft-07/schema"])
-def test_a_meta_schema_needs_no_reference(own, meta):
+def test_json_meta_schema_can_be_used_without_a_registered_reference(own, meta):
     form = {"$schema": own, "properties": {"layout": {"$ref": meta}}}
     JsonChecker(shape(source(form))).check(b'{"layout":{"not":{"type":"string"}}}')
     assert refusal(source(form), b'{"layout":{"not":{"type":5}}}')[0].startswith("/layout/not")
@@ -104,7 +104,7 @@ def test_a_meta_schema_needs_no_reference(own, meta):
 
 
 @pytest.mark.parametrize("pattern", [r"^[\w-\.]+@b$", r"^[.-\w]+\@b$", r"^\w-\w\.[a-z]@b$", r"^\w\-\w.c@b$"])
-def test_a_hyphen_beside_a_class_is_itself(pattern):
+def test_hyphen_next_to_a_character_class_in_a_json_schema_pattern_is_literal(pattern):
     schema = source({"pattern": pattern})
     assert json.loads(parse(schema, False).text) == {"pattern": pattern}
     JsonChecker(shape(schema)).check(b'"a-b.c@b"')
@@ -112,7 +112,7 @@ def test_a_hyphen_beside_a_class_is_itself(pattern):
 
 
 @pytest.mark.parametrize("draft", DRAFTS.values())
-def test_each_draft_checks_schemas_and_payloads(draft):
+def test_each_json_schema_draft_validates_schemas_and_payloads(draft):
     schema = source({"$schema": draft, "properties": {"a": {"minimum": 1}}})
     assert decode(schema, encode(schema, {"a": 1})) == {"a": 1}
     with pytest.raises(InvalidValue, match="field /a: it breaks the schema's minimum"):
@@ -137,12 +137,12 @@ def test_each_draft_checks_schemas_and_payloads(draft):
         ('{"items":' * 65 + "{}" + "}" * 65, "64 levels"),
     ],
 )
-def test_a_bad_schema_is_refused_with_its_reason(text, why):
+def test_invalid_json_schema_is_refused_with_its_reason(text, why):
     with pytest.raises(InvalidSchema, match=why):
         parse(SchemaSource("JSON", text), False)
 
 
-def test_neither_a_url_nor_a_file_is_opened(tmp_path):
+def test_json_schema_references_open_no_url_or_file(tmp_path):
     file = tmp_path / "never.json"
     file.write_text("false")
     with socket.create_server(("127.0.0.1", 0)) as server:
@@ -160,7 +160,7 @@ def test_neither_a_url_nor_a_file_is_opened(tmp_path):
 
 @pytest.mark.parametrize("own", [{}, {"$id": "https://example.invalid/a/b.json"}, {"$id": "urn:shop:order"}])
 @pytest.mark.parametrize("name", ["money.json", "./common/my money", "https://example.invalid/money"])
-def test_a_reference_is_found_by_its_name_under_any_id(own, name):
+def test_json_schema_reference_is_found_by_its_name_under_any_id(own, name):
     money = {"definitions": {"amount": {"$ref": "positive"}}}
     schema = own | {"properties": {"total": {"$ref": f"{name}#/definitions/amount"}}}
     assert (
@@ -199,7 +199,7 @@ ORDER = source(
         (b"[" * 65 + b"]" * 65, "", "64 levels"),
     ],
 )
-def test_a_refusal_names_the_field_and_never_the_value(payload, field, why):
+def test_json_validation_error_names_the_field_and_never_the_value(payload, field, why):
     named, problem = refusal(ORDER, payload)
     assert named == field and why in problem and "4242" not in problem
 
@@ -242,12 +242,12 @@ print(parse(source(chain(lambda below: {"items": below}, 9_000)), False).text[:1
 
 
 @pytest.mark.slow
-def test_hostile_schemas_end_under_a_cap_on_memory_and_time():
+def test_hostile_json_schemas_finish_within_memory_and_time_limits():
     done = subprocess.run([sys.executable, "-c", HOSTILE], capture_output=True, text=True, check=False)
     assert done.stdout.splitlines() == ["refused"] * 6 + ["['a', 'b']", "{"], done.stderr
 
 
-def test_tags_are_found_by_pointer_and_in_recursion_by_name():
+def test_json_schema_tags_are_found_by_pointer_and_in_recursion_by_name():
     tagged = {"type": "string", "confluent:tags": ["PII"]}
     person = {"properties": {"mail": tagged, "boss": {"$ref": "#/definitions/person"}}}
     schema = {
@@ -264,7 +264,7 @@ def test_tags_are_found_by_pointer_and_in_recursion_by_name():
     )
 
 
-def test_a_mask_that_breaks_the_schema_is_named():
+def test_mask_that_would_violate_the_json_schema_is_reported():
     properties = {
         "card": {"pattern": "^[0-9]+$", "confluent:tags": ["PCI"]},
         "mail": {"format": "email"},

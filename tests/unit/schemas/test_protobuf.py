@@ -68,7 +68,7 @@ New b = 2 [features.message_encoding = DELIMITED]; }"""
 
 
 @pytest.mark.parametrize("text", [PROTO3, PROTO2, EDITION], ids=["proto3", "proto2", "edition"])
-def test_a_descriptor_is_printed_as_text_with_the_same_identity_and_indexes(text):
+def test_protobuf_descriptor_is_printed_as_text_with_the_same_identity_and_indexes(text):
     schema = source(text, MONEY)
     as_text = parse(schema, False)
     as_descriptor = parse(source(formatted(schema, "serialized"), MONEY), False)
@@ -85,12 +85,12 @@ def test_a_descriptor_is_printed_as_text_with_the_same_identity_and_indexes(text
         assert set(shape(again).tagged) == set(shape(schema).tagged)
 
 
-def test_printing_loses_nothing_of_a_descriptor():
+def test_printing_a_protobuf_descriptor_loses_nothing():
     schema = source(PROTO2)
     assert descriptor_of(source(parse(schema, False).identity)) == descriptor_of(schema)
 
 
-def test_order_counts_unless_normalized_and_tags_always_count():
+def test_protobuf_identity_includes_tags_and_unless_normalized_field_order():
     one, other = three("message A { int32 a = 1; A b = 2; }"), three("message A { .A b = 2; int32 a = 1; }")
     tagged = three('message A { int32 a = 1 [(confluent.field_meta).tags = "PII"]; A b = 2; }')
     assert parse(one, False).identity != parse(other, False).identity
@@ -102,7 +102,7 @@ def test_order_counts_unless_normalized_and_tags_always_count():
     }
 
 
-def test_a_map_as_the_java_client_writes_it_is_a_map():
+def test_protobuf_map_as_the_java_client_writes_it_is_recognised_as_a_map():
     spelled = three(
         "message A { repeated .A.SizesEntry sizes = 1;"
         " message SizesEntry { option map_entry = true; string key = 1; int32 value = 2; } }"
@@ -114,7 +114,7 @@ def test_a_map_as_the_java_client_writes_it_is_a_map():
     assert decode(spelled, encode(spelled, {"sizes": {"x": 1}})) == {"sizes": {"x": 1}}
 
 
-def test_references_may_be_descriptors_and_have_any_name():
+def test_protobuf_references_may_be_descriptors_and_have_any_name():
     money = ("../../a b=c:d.proto", formatted(source(MONEY[1]), "serialized"))
     schema = three(f'import "{money[0]}"; message A {{ shop.Money m = 1; }}', money)
     assert list(descriptor_of(schema).dependency) == [money[0]]
@@ -157,12 +157,12 @@ def test_references_may_be_descriptors_and_have_any_name():
         ),
     ],
 )
-def test_compatibility_names_the_field_and_the_rule(writer, reader, expected):
+def test_protobuf_incompatibility_names_the_field_and_the_rule(writer, reader, expected):
     found = incompatibilities(three(f"message A {{ {reader} }}"), three(f"message A {{ {writer} }}"), False)
     assert [expected in each for each in found] == ([True] if expected else []), found
 
 
-def test_required_fields_packages_and_imported_messages():
+def test_protobuf_compatibility_checks_required_fields_packages_and_imported_messages():
     without, having = (
         source("package a; message A {}"),
         source("package a; message A { required int32 n = 1; }"),
@@ -179,7 +179,7 @@ def test_required_fields_packages_and_imported_messages():
     assert problem.startswith("FIELD_SCALAR_KIND_CHANGED at #/Money/1: the field Money.cents")
 
 
-def test_the_features_of_an_edition_count_as_the_labels_and_groups_of_proto2():
+def test_protobuf_edition_features_count_as_the_labels_and_groups_of_proto2():
     def rules(reader, writer):
         return [each.split(":")[0] for each in incompatibilities(reader, writer, False)]
 
@@ -198,7 +198,7 @@ def test_the_features_of_an_edition_count_as_the_labels_and_groups_of_proto2():
 
 
 @pytest.mark.parametrize("head", ['edition = "2023"; import', 'edition = "2024"; import option'])
-def test_the_features_of_a_language_need_no_reference(head):
+def test_protobuf_language_feature_imports_need_no_reference(head):
     schema = source(
         f'{head} "google/protobuf/java_features.proto";'
         "message A { string a = 1 [features.(pb.java).legacy_closed_enum = false]; }"
@@ -208,12 +208,12 @@ def test_the_features_of_a_language_need_no_reference(head):
     assert printed.identity == parse(schema, False).identity and "import option" not in printed.identity
 
 
-def test_a_reference_comes_before_the_compilers_file_of_its_name():
+def test_protobuf_reference_overrides_the_compilers_built_in_file_of_that_name():
     name = "google/protobuf/go_features.proto"
     assert parse(three(f'import "{name}"; message A {{ shop.Money m = 1; }}', (name, MONEY[1])), False)
 
 
-def test_values_carry_their_message_indexes_and_errors_show_no_value():
+def test_protobuf_values_carry_their_message_indexes_and_errors_show_no_value():
     schema = source(PROTO3, MONEY)
     line = {"@type": "shop.v1.Order.Line", "count": -1}
     assert encode(schema, line) == bytes([4, 0, 4, 8, 1])
@@ -262,13 +262,13 @@ HOSTILE = {
 
 
 @pytest.mark.parametrize("case", HOSTILE)
-def test_a_hostile_schema_is_refused(case):
+def test_hostile_protobuf_schema_is_refused(case):
     schema, reason = HOSTILE[case]
     with pytest.raises(InvalidSchema, match=reason):
         parse(schema, False)
 
 
-def test_an_import_opens_no_file(tmp_path, monkeypatch):
+def test_protobuf_import_opens_no_file(tmp_path, monkeypatch):
     (tmp_path / "real.proto").write_text("message Real {}")
     monkeypatch.chdir(tmp_path)
     for name in "real.proto", tmp_path / "real.proto", "rivven-0.proto", "given":
@@ -279,7 +279,7 @@ def test_an_import_opens_no_file(tmp_path, monkeypatch):
 @pytest.mark.parametrize(
     ("limit", "value"), [("COMPILER_BYTES_MAX", 48 << 20), ("_PROGRAM", "import os; os.kill(os.getpid(), 9)")]
 )
-def test_a_compiler_that_runs_out_of_memory_or_dies_is_a_refusal(monkeypatch, limit, value):
+def test_protobuf_schema_is_refused_if_the_compiler_runs_out_of_memory_or_dies(monkeypatch, limit, value):
     large = three("".join(f"message M{number} {{ map<string, M0> a = 1; }}" for number in range(12_000)))
     with monkeypatch.context() as patch:
         patch.setattr(compiler, limit, value)

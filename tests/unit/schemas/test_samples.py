@@ -25,7 +25,7 @@ def record(name, *types):
     }
 
 
-def test_avro():
+def test_sample_value_of_an_avro_schema_is_valid_and_shows_its_fields():
     times = ("time-micros", "timestamp-millis", "local-timestamp-micros")
     schema = record(
         "All",
@@ -43,7 +43,7 @@ def test_avro():
     assert fastavro.schemaless_reader(io.BytesIO(payload), schema)["f8"] == {"key": {"f0": 1}}
 
 
-def test_protobuf():
+def test_sample_value_of_a_protobuf_schema_is_valid_and_shows_its_fields():
     files = ("any", "duration", "empty", "field_mask", "struct", "timestamp", "wrappers")
     known = (
         "Any",
@@ -97,12 +97,12 @@ def test_protobuf():
     ],
     ids=json.dumps,
 )
-def test_json_schema(schema):
+def test_sample_value_of_a_json_schema_is_valid_and_shows_its_fields(schema):
     value, _ = sample("JSON", {"type": "object", "properties": {"it": schema}, "required": ["it"]})
     assert list(value) == ["it"]
 
 
-def test_optional_members_and_examples_are_used():
+def test_sample_value_uses_optional_members_and_the_schemas_examples():
     members = {"city": {"examples": ["Oslo"]}, "next": {"$ref": "#"}, "note": {"type": ["null", "string"]}}
     assert sample("JSON", {"properties": members})[0] == {"city": "Oslo", "note": "note"}
 
@@ -118,6 +118,6 @@ def test_optional_members_and_examples_are_used():
         ("JSON", {"minLength": 2**40}, "too many parts"),
     ],
 )
-def test_a_schema_without_a_sample(kind, schema, reason):
+def test_schema_without_a_possible_sample_value_gives_a_clear_error(kind, schema, reason):
     with pytest.raises(InvalidValue, match=reason):
         sample(kind, schema)

@@ -21,20 +21,20 @@ def answer_after(preparation):
     ).stdout
 
 
-def test_without_the_extra_the_answer_names_it():
+def test_schema_job_without_its_libraries_names_the_extra_to_install():
     answer = answer_after("import sys; sys.modules['avro'] = sys.modules['fastavro'] = None")
     assert answer.startswith("50101") and "-m pip install avro fastavro" in answer
 
 
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="other systems do not enforce the cap")
-def test_a_parser_gets_no_more_memory_than_the_cap():
+def test_schema_parser_gets_no_more_memory_than_its_limit():
     greedy = "from rivven.schemas.avro import format; format.parse = lambda *_: bytes(1 << 30)"
     assert answer_after(greedy).startswith("42209")
 
 
 @pytest.mark.slow
-async def test_a_job_is_ended_when_its_time_is_over(monkeypatch):
+async def test_schema_job_is_ended_at_its_time_limit(monkeypatch):
     monkeypatch.setattr(backend, "SCHEMA_SECONDS_MAX", 0.0)
     workers = backend.RegistryBackend(None, None, lambda: None)
     try:

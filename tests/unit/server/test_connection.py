@@ -30,7 +30,7 @@ async def wired() -> AsyncIterator[Wired]:
 
 
 @pytest.mark.parametrize(("batches", "overlaps"), [(250, True), (2_500, False)])
-async def test_a_long_produce_overlaps_its_wait_unless_it_is_very_long(
+async def test_long_produce_overlaps_with_the_next_request_unless_it_is_very_long(
     wired: Wired, batches, overlaps
 ) -> None:
     started = []
@@ -65,7 +65,9 @@ async def test_a_long_produce_overlaps_its_wait_unless_it_is_very_long(
     assert wired.connection.idle
 
 
-async def test_produces_overlap_and_everything_else_waits_its_turn(wired: Wired) -> None:
+async def test_produce_requests_overlap_on_a_connection_while_other_requests_run_in_turn(
+    wired: Wired,
+) -> None:
     await wired.send(produce(1) + produce(2) + metadata(3) + produce(4))
     assert len(wired.produced) == 2, "the one behind Metadata has to wait for it"
     wired.produced[1](m.ProduceResponse())
@@ -79,7 +81,9 @@ async def test_produces_overlap_and_everything_else_waits_its_turn(wired: Wired)
 
 
 @pytest.mark.parametrize("first", [True, False])
-async def test_only_the_first_answer_of_a_turn_leaves_at_once(wired: Wired, first: bool) -> None:
+async def test_only_the_first_response_of_an_event_loop_turn_is_sent_at_once(
+    wired: Wired, first: bool
+) -> None:
     waited = []
 
     def answer(_context: RequestContext, _request: Any, respond: Callable[[Any], None]) -> None:
@@ -95,7 +99,7 @@ async def test_only_the_first_answer_of_a_turn_leaves_at_once(wired: Wired, firs
     assert waited == [not first] * 2
 
 
-async def test_no_more_is_read_than_may_be_in_flight() -> None:
+async def test_connection_reads_no_more_requests_than_may_be_in_flight() -> None:
     wired = Wired(in_flight=3)
     for number in range(3):
         await wired.send(produce(number))
@@ -107,7 +111,7 @@ async def test_no_more_is_read_than_may_be_in_flight() -> None:
     await wired.end()
 
 
-async def test_a_peer_that_does_not_read_is_not_read(wired: Wired) -> None:
+async def test_connection_stops_reading_from_a_peer_that_reads_no_responses(wired: Wired) -> None:
     async def large(context: RequestContext, _request: Any) -> Any:
         context.access.used = True
         return m.MetadataResponse(cluster_id="c" * 30_000)
@@ -130,7 +134,7 @@ async def test_a_large_frame_holds_its_memory_until_it_is_answered(wired: Wired)
     assert wired.requests.used_bytes == 0
 
 
-async def test_each_large_frame_that_is_queued_holds_its_own(wired: Wired) -> None:
+async def test_each_queued_large_frame_holds_its_own_memory(wired: Wired) -> None:
     release = asyncio.Event()
 
     async def parked(context: RequestContext, _request: Any) -> Any:
@@ -172,7 +176,7 @@ async def test_few_small_frames_are_read_behind_a_parked_request(wired: Wired) -
     await sending
 
 
-async def test_a_lost_connection_gives_everything_back(wired: Wired) -> None:
+async def test_lost_connection_releases_all_its_memory(wired: Wired) -> None:
     whole = produce(1, 5 * MIB)
     await wired.send(whole)
     await wired.send(whole[: 2 * MIB])
@@ -183,7 +187,7 @@ async def test_a_lost_connection_gives_everything_back(wired: Wired) -> None:
     wired.produced[0](m.ProduceResponse())  # the commit comes later and finds nobody
 
 
-async def test_a_waiting_lease_is_forgotten_with_its_connection(wired: Wired) -> None:
+async def test_pending_memory_lease_is_cancelled_with_its_connection(wired: Wired) -> None:
     wired.requests.take_whole(39 * MIB, lambda lease: None)
     await wired.send(produce(1, 5 * MIB)[:200_000])
     assert wired.requests.waiting == 1
@@ -192,7 +196,7 @@ async def test_a_waiting_lease_is_forgotten_with_its_connection(wired: Wired) ->
     assert wired.requests.used_bytes == 39 * MIB
 
 
-async def test_strangers_have_a_budget_of_their_own() -> None:
+async def test_unauthenticated_connections_have_a_separate_memory_budget() -> None:
     wired = Wired(known=False)
     await wired.send((400_000).to_bytes(4, "big") + bytes(1000))
     assert (wired.strangers.used_bytes, wired.requests.used_bytes) == (400_000, 0)
@@ -215,7 +219,7 @@ async def test_a_cancelled_request_gives_back_the_memory_of_its_answer(wired: Wi
     await until(lambda: wired.is_closed and responses.used_bytes == 0)
 
 
-async def test_memory_of_an_answer_is_held_until_it_has_left(wired: Wired) -> None:
+async def test_memory_of_a_response_is_held_until_it_is_sent(wired: Wired) -> None:
     responses = MemoryBudget(8 * MIB)
 
     async def large(context: RequestContext, _request: Any) -> Any:
@@ -231,7 +235,7 @@ async def test_memory_of_an_answer_is_held_until_it_has_left(wired: Wired) -> No
     assert responses.used_bytes == 0
 
 
-async def test_an_answer_that_cannot_be_written_closes(wired: Wired) -> None:
+async def test_response_that_cannot_be_written_closes_the_connection(wired: Wired) -> None:
     async def wrong(context: RequestContext, _request: Any) -> Any:
         context.access.used = True
         return m.MetadataResponse(controller_id="not a number")  # type: ignore[arg-type]
@@ -241,7 +245,9 @@ async def test_an_answer_that_cannot_be_written_closes(wired: Wired) -> None:
     await until(lambda: wired.is_closed)
 
 
-async def test_an_unexpected_error_in_produce_closes(wired: Wired, caplog: pytest.LogCaptureFixture) -> None:
+async def test_unexpected_error_in_produce_closes_the_connection(
+    wired: Wired, caplog: pytest.LogCaptureFixture
+) -> None:
     def broken(*_call: Any) -> None:
         raise RuntimeError("boom")
 
@@ -253,7 +259,7 @@ async def test_an_unexpected_error_in_produce_closes(wired: Wired, caplog: pytes
         await wired.answers(1)
 
 
-async def test_what_came_before_malformed_bytes_is_answered(wired: Wired) -> None:
+async def test_requests_before_malformed_bytes_are_still_answered(wired: Wired) -> None:
     await wired.send(produce(1) + b"\x80\0\0\0")
     assert wired.connection.state is ConnectionState.CLOSING
     wired.produced[0](m.ProduceResponse())
@@ -261,7 +267,7 @@ async def test_what_came_before_malformed_bytes_is_answered(wired: Wired) -> Non
     assert wired.is_closed
 
 
-async def test_draining_finishes_what_is_in_flight_and_drops_what_is_not(wired: Wired) -> None:
+async def test_draining_a_connection_finishes_requests_in_flight_and_drops_the_rest(wired: Wired) -> None:
     await wired.send(produce(1) + produce(2) + metadata(3))
     wired.connection.drain()
     assert not wired.is_closed
@@ -278,7 +284,7 @@ async def test_draining_an_idle_connection_closes_it(wired: Wired) -> None:
     assert wired.is_closed
 
 
-async def test_reads_that_would_block_keep_nothing_alive() -> None:
+async def test_socket_read_that_would_block_keeps_no_buffer_alive() -> None:
     """A shared exception would keep the frames, and so the buffers, of every time it was raised."""
     wired = Wired()
 
@@ -297,7 +303,7 @@ async def test_reads_that_would_block_keep_nothing_alive() -> None:
     await wired.end()
 
 
-async def test_an_ended_session_is_answered_what_it_began_and_nothing_more(
+async def test_ended_session_gets_responses_only_to_requests_already_begun(
     wired: Wired, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(connection, "ENDED_SECONDS_MAX", 600)  # That deadline has a test of its own.
@@ -318,7 +324,7 @@ async def test_an_ended_session_that_is_idle_closes_at_once(wired: Wired) -> Non
     assert wired.is_closed
 
 
-async def test_an_ended_session_does_not_wait_for_answers_for_long(
+async def test_ended_session_waits_only_briefly_for_pending_responses(
     wired: Wired, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(connection, "ENDED_SECONDS_MAX", 0.01)
@@ -333,7 +339,7 @@ async def parked(_context: RequestContext, _request: Any) -> Any:
     await asyncio.Event().wait()
 
 
-async def test_an_ended_session_drops_what_waits_for_others(
+async def test_ended_session_drops_its_parked_requests_and_closes(
     wired: Wired, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(connection, "_PARKED", frozenset({ApiKey.METADATA}))
@@ -344,7 +350,7 @@ async def test_an_ended_session_drops_what_waits_for_others(
     assert wired.is_closed
 
 
-async def test_a_stop_drops_a_long_poll_whose_task_has_not_begun(
+async def test_shutdown_drops_a_long_poll_whose_task_has_not_begun(
     wired: Wired, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def serve_and_stop(*arguments: Any, serve: Any = Dispatch.serve) -> Any:
@@ -359,7 +365,7 @@ async def test_a_stop_drops_a_long_poll_whose_task_has_not_begun(
     assert wired.is_closed
 
 
-async def test_what_closes_anyway_hurries_once_its_session_is_ended(
+async def test_closing_connection_stops_waiting_once_its_session_is_ended(
     wired: Wired, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(connection, "_PARKED", frozenset({ApiKey.METADATA}))
@@ -373,7 +379,7 @@ async def test_what_closes_anyway_hurries_once_its_session_is_ended(
     assert wired.session.closing == "the session expired", "the first reason is the one that is recorded"
 
 
-async def test_reads_that_bring_hardly_any_data_end_the_turn_too(wired: Wired) -> None:
+async def test_socket_reads_with_hardly_any_data_also_end_a_connections_turn(wired: Wired) -> None:
     """As of a peer that puts a byte between messages of TLS, which cost as much as data."""
     reads = 0
 

@@ -7,7 +7,7 @@ from rivven.server.first_answer import FirstAnswer
 from tests.unit.waiting import until
 
 
-async def test_a_send_that_fails_keeps_no_other_from_leaving() -> None:
+async def test_failed_send_does_not_block_the_other_responses_of_the_loop_turn() -> None:
     loop, first, sent, errors = asyncio.get_running_loop(), FirstAnswer(), [], []
     loop.set_exception_handler(lambda _loop, facts: errors.append(type(facts["exception"])))
     for send in (lambda: sent.append(1), lambda: 1 / 0, lambda: sent.append(2)):
@@ -17,7 +17,7 @@ async def test_a_send_that_fails_keeps_no_other_from_leaving() -> None:
     assert errors == [ZeroDivisionError] and not first.taken
 
 
-async def test_the_sends_do_not_run_under_the_request_that_came_first() -> None:
+async def test_deferred_sends_do_not_run_in_the_context_of_the_first_request() -> None:
     first, seen = FirstAnswer(), []
     token = CURRENT.set(object())
     first.later(asyncio.get_running_loop(), lambda: seen.append(CURRENT.get()))

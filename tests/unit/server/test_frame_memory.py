@@ -16,14 +16,14 @@ class World:
         self.granted += 1
 
 
-def test_small_frames_are_free() -> None:
+def test_small_frames_need_no_memory_reservation() -> None:
     world = World()
     world.memory.expect(LEASED_FRAME_BYTES, known=True)
     world.memory.expect(LEASED_STRANGER_FRAME_BYTES, known=False)
     assert (world.requests.used_bytes, world.strangers.used_bytes) == (0, 0)
 
 
-def test_a_frame_holds_its_memory_until_it_is_answered() -> None:
+def test_large_frame_holds_its_reserved_memory_until_it_is_answered() -> None:
     world = World()
     world.memory.expect(500_000, known=True)
     world.memory.expect(500_000, known=True)  # told again while it arrives
@@ -35,7 +35,7 @@ def test_a_frame_holds_its_memory_until_it_is_answered() -> None:
     assert world.requests.used_bytes == 0
 
 
-def test_a_frame_waits_for_its_turn() -> None:
+def test_large_frame_waits_in_line_for_memory() -> None:
     world = World()
     others: list[object] = []
     world.requests.take_whole(MIB, others.append)
@@ -49,7 +49,7 @@ def test_a_frame_waits_for_its_turn() -> None:
     assert world.requests.used_bytes == 0
 
 
-def test_whoever_leaves_the_queue_takes_nothing() -> None:
+def test_frame_that_leaves_the_memory_queue_reserves_nothing() -> None:
     world = World()
     others: list[object] = []
     world.strangers.take_whole(MIB, others.append)

@@ -33,7 +33,7 @@ def hello(groups):
 @pytest.mark.parametrize(
     "groups", ["001d", "001d 0017 0018 0019 001e", "001d 11ec"], ids=["alone", "as Java", "post-quantum"]
 )
-def test_rustls_takes_the_share_that_is_there(tmp_path, groups):
+def test_rustls_uses_the_key_share_that_the_client_sent(tmp_path, groups):
     ensure_dev_pki(tmp_path, int(time.time() * 1000))
     ours, theirs = socket.socketpair()
     with ours, theirs:

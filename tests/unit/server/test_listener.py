@@ -12,12 +12,12 @@ from rivven.server.listener import bind_sockets, split_host_port
     ("text", "found"),
     [("127.0.0.1:9092", ("127.0.0.1", 9092)), ("[::1]:0", ("::1", 0)), ("*:1", ("*", 1)), (":9", ("", 9))],
 )
-def test_host_and_port(text: str, found: tuple[str, int]) -> None:
+def test_listener_address_is_split_into_host_and_port(text: str, found: tuple[str, int]) -> None:
     assert split_host_port(text) == found
 
 
 @pytest.mark.parametrize("text", ["localhost", "localhost:", "localhost:http", "::1"])
-def test_what_is_no_address(text: str) -> None:
+def test_invalid_listener_address_is_refused(text: str) -> None:
     if text == "::1":  # reads as host ":" and port 1; config refuses it before it comes here
         assert split_host_port(text) == (":", 1)
         return
@@ -25,7 +25,7 @@ def test_what_is_no_address(text: str) -> None:
         split_host_port(text)
 
 
-def test_port_0_is_one_port_for_all_addresses() -> None:
+def test_listener_on_port_0_uses_one_port_for_all_its_addresses() -> None:
     sockets = bind_sockets("*:0")
     try:
         assert len({sock.getsockname()[1] for sock in sockets}) == 1
@@ -37,7 +37,7 @@ def test_port_0_is_one_port_for_all_addresses() -> None:
             sock.close()
 
 
-def test_a_taken_port_leaves_nothing_open() -> None:
+def test_listener_leaves_no_socket_open_when_a_port_is_taken() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         with pytest.raises(OSError, match="in use") as caught:

@@ -144,13 +144,13 @@ def run(request):
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-async def test_the_bound_alone_brings_in_frames_and_records_at_the_edges(engine, pki):
+async def test_low_water_mark_without_its_timer_delivers_frames_at_size_boundaries(engine, pki):
     async with Sender(engine, pki) as sender:
         await deliver_edges(sender)
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-async def test_a_mark_that_is_too_high_is_caught(engine, pki, monkeypatch):
+async def test_low_water_test_detects_a_mark_that_is_too_high(engine, pki, monkeypatch):
     """Plaintext is off by one byte, and TLS forgets its partial record."""
     async with Sender(engine, pki) as sender:
         monkeypatch.setattr(type(sender.transport), "held", lambda self: self.pending() - (engine == "plain"))
@@ -161,7 +161,7 @@ async def test_a_mark_that_is_too_high_is_caught(engine, pki, monkeypatch):
 @pytest.mark.nightly
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("engine", ENGINES)
-async def test_the_bound_alone_brings_in_every_size_of_frame_and_record(engine, pki):
+async def test_low_water_mark_without_its_timer_delivers_every_frame_and_record_size(engine, pki):
     """Beyond these sizes the mark is its maximum. The pause leaves TLS all of a record but one byte."""
     async with Sender(engine, pki) as sender:
         for record in range(1, RECORD_BYTES + 1):
@@ -172,7 +172,7 @@ async def test_the_bound_alone_brings_in_every_size_of_frame_and_record(engine, 
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-def test_bytes_gather_until_the_timer_lowers_the_mark(engine, pki, run, monkeypatch):
+def test_bytes_accumulate_until_the_timer_lowers_the_low_water_mark(engine, pki, run, monkeypatch):
     async def scenario():
         async with Sender(engine, pki) as sender:
             stream, connection = sender.stream(produce(1, LARGE), 1000), sender.wired.connection
@@ -197,7 +197,7 @@ def test_bytes_gather_until_the_timer_lowers_the_mark(engine, pki, run, monkeypa
 
 @pytest.mark.parametrize("engine", ENGINES)
 @pytest.mark.parametrize("how", ["half", "whole", "reset"])
-def test_the_end_of_the_stream_is_noticed_below_the_mark(engine, how, pki, run):
+def test_end_of_stream_is_noticed_below_the_low_water_mark(engine, how, pki, run):
     async def scenario():
         async with Sender(engine, pki) as sender:
             await sender.send(sender.stream(produce(1, LARGE))[:20_000])
@@ -216,13 +216,13 @@ def test_the_end_of_the_stream_is_noticed_below_the_mark(engine, how, pki, run):
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-async def test_a_receive_buffer_below_the_mark_does_not_stall(engine, pki):
+async def test_receive_buffer_smaller_than_the_low_water_mark_does_not_stall(engine, pki):
     async with Sender(engine, pki, receive_buffer=8192) as sender:
         await sender.deliver(MARK_BYTES_MAX, 1024, 3000)
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-async def test_a_stranger_gets_no_mark_and_no_larger_buffer(engine, pki):
+async def test_unauthenticated_peer_gets_no_low_water_mark_and_no_larger_buffer(engine, pki):
     async with Sender(engine, pki, known=False) as sender:
         before = sender.theirs.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF)
         await sender.send(sender.stream(produce(1, 500_000), 1000)[:3000])
@@ -231,7 +231,7 @@ async def test_a_stranger_gets_no_mark_and_no_larger_buffer(engine, pki):
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-async def test_a_frame_that_waits_for_memory_gets_no_mark_until_it_is_read(engine, pki):
+async def test_frame_waiting_for_memory_gets_no_low_water_mark_until_it_is_read(engine, pki):
     async with Sender(engine, pki) as sender:
         leases = []
         sender.wired.requests.take_whole(40 << 20, leases.append, "another")
@@ -268,7 +268,7 @@ class Options:
             raise self._error
 
 
-async def test_a_large_message_takes_few_calls_and_a_small_one_none():
+async def test_low_water_mark_is_set_rarely_for_a_large_message_and_never_for_a_small_one():
     water = LowWater(options := Options(), asyncio.get_running_loop())
     for missing in (100, 0, MARK_BYTES_MIN - 1, -RECORD_BYTES, LARGE, 2 * MARK_BYTES_MAX, 50_000, 0, 0):
         water.expect(missing)
@@ -277,7 +277,7 @@ async def test_a_large_message_takes_few_calls_and_a_small_one_none():
     assert options.marks == [MARK_BYTES_MAX, 50_000, 1]
 
 
-async def test_the_timer_lowers_a_mark_that_was_set_after_it_started(monkeypatch):
+async def test_timer_lowers_a_low_water_mark_that_was_set_after_it_started(monkeypatch):
     water = LowWater(options := Options(), asyncio.get_running_loop())
     for seconds, missing in ((0.001, LARGE), (0.02, 50_000)):
         monkeypatch.setattr(low_water, "MARK_SECONDS_MAX", seconds)
@@ -285,14 +285,14 @@ async def test_the_timer_lowers_a_mark_that_was_set_after_it_started(monkeypatch
     await until(lambda: options.marks == [MARK_BYTES_MAX, 50_000, 1])
 
 
-async def test_a_system_that_refuses_the_option_is_asked_once():
+async def test_low_water_option_is_tried_only_once_on_a_system_that_refuses_it():
     water = LowWater(options := Options(PermissionError()), asyncio.get_running_loop())
     for missing in (LARGE, 50_000, 0):
         water.expect(missing)
     assert (len(options.marks), water.mark) == (1, 1)
 
 
-async def test_only_systems_that_wake_the_reader_get_a_mark(monkeypatch):
+async def test_low_water_mark_is_used_only_on_systems_that_wake_the_reader(monkeypatch):
     assert is_honoured("linux", "4.18.0-553.el8_10.x86_64") and is_honoured("linux", "6.1.0")
     assert not any(is_honoured(*each) for each in [("linux", "4.4.0"), ("linux", ""), ("darwin", "24.1.0")])
     monkeypatch.setattr(low_water, "_HONOURED", False)

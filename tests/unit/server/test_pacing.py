@@ -47,7 +47,9 @@ async def flood_beside(connect, realm):
 
 
 @pytest.mark.parametrize("realm", ["quiet/prod", ""])
-async def test_turns_pause_until_a_neighbour_has_its_answer(connect, monkeypatch, realm):
+async def test_tenants_queued_requests_pause_until_a_neighbours_produce_is_answered(
+    connect, monkeypatch, realm
+):
     monkeypatch.setattr(pacing, "PAUSE_SECONDS_MAX", 60)
     loud = await flood_beside(connect, realm)
     assert len(loud.produced) == 21
@@ -55,16 +57,16 @@ async def test_turns_pause_until_a_neighbour_has_its_answer(connect, monkeypatch
     await loud.arrived(41)
 
 
-async def test_a_produce_that_is_never_answered_stops_nobody(connect):
+async def test_unanswered_produce_does_not_pause_other_tenants_forever(connect):
     await (await flood_beside(connect, "quiet/prod")).arrived(41)
 
 
-async def test_a_tenant_that_is_alone_does_not_wait_for_itself(connect, monkeypatch):
+async def test_tenant_without_neighbours_is_not_paused_by_its_own_produce(connect, monkeypatch):
     monkeypatch.setattr(pacing, "PAUSE_SECONDS_MAX", 60)
     await (await flood_beside(connect, "loud/test")).arrived(41)
 
 
-async def test_turns_are_long_only_until_somebody_else_produces(connect):
+async def test_tenant_gets_long_loop_turns_only_until_another_tenant_produces(connect):
     async def turn_of(realm):
         turn = asyncio.get_running_loop().create_future()
         quiet.dispatch.line_up(Principal("User", "alice", realm), turn.set_result)
@@ -78,7 +80,7 @@ async def test_turns_are_long_only_until_somebody_else_produces(connect):
     assert await turn_of("loud/prod") == SHARED_TURN_S
 
 
-async def test_a_flood_is_read_in_pieces_until_two_reads_were_short(connect, monkeypatch):
+async def test_request_flood_is_read_in_small_pieces_until_two_reads_were_short(connect, monkeypatch):
     loud, receive, sizes = connect("loud/prod"), PlainTransport.receive_into, []
     await loud.send(FLOOD)
     await loud.arrived(20)

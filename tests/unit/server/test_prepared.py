@@ -62,7 +62,7 @@ def fetch_frame(version, offset, number=1, **arguments):
 
 @pytest.mark.parametrize("version", sample(range(5, 14)))
 @pytest.mark.parametrize("configs", [{}, RELAXED | {"message.timestamp.type": "LogAppendTime"}])
-async def test_produce_requests_whole_and_damaged_end_alike(nodes, version, configs):
+async def test_prepared_and_decoded_produce_give_the_same_result_even_when_damaged(nodes, version, configs):
     chance = random.Random(version)
     fast, plain = await nodes(configs), await nodes(configs, prepares=False)
     for number in range(250):
@@ -94,7 +94,7 @@ def frame_of_many(version, batches, indexes, number=1):
 
 
 @pytest.mark.parametrize(("version", "configs"), [(5, {}), (8, RELAXED), (9, {}), (13, RELAXED)])
-async def test_requests_of_many_batches_end_alike(nodes, version, configs):
+async def test_prepared_and_decoded_produce_of_many_batches_give_the_same_result(nodes, version, configs):
     chance = random.Random(version)
     fast, plain = await nodes(configs), await nodes(configs, prepares=False)
     for number in range(60):
@@ -165,7 +165,7 @@ SETTINGS = [
     ],
     ids=str,
 )
-async def test_both_ways_end_alike_under_settings_that_came_after_preparing(nodes, configs, limits):
+async def test_prepared_and_decoded_requests_agree_after_a_later_settings_change(nodes, configs, limits):
     fast, plain = await nodes({}, limits=limits), await nodes({}, prepares=False, limits=limits)
     for node in (fast, plain):
         node.outcome(produce_frame(9, batch_of(b"a")))
@@ -181,7 +181,7 @@ async def test_both_ways_end_alike_under_settings_that_came_after_preparing(node
     assert fast.decoded < plain.decoded
 
 
-async def test_a_handle_follows_the_settings_of_its_topic_and_of_the_broker(nodes):
+async def test_topic_handle_follows_the_settings_of_its_topic_and_of_the_broker(nodes):
     node, frame = await nodes({}), produce_frame(9, batch_of(bytes(2_000)))
     replicas, image = node.plane.replicas, node.plane.image
     assert [entry_of(node.outcome(frame)).error_code for _ in range(2)] == [0, 0]
@@ -192,7 +192,7 @@ async def test_a_handle_follows_the_settings_of_its_topic_and_of_the_broker(node
     assert entry_of(node.outcome(frame)).error_code == 0
 
 
-async def test_a_connection_keeps_few_handles_and_none_of_an_invented_name(nodes):
+async def test_connection_caches_few_topic_handles_and_none_for_an_unknown_name(nodes):
     node, asking = await nodes(), context()
     handle = node.handles.get(asking, "t")
     assert (handle.name, handle.topic_id, handle.config) == ("t", ID, node.partition.log.config)
@@ -204,7 +204,7 @@ async def test_a_connection_keeps_few_handles_and_none_of_an_invented_name(nodes
     assert len(asking.session.topics) == HANDLES_MAX
 
 
-async def test_a_check_that_is_added_to_the_handle_reaches_both_ways(nodes, monkeypatch):
+async def test_check_added_to_a_topic_handle_applies_to_prepared_and_decoded_requests(nodes, monkeypatch):
     fast, plain, shipped = await nodes(), await nodes(prepares=False), TopicHandle.check
     for node in (fast, plain):
         node.outcome(produce_frame(9, batch_of(b"good")))
@@ -235,7 +235,9 @@ def limits_of(key):
 
 @pytest.mark.parametrize(("version", "configs"), [(8, RELAXED), (13, {})])
 @pytest.mark.parametrize(("table", "rates"), limits_of(PRODUCE_BYTES))
-async def test_both_ways_of_produce_are_throttled_and_muted_alike(nodes, version, configs, table, rates):
+async def test_prepared_and_decoded_produce_are_throttled_and_muted_alike(
+    nodes, version, configs, table, rates
+):
     fast, plain = await nodes(configs, rates=rates), await nodes(configs, prepares=False, rates=rates)
     for number in range(18):
         gap = {"producer_id": 5, "producer_epoch": 0, "base_sequence": number} if number % 4 == 3 else {}
@@ -250,7 +252,7 @@ async def test_both_ways_of_produce_are_throttled_and_muted_alike(nodes, version
     assert fast.decoded == 3  # One for each value of acks.
 
 
-async def test_the_quota_of_another_user_is_not_in_the_handle(nodes):
+async def test_topic_handle_does_not_carry_the_quota_of_another_user(nodes):
     node = await nodes()
     node.set_quotas({(("user", "other"),): {PRODUCE_BYTES: 1.0, REQUEST_PERCENT: 1e-9}})
     for _ in range(3):
@@ -273,7 +275,7 @@ async def test_prepared_requests_are_charged_for_their_time(nodes):
 
 @pytest.mark.parametrize(("version", "in_session"), [(11, 0), (12, 1), (16, 0)])
 @pytest.mark.parametrize(("table", "rates"), limits_of(FETCH_BYTES))
-async def test_idle_fetches_are_throttled_and_muted_alike(
+async def test_prepared_and_decoded_idle_fetches_are_throttled_and_muted_alike(
     nodes, monkeypatch, version, in_session, table, rates
 ):
     monkeypatch.setattr("rivven.server.mute.MuteTimer.extend", lambda _, ms: mutes[-1].append(ms))
@@ -307,7 +309,7 @@ async def test_a_prepared_produce_that_timed_out_is_answered_once(nodes):
     assert node.wired.nothing_to_read() and not node.wired.closed
 
 
-async def test_the_end_of_a_login_is_not_passed_by(nodes):
+async def test_prepared_produce_is_refused_after_the_session_expired(nodes):
     node, frame = await nodes(), produce_frame(9, batch_of(b"a"))
     for _ in range(2):
         node.outcome(frame)
@@ -317,7 +319,7 @@ async def test_the_end_of_a_login_is_not_passed_by(nodes):
 
 
 @pytest.mark.parametrize(("version", "in_session"), [(4, 0), (7, 1), (12, 0), (14, 1), (15, 1), (18, 0)])
-async def test_idle_fetches_end_alike(nodes, version, in_session):
+async def test_prepared_and_decoded_idle_fetches_give_the_same_result(nodes, version, in_session):
     fast, plain = await nodes(), await nodes(prepares=False)
     for number in range(30):
         session = {"session_id": min(number, 1), "session_epoch": number} if in_session else {}
@@ -345,7 +347,7 @@ async def in_namespace(node, realm=""):
     return node.plane.replicas.leader(name, 0)
 
 
-async def test_requests_are_prepared_in_a_namespace_too(nodes):
+async def test_prepared_requests_are_also_used_inside_a_namespace(nodes):
     node = await nodes()
     partition = await in_namespace(node)
     for number in range(5):
@@ -359,7 +361,7 @@ async def test_requests_are_prepared_in_a_namespace_too(nodes):
     assert (node.decoded, partition.log_end_offset, node.partition.log_end_offset) == (2, 5, 0)
 
 
-async def test_a_repeated_produce_under_quotas_of_tenants_makes_few_calls_more(nodes):
+async def test_repeated_produce_under_tenant_quotas_makes_few_extra_calls(nodes):
     root, beside, inside = await nodes(), await nodes(), await nodes()
     meters = Meters(lambda: 0.0, inside.throttled, print)
     quotas = {"producer_byte_rate": 1e6, "producer_record_rate": 1e4, "request_percentage": 1e6}
@@ -379,7 +381,7 @@ async def test_a_repeated_produce_under_quotas_of_tenants_makes_few_calls_more(n
 
 @pytest.mark.skipif(not compiled(), reason="needs the record checks in C, which need a C compiler")
 @pytest.mark.parametrize("prepares", [True, False])
-async def test_a_further_batch_costs_few_calls_above_the_log(nodes, prepares):
+async def test_each_additional_batch_in_a_produce_costs_few_calls_outside_the_log(nodes, prepares):
     node, calls = await nodes({}, prepares), []
     for size in (1, 1, 10, 30):
         frame = frame_of_many(9, [batch_of(bytes(1024))] * size, [0, 1][:size] * (size // 2 or 1))
@@ -405,7 +407,7 @@ async def parked_again(nodes):
 
 
 @pytest.mark.parametrize("denied", [False, True])
-async def test_a_record_wakes_an_idle_fetch_and_needs_the_right(nodes, denied):
+async def test_new_record_wakes_a_prepared_idle_fetch_which_still_needs_read_permission(nodes, denied):
     node = await parked_again(nodes)
     node.engine.denied = denied
     append(node.partition, b"a")
@@ -443,7 +445,7 @@ async def test_fetches_without_a_session_are_forgotten_with_their_connection(nod
     assert not node.partition._fetch_waiters
 
 
-async def test_the_wheel_runs_what_was_not_cancelled_and_has_few_slots():
+async def test_timer_wheel_runs_uncancelled_timers_and_uses_few_slots():
     wheel, events = TimerWheel(), [asyncio.Event() for _ in range(200)]
     slots = [wheel.add(1, event.set) for event in events]
     del slots[0][events[0].set]

@@ -36,7 +36,7 @@ def cover(node, config, workers=None):
     node.handles.rules_of = lambda topic: TopicRules(enforcer, topic, [DataRule("r", ("t",), config)])
 
 
-async def test_without_a_rule_on_write_a_produce_makes_no_call_for_rules(nodes):  # noqa: F811
+async def test_produce_makes_no_data_rule_call_when_there_is_no_rule_on_write(nodes):  # noqa: F811
     plain, masked_on_read = await nodes(), await nodes()
     cover(masked_on_read, MaskField(fields=("card",)))
     calls = await calls_of_a_repeated_produce(plain)
@@ -46,7 +46,7 @@ async def test_without_a_rule_on_write_a_produce_makes_no_call_for_rules(nodes):
     assert await calls_of_a_repeated_produce(masked_on_read) == calls
 
 
-async def test_a_busy_engine_stores_nothing_and_lets_the_producer_retry(nodes):  # noqa: F811
+async def test_busy_rule_engine_stores_nothing_and_lets_the_producer_retry(nodes):  # noqa: F811
     node, workers = await nodes(), Workers()
     cover(node, Validate(), workers)
     batch = bytes(build_batch([Record(0, NOW_MS, None, b"{}", [])], codec=CODECS["gzip"]))

@@ -47,7 +47,9 @@ def link(server):
         ("-odd-.example", None, "TLSv1_3", "ssl"),
     ],
 )
-def test_a_client_that_ssl_serves_is_served_alike(server, name, group, version, engine):
+def test_rustls_transport_serves_every_client_that_the_ssl_engine_serves(
+    server, name, group, version, engine
+):
     context = server.client_context()
     context.maximum_version = ssl.TLSVersion[version]
     if group:
@@ -63,7 +65,7 @@ def test_a_client_that_ssl_serves_is_served_alike(server, name, group, version, 
     assert link.transport.engine == engine
 
 
-def test_a_hello_in_two_records_is_served(server, link):
+def test_rustls_serves_a_client_hello_split_over_two_records(server, link):
     def split(flight, sent):
         parts = (sent[5:50], sent[50:])
         return sent if flight else b"".join(sent[:3] + len(part).to_bytes(2) + part for part in parts)
@@ -71,7 +73,7 @@ def test_a_hello_in_two_records_is_served(server, link):
     assert link.connect(server.client_context(), change=split).echoes()
 
 
-def test_a_client_that_asks_for_small_records_is_left_to_ssl(server, link):
+def test_client_that_asks_for_small_tls_records_is_handed_to_the_ssl_engine(server, link):
     """rustls would ignore max_fragment_length, and send records that such a client has no room for."""
 
     def ask(flight, sent):
@@ -88,12 +90,12 @@ def test_a_client_that_asks_for_small_records_is_left_to_ssl(server, link):
     ("sent", "reason"),
     [(b"GET / HTTP/1.1\r\n", "speaks HTTP"), (b"\0\0\0\x0a\0\x12\0\0\0\0\0\1\xff\xff", "does not speak TLS")],
 )
-def test_a_peer_without_tls_is_explained(link, sent, reason):
+def test_rustls_error_explains_that_the_peer_does_not_speak_tls(link, sent, reason):
     link.sendall(sent)
     assert reason in tls_reason(link.error)
 
 
-def test_a_connection_without_a_hello_holds_nothing_and_closes(link):
+def test_tls_connection_without_a_client_hello_holds_no_resources_and_closes(link):
     link.sendall(b"\x16\x03")
     transport = link.transport
     assert (transport.pending(), transport.held(), transport.peer_chain(), transport.engine) == (0, 0, (), "")
@@ -101,7 +103,7 @@ def test_a_connection_without_a_hello_holds_nothing_and_closes(link):
     assert link.recv(10) == b""
 
 
-def test_a_partial_record_is_held_and_not_pending(server, link):
+def test_partial_tls_record_is_buffered_and_not_reported_as_pending(server, link):
     records = link.connect(server.client_context()).records(bytes(20_000))
     for sent in range(1, 20):
         link.sendall(records[sent - 1 : sent])
@@ -115,7 +117,7 @@ def test_a_partial_record_is_held_and_not_pending(server, link):
     assert (link.transport.held(), len(link.data)) == (0, 20_000 - 384)
 
 
-def test_everything_arrives_in_order_through_a_small_socket(server, link):
+def test_rustls_delivers_all_data_in_order_through_a_small_socket(server, link):
     talk = link.connect(server.client_context())
     link.transport.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
     pieces = [bytes([number]) * (1 + 300 * number) for number in range(60)] + [b"x"] * 3000
@@ -132,7 +134,7 @@ def test_everything_arrives_in_order_through_a_small_socket(server, link):
     assert heard == b"".join(pieces)
 
 
-def test_a_close_says_goodbye_and_damage_is_answered_with_an_alert(server):
+def test_rustls_sends_close_notify_on_close_and_an_alert_on_damage(server):
     with Link(server, "rustls") as link:
         talk = link.connect(server.client_context())
         link.transport.close()
@@ -153,7 +155,7 @@ def test_a_close_says_goodbye_and_damage_is_answered_with_an_alert(server):
         lambda client: client.record(DATA, b"x") + b"".join(client.key_update() for _ in range(20)),
     ],
 )
-def test_messages_without_data_are_bounded(server, link, record):
+def test_rustls_limits_tls_messages_without_data(server, link, record):
     client, sent = server.hand_made(Client13, link), 0
     while not link.ending:
         assert sent < 2 * DATALESS_BYTES_MAX
@@ -163,7 +165,7 @@ def test_messages_without_data_are_bounded(server, link, record):
     assert link.error.reason == "the peer sends messages without data"
 
 
-def test_key_updates_do_not_pile_up_answers(server, link):
+def test_rustls_does_not_pile_up_replies_to_key_updates(server, link):
     client = server.hand_made(Client13, link)
     link.sendall(b"".join(client.key_update() + client.record(DATA, b"data") for _ in range(500)))
     link.transport.send(deque([memoryview(b"answer")]))
@@ -173,7 +175,7 @@ def test_key_updates_do_not_pile_up_answers(server, link):
 
 @pytest.mark.parametrize("engine", ENGINES)
 @pytest.mark.parametrize("cut", range(1, 5))
-def test_data_may_not_interrupt_a_key_update(server, engine, cut):
+def test_rustls_refuses_data_in_the_middle_of_a_key_update(server, engine, cut):
     with Link(server, engine) as link:
         client = server.hand_made(Client13, link)
         link.sendall(client.record(DATA, b"one") + client.record(HANDSHAKE, b"\x18\0\0\1\0"[:cut]))
@@ -182,7 +184,7 @@ def test_data_may_not_interrupt_a_key_update(server, engine, cut):
         assert link.finish() == (b"one", "refused")
 
 
-def test_a_fragmented_key_update_survives_a_send_between_its_records(server, link):
+def test_fragmented_tls_key_update_survives_a_send_between_its_records(server, link):
     client = server.hand_made(Client13, link)
     link.sendall(client.record(HANDSHAKE, b"\x18\0"))
     assert link.transport.send(deque([memoryview(b"answer")])) == 6
@@ -214,14 +216,14 @@ def test_rustls_refuses_a_forbidden_record_with_its_alert(server, link, kind, co
     [(HANDSHAKE, b""), (0, b""), (ALERT, b"\3\0"), (ALERT, b"\2\x5a")],
     ids=["empty handshake", "only padding", "unknown alert level", "fatal user_canceled"],
 )
-def test_no_data_is_taken_behind_a_malformed_record(server, link, kind, content):
+def test_rustls_accepts_no_data_after_a_malformed_record(server, link, kind, content):
     """rustls itself would keep each empty handshake record for the life of the connection."""
     client = server.hand_made(Client13, link)
     link.sendall(client.record(DATA, b"one") + client.record(kind, content) + client.record(DATA, b"two"))
     assert (link.data, link.ending) == (b"one", "refused")
 
 
-def test_no_data_follows_close_notify(server, link):
+def test_rustls_transport_sends_no_data_after_its_close_notify(server, link):
     talk = link.connect(server.client_context())
     link.transport.notify_close()
     with pytest.raises(ssl.SSLError, match="SHUTDOWN"):
@@ -231,7 +233,7 @@ def test_no_data_follows_close_notify(server, link):
     assert talk.read() == b""
 
 
-def test_answers_may_follow_the_close_notify_of_the_peer(server, link):
+def test_rustls_can_send_responses_after_the_peers_close_notify(server, link):
     client = server.hand_made(Client13, link)
     link.sendall(client.record(DATA, b"ping") + client.record(ALERT, b"\1\0"))
     assert (link.data, link.ending) == (b"ping", "ended")
@@ -241,21 +243,21 @@ def test_answers_may_follow_the_close_notify_of_the_peer(server, link):
 
 
 @pytest.mark.parametrize("sizes", [(1, 2, 3), (8, 40_000, 5, 9_000), (16_384, 1, 16_383), (100,) * 400])
-def test_buffers_are_sent_in_full_records(server, link, sizes):
+def test_rustls_sends_buffers_in_full_tls_records(server, link, sizes):
     talk, pieces = link.connect(server.client_context()), [os.urandom(size) for size in sizes]
     assert link.transport.send(deque(map(memoryview, pieces))) == sum(sizes)
     assert len(link.socket.recv(1 << 20, socket.MSG_PEEK)) == sum(sizes) + 22 * math.ceil(sum(sizes) / 16_384)
     assert talk.read() == b"".join(pieces)
 
 
-def test_an_earlier_broker_may_name_the_key_limit_of_rustls_and_no_other(server, link):
+def test_rustls_session_accepts_records_per_key_only_if_it_equals_its_own_limit(server, link):
     limits = {"first_read_bytes": 1, "dataless_bytes_max": 1, "ciphertext_per_data": 1}
     rivven_raft.TlsSession(link.socket, server.settings_for(""), **limits, records_per_key=1 << 24)
     with pytest.raises(ValueError, match="rustls updates a key after"):
         rivven_raft.TlsSession(link.socket, server.settings_for(""), **limits, records_per_key=3)
 
 
-def test_a_connection_on_ssl_ends_before_its_key_is_used_up(server, monkeypatch):
+def test_connection_on_the_ssl_engine_closes_before_its_key_is_used_up(server, monkeypatch):
     monkeypatch.setattr("rivven.server.transport.BYTES_PER_KEY", 3000)
     with Link(server, "ssl") as link:
         talk = link.connect(server.client_context())
@@ -274,7 +276,7 @@ def patiently(transport, call, *arguments):
 
 @pytest.mark.skipif(not shutil.which("openssl"), reason="only the command openssl can choose a suite")
 @pytest.mark.parametrize("suite", ["AES_128_GCM_SHA256", "AES_256_GCM_SHA384", "CHACHA20_POLY1305_SHA256"])
-def test_each_suite_carries_data_both_ways(server, suite):
+def test_each_rustls_cipher_suite_carries_data_both_ways(server, suite):
     with socket.create_server(("127.0.0.1", 0)) as listener:
         address = f"127.0.0.1:{listener.getsockname()[1]}"
         command = ["openssl", "s_client", "-quiet", "-ciphersuites", f"TLS_{suite}", "-connect", address]
@@ -292,7 +294,7 @@ def test_each_suite_carries_data_both_ways(server, suite):
             assert (client.stdout.read(4), transport.engine) == (b"pong", "rustls")
 
 
-def test_a_read_is_small_until_data_has_earned_more(server, link):
+def test_rustls_reads_little_until_the_peer_has_sent_real_data(server, link):
     talk, buffer = link.connect(server.client_context()), memoryview(bytearray(1 << 20))
     link.socket.sendall(b"".join(talk.records(bytes(1000)) for _ in range(100)))
     sizes = [link.transport.receive_into(buffer) for _ in range(3)]
@@ -318,7 +320,7 @@ def shake_hands(client, served):
     assert [(client.handshake(), served.handshake()) for _ in range(2)] == [(False, False), (True, True)]
 
 
-def test_both_ends_judge_the_other_chain(server):
+def test_rustls_client_and_server_each_verify_the_others_chain(server):
     judged, buffer = [], bytearray(10)
     with nodes(server, judged.append, judged.append) as (client, served, _):
         shake_hands(client, served)
@@ -331,7 +333,7 @@ def test_both_ends_judge_the_other_chain(server):
     ("verify", "why"),
     [(lambda _: "it is revoked", "it is revoked"), (lambda _: 1 / 0, "Zero"), (bool, "str")],
 )
-def test_a_refused_chain_is_explained_at_both_ends(server, verify, why):
+def test_refused_certificate_chain_is_explained_at_both_ends_of_a_rustls_connection(server, verify, why):
     with nodes(server, lambda _: None, verify) as (client, served, _):
         with pytest.raises(ssl.SSLCertVerificationError) as refused:
             shake_hands(client, served)
@@ -340,7 +342,7 @@ def test_a_refused_chain_is_explained_at_both_ends(server, verify, why):
             client.receive_into(bytearray(10), 100)
 
 
-def test_a_client_without_a_certificate_is_refused_where_one_is_judged(server):
+def test_rustls_refuses_a_client_without_a_certificate_where_one_is_required(server):
     pairs = [rustls_pair(server.files.pairs[0])]
     settings = rivven_raft.TlsSettings(pairs, server_side=True, verify=lambda _: None)
     with pytest.MonkeyPatch.context() as patch:
@@ -350,7 +352,7 @@ def test_a_client_without_a_certificate_is_refused_where_one_is_judged(server):
     assert link.error.reason == "PEER_DID_NOT_RETURN_A_CERTIFICATE"
 
 
-def test_a_panic_is_an_error_of_its_connection(server):
+def test_rustls_panic_becomes_an_error_of_only_its_connection(server):
     def panic(_chain):
         raise rivven_raft.Panic("pyo3 turns this into a panic of Rust")
 
@@ -362,7 +364,7 @@ def test_a_panic_is_an_error_of_its_connection(server):
         served.notify_close()
 
 
-def test_wrong_buffers_and_a_closed_socket_are_refused(server):
+def test_rustls_session_refuses_wrong_buffers_and_a_closed_socket(server):
     with nodes(server, lambda _: None, lambda _: None) as (client, served, sock):
         with pytest.raises(ValueError, match="handshake is not done"):
             client.send([b"early"], 100)
@@ -379,7 +381,7 @@ def test_wrong_buffers_and_a_closed_socket_are_refused(server):
         assert closed.value.errno == errno.EBADF
 
 
-def test_a_key_must_be_that_of_its_certificate(server):
+def test_rustls_refuses_a_key_that_does_not_match_its_certificate(server):
     chain, key = rustls_pair(server.files.pairs[0])
     other = pki.make_key().private_bytes(
         serialization.Encoding.DER, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
@@ -389,7 +391,7 @@ def test_a_key_must_be_that_of_its_certificate(server):
             rivven_raft.TlsSettings([pair], server_side=True)
 
 
-def test_a_node_passes_over_the_tickets_of_a_server_on_ssl(server):
+def test_rustls_client_skips_session_tickets_from_a_server_on_the_ssl_engine(server):
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(server.ca.with_name("server.crt"), server.ca.with_name("server.key"))
     context.num_tickets = 3

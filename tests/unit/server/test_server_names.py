@@ -13,7 +13,7 @@ pytest.importorskip("rivven_raft")
 
 @pytest.mark.parametrize("engine", ENGINES)
 @pytest.mark.parametrize("name", ["prod--acme.b1.example", "prod--acme.other.example", None])
-def test_the_name_is_known_where_names_also_choose_certificates(tmp_path, engine, name):
+def test_both_tls_engines_report_the_sni_name_when_it_also_selects_a_certificate(tmp_path, engine, name):
     server = Server(tmp_path)
     [pair] = server.files.pairs
     tls = TlsConfig(cert_path=pair.cert_path, key_path=pair.key_path)

@@ -16,11 +16,11 @@ from rivven.tls.dev_pki import ensure_dev_pki
 from tests.shipped.tls_engines import BOTH, transport_of
 
 
-def test_empty_buffers_are_left_out() -> None:
+def test_transport_skips_empty_buffers_when_sending() -> None:
     assert [bytes(view) for view in as_views([b"a", b"", memoryview(b"bc"), bytearray()])] == [b"a", b"bc"]
 
 
-def test_everything_arrives_in_order_through_a_small_socket() -> None:
+def test_plain_transport_delivers_all_data_in_order_through_a_small_socket() -> None:
     left, right = socket.socketpair()
     left.setblocking(False)
     left.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
@@ -80,7 +80,7 @@ def tls_pair(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[T
     client.close()
 
 
-def test_one_call_takes_every_tls_record_that_is_there(
+def test_one_receive_call_reads_every_available_tls_record(
     tls_pair: tuple[TlsTransport, ssl.SSLSocket],
 ) -> None:
     transport, client = tls_pair
@@ -95,7 +95,7 @@ def test_one_call_takes_every_tls_record_that_is_there(
     assert not wait.value.needs_write
 
 
-def test_one_call_takes_no_more_than_fits_or_a_turn_allows(
+def test_one_receive_call_reads_no_more_than_the_buffer_or_the_turn_allows(
     tls_pair: tuple[TlsTransport, ssl.SSLSocket], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     transport, client = tls_pair
@@ -115,7 +115,7 @@ def test_one_call_takes_no_more_than_fits_or_a_turn_allows(
     assert buffer[: transport.receive_into(memoryview(buffer))] == b"b" * 1000
 
 
-def test_what_came_before_the_end_is_returned_before_the_end(
+def test_transport_returns_remaining_data_before_the_end_of_stream(
     tls_pair: tuple[TlsTransport, ssl.SSLSocket],
 ) -> None:
     transport, client = tls_pair
@@ -126,7 +126,7 @@ def test_what_came_before_the_end_is_returned_before_the_end(
     assert transport.receive_into(memoryview(buffer)) == 0
 
 
-def test_everything_arrives_in_order_through_a_small_tls_socket(
+def test_tls_transport_delivers_all_data_in_order_through_a_small_socket(
     tls_pair: tuple[TlsTransport, ssl.SSLSocket],
 ) -> None:
     transport, client = tls_pair
@@ -157,7 +157,7 @@ def _received(client: ssl.SSLSocket, size: int) -> bytes:
     return bytes(found)
 
 
-def test_what_the_socket_does_not_announce_any_more_is_pending(
+def test_tls_transport_reports_decrypted_but_unread_bytes_as_pending(
     tls_pair: tuple[TlsTransport, ssl.SSLSocket],
 ) -> None:
     transport, client = tls_pair
@@ -169,7 +169,7 @@ def test_what_the_socket_does_not_announce_any_more_is_pending(
     assert transport.pending() == 0
 
 
-def test_a_client_that_is_refused_hears_why(tmp_path: Path) -> None:
+def test_client_refused_in_the_tls_handshake_gets_an_alert_with_the_reason(tmp_path: Path) -> None:
     """The alert leaves although the handshake has failed."""
     ensure_dev_pki(tmp_path, int(time.time() * 1000))
     server_side = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -191,14 +191,14 @@ def test_a_client_that_is_refused_hears_why(tmp_path: Path) -> None:
     right.close()
 
 
-def test_a_close_says_goodbye(tls_pair: tuple[TlsTransport, ssl.SSLSocket]) -> None:
+def test_closing_a_tls_transport_sends_close_notify(tls_pair: tuple[TlsTransport, ssl.SSLSocket]) -> None:
     transport, client = tls_pair
     client.suppress_ragged_eofs = False  # without a close_notify the end would be an error
     transport.close()
     assert client.recv(10) == b""
 
 
-def test_unread_input_does_not_cost_the_peer_its_answers() -> None:
+def test_closing_with_unread_input_still_delivers_the_responses() -> None:
     """A close with unread bytes is a reset, and a reset takes what the peer has not read yet."""
     with socket.create_server(("127.0.0.1", 0)) as listening:
         peer = socket.create_connection(listening.getsockname())

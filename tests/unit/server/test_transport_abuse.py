@@ -65,7 +65,7 @@ def sending(sock: socket.socket, content: bytes) -> Iterator[None]:
         thread.join()
 
 
-def test_keys_may_be_changed(meet: Meet[Client13]) -> None:
+def test_tls_transport_tolerates_key_updates(meet: Meet[Client13]) -> None:
     transport, client = meet(Client13)
     buffer = bytearray(100)
     for number in range(100):
@@ -73,7 +73,7 @@ def test_keys_may_be_changed(meet: Meet[Client13]) -> None:
         assert buffer[: transport.receive_into(memoryview(buffer))] == b"data %d" % number
 
 
-def test_one_call_ends_however_much_there_is_without_data(meet: Meet[Client13]) -> None:
+def test_one_receive_call_returns_despite_a_flood_of_tls_messages_without_data(meet: Meet[Client13]) -> None:
     transport, client = meet(Client13)
     flood = b"".join(client.key_update() for _ in range(1500))
     assert len(flood) > 2 * CIPHERTEXT_BYTES_AT_FIRST
@@ -97,7 +97,7 @@ def _waiting(transport: TlsTransport) -> int:
         return 0
 
 
-def test_who_sends_no_data_for_long_is_refused(meet: Meet[Client13]) -> None:
+def test_peer_that_sends_only_tls_messages_without_data_is_refused(meet: Meet[Client13]) -> None:
     transport, client = meet(Client13)
     with (
         sending(client.socket, b"".join(client.key_update() for _ in range(5000))),
@@ -106,7 +106,7 @@ def test_who_sends_no_data_for_long_is_refused(meet: Meet[Client13]) -> None:
         _read_all(transport)
 
 
-def test_who_does_not_take_the_answers_of_tls_is_refused(meet: Meet[Client12]) -> None:
+def test_peer_that_does_not_read_tls_replies_is_refused(meet: Meet[Client12]) -> None:
     """Data in between, since without it there is an end much earlier."""
     transport, client = meet(Client12)
     transport.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
@@ -133,7 +133,7 @@ def _read_all(transport: TlsTransport) -> None:
             select.select([transport.socket], [], [], 5)
 
 
-def test_large_data_is_read_in_large_pieces(meet: Meet[Client13]) -> None:
+def test_tls_transport_reads_large_data_in_large_pieces(meet: Meet[Client13]) -> None:
     transport, client = meet(Client13)
     size = 400 * 16_000
     content = b"".join(client.record(DATA, bytes(16_000)) for _ in range(400))

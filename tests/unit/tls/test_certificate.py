@@ -48,14 +48,16 @@ DER = certificate(datetime(2024, 1, 1, tzinfo=UTC), datetime(2025, 1, 1, tzinfo=
     st.integers(1, 100_000),
     st.text(min_size=1, max_size=60, alphabet=st.characters(codec="ascii", categories=["L", "N"])),
 )
-def test_agrees_with_a_real_x509_library(start: datetime, hours: int, name: str) -> None:
+def test_certificate_validity_parser_agrees_with_a_real_x509_library(
+    start: datetime, hours: int, name: str
+) -> None:
     one = certificate(start, start + timedelta(hours=hours), name)
     der = certificates_in(pem(one))
     assert der == [one.public_bytes(serialization.Encoding.DER)]
     assert validity(der[0]) == (one.not_valid_before_utc, one.not_valid_after_utc)
 
 
-def test_chains_in_order_with_text_between() -> None:
+def test_pem_chain_is_read_in_order_despite_text_between_certificates() -> None:
     start = datetime(2024, 1, 1, tzinfo=UTC)
     chain = [certificate(start, start + timedelta(days=days)) for days in (1, 2, 3)]
     text = "leaf\n" + "comment\n".join(pem(item) for item in chain) + "end"
@@ -74,12 +76,12 @@ def test_chains_in_order_with_text_between() -> None:
         "-----BEGIN CERTIFICATE-----\nA\n-----END CERTIFICATE-----",
     ],
 )
-def test_broken_pem(text: str) -> None:
+def test_broken_pem_raises_malformed_certificate(text: str) -> None:
     with pytest.raises(MalformedCertificate):
         certificates_in(text)
 
 
-def test_every_prefix_is_malformed() -> None:
+def test_every_truncation_of_a_certificate_is_malformed() -> None:
     # Only what stands before the validity is read, so later damage is the TLS library's to find.
     for length in range(len(DER)):
         with pytest.raises(MalformedCertificate):
@@ -87,7 +89,7 @@ def test_every_prefix_is_malformed() -> None:
 
 
 @given(st.binary(max_size=200))
-def test_random_bytes(data: bytes) -> None:
+def test_random_bytes_raise_malformed_certificate(data: bytes) -> None:
     try:
         validity(data)
     except MalformedCertificate:
@@ -96,7 +98,7 @@ def test_random_bytes(data: bytes) -> None:
 
 
 @given(st.integers(0, len(DER) - 1), st.integers(1, 255))
-def test_damaged_bytes_raise_nothing_else(position: int, change: int) -> None:
+def test_damaged_certificate_raises_no_error_but_malformed_certificate(position: int, change: int) -> None:
     damaged = bytearray(DER)
     damaged[position] ^= change
     try:
@@ -108,12 +110,12 @@ def test_damaged_bytes_raise_nothing_else(position: int, change: int) -> None:
 
 
 @given(st.text(alphabet="-BEGINCERTFA \n=END", max_size=300))
-def test_random_text(text: str) -> None:
+def test_random_text_after_a_pem_header_raises_no_error_but_malformed_certificate(text: str) -> None:
     try:
         certificates_in("-----BEGIN CERTIFICATE-----" + text)
     except MalformedCertificate:
         return
 
 
-def test_the_standard_library_agrees_on_pem() -> None:
+def test_pem_decoding_agrees_with_the_standard_library() -> None:
     assert certificates_in(ssl.DER_cert_to_PEM_cert(DER)) == [DER]

@@ -15,7 +15,7 @@ def now_ms(ahead_s: float = 0) -> int:
     return int((time.time() + ahead_s) * 1000)
 
 
-def test_the_earliest_end_counts() -> None:
+def test_certificate_chain_expires_with_its_earliest_certificate() -> None:
     root = Authority()
     middle = Authority("middle", root, seconds=2 * DAY_S)
     chain = middle.issue(seconds=9 * DAY_S).ders
@@ -27,14 +27,14 @@ def test_the_earliest_end_counts() -> None:
     assert chain_problem([b"no certificate"], 0) is not None
 
 
-def test_dates() -> None:
+def test_chain_check_reports_certificates_that_are_expired_or_not_yet_valid() -> None:
     leaf = Authority().issue(begin=DAY_S)
     assert "certificate 1 begins at" in (chain_problem(leaf.ders, now_ms()) or "")
     assert chain_problem(leaf.ders, now_ms(2 * DAY_S)) is None
     assert "certificate 1 ended at" in (chain_problem(leaf.ders, now_ms(6 * DAY_S)) or "")
 
 
-def test_who_issued_what() -> None:
+def test_chain_check_reports_a_certificate_that_issued_none_of_the_others() -> None:
     root = Authority()
     middle = Authority("middle", root)
     lower = Authority("lower", middle)

@@ -47,7 +47,7 @@ def refusal(tls: TlsConfig, where: str = "server.tls") -> str:
     return text
 
 
-def test_versions_and_suites(pki: DevPki) -> None:
+def test_server_tls_context_defaults_to_tls_1_2_and_safe_suites_and_options(pki: DevPki) -> None:
     context = server_context(config(pki))
     assert context.minimum_version is ssl.TLSVersion.TLSv1_2
     assert context.maximum_version is ssl.TLSVersion.MAXIMUM_SUPPORTED
@@ -61,7 +61,7 @@ def test_versions_and_suites(pki: DevPki) -> None:
     assert context.verify_mode is ssl.CERT_NONE
 
 
-def test_min_version_1_3(pki: DevPki) -> None:
+def test_min_version_setting_can_require_tls_1_3(pki: DevPki) -> None:
     assert server_context(config(pki, min_version="1.3")).minimum_version is ssl.TLSVersion.TLSv1_3
 
 
@@ -74,7 +74,7 @@ def test_min_version_1_3(pki: DevPki) -> None:
         (ssl.TLSVersion.TLSv1_2, "1.3", None),
     ],
 )
-def test_what_clients_of_each_version_get(
+def test_negotiated_tls_version_follows_the_client_and_the_min_version(
     pki: DevPki, client_version: ssl.TLSVersion, min_version: str, agreed: str | None
 ) -> None:
     server = server_context(config(pki, min_version=min_version))
@@ -99,7 +99,7 @@ def test_what_clients_of_each_version_get(
         assert ours.compression() is None
 
 
-def test_missing_files(pki: DevPki, tmp_path: Path) -> None:
+def test_missing_tls_files_are_reported_by_name(pki: DevPki, tmp_path: Path) -> None:
     gone = tmp_path / "gone.pem"
     assert refusal(config(pki, cert_path=gone)) == f"server.tls.cert_path: {gone}: No such file or directory"
     assert refusal(config(pki, key_path=gone), "listeners[0].tls") == (
@@ -108,7 +108,7 @@ def test_missing_files(pki: DevPki, tmp_path: Path) -> None:
     assert refusal(config(pki, cert_path=tmp_path)) == f"server.tls.cert_path: {tmp_path}: Is a directory"
 
 
-def test_files_of_the_wrong_kind(pki: DevPki, tmp_path: Path) -> None:
+def test_tls_files_of_the_wrong_kind_are_refused(pki: DevPki, tmp_path: Path) -> None:
     assert refusal(config(pki, cert_path=pki.key_path)).endswith("server.key: holds no PEM certificate")
     assert refusal(config(pki, key_path=pki.cert_path)).endswith("server.crt: holds no PEM private key")
     broken = tmp_path / "broken.pem"
@@ -124,7 +124,9 @@ def test_files_of_the_wrong_kind(pki: DevPki, tmp_path: Path) -> None:
     assert "larger than" in refusal(config(pki, cert_path=huge))
 
 
-def test_a_pair_the_library_does_not_accept(pki: DevPki, tmp_path: Path) -> None:
+def test_certificate_with_a_too_small_key_is_refused_with_openssls_reason(
+    pki: DevPki, tmp_path: Path
+) -> None:
     key = rsa.generate_private_key(public_exponent=65537, key_size=1024)
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "weak")])
     start = datetime(2024, 1, 1, tzinfo=UTC)
@@ -148,14 +150,14 @@ def test_a_pair_the_library_does_not_accept(pki: DevPki, tmp_path: Path) -> None
     assert refusal(config(pki, cert_path=cert_path, key_path=key_path)).endswith(": ee key too small")
 
 
-def test_a_mismatched_pair(pki: DevPki, tmp_path: Path) -> None:
+def test_key_that_does_not_match_the_certificate_is_refused(pki: DevPki, tmp_path: Path) -> None:
     other = ensure_dev_pki(tmp_path, NOW_MS)
     assert refusal(config(pki, key_path=other.key_path)) == (
         f"server.tls.key_path: {other.key_path}: is not the key of the certificate {pki.cert_path}"
     )
 
 
-def test_the_certificate_of_the_key_comes_first(pki: DevPki, tmp_path: Path) -> None:
+def test_chain_file_must_begin_with_the_servers_certificate(pki: DevPki, tmp_path: Path) -> None:
     root = Authority()
     below = Authority("below", root)
     leaf = below.issue()
@@ -167,7 +169,7 @@ def test_the_certificate_of_the_key_comes_first(pki: DevPki, tmp_path: Path) -> 
     )
 
 
-def test_lines_may_be_indented_as_in_the_yaml_they_were_copied_from(pki: DevPki, tmp_path: Path) -> None:
+def test_pem_files_may_have_indented_lines(pki: DevPki, tmp_path: Path) -> None:
     paths = {}
     for name, path in (("cert_path", pki.cert_path), ("key_path", pki.key_path)):
         paths[name] = tmp_path / path.name
@@ -190,37 +192,41 @@ class TestEncryptedKeys:
         )
         return path
 
-    def test_open_with_their_password(
+    def test_encrypted_tls_keys_open_with_their_password(
         self, pki: DevPki, encrypted: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setenv("TLS_KEY_PASSWORD", PASSWORD)
         server_context(config(pki, key_path=encrypted, key_password="env:TLS_KEY_PASSWORD"))
 
-    def test_never_ask_on_the_terminal(self, pki: DevPki, encrypted: Path) -> None:
+    def test_encrypted_tls_key_never_prompts_on_the_terminal(self, pki: DevPki, encrypted: Path) -> None:
         assert refusal(config(pki, key_path=encrypted)).endswith(
             "encrypted.key: the key is encrypted; set server.tls.key_password"
         )
 
-    def test_wrong_password(self, pki: DevPki, encrypted: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def test_encrypted_tls_key_with_a_wrong_password_is_refused(
+        self, pki: DevPki, encrypted: Path, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
         monkeypatch.setenv("TLS_KEY_PASSWORD", "not-" + PASSWORD)
         text = refusal(config(pki, key_path=encrypted, key_password="env:TLS_KEY_PASSWORD"))
         assert text == f"server.tls.key_path: {encrypted}: server.tls.key_password does not open it"
         assert PASSWORD not in text
 
-    def test_missing_password(self, pki: DevPki, encrypted: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def test_encrypted_tls_key_without_a_password_is_refused(
+        self, pki: DevPki, encrypted: Path, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
         monkeypatch.delenv("TLS_KEY_PASSWORD", raising=False)
         reference = SecretReference("env:TLS_KEY_PASSWORD")
         text = refusal(config(pki, key_path=encrypted, key_password=str(reference)))
         assert text.startswith("server.tls.key_password: env:TLS_KEY_PASSWORD")
 
-    def test_a_password_for_an_open_key_is_refused(self, pki: DevPki) -> None:
+    def test_password_for_an_unencrypted_tls_key_is_refused(self, pki: DevPki) -> None:
         assert refusal(config(pki, key_password="env:X")).endswith("is not encrypted; remove the password")
 
 
 @pytest.mark.parametrize(
     ("asked", "mode"), [("optional", ssl.CERT_OPTIONAL), ("required", ssl.CERT_REQUIRED)]
 )
-def test_clients_are_asked_for_certificates_of_these_authorities_only(
+def test_server_asks_for_client_certificates_of_the_configured_cas_only(
     pki: DevPki, asked: str, mode: ssl.VerifyMode
 ) -> None:
     context = server_context(config(pki, client_auth=asked, ca_path=pki.cert_path.with_name("ca.crt")))
@@ -229,7 +235,7 @@ def test_clients_are_asked_for_certificates_of_these_authorities_only(
     assert server_context(config(pki)).verify_mode is ssl.CERT_NONE
 
 
-def test_an_authority_that_cannot_be_used_is_named(pki: DevPki, tmp_path: Path) -> None:
+def test_unusable_ca_file_is_named_in_the_error(pki: DevPki, tmp_path: Path) -> None:
     for text, reason in (("", "holds no PEM certificate"), (None, "No such file")):
         path = tmp_path / "ca.crt"
         path.unlink(missing_ok=True)
@@ -257,7 +263,9 @@ class TestPeerChains:
         return ours, theirs
 
     @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
-    def test_the_clients_own_comes_first(self, tmp_path: Path, version: ssl.TLSVersion) -> None:
+    def test_peer_chain_begins_with_the_clients_own_certificate(
+        self, tmp_path: Path, version: ssl.TLSVersion
+    ) -> None:
         root = Authority()
         middle = Authority("middle", root)
         (tmp_path / "ca.crt").write_bytes(root.pem)
@@ -282,13 +290,13 @@ class TestPeerChains:
         assert peer_chain(again) == shown.ders
 
 
-def test_suites_of_tls_1_2_can_be_chosen(pki: DevPki) -> None:
+def test_tls_1_2_cipher_suites_can_be_configured(pki: DevPki) -> None:
     chosen = ["ECDHE-ECDSA-AES256-GCM-SHA384"]
     found = server_context(config(pki, ciphers=chosen)).get_ciphers()
     assert [item["name"] for item in found if item["protocol"] != "TLSv1.3"] == chosen
 
 
-def test_connections_of_our_own_verify_their_peers(pki: DevPki) -> None:
+def test_outgoing_tls_connections_verify_their_peers(pki: DevPki) -> None:
     context = client_context(pki.ca_path)
     assert context.verify_mode is ssl.CERT_REQUIRED
     assert context.check_hostname
@@ -301,7 +309,7 @@ def test_connections_of_our_own_verify_their_peers(pki: DevPki) -> None:
 
 @pytest.mark.parametrize("trusted", ["root", "intermediate"])
 @pytest.mark.parametrize("plain", [False, True])
-def test_every_python_takes_the_same_authorities(tmp_path: Path, trusted: str, plain: bool) -> None:
+def test_every_python_version_accepts_the_same_cas(tmp_path: Path, trusted: str, plain: bool) -> None:
     """Left to themselves, 3.13 refuses one without key usage and key identifiers, and those before it an
     intermediate without its root. The listener asks for a certificate of the same authority."""
     root = Authority(plain=plain)
@@ -324,6 +332,8 @@ def test_every_python_takes_the_same_authorities(tmp_path: Path, trusted: str, p
     assert isinstance(trust.judge(chain, int(time.time() * 1000)), Trusted)
 
 
-def test_without_files_in_memory_a_private_one_serves(pki: DevPki, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tls_context_is_built_through_a_private_file_when_memfd_is_missing(
+    pki: DevPki, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.delattr(os, "memfd_create", raising=False)
     server_context(config(pki))

@@ -25,7 +25,7 @@ def refusal(pem: bytes) -> str:
     return str(refused.value)
 
 
-def test_what_a_list_says() -> None:
+def test_parsed_crl_gives_issuer_revoked_serials_and_next_update() -> None:
     authority, other = Authority(), Authority("other")
     leaf = authority.issue()
     first, second = parse_crls(authority.crl(leaf) + other.crl(), now_ms())
@@ -37,7 +37,7 @@ def test_what_a_list_says() -> None:
     assert not first.is_of(other.certificate)
 
 
-def test_partial_lists_are_refused() -> None:
+def test_partial_crls_are_refused() -> None:
     authority = Authority()
     delta = authority.crl(extensions=[(x509.DeltaCRLIndicator(1), True)])
     assert "is a delta" in refusal(delta)
@@ -51,7 +51,7 @@ def test_partial_lists_are_refused() -> None:
     assert "not understood, 1.2.3.4" in refusal(authority.crl(extensions=[(other, True)]))
 
 
-def test_a_complete_list_may_say_where_it_is_distributed() -> None:
+def test_complete_crl_may_have_a_distribution_point() -> None:
     """step-ca's does, in a critical extension."""
     authority = Authority()
     leaf = authority.issue()
@@ -64,7 +64,7 @@ def test_a_complete_list_may_say_where_it_is_distributed() -> None:
         check_signatures([crl], [authority.certificate])
 
 
-def test_a_list_about_authorities_needs_one_about_users_beside_it() -> None:
+def test_crl_for_cas_only_needs_a_crl_for_users_beside_it() -> None:
     authority = Authority()
     users, authorities = (
         authority.crl(extensions=[point(**{f"only_contains_{kind}_certs": True})]) for kind in ("user", "ca")
@@ -75,7 +75,7 @@ def test_a_list_about_authorities_needs_one_about_users_beside_it() -> None:
     )
 
 
-def test_a_signer_of_lists_must_be_one() -> None:
+def test_crl_signer_needs_the_crl_sign_key_usage() -> None:
     """RFC 5280 6.3.3 (f), where there is a key usage extension at all."""
     usage = (key_usage(key_cert_sign=True), True)
     authority = Authority(extensions=[usage])
@@ -87,14 +87,14 @@ def test_a_signer_of_lists_must_be_one() -> None:
     assert may_sign(Authority(ca=False).certificate), "one without the extension"
 
 
-def test_damaged_and_early_lists_are_refused() -> None:
+def test_damaged_and_not_yet_valid_crls_are_refused() -> None:
     pem = Authority().crl()
     assert refusal(pem[:-30]) == "a list has no END line"
     assert "damaged" in refusal(pem[:60] + b"AAAA" + pem[64:])
     assert "begins at" in refusal(Authority().crl(begin=DAY_S, seconds=2 * DAY_S))
 
 
-def test_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_crl_file_limits_the_number_of_lists_and_entries(monkeypatch: pytest.MonkeyPatch) -> None:
     authority = Authority()
     pem = authority.crl(authority.issue(), authority.issue())
     monkeypatch.setattr(crls, "ENTRIES_MAX", 3)
@@ -103,7 +103,7 @@ def test_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "more than 1 lists" in refusal(Authority().crl() + Authority().crl())
 
 
-def test_a_list_must_be_signed_by_the_authority_it_names() -> None:
+def test_crl_must_be_signed_by_the_ca_that_it_names() -> None:
     authority, successor = Authority(), Authority()
     crl = parse_crls(authority.crl(), now_ms())
     check_signatures(crl, [authority.certificate])
@@ -114,7 +114,7 @@ def test_a_list_must_be_signed_by_the_authority_it_names() -> None:
         check_signatures(forged, [authority.certificate])
 
 
-def test_an_older_list_does_not_replace_a_newer_one() -> None:
+def test_older_crl_does_not_replace_a_newer_one() -> None:
     authority = Authority()
     old, new = (parse_crls(authority.crl(begin=begin), now_ms()) for begin in (-600, -60))
     check_newer(new, old)
@@ -124,7 +124,7 @@ def test_an_older_list_does_not_replace_a_newer_one() -> None:
         check_newer(old, new)
 
 
-def test_the_list_of_an_authority_that_is_still_trusted_may_not_vanish() -> None:
+def test_crl_of_a_still_trusted_ca_may_not_disappear() -> None:
     kept, other = Authority("kept"), Authority("other")
     before = parse_crls(kept.crl() + other.crl(), now_ms())
     after = parse_crls(kept.crl(), now_ms())

@@ -53,27 +53,27 @@ def strict_client(ca_path: Path) -> ssl.SSLContext:
 
 
 @pytest.mark.parametrize("name", ["localhost", "127.0.0.1", "::1"])
-def test_strict_clients_accept_the_server_under_all_its_names(pki: DevPki, name: str) -> None:
+def test_strict_clients_accept_the_dev_certificate_under_all_its_names(pki: DevPki, name: str) -> None:
     server = server_context(TlsConfig(cert_path=pki.cert_path, key_path=pki.key_path))
     connection = handshake(server, strict_client(pki.ca_path), name)
     assert connection.version() == "TLSv1.3"
 
 
 @pytest.mark.parametrize("name", ["broker.example", "127.0.0.2", "10.0.0.1"])
-def test_clients_refuse_it_under_other_names(pki: DevPki, name: str) -> None:
+def test_clients_refuse_the_dev_certificate_under_other_host_names(pki: DevPki, name: str) -> None:
     server = server_context(TlsConfig(cert_path=pki.cert_path, key_path=pki.key_path))
     with pytest.raises(ssl.SSLCertVerificationError):
         handshake(server, strict_client(pki.ca_path), name)
 
 
-def test_clients_of_another_ca_refuse_it(pki: DevPki, tmp_path: Path) -> None:
+def test_clients_of_another_ca_refuse_the_dev_certificate(pki: DevPki, tmp_path: Path) -> None:
     other = ensure_dev_pki(tmp_path, NOW_MS)
     server = server_context(TlsConfig(cert_path=pki.cert_path, key_path=pki.key_path))
     with pytest.raises(ssl.SSLCertVerificationError):
         handshake(server, strict_client(other.ca_path), "localhost")
 
 
-def test_the_ca_as_rfc_5280_wants_it(pki: DevPki) -> None:
+def test_dev_ca_certificate_conforms_to_rfc_5280(pki: DevPki) -> None:
     ca = x509.load_pem_x509_certificate(pki.ca_path.read_bytes())
     basic = ca.extensions.get_extension_for_class(x509.BasicConstraints)
     assert basic.critical
@@ -88,7 +88,7 @@ def test_the_ca_as_rfc_5280_wants_it(pki: DevPki) -> None:
     assert ca.extensions.get_extension_for_class(x509.NameConstraints).critical
 
 
-def test_the_server_certificate(pki: DevPki) -> None:
+def test_dev_server_certificate_has_the_expected_key_extensions_and_issuer(pki: DevPki) -> None:
     ca = x509.load_pem_x509_certificate(pki.ca_path.read_bytes())
     server = x509.load_pem_x509_certificate(pki.cert_path.read_bytes())
     key = server.public_key()
@@ -107,7 +107,7 @@ def test_the_server_certificate(pki: DevPki) -> None:
     server.verify_directly_issued_by(ca)
 
 
-def test_the_ca_cannot_vouch_for_other_names(pki: DevPki, tmp_path: Path) -> None:
+def test_dev_ca_cannot_vouch_for_other_host_names(pki: DevPki, tmp_path: Path) -> None:
     """Whoever copies ca.key gains nothing beyond this machine."""
     ca = x509.load_pem_x509_certificate(pki.ca_path.read_bytes())
     ca_key = serialization.load_pem_private_key(pki.ca_path.with_name("ca.key").read_bytes(), None)
@@ -141,7 +141,7 @@ def test_the_ca_cannot_vouch_for_other_names(pki: DevPki, tmp_path: Path) -> Non
         handshake(server, client, "bank.example")
 
 
-def test_everything_is_readable_by_the_owner_only(pki: DevPki) -> None:
+def test_dev_pki_files_are_readable_only_by_their_owner(pki: DevPki) -> None:
     files = {path.name: stat.S_IMODE(path.stat().st_mode) for path in pki.ca_path.parent.iterdir()}
     assert files == dict.fromkeys(["ca.crt", "ca.key", "server.crt", "server.key"], 0o600)
 
@@ -150,14 +150,14 @@ def contents(directory: Path) -> dict[str, bytes]:
     return {path.name: path.read_bytes() for path in directory.iterdir()}
 
 
-def test_a_second_start_keeps_everything(tmp_path: Path) -> None:
+def test_second_start_keeps_the_dev_pki_unchanged(tmp_path: Path) -> None:
     assert ensure_dev_pki(tmp_path, NOW_MS).made == ("ca", "server")
     before = contents(tmp_path)
     assert ensure_dev_pki(tmp_path, NOW_MS + 300 * DAY_MS).made == ()
     assert contents(tmp_path) == before
 
 
-def test_the_server_certificate_is_renewed_near_its_end_by_the_same_ca(tmp_path: Path) -> None:
+def test_dev_server_certificate_is_renewed_near_expiry_by_the_same_ca(tmp_path: Path) -> None:
     ensure_dev_pki(tmp_path, NOW_MS)
     before = contents(tmp_path)
     late = NOW_MS + 380 * DAY_MS
@@ -170,7 +170,7 @@ def test_the_server_certificate_is_renewed_near_its_end_by_the_same_ca(tmp_path:
     assert end > datetime.fromtimestamp(late / 1000, UTC) + timedelta(days=390)
 
 
-def test_a_ca_near_its_end_is_replaced_with_what_it_signed(tmp_path: Path) -> None:
+def test_dev_ca_near_expiry_is_replaced_together_with_the_server_certificate(tmp_path: Path) -> None:
     ensure_dev_pki(tmp_path, NOW_MS)
     before = contents(tmp_path)
     assert ensure_dev_pki(tmp_path, NOW_MS + 3400 * DAY_MS).made == ("ca", "server")
@@ -179,7 +179,7 @@ def test_a_ca_near_its_end_is_replaced_with_what_it_signed(tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize("missing", ["ca.crt", "ca.key", "server.crt", "server.key"])
-def test_what_is_missing_is_made_again_and_fits(tmp_path: Path, missing: str) -> None:
+def test_missing_dev_pki_file_is_recreated_to_match_the_others(tmp_path: Path, missing: str) -> None:
     """Also the states a crash can leave: a certificate goes first and comes last."""
     ensure_dev_pki(tmp_path, NOW_MS)
     (tmp_path / missing).unlink()
@@ -190,7 +190,7 @@ def test_what_is_missing_is_made_again_and_fits(tmp_path: Path, missing: str) ->
 
 
 @pytest.mark.parametrize("crash_at", range(1, 5))
-def test_a_crash_at_any_write_is_healed_by_the_next_start(
+def test_dev_pki_recovers_at_the_next_start_from_a_crash_at_any_write(
     tmp_path: Path, crash_at: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     from rivven.tls import dev_pki
@@ -219,13 +219,13 @@ def test_a_crash_at_any_write_is_healed_by_the_next_start(
         assert key.public_key() == certificate.public_key()  # type: ignore[union-attr]
 
 
-def test_garbage_is_replaced(tmp_path: Path) -> None:
+def test_corrupt_dev_pki_files_are_replaced(tmp_path: Path) -> None:
     ensure_dev_pki(tmp_path, NOW_MS)
     (tmp_path / "server.crt").write_text("-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n")
     assert ensure_dev_pki(tmp_path, NOW_MS).made == ("server",)
 
 
-def test_a_key_open_to_others_is_refused(tmp_path: Path) -> None:
+def test_dev_pki_key_readable_by_others_is_refused(tmp_path: Path) -> None:
     ensure_dev_pki(tmp_path, NOW_MS)
     (tmp_path / "server.key").chmod(0o644)
     with pytest.raises(PrivateFileError, match="chmod 600"):

@@ -49,7 +49,7 @@ def start(caplog):
     "key",
     [None, lambda: ec.generate_private_key(ec.SECP384R1()), ed25519.Ed25519PrivateKey.generate, rsa_key],
 )
-def test_the_usual_keys_take_rustls(start, tmp_path, key):
+def test_common_key_types_select_the_rustls_engine(start, tmp_path, key):
     engine, level, line = start(pair(tmp_path, key and key()))
     assert (engine, level) == ("rustls", "INFO")
     assert line.startswith("listener clients runs TLS on rustls")
@@ -59,7 +59,7 @@ def test_the_usual_keys_take_rustls(start, tmp_path, key):
 @pytest.mark.parametrize(
     "form", [serialization.PrivateFormat.PKCS8, serialization.PrivateFormat.TraditionalOpenSSL]
 )
-def test_an_encrypted_key_takes_rustls(start, tmp_path, form):
+def test_encrypted_key_selects_the_rustls_engine(start, tmp_path, form):
     key = ec.generate_private_key(ec.SECP256R1())
     tls = pair(tmp_path, key) | {"key_password": f"file:{tmp_path / 'password'}"}
     (tmp_path / "password").write_text("open sesame")
@@ -70,7 +70,7 @@ def test_an_encrypted_key_takes_rustls(start, tmp_path, form):
 
 @WITH_RUSTLS
 @pytest.mark.parametrize("place", ["", ".certificates[0]", ".sni.kafka.example"])
-def test_one_key_that_rustls_lacks_gives_the_section_to_ssl(start, tmp_path, place):
+def test_one_key_that_rustls_lacks_selects_the_ssl_engine_for_the_section(start, tmp_path, place):
     odd = pair(tmp_path, ed448.Ed448PrivateKey.generate(), "odd")
     usual = pair(tmp_path, ed25519.Ed25519PrivateKey.generate())
     further = {"sni": {"kafka.example": odd}} if "sni" in place else {"certificates": [odd]}
@@ -81,7 +81,7 @@ def test_one_key_that_rustls_lacks_gives_the_section_to_ssl(start, tmp_path, pla
 
 @pytest.mark.parametrize("asked", ["optional", "required"])
 @pytest.mark.parametrize(("setting", "level"), [("auto", "INFO"), ("rustls", "WARNING")])
-def test_client_certificates_take_ssl(start, tmp_path, asked, setting, level):
+def test_client_certificates_select_the_ssl_engine(start, tmp_path, asked, setting, level):
     (tmp_path / "ca.crt").write_bytes(ROOT.pem)
     found = start(pair(tmp_path) | {"ca_path": tmp_path / "ca.crt", "client_auth": asked}, setting)
     assert found[:2] == ("ssl", level)
@@ -97,21 +97,23 @@ def test_client_certificates_take_ssl(start, tmp_path, asked, setting, level):
     ],
 )
 @pytest.mark.parametrize(("setting", "level"), [("auto", "INFO"), ("rustls", "WARNING")])
-def test_without_a_fit_wheel_ssl_runs(start, tmp_path, monkeypatch, wheel, why, setting, level):
+def test_ssl_engine_is_used_without_a_suitable_rustls_wheel(
+    start, tmp_path, monkeypatch, wheel, why, setting, level
+):
     monkeypatch.setitem(sys.modules, "rivven_raft", wheel)
     found = start(pair(tmp_path), setting)
     assert found[:2] == ("ssl", level)
     assert f"on ssl: the package rivven-raft {why}" in found[2]
 
 
-def test_the_setting_chooses_ssl(start, tmp_path):
+def test_tls_engine_setting_can_force_ssl(start, tmp_path):
     line = "listener clients runs TLS on ssl: server.tls_engine says so"
     assert start(pair(tmp_path), "ssl") == ("ssl", "INFO", line)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rule", ["Ciphersuites = TLS_AES_256_GCM_SHA384", "MaxProtocol = TLSv1.2"])
-def test_a_system_that_forbids_a_suite_keeps_ssl(tmp_path, rule):
+def test_system_policy_that_forbids_a_cipher_suite_keeps_the_ssl_engine(tmp_path, rule):
     """OpenSSL reads its configuration once in a process."""
     policy = tmp_path / "openssl.cnf"
     policy.write_text(f"openssl_conf = a\n[a]\nssl_conf = b\n[b]\nsystem_default = c\n[c]\n{rule}\n")

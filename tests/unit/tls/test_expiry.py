@@ -13,7 +13,7 @@ from tests.shipped.authority import DAY_S, Authority, Issued
 from tests.unit.tls.material import World
 
 
-async def test_warnings_at_thirty_seven_and_one_day_and_at_the_end(
+async def test_certificate_expiry_warnings_come_at_30_7_and_1_days_and_at_expiry(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     world = World(tmp_path)
@@ -35,7 +35,7 @@ async def test_warnings_at_thirty_seven_and_one_day_and_at_the_end(
     ]
 
 
-async def test_a_new_certificate_that_ends_soon_is_warned_of_again(
+async def test_replacement_certificate_that_expires_soon_is_warned_of_again(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     world = World(tmp_path)
@@ -47,7 +47,7 @@ async def test_a_new_certificate_that_ends_soon_is_warned_of_again(
     assert "server.tls.cert_path: a certificate of the chain ends in 3.0 days" in caplog.messages
 
 
-async def test_a_start_with_what_clients_refuse_says_so(
+async def test_start_with_a_certificate_that_clients_would_refuse_is_reported(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     world = World(tmp_path)
@@ -59,7 +59,7 @@ async def test_a_start_with_what_clients_refuse_says_so(
     assert f"server.tls.cert_path: {path}: certificate 2 issued none of the others" in caplog.messages
 
 
-async def test_authorities_of_servers_we_connect_to_are_metrics_too(
+async def test_expiry_metrics_include_cas_of_outgoing_connections(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     world = World(tmp_path)
@@ -94,7 +94,7 @@ async def test_authorities_of_servers_we_connect_to_are_metrics_too(
     assert "auth.oidc.issuers[0].ca_path: " in caplog.text
 
 
-async def test_issuers_of_a_file_come_and_go(tmp_path: Path) -> None:
+async def test_expiry_metrics_follow_cas_added_to_and_removed_from_the_issuers_file(tmp_path: Path) -> None:
     world = World(tmp_path)
     authority, issuers = tmp_path / "issuer.crt", tmp_path / "issuers.yaml"
     authority.write_bytes(Authority(seconds=4 * DAY_S).pem)
@@ -115,7 +115,7 @@ async def test_issuers_of_a_file_come_and_go(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("source", ["vault", "kms"])
-def test_whom_key_services_are_verified_by_is_known(tmp_path: Path, source: str) -> None:
+def test_outgoing_cas_include_those_of_vault_and_kms(tmp_path: Path, source: str) -> None:
     settings = World(tmp_path).settings()
     own = {
         "vault": {"address": "https://vault.example:8200", "auth": {"token": "env:TOKEN"}},

@@ -15,7 +15,7 @@ from tests.shipped.authority import Authority, rsa_key
 PASSWORD = "canary-password-of-a-key"
 
 
-def test_everything_is_read_once_and_everything_is_watched(tmp_path: Path) -> None:
+def test_each_tls_file_is_read_once_and_watched(tmp_path: Path) -> None:
     root = Authority()
     (tmp_path / "ca.crt").write_bytes(root.pem)
     (tmp_path / "crl.pem").write_bytes(root.crl())
@@ -48,7 +48,7 @@ def test_everything_is_read_once_and_everything_is_watched(tmp_path: Path) -> No
     assert "PRIVATE KEY" not in repr(files)
 
 
-def test_two_pairs_of_one_kind_are_refused(tmp_path: Path) -> None:
+def test_two_certificates_with_the_same_key_type_are_refused(tmp_path: Path) -> None:
     """OpenSSL would silently forget the first."""
     root = Authority()
     root.issue().write(tmp_path, "one")
@@ -61,7 +61,7 @@ def test_two_pairs_of_one_kind_are_refused(tmp_path: Path) -> None:
         read_files(tls, "server.tls")
 
 
-def test_lists_are_bounded_and_must_be_lists(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oversized_or_invalid_crl_file_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = tmp_path / "crl.pem"
     path.write_bytes(Authority().pem)
     with pytest.raises(TlsConfigError, match=r"crl_path: .*: holds no PEM revocation list"):
@@ -71,7 +71,7 @@ def test_lists_are_bounded_and_must_be_lists(tmp_path: Path, monkeypatch: pytest
         tls_files.read_crls(path, "server.tls.crl_path")
 
 
-def test_no_authority_of_a_bundle_is_left_out_and_a_chain_is_short(
+def test_ca_bundle_is_read_completely_but_a_chain_has_a_length_limit(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A company's bundle, or the system's, has more certificates than any chain."""

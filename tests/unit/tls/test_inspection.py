@@ -173,7 +173,9 @@ BENT: dict[str, tuple[Callable[[], Recipe], Callable[[], Recipe], str]] = {
 
 
 @pytest.mark.parametrize("bent", BENT)
-def test_problems_are_what_a_strict_client_refuses(bent: str, tmp_path: Path) -> None:
+def test_certificate_inspection_reports_the_problems_that_a_strict_client_refuses(
+    bent: str, tmp_path: Path
+) -> None:
     leaf, ca, problem = BENT[bent]
     file = tmp_path / "both.pem"
     file.write_bytes(pem_of(leaf().made(), ca().made()))
@@ -183,7 +185,7 @@ def test_problems_are_what_a_strict_client_refuses(bent: str, tmp_path: Path) ->
     assert bool(problem) is bool(found)
 
 
-def test_a_certificate_of_version_one_is_told(tmp_path: Path) -> None:
+def test_certificate_inspection_reports_a_version_1_certificate_as_a_problem(tmp_path: Path) -> None:
     """openssl x509 -req without extensions makes one, as many recipes of the web do."""
     file = tmp_path / "v1.pem"
     made = without_extensions(LEAF).made()
@@ -198,7 +200,7 @@ def test_a_certificate_of_version_one_is_told(tmp_path: Path) -> None:
     assert "version 3" in facts.problems[0]
 
 
-def test_all_facts(tmp_path: Path) -> None:
+def test_certificate_inspection_reports_names_extensions_and_dates(tmp_path: Path) -> None:
     file = tmp_path / "leaf.pem"
     names = [
         x509.DNSName("broker.example"),
@@ -233,13 +235,15 @@ def test_all_facts(tmp_path: Path) -> None:
         (ed25519.Ed25519PrivateKey.generate, "Ed25519"),
     ],
 )
-def test_kinds_of_keys(key: Callable[[], Any], name: str, tmp_path: Path) -> None:
+def test_certificate_inspection_names_each_key_type(
+    key: Callable[[], Any], name: str, tmp_path: Path
+) -> None:
     file = tmp_path / "leaf.pem"
     file.write_bytes(pem_of(Recipe(named("x"), named("an authority"), key(), CA_KEY).made()))
     assert certificate_facts(file)[0].key == name
 
 
-def test_expiry_tells_of_the_whole_chain_in_its_order(tmp_path: Path) -> None:
+def test_expiry_inspection_covers_the_entire_chain_in_order(tmp_path: Path) -> None:
     file = tmp_path / "chain.pem"
     short = Recipe(CA.subject, CA.issuer, CA_KEY, CA_KEY, CA.extensions, 3 * DAY)
     file.write_bytes(b"a comment\n" + pem_of(LEAF.made(), short.made()))
@@ -252,7 +256,7 @@ def test_expiry_tells_of_the_whole_chain_in_its_order(tmp_path: Path) -> None:
     assert min(item.days_left(NOW + 4 * DAY) for item in found) == -1.0
 
 
-def test_expiry_leaves_no_certificate_of_a_bundle_out(tmp_path: Path) -> None:
+def test_expiry_inspection_omits_no_certificate_of_a_bundle(tmp_path: Path) -> None:
     file = tmp_path / "bundle.pem"
     file.write_bytes(pem_of(*[CA.made()] * 60))
     assert len(certificate_facts(file)) == 60
@@ -266,7 +270,9 @@ def test_expiry_leaves_no_certificate_of_a_bundle_out(tmp_path: Path) -> None:
         (b"-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n", "tag 0x0"),
     ],
 )
-def test_what_is_no_certificate_is_refused_with_its_path(content: bytes, reason: str, tmp_path: Path) -> None:
+def test_inspecting_a_file_that_is_no_certificate_fails_with_its_path(
+    content: bytes, reason: str, tmp_path: Path
+) -> None:
     file = tmp_path / "bad.pem"
     file.write_bytes(content)
     with pytest.raises(CertificateFileError, match=reason) as caught:
@@ -275,7 +281,7 @@ def test_what_is_no_certificate_is_refused_with_its_path(content: bytes, reason:
     assert "\n" not in str(caught.value)
 
 
-def test_a_huge_file_a_missing_one_and_a_directory_are_refused(tmp_path: Path) -> None:
+def test_certificate_inspection_refuses_a_huge_file_a_missing_one_and_a_directory(tmp_path: Path) -> None:
     (tmp_path / "huge.pem").write_bytes(b" " * (CRL_BYTES_MAX + 1))
     with pytest.raises(CertificateFileError, match=r"huge\.pem: larger than"):
         certificate_facts(tmp_path / "huge.pem")
@@ -285,7 +291,7 @@ def test_a_huge_file_a_missing_one_and_a_directory_are_refused(tmp_path: Path) -
         certificate_facts(tmp_path)
 
 
-def test_a_damaged_certificate_is_refused_by_its_place(tmp_path: Path) -> None:
+def test_damaged_certificate_in_a_file_is_refused_with_its_position(tmp_path: Path) -> None:
     file = tmp_path / "damaged.pem"
     der = bytearray(LEAF.made().public_bytes(serialization.Encoding.DER))
     der[der.index(b"localhost") - 2] = 0x13 + 0x40
@@ -309,7 +315,7 @@ def revocation_list(*serials: int, number: int | None = 4) -> bytes:
     return builder.sign(CA_KEY, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
 
 
-def test_lists_of_revoked_certificates(tmp_path: Path) -> None:
+def test_crl_inspection_reports_dates_and_revoked_serials(tmp_path: Path) -> None:
     file = tmp_path / "lists.pem"
     file.write_bytes(revocation_list(0xBEEF, 17) + pem_of(CA.made()) + revocation_list(number=None))
     first, second = revocation_list_facts(file)
@@ -320,7 +326,7 @@ def test_lists_of_revoked_certificates(tmp_path: Path) -> None:
     assert len(certificate_facts(file)) == 1
 
 
-def test_a_list_may_be_larger_than_any_chain(tmp_path: Path) -> None:
+def test_inspected_crl_may_be_larger_than_the_limit_for_chains(tmp_path: Path) -> None:
     """As large as the broker takes it: tens of thousands of revoked certificates."""
     file = tmp_path / "list.pem"
     file.write_bytes(b"#" * PEM_BYTES_MAX + b"\n" + revocation_list(0xBEEF))
@@ -331,7 +337,7 @@ def test_a_list_may_be_larger_than_any_chain(tmp_path: Path) -> None:
         revocation_list_facts(file)
 
 
-def test_damaged_lists_are_refused(tmp_path: Path) -> None:
+def test_crl_inspection_refuses_damaged_lists(tmp_path: Path) -> None:
     file = tmp_path / "list.pem"
     whole = revocation_list(1)
     file.write_bytes(whole[:60] + b"AAAA" + whole[64:])

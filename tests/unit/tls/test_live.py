@@ -76,14 +76,14 @@ def served_by(context: ssl.SSLContext, name: str = "localhost", ciphers: str = "
     return shown
 
 
-def test_nothing_changes_while_nothing_changes(world: World) -> None:
+def test_tls_reload_changes_nothing_while_the_files_are_unchanged(world: World) -> None:
     before = world.section.in_force
     reload = world.again()
     assert (reload.changed, reload.problems) == ((), ())
     assert world.section.in_force is before
 
 
-def test_a_new_pair_is_a_new_context(world: World) -> None:
+def test_tls_reload_builds_a_new_context_for_a_new_certificate_and_key(world: World) -> None:
     before = world.section.context()
     leaf = world.root.issue()
     leaf.write(world.directory, "leaf")
@@ -136,7 +136,9 @@ def broken_pairs() -> dict[str, tuple[Callable[[World], object], str]]:
 
 
 @pytest.mark.parametrize("what", broken_pairs())
-def test_a_broken_pair_changes_nothing_and_says_why(world: World, what: str) -> None:
+def test_tls_reload_keeps_the_old_certificate_if_the_new_pair_is_broken_and_says_why(
+    world: World, what: str
+) -> None:
     breaks, why = broken_pairs()[what]
     before = world.section.in_force
     breaks(world)
@@ -151,7 +153,7 @@ def test_a_broken_pair_changes_nothing_and_says_why(world: World, what: str) -> 
     assert world.again().problems == ()
 
 
-def test_the_parts_do_not_wait_for_each_other(world: World) -> None:
+def test_tls_reload_applies_cas_and_crls_although_the_certificate_is_broken(world: World) -> None:
     """A broken certificate keeps no revocation and no authority from counting."""
     alice = world.clients.issue("alice")
     newcomers = Authority("newcomers")
@@ -170,7 +172,9 @@ def test_the_parts_do_not_wait_for_each_other(world: World) -> None:
 
 
 @pytest.mark.parametrize(("name", "key"), [("ca.crt", "ca_path"), ("crl.pem", "crl_path")])
-def test_broken_authorities_and_lists_stay_as_they_were(world: World, name: str, key: str) -> None:
+def test_tls_reload_keeps_the_previous_cas_and_crls_if_the_new_ones_are_broken(
+    world: World, name: str, key: str
+) -> None:
     alice = world.clients.issue("alice")
     world.crl.write_bytes(world.clients.crl(alice))
     world.again()
@@ -182,7 +186,7 @@ def test_broken_authorities_and_lists_stay_as_they_were(world: World, name: str,
         assert world.trusts(world.clients.issue("bob"))
 
 
-def test_a_forged_and_an_older_list_are_refused(world: World) -> None:
+def test_tls_reload_refuses_a_forged_or_older_crl(world: World) -> None:
     alice = world.clients.issue("alice")
     world.crl.write_bytes(world.clients.crl(alice))
     assert world.again().changed == ("server.tls.crl_path",)
@@ -196,7 +200,7 @@ def test_a_forged_and_an_older_list_are_refused(world: World) -> None:
         assert not world.trusts(alice)
 
 
-def test_a_list_does_not_vanish_while_its_authority_is_trusted(world: World) -> None:
+def test_tls_reload_does_not_drop_a_crl_while_its_ca_is_trusted(world: World) -> None:
     """As when a tool that knows one authority only writes a file that held the lists of two."""
     alice, other = world.clients.issue("alice"), Authority("other")
     world.ca.write_bytes(world.clients.pem + other.pem)
@@ -210,14 +214,14 @@ def test_a_list_does_not_vanish_while_its_authority_is_trusted(world: World) -> 
     assert world.again().problems == (), "both go together"
 
 
-def test_an_authority_may_go_before_its_list_does(world: World) -> None:
+def test_tls_reload_accepts_removing_a_ca_before_its_crl(world: World) -> None:
     other = Authority("other")
     world.ca.write_bytes(other.pem)
     assert world.again().changed == ("server.tls.ca_path",)
     assert not world.trusts(world.clients.issue())
 
 
-def test_authorities_that_the_lists_contradict_are_not_taken(world: World) -> None:
+def test_tls_reload_refuses_cas_that_contradict_the_crls(world: World) -> None:
     """The list in force is by its name and key id of an authority that did not sign it."""
     world.crl.write_bytes(world.clients.crl(signed_by=Authority().key, begin=-10))
     twin = Authority("clients", key=world.clients.key)
@@ -227,7 +231,7 @@ def test_authorities_that_the_lists_contradict_are_not_taken(world: World) -> No
     assert reload.changed == ("server.tls.ca_path",), "the authorities alone are sound"
 
 
-def test_a_key_password_is_read_again(tmp_path: Path) -> None:
+def test_tls_reload_reads_the_key_password_again(tmp_path: Path) -> None:
     (tmp_path / "password").write_text("canary-first")
     leaf = Authority().issue()
     leaf.write(tmp_path, "leaf")
@@ -249,7 +253,7 @@ def test_a_key_password_is_read_again(tmp_path: Path) -> None:
     assert (reload.changed, reload.problems) == (("server.tls.cert_path",), ())
 
 
-def test_both_kinds_of_keys_and_names(tmp_path: Path) -> None:
+def test_tls_reload_handles_certificates_for_several_key_types_and_sni_names(tmp_path: Path) -> None:
     root = Authority()
     (tmp_path / "a").mkdir()
     rsa, named, wild = root.issue(key=rsa_key()), root.issue(), root.issue()
@@ -281,7 +285,7 @@ def test_both_kinds_of_keys_and_names(tmp_path: Path) -> None:
     assert served_by(world.section.context(), ciphers="ECDHE+aRSA") == rsa.der
 
 
-def test_an_unusable_list_refuses_the_start(tmp_path: Path) -> None:
+def test_unusable_crl_stops_the_start(tmp_path: Path) -> None:
     world = World(tmp_path)
     world.crl.write_bytes(world.clients.crl(signed_by=Authority().key))
     with pytest.raises(TlsConfigError, match=r"server.tls.crl_path: .* CN=clients is not signed"):

@@ -24,14 +24,14 @@ def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> World:
     return World(tmp_path)
 
 
-async def test_listeners_of_one_section_share_it_and_it_is_read_once(world: World) -> None:
+async def test_listeners_share_their_tls_section_which_is_read_once(world: World) -> None:
     assert world.section("one") is world.section("two") is world.tls.of_admin()
     assert world.section("mtls") is not world.section("one")
     assert world.section("mtls").where == "listeners.mtls.tls"
     assert set(world.tls.server_chains()) == {"server.tls", "listeners.mtls.tls"}
 
 
-async def test_the_admin_api_may_have_its_own(tmp_path: Path) -> None:
+async def test_admin_api_may_have_its_own_tls_certificate(tmp_path: Path) -> None:
     pair = {"cert_path": str(tmp_path / "leaf.crt"), "key_path": str(tmp_path / "leaf.key")}
     world = World(tmp_path, tls=pair)
     section = world.tls.of_admin()
@@ -39,14 +39,14 @@ async def test_the_admin_api_may_have_its_own(tmp_path: Path) -> None:
     assert section.where == "admin.tls"
 
 
-async def test_a_broken_pair_refuses_the_start(world: World) -> None:
+async def test_broken_certificate_and_key_pair_stops_the_start(world: World) -> None:
     (world.directory / "leaf.key").unlink()
     with pytest.raises(StartFailed, match=r"server\.tls\.key_path") as refused:
         world.section("one")
     assert refused.value.exit_code is ExitCode.CONFIG
 
 
-async def test_a_change_counts_for_every_section_that_names_the_file(world: World) -> None:
+async def test_changed_tls_file_is_reloaded_in_every_section_that_names_it(world: World) -> None:
     before = world.section("one").context(), world.section("mtls").context()
     leaf = world.root.issue()
     world.write(leaf)
@@ -70,7 +70,7 @@ async def test_a_change_counts_for_every_section_that_names_the_file(world: Worl
     assert not world.told, "nobody is trusted less"
 
 
-async def test_a_broken_pair_is_told_once_and_until_it_is_mended(
+async def test_broken_certificate_pair_is_logged_once_and_flagged_until_fixed(
     world: World, caplog: pytest.LogCaptureFixture
 ) -> None:
     section = world.section("one")
@@ -98,7 +98,7 @@ async def test_a_broken_pair_is_told_once_and_until_it_is_mended(
     assert section.context() is not before
 
 
-async def test_a_pair_that_is_half_there_for_a_moment_is_no_alarm(
+async def test_briefly_half_written_certificate_pair_raises_no_alarm(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     section, leaf = world.section("one"), world.root.issue()
@@ -119,7 +119,7 @@ async def test_a_pair_that_is_half_there_for_a_moment_is_no_alarm(
     assert world.metric("rivven_tls_reloads_total")[("server.tls", "failure")] == 0
 
 
-async def test_who_is_trusted_is_asked_again_after_authorities_or_lists_have_changed(world: World) -> None:
+async def test_client_trust_is_rechecked_after_cas_or_crls_change(world: World) -> None:
     world.section("mtls")
     alice = world.clients.issue("alice")
     (world.directory / "crl.pem").write_bytes(world.clients.crl(alice))
@@ -130,7 +130,7 @@ async def test_who_is_trusted_is_asked_again_after_authorities_or_lists_have_cha
     assert world.told[1:] == ["listeners.mtls.tls.ca_path changed"]
 
 
-async def test_ends_are_metrics_and_follow_what_is_in_force(world: World) -> None:
+async def test_expiry_metrics_follow_the_certificates_in_use(world: World) -> None:
     world.section("mtls")
     days = world.metric("rivven_tls_expiry_days")
     assert days[("listeners.mtls.tls.cert_path",)] == pytest.approx(5, abs=0.01)
@@ -144,7 +144,7 @@ async def test_ends_are_metrics_and_follow_what_is_in_force(world: World) -> Non
     assert world.metric("rivven_tls_crl_days")[("listeners.mtls.tls.crl_path",)] == pytest.approx(3, abs=0.01)
 
 
-async def test_a_list_that_runs_out_is_met_at_its_moment(world: World) -> None:
+async def test_crl_expiry_takes_effect_at_the_moment_it_expires(world: World) -> None:
     world.clock.stopped_at = time.time()  # The list must not run out before it is watched.
     (world.directory / "crl.pem").write_bytes(world.clients.crl(seconds=1.5))
     world.section("mtls")
@@ -165,7 +165,7 @@ async def test_a_list_that_runs_out_is_met_at_its_moment(world: World) -> None:
     assert world.metric("rivven_tls_crl_days")[("listeners.mtls.tls.crl_path",)] < 0
 
 
-async def test_following_sees_content_through_kubernetes_links(world: World, tmp_path: Path) -> None:
+async def test_tls_reload_sees_changes_behind_kubernetes_symlinks(world: World, tmp_path: Path) -> None:
     """`leaf.crt` -> `..data/leaf.crt`, `..data` -> a directory by its time."""
     mount = tmp_path / "mount"
     for number in (1, 2):
@@ -183,7 +183,7 @@ async def test_following_sees_content_through_kubernetes_links(world: World, tmp
     assert not world.metric("rivven_tls_reloads_total")[("server.tls", "failure")]
 
 
-async def test_a_certificate_that_begins_later_is_taken_when_it_does(world: World) -> None:
+async def test_not_yet_valid_certificate_is_loaded_once_it_becomes_valid(world: World) -> None:
     """As from an authority whose clock is ahead of ours; nobody touches the files again."""
     section = world.section("one")
     world.section("mtls")

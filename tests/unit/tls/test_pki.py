@@ -80,14 +80,16 @@ def handshake(directory: Path, server: str, client: str) -> tuple[str, str] | No
 
 @pytest.mark.parametrize("client", PROFILES)
 @pytest.mark.parametrize("server", PROFILES)
-def test_strict_peers_take_a_certificate_for_what_it_is_for(server: str, client: str, tmp_path: Path) -> None:
+def test_strict_peers_accept_a_generated_certificate_only_for_its_purpose(
+    server: str, client: str, tmp_path: Path
+) -> None:
     fits = server in ("server", "node") and client in ("client", "node")
     assert (handshake(tmp_path, server, client) is not None) is fits
 
 
 @pytest.mark.parametrize("kind", pki.KEY_KINDS)
 @pytest.mark.slow
-def test_every_kind_of_key(kind: str, tmp_path: Path) -> None:
+def test_generated_certificates_of_every_key_type_pass_a_strict_verifier(kind: str, tmp_path: Path) -> None:
     """A second verifier, which reads RFC 5280 and the CA/Browser Forum's rules as browsers do."""
     signer = authority(kind)
     certificate, _ = leaf("server", "broker.example", signer=signer, kind=kind)
@@ -105,13 +107,13 @@ def test_every_kind_of_key(kind: str, tmp_path: Path) -> None:
     assert facts[0].authority_key_id == facts[1].subject_key_id == pki.key_id(signer.key)
 
 
-def test_the_words_of_the_command_are_those_of_this_module() -> None:
+def test_key_kinds_and_profiles_of_the_command_match_the_pki_module() -> None:
     assert KEY_KINDS == pki.KEY_KINDS
     assert set(PROFILES) == set(pki.PROFILES)
     assert all(hasattr(x509.ReasonFlags, name) for name in REASONS.values())
 
 
-def test_an_authority_signs_certificates_and_lists_and_nothing_else() -> None:
+def test_generated_ca_signs_only_certificates_and_crls() -> None:
     extensions = CA.certificate.extensions
     basic = extensions.get_extension_for_class(x509.BasicConstraints)
     usage = extensions.get_extension_for_class(x509.KeyUsage)
@@ -121,7 +123,7 @@ def test_an_authority_signs_certificates_and_lists_and_nothing_else() -> None:
     assert CA.intermediates == ()
 
 
-def test_name_constraints_hold() -> None:
+def test_name_constraints_of_a_generated_ca_are_enforced() -> None:
     narrow = authority(permitted=("dns:example.com", "ip:10.0.0.0/8"))
     verifier = PolicyBuilder().store(Store([narrow.certificate])).time(NOW)
     for name, fits in (("a.example.com", True), ("example.org", False)):
@@ -134,7 +136,7 @@ def test_name_constraints_hold() -> None:
                 wanted.verify(certificate, [])
 
 
-def test_an_intermediate_authority_is_brought_along() -> None:
+def test_certificate_from_an_intermediate_ca_includes_that_ca_in_its_chain() -> None:
     """One that somebody else signed, for example the company's."""
     key = pki.make_key()
     wide = x509.BasicConstraints(ca=True, path_length=0)
@@ -166,7 +168,7 @@ def test_an_intermediate_authority_is_brought_along() -> None:
         (398 * DAY, False),
     ],
 )
-def test_lifetimes(lifetime: timedelta, fits: bool) -> None:
+def test_generated_certificate_lifetime_is_limited_to_397_days(lifetime: timedelta, fits: bool) -> None:
     if not fits:
         with pytest.raises(pki.PkiError, match="397 days"):
             leaf("client", lifetime=lifetime)
@@ -176,7 +178,7 @@ def test_lifetimes(lifetime: timedelta, fits: bool) -> None:
     assert lifetime <= whole <= 397 * DAY
 
 
-def test_nothing_outlives_its_authority() -> None:
+def test_generated_certificate_does_not_outlive_its_ca() -> None:
     key = pki.make_key()
     short = pki.make_authority(pki.subject_name("short"), key, NOW, 30 * DAY)
     with pytest.raises(pki.PkiError, match="ends in 30 days: renew"):
@@ -185,7 +187,7 @@ def test_nothing_outlives_its_authority() -> None:
         pki.make_authority(pki.subject_name("long"), key, NOW, 7301 * DAY)
 
 
-def test_a_server_needs_a_name_that_clients_look_for() -> None:
+def test_generated_server_certificate_needs_a_dns_name_or_ip_address() -> None:
     for names in ((), ("uri:spiffe://example/broker",)):
         with pytest.raises(pki.PkiError, match="host name or address"):
             leaf("node", *names)
@@ -205,31 +207,31 @@ def test_a_server_needs_a_name_that_clients_look_for() -> None:
         ("uri:urn:x", x509.UniformResourceIdentifier("urn:x")),
     ],
 )
-def test_names(text: str, name: x509.GeneralName) -> None:
+def test_alternative_name_is_parsed_into_its_x509_type(text: str, name: x509.GeneralName) -> None:
     assert pki.alternative_name(text) == name
 
 
 @pytest.mark.parametrize(
     "text", ["", "dns:", "dns:a..b", "dns:-a", "dns:bücher.example", "ip:10.0.0", "uri:spiffe", "a b", "a*.b"]
 )
-def test_what_is_no_name_is_refused(text: str) -> None:
+def test_invalid_alternative_name_is_refused(text: str) -> None:
     with pytest.raises(pki.PkiError):
         pki.alternative_name(text)
 
 
 @pytest.mark.parametrize("text", ["example.com", "ip:10.0.0.1/8", "dns:*.example.com", "uri:x"])
-def test_what_is_no_constraint_is_refused(text: str) -> None:
+def test_invalid_name_constraint_is_refused(text: str) -> None:
     with pytest.raises(pki.PkiError):
         pki.permitted_name(text)
 
 
 @pytest.mark.parametrize("text", ["", "x" * 65, "0" + "\U0001d400" * 16, "a\nb"])
-def test_subjects_are_bounded(text: str) -> None:
+def test_certificate_subjects_are_limited_in_length(text: str) -> None:
     with pytest.raises(pki.PkiError, match="64 printable"):
         pki.subject_name(text)
 
 
-def test_a_passphrase_protects_the_key_and_is_never_told() -> None:
+def test_passphrase_encrypts_the_generated_key_and_is_never_shown() -> None:
     certificates = pki.certificate_pem(CA.certificate)
     plain, sealed = pki.key_pem(CA.key), pki.key_pem(CA.key, PASSPHRASE)
     assert pki.is_encrypted(sealed) and not pki.is_encrypted(plain)
@@ -245,7 +247,7 @@ def test_a_passphrase_protects_the_key_and_is_never_told() -> None:
         assert PASSPHRASE not in str(caught.value)
 
 
-def test_who_cannot_sign_is_refused() -> None:
+def test_issuer_that_cannot_sign_certificates_is_refused() -> None:
     other = pki.make_key()
     with pytest.raises(pki.PkiError, match="not the key"):
         pki.load_authority(pki.certificate_pem(CA.certificate), pki.key_pem(other), None)
@@ -263,7 +265,7 @@ def test_who_cannot_sign_is_refused() -> None:
         pki.load_authority(pki.certificate_pem(CA.certificate), odd, None)
 
 
-def test_a_list_is_signed_numbered_and_ends() -> None:
+def test_generated_crl_is_signed_numbered_and_has_an_expiry() -> None:
     certificate, _ = leaf("client")
     entry = pki.revoked_entry(certificate, x509.ReasonFlags.key_compromise, NOW)
     made = pki.revocation_list(CA, [entry], 7, NOW, 30 * DAY)

@@ -43,7 +43,7 @@ def usage(**allowed: bool) -> Extension:
 
 
 class TestPaths:
-    def test_a_root_an_intermediate_and_a_pinned_certificate_are_anchors(self) -> None:
+    def test_root_intermediate_and_pinned_certificates_can_be_trust_anchors(self) -> None:
         root = Authority()
         middle = Authority("middle", root)
         leaf = middle.issue("alice")
@@ -52,15 +52,15 @@ class TestPaths:
         assert reason(trust(leaf), leaf) is None
         assert reason(trust(root), Authority(key=rsa_key()).issue()) is not None
 
-    def test_another_authority_of_the_same_name(self) -> None:
+    def test_client_of_another_ca_with_the_same_name_is_not_trusted(self) -> None:
         assert reason(trust(Authority()), Authority().issue()) == "no authority of ca_path issued it"
 
-    def test_the_intermediates_must_have_been_shown(self) -> None:
+    def test_client_must_present_its_intermediate_certificates(self) -> None:
         root = Authority()
         leaf = Authority("middle", root).issue()
         assert reason(trust(root), Issued(leaf.certificate, leaf.key)) == "no authority of ca_path issued it"
 
-    def test_the_second_way_counts_when_the_first_has_ended(self) -> None:
+    def test_client_is_trusted_through_a_renewed_ca_after_the_old_one_expired(self) -> None:
         """An authority renewed with its old key."""
         old = Authority(seconds=DAY_S)
         new = Authority(key=old.key)
@@ -69,7 +69,7 @@ class TestPaths:
         assert reason(trust(old, new), leaf, 2 * DAY_S) is None
         assert reason(trust(old), leaf, -2 * DAY_S) is not None
 
-    def test_crossed_authorities_come_to_an_end(self) -> None:
+    def test_path_search_terminates_with_cross_signed_cas(self) -> None:
         one, two = Authority("one"), Authority("two")
         one_by_two = Authority("one", two, key=one.key)
         two_by_one = Authority("two", one, key=two.key)
@@ -78,7 +78,7 @@ class TestPaths:
         assert reason(trust(Authority("three")), shown) == "no authority of ca_path issued it"
         assert reason(trust(two), shown) is None
 
-    def test_signatures_are_bounded(self, monkeypatch: pytest.MonkeyPatch) -> None:
+    def test_path_search_limits_the_number_of_signature_checks(self, monkeypatch: pytest.MonkeyPatch) -> None:
         root = Authority()
         leaf = root.issue()
         monkeypatch.setattr(tls_trust, "SIGNATURES_MAX", 3)
@@ -86,7 +86,7 @@ class TestPaths:
         assert reason(trust(*decoys, root), leaf) == "no authority of ca_path issued it"
         assert reason(trust(*decoys[:2], root), leaf) is None
 
-    def test_unreadable_bytes(self) -> None:
+    def test_unreadable_client_certificate_is_distrusted(self) -> None:
         found = trust(Authority()).judge([b"nonsense"], 0)
         assert isinstance(found, Distrusted)
         assert "unreadable" in found.reason
@@ -95,18 +95,18 @@ class TestPaths:
 
 
 class TestAuthorities:
-    def test_a_leaf_may_issue_nothing(self) -> None:
+    def test_certificate_issued_by_a_leaf_certificate_is_not_trusted(self) -> None:
         root = Authority()
         leaf = Authority("leaf", root, ca=False)
         assert reason(trust(root), leaf.issue("evil")) == "CN=leaf is no authority"
 
-    def test_length_of_the_path(self) -> None:
+    def test_path_length_constraint_of_a_ca_is_enforced(self) -> None:
         root = Authority(path_length=0)
         assert reason(trust(root), root.issue()) is None
         below = Authority("middle", root).issue()
         assert reason(trust(root), below) == "CN=root may not have further authorities below it"
 
-    def test_an_authoritys_certificate_for_itself_makes_no_path_longer(self) -> None:
+    def test_self_issued_ca_certificate_does_not_count_for_the_path_length(self) -> None:
         """RFC 5280 6.1.4 (l): made when its key changes."""
         root = Authority(path_length=0)
         renewed = Authority("root", root, path_length=0)
@@ -130,12 +130,14 @@ class TestAuthorities:
             ),
         ],
     )
-    def test_what_an_intermediate_may(self, extension: Extension, problem: str | None) -> None:
+    def test_intermediate_cas_extensions_decide_whether_its_clients_are_trusted(
+        self, extension: Extension, problem: str | None
+    ) -> None:
         root = Authority()
         leaf = Authority("middle", root, extensions=[extension]).issue()
         assert reason(trust(root), leaf) == (problem and f"CN=middle {problem}")
 
-    def test_narrowed_names_are_for_openssl_so_another_path_is_not_taken(self) -> None:
+    def test_recheck_takes_no_new_path_with_name_constraints_that_openssl_has_not_verified(self) -> None:
         old, new = Authority("old"), Authority("new")
         key = Authority("middle").key
         narrow = x509.NameConstraints([x509.DNSName("example.com")], excluded_subtrees=None)
@@ -150,32 +152,32 @@ class TestAuthorities:
 
 
 class TestLists:
-    def test_who_is_revoked(self) -> None:
+    def test_crl_revokes_only_the_client_certificates_that_it_lists(self) -> None:
         root = Authority()
         alice, bob = root.issue("alice"), root.issue("bob")
         by = trust(root, crl=root.crl(alice))
         assert reason(by, alice) == "CN=alice is revoked by CN=root"
         assert reason(by, bob) is None
 
-    def test_an_authority_without_a_list_is_not_checked(self) -> None:
+    def test_ca_without_a_crl_is_not_checked_for_revocation(self) -> None:
         root, other = Authority(), Authority("other")
         leaf = other.issue()
         assert reason(trust(root, other, crl=root.crl(leaf)), leaf) is None
 
-    def test_a_revoked_intermediate_even_if_it_is_an_anchor_itself(self) -> None:
+    def test_revoked_intermediate_ca_is_distrusted_even_as_a_trust_anchor(self) -> None:
         root = Authority()
         middle = Authority("middle", root)
         leaf = middle.issue()
         for anchors in ((root,), (root, middle)):
             assert reason(trust(*anchors, crl=root.crl(middle)), leaf) == "CN=middle is revoked by CN=root"
 
-    def test_a_list_of_an_intermediate(self) -> None:
+    def test_crl_of_an_intermediate_ca_revokes_its_clients(self) -> None:
         root = Authority()
         middle = Authority("middle", root)
         leaf = middle.issue("alice")
         assert reason(trust(root, crl=middle.crl(leaf)), leaf) == "CN=alice is revoked by CN=middle"
 
-    def test_a_list_of_an_intermediate_that_may_sign_none(self) -> None:
+    def test_crl_from_an_intermediate_without_crl_sign_usage_blocks_all_its_clients(self) -> None:
         """What it would have said is not known, so nobody below gets in."""
         root = Authority()
         middle = Authority("middle", root, extensions=[usage(key_cert_sign=True)])
@@ -183,7 +185,7 @@ class TestLists:
         assert reason(trust(root), leaf) is None
         assert "keyUsage without cRLSign" in (reason(trust(root, crl=middle.crl()), leaf) or "")
 
-    def test_lists_of_several_distribution_points_all_count(self) -> None:
+    def test_crls_of_several_distribution_points_all_apply(self) -> None:
         root = Authority()
         alice, bob, carol = (root.issue(name) for name in ("alice", "bob", "carol"))
         lists = root.crl(alice, extensions=[point("http://ca/1")]) + root.crl(
@@ -192,7 +194,7 @@ class TestLists:
         by = trust(root, crl=lists)
         assert [reason(by, item) is None for item in (alice, bob, carol)] == [False, False, True]
 
-    def test_a_list_counts_for_what_it_is_about(self) -> None:
+    def test_crl_limited_to_users_or_cas_applies_only_to_those_certificates(self) -> None:
         root = Authority()
         middle, alice = Authority("middle", root), root.issue("alice")
         users = root.crl(middle, alice, extensions=[point(only_contains_user_certs=True)])
@@ -202,7 +204,7 @@ class TestLists:
         assert reason(trust(root, crl=users), below) is None
         assert reason(trust(root, crl=users + authorities), below) == "CN=middle is revoked by CN=root"
 
-    def test_an_expired_list_rejects_or_is_used_all_the_same(self) -> None:
+    def test_expired_crl_rejects_clients_or_stays_in_use_as_configured(self) -> None:
         root = Authority()
         alice, bob = root.issue("alice"), root.issue("bob")
         crl = root.crl(alice, begin=-20.0, seconds=-10.0)
@@ -213,7 +215,7 @@ class TestLists:
         assert [item.issuer for item in lax.expired(Clock().now_ms())] == ["CN=root"]
         assert lax.next_expiry_ms(Clock().now_ms()) is None
 
-    def test_of_two_lists_of_one_authority_the_newer_counts(self) -> None:
+    def test_newer_of_two_crls_from_one_ca_applies(self) -> None:
         root = Authority()
         alice = root.issue("alice")
         old, new = root.crl(begin=-600), root.crl(alice, begin=-60)
@@ -222,7 +224,7 @@ class TestLists:
 
 
 class TestPeers:
-    def test_judged_again_when_something_else_is_in_force(self) -> None:
+    def test_peer_certificate_is_rechecked_when_the_trust_settings_change(self) -> None:
         old, new = Authority("old"), Authority("new")
         leaf = old.issue()
         in_force = [trust(old)]
@@ -235,7 +237,9 @@ class TestPeers:
         in_force[0] = trust(old, crl=old.crl(leaf))
         assert "revoked" in (peer.problem() or "")
 
-    def test_the_path_found_before_costs_no_signature_again(self, monkeypatch: pytest.MonkeyPatch) -> None:
+    def test_recheck_of_a_known_certificate_path_verifies_no_signature_again(
+        self, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
         root = Authority()
         leaf = Authority("middle", root).issue()
         in_force = [trust(root)]
@@ -246,7 +250,7 @@ class TestPeers:
         assert peer.problem() is None
 
     @pytest.mark.parametrize("what", ["list", "authority"])
-    def test_judged_again_when_time_has_passed(self, what: str) -> None:
+    def test_peer_certificate_is_rechecked_as_time_passes(self, what: str) -> None:
         clock = Clock()
         root = Authority(seconds=DAY_S if what == "authority" else 9 * DAY_S)
         by = trust(root, crl=root.crl(seconds=DAY_S) if what == "list" else b"")

@@ -83,7 +83,7 @@ def only(found: list[TlsFinding], verdict: str, key: str, text: str) -> None:
     assert text in reason
 
 
-def test_a_sound_configuration(shop: Workshop) -> None:
+def test_tls_verify_finds_no_problem_in_a_sound_configuration(shop: Workshop) -> None:
     found = judged(config(shop.pair("127.0.0.1", "localhost")), shop.ca)
     assert bad(found) == []
     assert [item.text.partition(" to ")[0] for item in found] == [
@@ -92,7 +92,7 @@ def test_a_sound_configuration(shop: Workshop) -> None:
     ]
 
 
-def test_names_are_those_clients_are_told(shop: Workshop) -> None:
+def test_tls_verify_checks_certificates_against_the_advertised_names(shop: Workshop) -> None:
     everywhere = {
         "name": "outside",
         "bind": "0.0.0.0:9093",
@@ -105,7 +105,7 @@ def test_names_are_those_clients_are_told(shop: Workshop) -> None:
     assert bad(judged(config(shop.pair("BROKER-2.example"), everywhere, insecure=True))) == []
 
 
-def test_each_listener_is_judged_by_its_own_section(shop: Workshop) -> None:
+def test_tls_verify_checks_each_listener_against_its_own_section(shop: Workshop) -> None:
     own = {
         "name": "own",
         "bind": "127.0.0.1:9093",
@@ -117,12 +117,12 @@ def test_each_listener_is_judged_by_its_own_section(shop: Workshop) -> None:
     only(found, PROBLEM, "listeners.own.tls.cert_path", "127.0.0.1, which its names do not cover: localhost")
 
 
-def test_a_section_nobody_uses_is_not_judged(shop: Workshop) -> None:
+def test_tls_verify_skips_an_unused_section(shop: Workshop) -> None:
     open_one = {"name": "open", "bind": "127.0.0.1:9092", "protocol": "plaintext"}
     assert judged(config(shop.pair("elsewhere"), open_one, insecure=True)) == []
 
 
-def test_the_admin_api_must_be_reachable_by_some_name(shop: Workshop) -> None:
+def test_tls_verify_needs_the_admin_certificate_to_cover_some_host_name(shop: Workshop) -> None:
     tls, admin = shop.pair("127.0.0.1"), {"bind": "127.0.0.1:9094", "tls": shop.pair("elsewhere.example")}
     only(judged(config(tls, admin=admin)), WARNING, "admin.tls.cert_path", "callers of the Admin API")
     assert bad(judged(config(tls, admin={"bind": "127.0.0.1:9094"}))) == []
@@ -140,7 +140,9 @@ def test_the_admin_api_must_be_reachable_by_some_name(shop: Workshop) -> None:
         (-2, 90, PROBLEM, "certificate 1 begins at"),
     ],
 )
-def test_dates(ago: int, live: int, verdict: str, text: str, shop: Workshop) -> None:
+def test_tls_verify_reports_certificates_by_their_validity_dates(
+    ago: int, live: int, verdict: str, text: str, shop: Workshop
+) -> None:
     found = judged(config(shop.pair("127.0.0.1", ago=ago, live=live)))
     if verdict == OK:
         assert bad(found) == []
@@ -148,7 +150,7 @@ def test_dates(ago: int, live: int, verdict: str, text: str, shop: Workshop) -> 
         only(found, verdict, "server.tls.cert_path", text)
 
 
-def test_a_pair_that_is_none(shop: Workshop) -> None:
+def test_tls_verify_reports_a_mismatched_or_damaged_key(shop: Workshop) -> None:
     tls = shop.pair("127.0.0.1") | {"key_path": shop.pair("127.0.0.1")["key_path"]}
     only(judged(config(tls)), PROBLEM, "server.tls.key_path", "is not the key of the certificate")
     missing = shop.pair("127.0.0.1") | {"cert_path": str(shop.directory / "none.crt")}
@@ -159,20 +161,20 @@ def test_a_pair_that_is_none(shop: Workshop) -> None:
     only(judged(config(whole)), PROBLEM, "server.tls.key_path", "damaged private key")
 
 
-def test_a_chain_whose_second_certificate_issued_nothing(shop: Workshop, tmp_path: Path) -> None:
+def test_tls_verify_reports_a_chain_certificate_that_issued_nothing(shop: Workshop, tmp_path: Path) -> None:
     tls, stranger = shop.pair("127.0.0.1"), Workshop(tmp_path, "Stranger")
     path = Path(tls["cert_path"])
     path.write_bytes(path.read_bytes() + stranger.ca.read_bytes())
     only(judged(config(tls)), PROBLEM, "server.tls.cert_path", "certificate 2 issued none of the others")
 
 
-def test_a_purpose_that_is_not_a_servers(shop: Workshop) -> None:
+def test_tls_verify_reports_a_certificate_not_meant_for_servers(shop: Workshop) -> None:
     found = judged(config(shop.pair("127.0.0.1", profile="client")))
     only(found, PROBLEM, "server.tls.cert_path", "serverAuth")
     assert bad(judged(config(shop.pair("127.0.0.1", profile="node")))) == []
 
 
-def test_a_client_of_another_authority_refuses(shop: Workshop, tmp_path: Path) -> None:
+def test_tls_verify_reports_that_a_client_of_another_ca_would_refuse(shop: Workshop, tmp_path: Path) -> None:
     stranger = Workshop(tmp_path, "Stranger")
     found = judged(config(shop.pair("127.0.0.1")), stranger.ca)
     only(found, PROBLEM, "server.tls.cert_path", "127.0.0.1: a client refuses it: unable to get local issuer")
@@ -182,7 +184,7 @@ def test_a_client_of_another_authority_refuses(shop: Workshop, tmp_path: Path) -
         judged(config(shop.pair("127.0.0.1")), Path(shop.pair("localhost")["key_path"]))
 
 
-def test_certificates_for_other_kinds_of_keys_and_host_names(shop: Workshop) -> None:
+def test_tls_verify_checks_additional_and_sni_certificates(shop: Workshop) -> None:
     outside = {
         "name": "outside",
         "bind": "0.0.0.0:9093",
@@ -210,7 +212,7 @@ def asking(shop: Workshop, **more: object) -> Config:
     return config(shop.pair("127.0.0.1") | {"ca_path": str(shop.ca), "client_auth": "required"} | more)
 
 
-def test_bundles_of_authorities(shop: Workshop, tmp_path: Path) -> None:
+def test_tls_verify_reports_expired_or_empty_ca_bundles(shop: Workshop, tmp_path: Path) -> None:
     assert bad(judged(asking(shop), shop.ca)) == [], "the client of --ca shows no certificate"
     ended = Workshop(tmp_path, "Ended")
     made = pki.make_authority(pki.subject_name("Ended"), ended.authority.key, NOW - 9 * DAY, 5 * DAY)
@@ -231,7 +233,7 @@ def test_bundles_of_authorities(shop: Workshop, tmp_path: Path) -> None:
         (11, 10, "allow", WARNING),
     ],
 )
-def test_lists_of_revoked_certificates(
+def test_tls_verify_reports_crls_by_their_expiry(
     ago: int, live: int, expired: str, verdict: str, shop: Workshop
 ) -> None:
     tls = asking(shop, crl_path=str(shop.crl(ago=ago, live=live)), crl_expired=expired)
@@ -240,14 +242,14 @@ def test_lists_of_revoked_certificates(
     assert "the list of CN=Example CA counts to" in found.text
 
 
-def test_a_large_list_is_judged_like_any_other(shop: Workshop) -> None:
+def test_tls_verify_checks_a_large_crl_like_any_other(shop: Workshop) -> None:
     path = shop.crl(live=10)
     path.write_bytes(b"#" * (1 << 20) + b"\n" + path.read_bytes())
     [found] = [item for item in judged(asking(shop, crl_path=str(path))) if item.key == "server.tls.crl_path"]
     assert found.verdict == OK
 
 
-def test_lists_that_fit_no_authority(shop: Workshop, tmp_path: Path) -> None:
+def test_tls_verify_reports_crls_that_match_no_ca(shop: Workshop, tmp_path: Path) -> None:
     stranger = Workshop(tmp_path, "Stranger")
     found = bad(judged(asking(shop, crl_path=str(stranger.crl()))))
     assert {verdict for _, verdict, _ in found} == {WARNING}
@@ -263,7 +265,7 @@ def test_lists_that_fit_no_authority(shop: Workshop, tmp_path: Path) -> None:
     )
 
 
-def test_whom_the_broker_trusts_as_a_client(shop: Workshop) -> None:
+def test_tls_verify_checks_the_ca_paths_of_outgoing_connections(shop: Workshop) -> None:
     """Every ca_path of the file, wherever it stands."""
     output = {
         "type": "syslog",
@@ -289,7 +291,9 @@ def test_whom_the_broker_trusts_as_a_client(shop: Workshop) -> None:
         ("b.example", False),
     ],
 )
-def test_which_names_a_certificate_covers(host: str, fits: bool, shop: Workshop) -> None:
+def test_certificate_covers_a_host_by_dns_name_wildcard_or_ip_address(
+    host: str, fits: bool, shop: Workshop
+) -> None:
     pair = shop.pair("a.example", "*.wild.example", "10.0.0.1", "::1")
     [facts] = certificate_facts(Path(pair["cert_path"]))
     assert covers(facts, host) is fits

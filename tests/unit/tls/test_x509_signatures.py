@@ -11,13 +11,13 @@ def named(*values: str) -> x509.Name:
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, value) for value in values])
 
 
-def test_letters_and_spaces_of_names_do_not_matter_but_order_does() -> None:
+def test_issuer_name_matching_ignores_case_and_spaces_but_not_order() -> None:
     assert comparable(named("Our  CA")) == comparable(named("our ca"))
     assert comparable(named("a", "b")) != comparable(named("b", "a"))
     assert comparable(named("a")) != comparable(named("b"))
 
 
-def test_both_kinds_of_keys_and_nobody_else_of_the_name() -> None:
+def test_issued_by_checks_name_and_signature_for_ec_and_rsa_keys() -> None:
     for authority in (Authority(), Authority(key=rsa_key())):
         leaf = authority.issue().certificate
         assert issued_by(leaf, authority.certificate)
@@ -27,7 +27,7 @@ def test_both_kinds_of_keys_and_nobody_else_of_the_name() -> None:
         assert not issued_by(leaf, Authority("other", key=authority.key).certificate), "another name"
 
 
-def test_lists() -> None:
+def test_crl_matches_only_the_ca_with_its_issuer_name_and_key() -> None:
     authority = Authority()
     crl = x509.load_pem_x509_crl(authority.crl())
     assert list_issued_by(crl, authority.certificate)

@@ -151,7 +151,9 @@ def problem(answer: Answer) -> dict[str, Any]:
     return document
 
 
-async def test_a_caller_gets_what_the_row_says(served: Served, rows: Rows) -> None:
+async def test_admin_route_returns_its_handlers_result_with_security_headers(
+    served: Served, rows: Rows
+) -> None:
     answer = await served.ask(
         "/v1/things/a%2Fb%20%C3%BC", headers={"Authorization": ALICE, "User-Agent": "x" * 500}
     )
@@ -171,7 +173,7 @@ async def test_a_caller_gets_what_the_row_says(served: Served, rows: Rows) -> No
     assert not [name for name in answer.headers if name.startswith("access-control")]
 
 
-async def test_lists_come_in_pages(served: Served) -> None:
+async def test_admin_api_lists_are_paginated(served: Served) -> None:
     first = json.loads((await served.ask("/v1/things?limit=2", headers=JSON)).body)
     assert ([item["name"] for item in first["items"]], first["next"]) == (["a", "b"], "b")
     second = json.loads((await served.ask("/v1/things?limit=2&after=b", headers=JSON)).body)
@@ -180,7 +182,7 @@ async def test_lists_come_in_pages(served: Served) -> None:
         assert problem(await served.ask(f"/v1/things?{query}", headers=JSON))["fields"]
 
 
-async def test_changes_are_audited_before_and_after(served: Served, trail: Trail) -> None:
+async def test_admin_api_changes_are_audited_before_and_after(served: Served, trail: Trail) -> None:
     made = await served.ask("/v1/things", "POST", JSON, b'{"name": "new"}')
     assert (made.status, json.loads(made.body)["name"]) == (201, "new")
     gone = await served.ask("/v1/things/a%2Fb", "DELETE", JSON)
@@ -199,14 +201,18 @@ async def test_changes_are_audited_before_and_after(served: Served, trail: Trail
     ]
 
 
-async def test_what_cannot_be_audited_is_not_done(served: Served, trail: Trail, rows: Rows) -> None:
+async def test_admin_api_refuses_a_change_that_cannot_be_audited(
+    served: Served, trail: Trail, rows: Rows
+) -> None:
     trail.full = True
     assert problem(await served.ask("/v1/things/a", "DELETE", JSON))["status"] == 503
     assert not rows.calls
 
 
 @pytest.mark.parametrize(("name", "status"), [("problem", 404), ("refused", 409), ("broken", 500)])
-async def test_failures_are_problems(served: Served, name: str, status: int) -> None:
+async def test_admin_api_failures_are_returned_as_problem_documents(
+    served: Served, name: str, status: int
+) -> None:
     answer = await served.ask(f"/v1/failing/{name}", headers=JSON)
     assert problem(answer)["status"] == status
     assert b"hunter2" not in answer.body
@@ -225,19 +231,21 @@ REFUSED_BODIES = {
 
 
 @pytest.mark.parametrize("body", REFUSED_BODIES.values(), ids=REFUSED_BODIES.keys())
-async def test_bodies_that_are_not_what_the_row_takes(served: Served, rows: Rows, body: bytes) -> None:
+async def test_admin_api_refuses_bodies_that_do_not_fit_the_route(
+    served: Served, rows: Rows, body: bytes
+) -> None:
     answer = await served.ask("/v1/things", "POST", JSON, body)
     assert problem(answer)["status"] in (400, 422)
     assert not rows.calls
 
 
-async def test_a_row_without_a_body_takes_none(served: Served, rows: Rows) -> None:
+async def test_admin_route_without_a_body_refuses_request_fields(served: Served, rows: Rows) -> None:
     assert problem(await served.ask("/v1/things/a", "DELETE", JSON, b'{"force": true}'))["status"] == 422
     assert (await served.ask("/v1/things/a", "DELETE", JSON, b"{}")).status == 204
     assert len(rows.calls) == 1
 
 
-async def test_nobody_gets_anything_without_an_identity(served: Served, rows: Rows) -> None:
+async def test_admin_api_refuses_every_request_without_an_identity(served: Served, rows: Rows) -> None:
     for row in rows.rows():
         path = row.path.replace("{name}", "x")
         for headers in ({}, {"Authorization": MALLORY}, {"Authorization": "Bearer rvn_mallory"}):
@@ -252,7 +260,9 @@ async def test_nobody_gets_anything_without_an_identity(served: Served, rows: Ro
     assert not rows.calls
 
 
-async def test_nobody_gets_anything_without_a_permission(rows: Rows, trail: Trail, pki: Pki) -> None:
+async def test_admin_api_refuses_every_request_without_a_permission(
+    rows: Rows, trail: Trail, pki: Pki
+) -> None:
     async with serving(rows.rows(), pki, engine=DenyAll(), audit=trail) as served:
         for row in rows.rows():
             answer = await served.ask(row.path.replace("{name}", "x"), row.method, JSON, b"{")
@@ -266,7 +276,7 @@ async def test_nobody_gets_anything_without_a_permission(rows: Rows, trail: Trai
     assert not trail.lines
 
 
-async def test_the_permission_of_the_row_is_asked_for(rows: Rows, pki: Pki) -> None:
+async def test_admin_route_checks_its_declared_permission(rows: Rows, pki: Pki) -> None:
     engine = AllowAll()
     async with serving(rows.rows(), pki, engine=engine) as served:
         await served.ask("/v1/things/bob", headers=JSON)
@@ -279,12 +289,12 @@ async def test_the_permission_of_the_row_is_asked_for(rows: Rows, pki: Pki) -> N
     ]
 
 
-async def test_an_answer_without_the_question_is_a_bug(served: Served) -> None:
+async def test_admin_handler_that_checks_no_permission_gives_500(served: Served) -> None:
     assert (await served.ask("/v1/asking", headers=JSON)).status == 200
     assert (await served.ask("/v1/forgetful", headers=JSON)).status == 500
 
 
-async def test_what_is_not_there(served: Served) -> None:
+async def test_admin_api_answers_404_for_unknown_paths_and_405_for_wrong_methods(served: Served) -> None:
     for path in (
         "/",
         "/v1",
@@ -302,11 +312,11 @@ async def test_what_is_not_there(served: Served) -> None:
         assert (await served.ask("/v1/me", method, JSON)).status == 405
 
 
-async def test_a_name_that_is_not_utf_8(served: Served) -> None:
+async def test_admin_api_answers_400_for_a_path_that_is_not_utf_8(served: Served) -> None:
     assert problem(await served.ask("/v1/things/%ff", headers=JSON))["status"] == 400
 
 
-async def test_the_document_says_what_rows_say(served: Served, rows: Rows) -> None:
+async def test_openapi_document_matches_the_declared_routes(served: Served, rows: Rows) -> None:
     assert (await served.ask("/openapi.json")).status == 401
     answer = await served.ask("/openapi.json", headers=JSON)
     assert answer.headers["content-type"] == "application/json"
@@ -327,7 +337,7 @@ async def test_the_document_says_what_rows_say(served: Served, rows: Rows) -> No
     assert len({operation["operationId"] for operation in described.values()}) == len(described)
 
 
-async def test_a_change_nobody_waited_for_is_recorded_as_such(trail: Trail) -> None:
+async def test_admin_change_whose_client_disconnected_is_audited_as_such(trail: Trail) -> None:
     begun = asyncio.Event()
 
     async def slow(_call: AdminRequest) -> None:

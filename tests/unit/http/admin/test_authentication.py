@@ -44,7 +44,9 @@ async def refused(authentication: RequestAuthentication, headers: Sequence[str],
         ([ALICE], b"mallory", "BASIC"),
     ],
 )
-async def test_three_ways_in(headers: list[str], certificate: bytes | None, mechanism: str) -> None:
+async def test_admin_api_authenticates_by_password_token_or_certificate(
+    headers: list[str], certificate: bytes | None, mechanism: str
+) -> None:
     doors, peer = Doors(), HttpPeer("10.0.0.1", True, certificate)
     for _ in range(2):
         assert await make(doors).authenticate(headers, peer) == (Doors.alice, mechanism)
@@ -68,7 +70,7 @@ WRONG = {
 
 
 @pytest.mark.parametrize("header", WRONG.values(), ids=WRONG.keys())
-async def test_everything_wrong_looks_the_same(header: str) -> None:
+async def test_all_failed_admin_authentications_look_the_same(header: str) -> None:
     doors = Doors()
     problem = await refused(make(doors), [header], HttpPeer("10.0.0.1", True))
     nothing_sent = await refused(make(doors), [], HttpPeer("10.0.0.1", True))
@@ -81,7 +83,7 @@ async def test_a_wrong_password_is_not_rescued_by_a_certificate() -> None:
     assert (await refused(make(Doors()), [MALLORY], HttpPeer("10.0.0.1", True, b"alice"))).status == 401
 
 
-async def test_a_password_nobody_had_time_for_is_not_called_wrong() -> None:
+async def test_password_check_that_timed_out_is_not_reported_as_a_wrong_password() -> None:
     class Full:
         async def verify(self, user: str, password: str, host: str) -> Rejected:
             return Rejected("no room", code=ErrorCode.REQUEST_TIMED_OUT, text=NO_ROOM_TEXT)
@@ -91,17 +93,17 @@ async def test_a_password_nobody_had_time_for_is_not_called_wrong() -> None:
     assert ("Retry-After", "1") in problem.headers
 
 
-async def test_two_headers_are_one_too_many() -> None:
+async def test_two_authorization_headers_are_refused() -> None:
     assert (await refused(make(Doors()), [ALICE, ALICE], HttpPeer("10.0.0.1", True))).status == 401
 
 
-async def test_a_way_in_that_is_not_offered_is_wrong_too() -> None:
+async def test_authentication_method_that_is_not_offered_is_refused() -> None:
     closed = make(Doors(), passwords=None, bearer=None, certificates=None)
     for headers, certificate in (([ALICE], None), (["Bearer rvn_alice"], None), ([], b"alice")):
         assert (await refused(closed, headers, HttpPeer("10.0.0.1", True, certificate))).status == 401
 
 
-async def test_nothing_secret_is_taken_without_tls() -> None:
+async def test_admin_api_accepts_no_password_or_token_without_tls() -> None:
     problem = await refused(make(Doors()), [ALICE], HttpPeer("10.0.0.1", False))
     assert (problem.status, "TLS" in problem.detail) == (400, True)
     assert (await refused(make(Doors()), [], HttpPeer("10.0.0.1", False))).status == 401
@@ -125,7 +127,7 @@ class Expiring:
         return Deferred(outcome) if self.deferred else self.identity
 
 
-async def test_an_ended_credential_is_no_credential() -> None:
+async def test_admin_api_refuses_an_expired_credential() -> None:
     now = StillClock().now_ms()
     for deferred in (False, True):
         peer = HttpPeer("10.0.0.1", True)
@@ -136,7 +138,7 @@ async def test_an_ended_credential_is_no_credential() -> None:
         assert (await refused(ended, ["Bearer x"], peer)).status == 401
 
 
-async def test_failures_of_an_address_are_answered_later_and_later() -> None:
+async def test_failed_admin_logins_from_one_address_are_delayed_increasingly() -> None:
     admission, clock, doors = new_admission(failure_delay_s=0.001), StillClock(), Doors()
     authentication = RequestAuthentication(admission, clock, doors, passwords=doors.Passwords())
     for _ in range(3):

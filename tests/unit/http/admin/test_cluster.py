@@ -62,7 +62,7 @@ class World(Controller):
         return (await cluster_status.routes(broker, self, self)[0].handler(CALL)).model_dump()
 
 
-async def test_a_cluster_is_not_whole_while_it_only_looks_so():
+async def test_cluster_status_is_unhealthy_with_stale_metadata_silent_voters_or_missing_replicas():
     world = World()
     partition = world.partition(1, 2, 3)
     assert (await world.status())["whole"]
@@ -78,7 +78,7 @@ async def test_a_cluster_is_not_whole_while_it_only_looks_so():
     assert (found["whole"], found["under_replicated"]["count"]) == (False, 1)
 
 
-async def test_clocks_secrets_and_a_newer_level_are_named_and_the_level_is_raised():
+async def test_cluster_status_reports_clock_skew_secrets_and_an_available_level_that_upgrade_raises():
     world = World()
     for node in (1, 2, 3):
         world.register(node, levels=(1, 2))
@@ -98,7 +98,7 @@ async def test_clocks_secrets_and_a_newer_level_are_named_and_the_level_is_raise
 @pytest.mark.parametrize(
     ("leap_ms", "named"), [(0, "node 2 is 1h behind that of node 1"), (3_600_000, "node 1 is 1h ahead of")]
 )
-def test_of_two_clocks_the_one_that_has_leaped_is_named(leap_ms, named):
+def test_cluster_status_names_the_one_of_two_clocks_that_jumped(leap_ms, named):
     clock = {"leap_ms": leap_ms, "leap_age_seconds": 5}
     nodes = [
         {"id": 1, "version": "1", "clock_offset_ms": 0, "clock": clock},
@@ -107,7 +107,7 @@ def test_of_two_clocks_the_one_that_has_leaped_is_named(leap_ms, named):
     assert [named in problem for problem, step in clock_advice(nodes, 1) if "NTP" in step] == [True]
 
 
-async def test_a_full_disk_is_named_before_what_follows_from_it():
+async def test_cluster_status_names_a_full_disk_before_its_consequences():
     world = World()
     world.alter(world.partition(1, 2, 3), leaving=(3,))
     world.members[2] = QuorumMember(3, True, 10, 0, ("a",), 0, disk_full=True)
@@ -126,7 +126,7 @@ async def test_a_full_disk_is_named_before_what_follows_from_it():
         ({2: True}, FailureKind.UNREACHABLE, False),
     ],
 )
-async def test_a_recovery_is_mentioned_only_if_most_voters_do_not_answer(answers, failure, recover):
+async def test_cluster_status_suggests_recovery_only_if_most_voters_do_not_answer(answers, failure, recover):
     found = await World().status() | {"quorum": False}
     assert "recover" not in str(list(advice(found))), "nobody else was asked"
     others = SimpleNamespace(
@@ -136,7 +136,7 @@ async def test_a_recovery_is_mentioned_only_if_most_voters_do_not_answer(answers
     assert ("recover" in str(list(advice(found, others)))) is recover
 
 
-async def test_losses_are_counted_by_the_voters_and_topics_by_their_spare_replicas():
+async def test_cluster_status_counts_tolerable_losses_by_voters_and_topics_by_spare_replicas():
     world = World()
     for node in (4, 5):
         world.enrol(node)
@@ -165,7 +165,9 @@ async def test_losses_are_counted_by_the_voters_and_topics_by_their_spare_replic
     ("delay", "disk", "words"),
     [(SyncDelay(400), "slow", "is slow: a sync takes 0.4 s"), (SyncDelay(9000, True), "hanging", "hangs")],
 )
-async def test_a_slow_or_hanging_disk_is_named_in_place_of_the_network(delay, disk, words, fenced):
+async def test_cluster_status_blames_a_slow_or_hanging_disk_instead_of_the_network(
+    delay, disk, words, fenced
+):
     world = World()
     world.topic()
     world.members[2] = QuorumMember(3, True, 10, 0, ("a",), 0, sync_delay=delay)
@@ -192,7 +194,7 @@ async def test_a_quorum_that_is_lost_to_disks_is_not_blamed_on_the_network(stall
 
 
 @pytest.mark.parametrize(("sync_ms", "blamed"), [(300, "cut off"), (8000, "disk")])
-async def test_a_node_that_nobody_hears_is_asked_about_its_disk(sync_ms, blamed):
+async def test_cluster_status_asks_an_unreachable_node_about_its_disk(sync_ms, blamed):
     world = World()
     world.topic()
     world.fence(3)
@@ -204,7 +206,7 @@ async def test_a_node_that_nobody_hears_is_asked_about_its_disk(sync_ms, blamed)
     assert blamed in problem
 
 
-async def test_nodes_that_disagree_are_named():
+async def test_cluster_status_names_nodes_that_disagree():
     world = World()
     world.register(2, wants_approval=True, default_factor=2)
     world.topic()
@@ -226,7 +228,7 @@ async def test_a_dry_run_shows_that_a_voter_is_needed(action):
         await handler(call)
 
 
-def test_the_feed_never_answers_across_a_gap(monkeypatch):
+def test_metadata_change_feed_never_answers_across_a_gap(monkeypatch):
     monkeypatch.setattr(change_feed, "KEPT_ITEMS_MAX", 2)
     world = World()
     feed = ChangeFeed(world, 0)
@@ -241,7 +243,7 @@ def test_the_feed_never_answers_across_a_gap(monkeypatch):
     assert ChangeFeed(world, 0).since(20) is None
 
 
-async def test_a_large_snapshot_yields_the_loop_and_shows_one_moment():
+async def test_large_metadata_snapshot_yields_to_the_event_loop_and_stays_consistent():
     world = World()
     world.topic(10_000)
     answering = asyncio.create_task(metadata.routes(world, lambda: ChangeFeed(world, 0))[0].handler(CALL))

@@ -58,19 +58,19 @@ async def served(pki: Pki) -> AsyncIterator[Served]:
     ("header", "name"),
     [("Localhost", "localhost"), ("localhost:9094", "localhost"), ("[::1]:9094", "::1"), ("[::1]", "::1")],
 )
-def test_a_port_is_no_part_of_a_name(header: str, name: str) -> None:
+def test_host_name_of_a_host_header_excludes_the_port(header: str, name: str) -> None:
     assert host_name(header) == name
 
 
 @pytest.mark.parametrize(
     "host", ["evil.example", "localhost.evil.example", "127.0.0.1", "", "localhost@evil", "[", "]"]
 )
-async def test_another_name_is_another_server(served: Served, host: str) -> None:
+async def test_admin_api_refuses_an_unknown_host_header(served: Served, host: str) -> None:
     assert (await served.ask("/v1/me", headers=JSON | {"Host": host})).status == 421
     assert (await served.ask("/probe", headers={"Host": host})).status == 200
 
 
-async def test_pages_of_other_sites_are_refused(served: Served) -> None:
+async def test_admin_api_refuses_requests_from_other_origins(served: Served) -> None:
     for origin in ("https://evil.example", "http://localhost", "https://localhost:1", "null", ""):
         assert (await served.ask("/v1/me", headers=JSON | {"Origin": origin})).status == 403
     assert (await served.ask("/v1/me", headers=JSON | {"Origin": "https://localhost"})).status == 200
@@ -86,7 +86,7 @@ async def test_pages_of_other_sites_are_refused(served: Served) -> None:
         "application/jsonx",
     ],
 )
-async def test_only_json_changes_anything(served: Served, kind: str) -> None:
+async def test_admin_api_accepts_changes_only_with_a_json_content_type(served: Served, kind: str) -> None:
     answer = await served.ask("/v1/echo", "POST", JSON | {"Content-Type": kind}, b'{"text": "a"}')
     assert answer.status == 415
     for good in ("application/json", "Application/JSON; charset=UTF-8"):
@@ -95,11 +95,11 @@ async def test_only_json_changes_anything(served: Served, kind: str) -> None:
         ).status == 200
 
 
-async def test_compressed_bodies_are_refused(served: Served) -> None:
+async def test_admin_api_refuses_compressed_bodies(served: Served) -> None:
     assert (await served.ask("/v1/echo", "POST", JSON | {"Content-Encoding": "gzip"}, b"{}")).status == 415
 
 
-async def test_a_body_has_an_end(served: Served) -> None:
+async def test_admin_api_refuses_an_oversized_body(served: Served) -> None:
     fits = json.dumps({"text": "x" * (BODY_BYTES_MAX - 12)}).encode()
     assert len(fits) == BODY_BYTES_MAX
     assert (await served.ask("/v1/echo", "POST", JSON, fits)).status == 200
@@ -110,12 +110,12 @@ async def test_a_body_has_an_end(served: Served) -> None:
         assert (answer.status, answer.headers["connection"]) == (413, "close")
 
 
-async def test_who_still_sends_a_body_that_is_refused_sees_the_answer(served: Served) -> None:
+async def test_client_still_sending_a_refused_body_receives_the_response(served: Served) -> None:
     answer = await served.ask("/v1/echo", "POST", JSON, bytes(BODY_BYTES_MAX + 500_000))
     assert (answer.status, answer.headers["connection"]) == (413, "close")
 
 
-async def test_a_chunked_body_has_an_end_too(served: Served) -> None:
+async def test_admin_api_refuses_an_oversized_chunked_body(served: Served) -> None:
     head = f"POST /v1/echo HTTP/1.1\r\nHost: localhost\r\nAuthorization: {ALICE}\r\n"
     head += "Content-Type: application/json\r\nTransfer-Encoding: chunked\r\n\r\n"
     chunk = b"10000\r\n" + b" " * 65_536 + b"\r\n"
@@ -128,13 +128,15 @@ async def test_a_chunked_body_has_an_end_too(served: Served) -> None:
     writer.close()
 
 
-async def test_a_caller_without_an_identity_cannot_send_for_ever(served: Served) -> None:
+async def test_unauthenticated_admin_request_gets_401_before_its_body_is_read(served: Served) -> None:
     head = b"POST /v1/echo HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"
     [answer] = await served.raw(head + b"Content-Length: 1000000\r\n\r\n{")
     assert (answer.status, answer.headers["connection"]) == (401, "close")
 
 
-async def test_a_body_that_does_not_come(served: Served, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_admin_request_whose_body_never_arrives_gets_408(
+    served: Served, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(hygiene, "BODY_SECONDS_MAX", 0.2)
     head = f"POST /v1/echo HTTP/1.1\r\nHost: localhost\r\nAuthorization: {ALICE}\r\n"
     [answer] = await served.raw(
@@ -160,19 +162,21 @@ SMUGGLED = {
 
 
 @pytest.mark.parametrize("rest", SMUGGLED.values(), ids=SMUGGLED.keys())
-async def test_a_request_that_can_be_read_in_two_ways(served: Served, rest: bytes) -> None:
+async def test_ambiguous_http_request_is_refused_and_closes_the_connection(
+    served: Served, rest: bytes
+) -> None:
     """It gets one refusal and the connection ends: what comes behind it is nobody's request."""
     answers = await served.raw(GET + rest)
     assert [answer.status for answer in answers] in ([400], [431], [501])
 
 
-async def test_requests_on_one_connection_each_prove_who_sends_them(served: Served) -> None:
+async def test_each_admin_request_on_one_connection_is_authenticated_separately(served: Served) -> None:
     anonymous = b"GET /v1/me HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
     answers = await served.raw(GET + b"\r\n" + GET + b"\r\n" + anonymous)
     assert [answer.status for answer in answers] == [200, 200, 401]
 
 
-async def test_too_many_or_too_large_headers(served: Served) -> None:
+async def test_admin_api_refuses_too_many_or_too_large_headers(served: Served) -> None:
     many = b"".join(b"X-%d: y\r\n" % number for number in range(HEADERS_MAX))
     assert [item.status for item in await served.raw(GET + many + b"\r\n")] == [431]
     # All at once it is read whole and refused; in pieces it is not even kept.
@@ -190,11 +194,13 @@ async def test_too_many_or_too_large_headers(served: Served) -> None:
         (b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", 505),
     ],
 )
-async def test_what_is_not_http(served: Served, garbage: bytes, status: int) -> None:
+async def test_admin_api_answers_bytes_that_are_not_http_with_an_error_status(
+    served: Served, garbage: bytes, status: int
+) -> None:
     assert [item.status for item in await served.raw(garbage + b"\r\n\r\n" * 10)] == [status]
 
 
-async def test_a_websocket_is_not_opened(served: Served) -> None:
+async def test_admin_api_does_not_upgrade_to_a_websocket(served: Served) -> None:
     answer = await served.ask(
         "/v1/me", headers=JSON | {"Upgrade": "websocket", "Connection": "close, upgrade"}
     )

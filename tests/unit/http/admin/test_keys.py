@@ -30,7 +30,9 @@ def world(keys: Keys) -> World:
     return World(keys)
 
 
-async def test_what_is_under_which_key(world: World, keys: Keys) -> None:
+async def test_keys_route_lists_keks_with_their_usage_and_the_running_operation(
+    world: World, keys: Keys
+) -> None:
     shown = await world("GET", "")
     assert (shown.provider, shown.newest_percent, shown.running) == ("file", 0.0, None)
     assert [(key.key_id, key.topic_keys, key.bytes, key.current) for key in shown.keys] == [
@@ -43,7 +45,7 @@ async def test_what_is_under_which_key(world: World, keys: Keys) -> None:
     assert (running.topic, running.step, running.problem) == ("orders", "forgotten", "the provider is down")
 
 
-async def test_topics_and_their_keys(world: World) -> None:
+async def test_key_topics_route_lists_each_topics_keys_and_segments(world: World) -> None:
     [shown] = (await world("GET", "/topics")).items
     assert (shown.topic, shown.topic_keys, shown.keks) == ("orders", 1, ["k1"])
     assert (shown.segments, shown.bytes, shown.plain_segments, shown.newest_percent) == (3, 250, 1, 80.0)
@@ -51,7 +53,7 @@ async def test_topics_and_their_keys(world: World) -> None:
     assert shown.reencrypting
 
 
-async def test_rotate_says_when_it_takes_effect(world: World, keys: Keys) -> None:
+async def test_key_rotation_response_says_when_it_takes_effect(world: World, keys: Keys) -> None:
     made = await world("POST", "/rotate", key="payments")
     assert keys.asked == [("rotate", "payments")]
     assert (made.key_id, made.previous_key_id, made.older_topic_keys) == ("k3", "k2", 4)
@@ -60,13 +62,13 @@ async def test_rotate_says_when_it_takes_effect(world: World, keys: Keys) -> Non
     assert world.last.made == "kek:k3"
 
 
-async def test_rewrap_warns_of_backups(world: World) -> None:
+async def test_key_rewrap_response_warns_about_backups(world: World) -> None:
     made = await world("POST", "/rewrap")
     assert (made.rewrapped, made.unchanged, made.retirable) == (4, 1, ["k1", "k2"])
     assert "Backups" in made.warning
 
 
-async def test_reencrypt_and_its_progress(world: World) -> None:
+async def test_reencrypt_route_starts_the_job_and_reports_its_progress(world: World) -> None:
     started = await world("POST", "/reencrypt", topic="orders")
     assert (started.done_bytes, started.left_bytes, started.finished) == (10, 90, False)
     [shown] = (await world("GET", "/reencryption")).items
@@ -76,14 +78,16 @@ async def test_reencrypt_and_its_progress(world: World) -> None:
     assert from_error(caught.value).status == 404
 
 
-async def test_starting_over_says_what_is_given_up(world: World, keys: Keys) -> None:
+async def test_start_over_route_reports_which_data_is_given_up(world: World, keys: Keys) -> None:
     made = await world("POST", "/start-over", topic="orders")
     assert keys.asked == [("start over", "orders")]
     assert (made.topic, made.topic_key) == ("orders", "t2")
     assert "unreadable" in made.effect
 
 
-async def test_shredding_is_asked_for_by_the_caller(world: World, keys: Keys) -> None:
+async def test_shred_route_passes_on_the_caller_and_the_plaintext_acceptance(
+    world: World, keys: Keys
+) -> None:
     assert await world("POST", "/shred", topic="orders") == {"state": "complete"}
     await world("POST", "/shred", topic="orders", accept_plaintext_history=True)
     assert keys.asked == [
@@ -92,21 +96,21 @@ async def test_shredding_is_asked_for_by_the_caller(world: World, keys: Keys) ->
     ]
 
 
-async def test_certificates_in_order(world: World) -> None:
+async def test_shredding_certificates_are_listed_in_order(world: World) -> None:
     first, second = (await world("GET", "/certificates")).items
     assert (first.id, first.completes, second.id, second.completed_by) == ("1", "2", "2", "1")
     assert second.problem == "called off"
     assert await world("GET", "/certificates/{id}", {"id": "1"}) == {"certificate_id": "1"}
 
 
-async def test_public_keys(world: World, keys: Keys) -> None:
+async def test_signing_key_routes_list_public_keys_and_rotate_them(world: World, keys: Keys) -> None:
     shown = await world("GET", "/signing/{name}", {"name": "erasure"})
     assert [(item.key_id, item.current) for item in shown.items] == [("aa", True), ("bb", False)]
     assert (await world("POST", "/signing/{name}/rotate", {"name": "audit"})).key_id == "cc"
     assert keys.asked == [("sign", "audit")]
 
 
-async def test_without_encryption_every_row_says_so() -> None:
+async def test_every_key_route_reports_when_encryption_is_off() -> None:
     world = World(None)
     for (method, path), row in world.rows.items():
         body = {name: "x" for name in (row.request.model_fields if row.request else {}) if name == "topic"}
@@ -115,14 +119,14 @@ async def test_without_encryption_every_row_says_so() -> None:
         assert caught.value.status == 501
 
 
-async def test_without_encryption_the_audit_trail_is_signed_all_the_same() -> None:
+async def test_audit_signing_key_is_available_without_encryption() -> None:
     world, name = World(None), {"name": "audit"}
     [shown] = (await world("GET", "/signing/{name}", name)).items
     assert (shown.key_id, shown.current) == ("dd", True)
     assert (await world("POST", "/signing/{name}/rotate", name)).key_id == "ee"
 
 
-def test_a_busy_broker_answers_conflict() -> None:
+def test_key_route_answers_conflict_while_another_operation_runs() -> None:
     assert from_error(KeysBusy("shredding orders")).status == 409
 
 
@@ -137,12 +141,14 @@ def test_a_busy_broker_answers_conflict() -> None:
         ("/rotate", {"key": "k" * 3_000}),
     ],
 )
-async def test_what_is_no_request(world: World, path: str, body: dict[str, Any]) -> None:
+async def test_key_routes_refuse_invalid_request_bodies(
+    world: World, path: str, body: dict[str, Any]
+) -> None:
     with pytest.raises(ValidationError):
         await world("POST", path, **body)
 
 
-def test_reading_needs_describe_and_changing_alter_and_an_audit_event(world: World) -> None:
+def test_key_routes_need_describe_to_read_and_alter_to_change_and_audit_changes(world: World) -> None:
     for (method, _), row in world.rows.items():
         unsafe = method in UNSAFE
         assert row.permission == Permission(Operation.ALTER if unsafe else Operation.DESCRIBE)

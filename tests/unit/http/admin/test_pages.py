@@ -30,14 +30,14 @@ def page_of(names: list[str], limit: int, after: str) -> Listing[Thing]:
 
 
 @given(st.sets(st.text(min_size=1, max_size=5), max_size=40), st.integers(1, 10))
-def test_pages_together_are_the_list(names: set[str], limit: int) -> None:
+def test_pages_together_equal_the_full_list(names: set[str], limit: int) -> None:
     pages = pages_of(list(names), limit)
     assert [name for page in pages for name in page] == sorted(names)
     assert all(len(page) == limit for page in pages[:-1])
     assert len(pages) == max(1, -(-len(names) // limit))
 
 
-def test_an_item_that_goes_between_two_pages_hides_no_other() -> None:
+def test_item_deleted_between_two_pages_hides_no_other_item() -> None:
     first = page_of(["a", "b", "c", "d"], 2, "")
     assert first.next == "b"
     assert [thing.name for thing in page_of(["c", "d"], 2, first.next).items] == ["c", "d"]
@@ -46,6 +46,6 @@ def test_an_item_that_goes_between_two_pages_hides_no_other() -> None:
 @pytest.mark.parametrize(
     "query", [{"limit": 0}, {"limit": LIMIT_MAX + 1}, {"after": "x" * 5000}, {"offset": 1}]
 )
-def test_odd_pages_are_refused(query: dict[str, object]) -> None:
+def test_invalid_paging_parameters_are_refused(query: dict[str, object]) -> None:
     with pytest.raises(ValidationError):
         PageQuery.model_validate(query)

@@ -37,7 +37,7 @@ async def listed(chain: AuthorizerChain, **query: object) -> tuple[list[dict[str
     return answer["items"], answer["next"]
 
 
-async def test_policies_in_order_of_their_ids(tmp_path: Path) -> None:
+async def test_policies_route_lists_policies_in_order_of_their_ids(tmp_path: Path) -> None:
     chain = AuthorizerChain({"allow": AllowAll(), "cedar": authorizer(tmp_path, POLICIES)})
     items, more = await listed(chain)
     assert [(item["id"], item["effect"], item["line"]) for item in items] == [
@@ -53,10 +53,10 @@ async def test_policies_in_order_of_their_ids(tmp_path: Path) -> None:
     assert [item["id"] for item in items] == ["b"]
 
 
-async def test_where_cedar_does_not_decide_there_are_none() -> None:
+async def test_policies_route_is_empty_when_cedar_is_not_in_the_chain() -> None:
     assert await listed(AuthorizerChain({"allow": AllowAll()})) == ([], None)
 
 
-def test_the_cluster_must_be_describable() -> None:
+def test_policies_route_needs_describe_on_the_cluster() -> None:
     [row] = routes(AuthorizerChain({}))
     assert row.permission == Permission(Operation.DESCRIBE)

@@ -10,7 +10,7 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.problems import FIELDS_MAX, Problem, from_error, from_validation, unexpected
 
 
-def test_a_problem_is_a_document_of_rfc_9457() -> None:
+def test_admin_error_is_an_rfc_9457_problem_document() -> None:
     document = json.loads(Problem(409, "there is one already", error="DUPLICATE_RESOURCE").body())
     assert document == {
         "type": "about:blank",
@@ -35,16 +35,16 @@ def test_a_problem_is_a_document_of_rfc_9457() -> None:
         (ErrorCode.UNKNOWN_SERVER_ERROR, 500),
     ],
 )
-def test_every_failure_of_the_broker_has_a_status(code: ErrorCode, status: int) -> None:
+def test_every_broker_error_maps_to_an_http_status(code: ErrorCode, status: int) -> None:
     problem = from_error(RivvenError("as it is", code))
     assert (problem.status, problem.detail, problem.error) == (status, "as it is", code.name)
 
 
-def test_a_failure_without_a_text_is_named() -> None:
+def test_problem_document_names_an_error_that_has_no_message() -> None:
     assert from_error(RivvenError(code=ErrorCode.RESOURCE_NOT_FOUND)).detail == "resource not found"
 
 
-def test_wrong_fields_are_named_but_not_repeated() -> None:
+def test_problem_document_names_invalid_fields_without_quoting_their_values() -> None:
     problem = from_validation(
         [
             {
@@ -63,10 +63,10 @@ def test_wrong_fields_are_named_but_not_repeated() -> None:
     assert len(from_validation([{"loc": (), "type": "missing"}] * 500).fields) == FIELDS_MAX
 
 
-def test_what_callers_sent_is_not_quoted_without_end() -> None:
+def test_problem_document_truncates_quoted_client_input() -> None:
     assert len(Problem(422, "x" * 100_000).body()) < 2_000
 
 
-def test_the_unexpected_says_nothing() -> None:
+def test_problem_document_of_an_unexpected_error_reveals_no_detail() -> None:
     assert unexpected().status == 500
     assert "log" in unexpected().detail

@@ -49,7 +49,7 @@ class World:
         return await row.handler(call)
 
 
-async def test_added_listed_and_taken_back() -> None:
+async def test_revocation_routes_add_list_and_remove_a_revocation() -> None:
     world = World()
     added = await world(
         "POST", kind="certificate-serial", value="00:0A:3F", issuer="CN=CA", reason="lost", forget_after_ms=99
@@ -66,7 +66,7 @@ async def test_added_listed_and_taken_back() -> None:
     assert len(world.machine.image.of(Revocations)) == 0
 
 
-async def test_fingerprints_in_any_spelling_are_one() -> None:
+async def test_revocation_treats_all_spellings_of_a_fingerprint_as_one() -> None:
     world = World()
     first = await world("POST", kind="certificate-fingerprint", value=":".join(["AB"] * 32))
     second = await world("POST", kind="certificate-fingerprint", value="ab" * 32)
@@ -88,12 +88,12 @@ async def test_fingerprints_in_any_spelling_are_one() -> None:
         {"kind": "jwt-id", "value": "a", "forget_after_ms": 1_767_225_600},
     ],
 )
-async def test_what_is_no_revocation(body: dict[str, Any]) -> None:
+async def test_revocation_route_refuses_invalid_revocations(body: dict[str, Any]) -> None:
     with pytest.raises(ValidationError):
         await World()("POST", **body)
 
 
-def test_what_it_takes() -> None:
+def test_revocation_routes_need_describe_to_list_and_alter_to_change() -> None:
     rows = World().rows
     assert rows["GET"].permission == Permission(Operation.DESCRIBE)
     assert {rows[method].permission for method in ("POST", "DELETE")} == {Permission(Operation.ALTER)}

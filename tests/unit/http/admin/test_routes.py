@@ -35,7 +35,7 @@ def row(**changes: Any) -> Route:
     return Route(**(options | changes))  # type: ignore[arg-type]
 
 
-def test_a_row_names_what_it_asks_for_and_what_it_changes() -> None:
+def test_admin_route_declares_its_permission_and_its_audit_target() -> None:
     one = row()
     assert one.parameters == ("name",)
     assert one.named_target({"name": "{name}"}) == "user:{name}"
@@ -45,12 +45,12 @@ def test_a_row_names_what_it_asks_for_and_what_it_changes() -> None:
     assert str(Permission(Operation.DESCRIBE)) == "describe on the cluster"
 
 
-def test_a_row_without_a_reach_cannot_be_made():
+def test_admin_route_cannot_be_declared_without_a_reach():
     with pytest.raises(TypeError, match="reach"):
         Route(method="GET", path="/v1/x", permission=Self_("x"), handler=nothing, summary="X", status=204)
 
 
-def test_values_are_not_filled_in_twice() -> None:
+def test_route_template_does_not_expand_placeholders_inside_values() -> None:
     assert filled("{a}/{b}", {"a": "{b}", "b": "x"}) == "{b}/x"
 
 
@@ -73,6 +73,6 @@ def test_values_are_not_filled_in_twice() -> None:
         {"path": "/v1/things", "permission": Self_("x"), "target": "user:{name}"},
     ],
 )
-def test_contradictions_are_refused(changes: dict[str, Any]) -> None:
+def test_self_contradictory_admin_route_is_refused(changes: dict[str, Any]) -> None:
     with pytest.raises(ValueError, match=r"/things|path"):
         row(**changes)

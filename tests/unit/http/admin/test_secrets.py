@@ -20,7 +20,7 @@ class Secrets:
         return RotatedSecret(name, "aa", 2)
 
 
-async def test_a_rotation_is_answered_and_audited() -> None:
+async def test_secret_rotation_route_responds_and_is_audited() -> None:
     [row] = routes(Secrets())
     subject = Subject(Principal("User", "alice"), "10.0.0.1")
     access = Access(subject, AuthorizerChain({}))

@@ -53,7 +53,9 @@ async def served(pki: Pki) -> AsyncIterator[Served]:
 
 
 @pytest.mark.slow
-async def test_requests_that_outlive_their_connections_leave_room_to_others(served, monkeypatch) -> None:
+async def test_admin_requests_that_outlive_their_connections_leave_room_for_others(
+    served, monkeypatch
+) -> None:
     monkeypatch.setattr("rivven.http.admin.dispatch.REQUESTS_MAX", 10)
     running = []
     STARTED.clear()
@@ -76,7 +78,7 @@ async def ends(reader: asyncio.StreamReader, seconds: float = 5.0) -> bytes:
     return b""
 
 
-async def test_a_client_certificate_is_an_identity(pki: Pki, tmp_path: Path) -> None:
+async def test_admin_server_takes_a_client_certificate_as_identity(pki: Pki, tmp_path: Path) -> None:
     authority = ClientAuthority(tmp_path / "clients")
     client = authority.issue("alice")
     async with serving(ROWS, pki, client_ca=authority.ca) as served:
@@ -88,7 +90,9 @@ async def test_a_client_certificate_is_an_identity(pki: Pki, tmp_path: Path) -> 
         assert (await shown.ask("/v1/me")).body == b"User:alice by MTLS"
 
 
-async def test_a_certificate_of_another_authority_ends_the_handshake(pki: Pki, tmp_path: Path) -> None:
+async def test_admin_server_ends_the_handshake_for_a_certificate_of_another_ca(
+    pki: Pki, tmp_path: Path
+) -> None:
     ours, theirs = ClientAuthority(tmp_path / "ours"), ClientAuthority(tmp_path / "theirs")
     stranger = theirs.issue("alice")
     async with serving(ROWS, pki, client_ca=ours.ca) as served:
@@ -109,7 +113,7 @@ async def test_plain_http_gets_nothing_from_the_tls_port(served: Served) -> None
     assert (await served.ask("/v1/me", headers={"Authorization": ALICE})).status == 200
 
 
-async def test_tls_gets_nothing_from_a_plain_port(pki: Pki) -> None:
+async def test_tls_client_gets_no_response_from_a_plain_admin_port(pki: Pki) -> None:
     async with serving(ROWS, pki, tls=False, anonymous=True) as served:
         with pytest.raises((ssl.SSLError, ConnectionError)):
             await replace(served, tls=True).connect()
@@ -117,7 +121,7 @@ async def test_tls_gets_nothing_from_a_plain_port(pki: Pki) -> None:
         assert (await served.ask("/v1/me", headers={"Authorization": ALICE})).status == 400
 
 
-async def test_each_connection_takes_the_context_that_is_current(pki: Pki, tmp_path: Path) -> None:
+async def test_each_admin_connection_uses_the_current_tls_context(pki: Pki, tmp_path: Path) -> None:
     other = make_pki(tmp_path / "other", "other")
     contexts = []
     for item in (pki, other):
@@ -139,7 +143,7 @@ async def test_each_connection_takes_the_context_that_is_current(pki: Pki, tmp_p
         writer.close()
 
 
-async def test_a_handshake_that_does_not_come(pki: Pki) -> None:
+async def test_admin_connection_without_a_tls_handshake_times_out(pki: Pki) -> None:
     async with serving(ROWS, pki, admission=new_admission(handshake_timeout_s=0.2)) as served:
         reader, writer = await replace(served, tls=False).connect()
         assert not await ends(reader)
@@ -147,7 +151,7 @@ async def test_a_handshake_that_does_not_come(pki: Pki) -> None:
 
 
 @pytest.mark.parametrize("begun", [b"", b"GET /v1/me HTTP/1.1\r\n", b"GET /"])
-async def test_a_head_that_does_not_come(
+async def test_admin_connection_without_request_headers_times_out(
     served: Served, monkeypatch: pytest.MonkeyPatch, begun: bytes
 ) -> None:
     monkeypatch.setattr(connection, "HEAD_SECONDS_MAX", 0.3)
@@ -161,7 +165,9 @@ async def test_a_head_that_does_not_come(
     writer.close()
 
 
-async def test_a_second_head_that_does_not_come(served: Served, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_admin_connection_times_out_on_an_incomplete_second_request(
+    served: Served, monkeypatch: pytest.MonkeyPatch
+) -> None:
     reader, writer = await served.connect()
     writer.write(HELLO)
     await reader.readuntil(b"BASIC")
@@ -171,7 +177,9 @@ async def test_a_second_head_that_does_not_come(served: Served, monkeypatch: pyt
     writer.close()
 
 
-async def test_an_answer_that_does_not_come(served: Served, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_admin_connection_is_closed_when_its_request_takes_too_long(
+    served: Served, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(connection, "REQUEST_SECONDS_MAX", 0.3)
     reader, writer = await served.connect()
     writer.write(HELLO.replace(b"/me", b"/slow"))
@@ -179,12 +187,12 @@ async def test_an_answer_that_does_not_come(served: Served, monkeypatch: pytest.
     writer.close()
 
 
-async def test_an_idle_connection_is_closed(served: Served, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_idle_admin_connection_is_closed(served: Served, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server, "KEEP_ALIVE_SECONDS", 0.1)
     assert [answer.status for answer in await served.raw(HELLO)] == [200]
 
 
-async def test_a_client_that_waits_before_its_body_is_told_to_continue(pki: Pki) -> None:
+async def test_admin_server_answers_expect_100_continue(pki: Pki) -> None:
     row = Route(
         "POST",
         "/v1/me",
@@ -205,7 +213,7 @@ async def test_a_client_that_waits_before_its_body_is_told_to_continue(pki: Pki)
         writer.close()
 
 
-async def test_an_answer_larger_than_the_socket_buffers_arrives_whole(pki: Pki) -> None:
+async def test_admin_response_larger_than_the_socket_buffers_arrives_complete(pki: Pki) -> None:
     body = bytes(range(256)) * 40_000
 
     async def large(_call: AdminRequest) -> Raw:
@@ -215,7 +223,9 @@ async def test_an_answer_larger_than_the_socket_buffers_arrives_whole(pki: Pki) 
         assert (await served.ask("/v1/me", headers={"Authorization": ALICE})).body == body
 
 
-async def test_strangers_make_room(served: Served, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_full_admin_server_evicts_unauthenticated_connections_for_new_ones(
+    served: Served, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """An address that holds all its connections can still log in; those that have logged in stay."""
     monkeypatch.setattr(server, "CONNECTIONS_PER_PEER_MAX", 3)
     reader, writer = await served.connect()
@@ -232,7 +242,7 @@ async def test_strangers_make_room(served: Served, monkeypatch: pytest.MonkeyPat
         one.close()
 
 
-async def test_when_everybody_has_logged_in_nobody_is_thrown_out(
+async def test_full_admin_server_evicts_no_authenticated_connection(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(server, "CONNECTIONS_PER_PEER_MAX", 1)
@@ -246,7 +256,7 @@ async def test_when_everybody_has_logged_in_nobody_is_thrown_out(
     writer.close()
 
 
-async def test_every_connection_is_given_back(pki: Pki) -> None:
+async def test_every_closed_admin_connection_frees_its_slot(pki: Pki) -> None:
     admission = new_admission()
     async with serving(ROWS, pki, admission=admission) as served:
         for _ in range(3):
@@ -261,7 +271,7 @@ async def test_every_connection_is_given_back(pki: Pki) -> None:
         await until(lambda: not admission.connections, 5)
 
 
-async def test_the_end_does_not_wait_for_anybody(pki: Pki) -> None:
+async def test_admin_server_shutdown_does_not_wait_for_clients(pki: Pki) -> None:
     begun = asyncio.Event()
 
     async def begin(call: AdminRequest) -> Raw:
@@ -282,6 +292,6 @@ async def test_the_end_does_not_wait_for_anybody(pki: Pki) -> None:
         await served.connect()
 
 
-async def test_a_taken_port_is_an_os_error(served: Served) -> None:
+async def test_admin_server_raises_os_error_for_a_taken_port(served: Served) -> None:
     with pytest.raises(OSError, match="in use"):
         AdminServer(str(served.address)).bind()

@@ -49,7 +49,7 @@ class World:
         return await row.handler(call)
 
 
-async def test_everything_that_is_known() -> None:
+async def test_sessions_route_shows_all_details_of_a_session() -> None:
     world = World()
     session = world.connect("alice")
     [shown] = (await world("GET")).items
@@ -68,7 +68,7 @@ async def test_everything_that_is_known() -> None:
     }
 
 
-async def test_in_pages() -> None:
+async def test_sessions_route_is_paginated() -> None:
     world = World()
     for number in range(5):
         world.connect(f"user-{number}")
@@ -79,7 +79,7 @@ async def test_in_pages() -> None:
     assert rest.next is None
 
 
-async def test_one_is_ended_and_told_by_whom() -> None:
+async def test_deleting_a_session_ends_it_and_records_who_did() -> None:
     world = World()
     alice, bob = world.connect("alice"), world.connect("bob")
     assert await world("DELETE", alice.id) is None
@@ -90,7 +90,7 @@ async def test_one_is_ended_and_told_by_whom() -> None:
     assert refused.value.status == 404
 
 
-def test_what_it_takes() -> None:
+def test_session_routes_need_describe_to_list_and_alter_to_end() -> None:
     rows = World().rows
     assert rows["GET"].permission == Permission(Operation.DESCRIBE)
     assert rows["DELETE"].permission == Permission(Operation.ALTER)

@@ -9,7 +9,7 @@ from tests.unit.http.admin.key_world import Keys, World
 
 
 @pytest.mark.parametrize("name", ["audit", "erasure"])
-async def test_with_encryption_the_key_service_is_asked_for_both(name: str) -> None:
+async def test_with_encryption_the_key_service_serves_both_signing_keys(name: str) -> None:
     keys = Keys()
     world = World(keys)
     assert [item.key_id for item in (await world("GET", "/signing/{name}", {"name": name})).items] == [
@@ -21,7 +21,7 @@ async def test_with_encryption_the_key_service_is_asked_for_both(name: str) -> N
 
 
 @pytest.mark.parametrize("name", ["erasure", "token-hash", ""])
-async def test_without_encryption_nothing_but_the_audit_trail_is_signed(name: str) -> None:
+async def test_without_encryption_only_the_audit_signing_key_exists(name: str) -> None:
     world = World(None)
     for method, path in (("GET", "/signing/{name}"), ("POST", "/signing/{name}/rotate")):
         with pytest.raises(Problem) as caught:

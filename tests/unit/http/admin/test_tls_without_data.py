@@ -31,7 +31,7 @@ async def connected(served: Served, pki: Pki, keys: Path) -> Client13:
     return await asyncio.to_thread(connect)
 
 
-async def test_keys_may_be_changed_now_and_then(pki: Pki, tmp_path: Path) -> None:
+async def test_admin_api_tolerates_occasional_tls_key_updates(pki: Pki, tmp_path: Path) -> None:
     async with serving(ROWS, pki) as served:
         client = await connected(served, pki, tmp_path / "keys")
         for _ in range(3):
@@ -49,7 +49,9 @@ def _until_it_ends(sock: socket.socket, content: bytes) -> None:
             pass
 
 
-async def test_who_sends_no_data_is_disconnected(pki: Pki, tmp_path: Path) -> None:
+async def test_admin_api_disconnects_a_client_that_sends_tls_messages_without_data(
+    pki: Pki, tmp_path: Path
+) -> None:
     async with serving(ROWS, pki) as served:
         client = await connected(served, pki, tmp_path / "keys")
         flood = b"".join(client.key_update() for _ in range(2 * DATALESS_BYTES_MAX // 27))

@@ -82,7 +82,7 @@ def call(world: TokenWorld) -> Caller:
     return Caller(world)
 
 
-async def test_everybody_manages_its_own(world: TokenWorld, call: Caller) -> None:
+async def test_every_user_can_manage_their_own_tokens(world: TokenWorld, call: Caller) -> None:
     made = await call(
         "POST", LIST, name="service-a", ttl_ms=HOUR, scope=["topic:a-*:produce"], allowed_cidrs=["10.0.0.1"]
     )
@@ -104,7 +104,9 @@ async def test_everybody_manages_its_own(world: TokenWorld, call: Caller) -> Non
     assert (revoked.state, revoked.revoked_at_ms) == ("revoked", world.clock.now_ms())
 
 
-async def test_a_token_rests_on_what_its_owner_made_it_with(world: TokenWorld, call: Caller) -> None:
+async def test_token_records_the_credential_that_its_owner_created_it_with(
+    world: TokenWorld, call: Caller
+) -> None:
     """Whoever rotates it for the owner does not vouch for it."""
     first, second = (Credential("jwt", name, 1, "https://issuer", "alice", 5) for name in ("one", "two"))
     made = (await call("POST", LIST, name="a", credential=first)).info.id
@@ -121,7 +123,7 @@ async def test_a_token_rests_on_what_its_owner_made_it_with(world: TokenWorld, c
     assert origin() == "two"
 
 
-async def test_a_token_manages_no_tokens(world: TokenWorld, call: Caller) -> None:
+async def test_token_cannot_be_used_to_manage_tokens(world: TokenWorld, call: Caller) -> None:
     token, _ = await world.issue()
     for who in (ALICE, ADMIN):
         for arguments in (("POST", LIST), ("POST", ROTATE), ("DELETE", ONE)):
@@ -132,7 +134,7 @@ async def test_a_token_manages_no_tokens(world: TokenWorld, call: Caller) -> Non
     assert (await call("GET", ONE, credential=TOKEN, token_id=token.token_id)).id == token.token_id
 
 
-async def test_those_of_others_take_permissions(world: TokenWorld, call: Caller) -> None:
+async def test_managing_other_users_tokens_needs_permissions(world: TokenWorld, call: Caller) -> None:
     token, _ = await world.issue(BOB)
     of_bob = {"token_id": token.token_id}
     assert (await call("GET", LIST)).items == []
@@ -151,13 +153,13 @@ async def test_those_of_others_take_permissions(world: TokenWorld, call: Caller)
     assert (await call("DELETE", ONE, **of_bob)).state == "revoked"
 
 
-async def test_one_token_may_be_shown_by_its_id(world: TokenWorld, call: Caller) -> None:
+async def test_token_route_shows_one_token_by_its_id(world: TokenWorld, call: Caller) -> None:
     token, _ = await world.issue(BOB)
     await world.allow("alice", Operation.DESCRIBE, ResourceType.DELEGATION_TOKEN, token.token_id)
     assert (await call("GET", ONE, token_id=token.token_id)).owner == "User:bob"
 
 
-async def test_what_there_is_not_looks_like_anothers(world: TokenWorld, call: Caller) -> None:
+async def test_unknown_token_looks_the_same_as_another_users_token(world: TokenWorld, call: Caller) -> None:
     for method, path in (("GET", ONE), ("DELETE", ONE), ("POST", ROTATE)):
         assert await call.status(method, path, token_id="abcdefghijkl2345") == 403
         assert await call.status(method, path, ADMIN, token_id="abcdefghijkl2345") == 404
@@ -179,11 +181,11 @@ async def test_what_there_is_not_looks_like_anothers(world: TokenWorld, call: Ca
         {"name": "x", "surprise": 1},
     ],
 )
-def test_bodies_are_strict(wrong: dict[str, Any]) -> None:
+def test_token_routes_refuse_invalid_bodies(wrong: dict[str, Any]) -> None:
     with pytest.raises(ValidationError):
         tokens.TokenRequest(**wrong)
 
 
-def test_every_change_is_audited(call: Caller) -> None:
+def test_every_token_change_is_audited(call: Caller) -> None:
     changing = {key for key, row in call.rows.items() if row.audited == "token_change"}
     assert changing == {("POST", LIST), ("POST", ROTATE), ("DELETE", ONE)}

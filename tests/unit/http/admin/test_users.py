@@ -106,7 +106,7 @@ async def test_a_user_with_a_given_password_logs_in_with_it(world: World) -> Non
     assert not leaks([PASSWORD], {"answer": made.model_dump_json(), "repr": repr(made)})
 
 
-async def test_a_random_password_is_said_once(world: World) -> None:
+async def test_generated_password_of_a_new_user_is_returned_only_once(world: World) -> None:
     made = await world.call("POST", LIST, name="ann")
     assert isinstance(await world.passwords.verify("ann", made.password, "h"), Authenticated)
     assert made.user.mechanisms == {"SCRAM-SHA-256": 8192, "SCRAM-SHA-512": 8192}
@@ -114,7 +114,7 @@ async def test_a_random_password_is_said_once(world: World) -> None:
     assert made.password not in (await world.call("GET", ONE, "ann")).model_dump_json()
 
 
-async def test_of_two_who_make_the_same_user_at_once_one_hears_that_there_is_one(world: World) -> None:
+async def test_one_of_two_concurrent_creations_of_a_user_gets_a_conflict(world: World) -> None:
     passwords = (PASSWORD, "Other-Pa55word")
     calls = (world.call("POST", LIST, name="ann", password=password) for password in passwords)
     made = await asyncio.gather(*calls, return_exceptions=True)
@@ -123,7 +123,7 @@ async def test_of_two_who_make_the_same_user_at_once_one_hears_that_there_is_one
     assert isinstance(await world.passwords.verify("ann", passwords[codes.index(None)], "h"), Authenticated)
 
 
-async def test_a_new_password_is_another_credential(world: World) -> None:
+async def test_changed_password_gives_the_user_a_new_credential(world: World) -> None:
     await world.call("POST", LIST, name="ann", password=PASSWORD)
     before = world.users.identity("ann")
     assert before is not None
@@ -133,7 +133,7 @@ async def test_a_new_password_is_another_credential(world: World) -> None:
     assert world.users.no_longer_valid(before.credential, ()) == "the user's password was changed"
 
 
-async def test_changes_and_deletion(world: World) -> None:
+async def test_user_routes_change_and_delete_a_user(world: World) -> None:
     await world.call("POST", LIST, name="ann", password=PASSWORD)
     changed = await world.call("PATCH", ONE, "ann", enabled=False, add_groups=["dev"])
     assert (changed.enabled, changed.groups) == (False, ["dev"])
@@ -146,7 +146,9 @@ async def test_changes_and_deletion(world: World) -> None:
 
 
 @pytest.mark.parametrize(("method", "path"), [("PATCH", ONE), ("PUT", SECRET), ("DELETE", ONE)])
-async def test_what_cannot_be_changed_here(world: World, method: str, path: str) -> None:
+async def test_user_routes_refuse_to_change_file_users_and_unknown_users(
+    world: World, method: str, path: str
+) -> None:
     world.users.replace_file_users({"fred": FileUser("fred", roles=("producer",))})
     problem = await world.refused(method, path, "fred")
     assert (problem.status, problem.detail) == (409, "the user is in the users file and changed there")
@@ -155,7 +157,7 @@ async def test_what_cannot_be_changed_here(world: World, method: str, path: str)
     assert (shown.source, shown.roles, shown.mechanisms) == ("file", ["producer"], {})
 
 
-async def test_names_that_are_taken_or_cannot_be(world: World) -> None:
+async def test_user_creation_refuses_taken_and_invalid_names(world: World) -> None:
     world.users.replace_file_users({"fred": FileUser("fred")})
     await world.call("POST", LIST, name="ann")
     for name in ("ann", "fred"):
@@ -176,7 +178,7 @@ async def test_one_user_too_many_is_refused_before_its_password_is_hashed(
     assert caught.value.code is ErrorCode.POLICY_VIOLATION
 
 
-async def test_simple_passwords_are_refused_and_not_repeated(world: World) -> None:
+async def test_user_routes_refuse_simple_passwords_without_quoting_them(world: World) -> None:
     problem = await world.refused("POST", LIST, name="ann", password="canarysimple")
     assert (problem.status, problem.fields[0].field) == (422, "body.password")
     assert problem.fields[0].reason == "needs an upper case letter, a digit, a special character"
@@ -184,7 +186,7 @@ async def test_simple_passwords_are_refused_and_not_repeated(world: World) -> No
     assert world.users.find("ann") is None
 
 
-async def test_a_group_that_cannot_be_is_refused_by_the_metadata(world: World) -> None:
+async def test_invalid_group_name_for_a_user_is_refused(world: World) -> None:
     await world.call("POST", LIST, name="ann", password=PASSWORD)
     with pytest.raises(RivvenError) as refused:
         await world.call("PATCH", ONE, "ann", add_groups=["*"])
@@ -196,7 +198,7 @@ async def test_a_group_that_cannot_be_is_refused_by_the_metadata(world: World) -
     assert world.users.find("bob") is None
 
 
-def test_looking_needs_describe_and_everything_else_alter(world: World) -> None:
+def test_user_routes_need_describe_to_read_and_alter_for_everything_else(world: World) -> None:
     # The rights of a name span all namespaces of a tenant, so only who may create users lists them.
     assert world.rows.pop(("GET", f"{ONE}/rights")).permission == Permission(Operation.ALTER)
     rules = {row.method: row.permission for row in world.rows.values()}

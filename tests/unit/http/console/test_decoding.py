@@ -14,19 +14,19 @@ def search(values, schemas, text=b""):
     return [message["value"] for message in SearchResult(*found).messages], lacking, undecoded
 
 
-def test_a_tombstone_before_the_first_value_does_not_hide_the_schema():
+def test_console_finds_the_schema_although_a_tombstone_comes_first():
     values = [None, b"\0\0\0\0\1\x54"]
     assert search(values, {}, b"42") == ([], [1], 0)
     [value], lacking, _ = search(values, SCHEMAS, b"42")
     assert value["decoded"]["data"] == b"42" and not lacking
 
 
-def test_bytes_that_look_like_many_ids_ask_for_few():
+def test_console_looks_up_few_schemas_for_bytes_that_resemble_many_ids():
     shown, lacking, _ = search([number.to_bytes(5) for number in range(500)], {})
     assert len(shown) == 500 and len(lacking) == 100
 
 
-def test_when_the_time_is_spent_raw_bytes_are_searched_and_counted(monkeypatch):
+def test_console_searches_and_counts_raw_bytes_once_its_decoding_time_is_spent(monkeypatch):
     monkeypatch.setattr(record_codec, "DECODING_SECONDS_MAX", -1)
     shown, _, undecoded = search([b"\0\0\0\0\1\x54", b"\0\0\0\0\1\2"], SCHEMAS, b"\x54")
     assert undecoded == 2 and shown == [{"size": 6, "data": b"\0\0\0\0\1\x54", "schema": {"id": 1}}]

@@ -49,7 +49,7 @@ class World:
     ("active", "expires_at_ms", "seconds"),
     [(False, None, IDLE_SECONDS), (True, None, LIFETIME_SECONDS), (True, 120_000, 120)],
 )
-async def test_it_expires(active, expires_at_ms, seconds):
+async def test_console_session_expires_after_its_lifetime(active, expires_at_ms, seconds):
     world = World()
     secrets = world.log_in(expires_at_ms=expires_at_ms)
     while world.works(secrets, active=active):
@@ -57,7 +57,7 @@ async def test_it_expires(active, expires_at_ms, seconds):
     assert (world.seconds, len(world.sessions)) == (seconds, 0)
 
 
-async def test_it_expires_without_a_request(monkeypatch):
+async def test_console_session_expires_even_without_a_request(monkeypatch):
     monkeypatch.setattr(module, "IDLE_SECONDS", 0.01)
     world, ended = World(), asyncio.Event()
     world.logins = Logins(world.sessions, SystemClock(), os.urandom)
@@ -67,7 +67,7 @@ async def test_it_expires_without_a_request(monkeypatch):
     assert len(world.sessions) == 0
 
 
-async def test_a_leap_of_the_wall_clock_does_not_end_it():
+async def test_wall_clock_jump_does_not_end_a_console_session():
     world, clock = World(), WanderingClock(ManualClock())
     world.logins = Logins(world.sessions, clock, os.urandom)
     secrets = world.log_in()
@@ -75,14 +75,14 @@ async def test_a_leap_of_the_wall_clock_does_not_end_it():
     assert world.works(secrets)
 
 
-async def test_it_works_only_from_its_address():
+async def test_console_session_works_only_from_its_login_address():
     world = World()
     secrets = world.log_in()
     assert not world.works(secrets, HttpPeer("127.0.0.2", tls=True))
     assert world.works(secrets)
 
 
-async def test_a_credential_that_was_revoked_during_the_login_leaves_no_session():
+async def test_credential_revoked_during_a_console_login_leaves_no_session():
     world = World()
     world.sessions.validators.append(lambda _subject, _credential: "revoked")
     with pytest.raises(Problem):
@@ -90,7 +90,7 @@ async def test_a_credential_that_was_revoked_during_the_login_leaves_no_session(
     assert len(world.sessions) == 0
 
 
-async def test_the_users_of_a_tenant_leave_room_for_others(monkeypatch):
+async def test_console_sessions_of_one_tenant_leave_room_for_other_tenants(monkeypatch):
     def log_in(name, realm):
         return world.logins.begin(Authenticated(Principal("User", name, realm)), "BASIC", PEER)
 
@@ -102,7 +102,7 @@ async def test_the_users_of_a_tenant_leave_room_for_others(monkeypatch):
     assert world.works(log_in("user1", "zeta/prod")) and world.works(world.log_in())
 
 
-async def test_many_logins_push_out_only_ones_own(monkeypatch):
+async def test_many_console_logins_evict_only_the_same_users_sessions(monkeypatch):
     monkeypatch.setattr(module, "LOGINS_MAX", LOGINS_PER_PRINCIPAL_MAX + 1)
     world = World()
     bob = world.log_in("bob")

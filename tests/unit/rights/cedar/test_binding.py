@@ -15,7 +15,9 @@ def forgotten() -> Iterator[None]:
     binding.cedarpy.cache_clear()
 
 
-def test_a_missing_package_is_named(forgotten: None, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_cedar_package_is_named_in_the_error(
+    forgotten: None, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def missing(name: str) -> None:
         raise ImportError(f"no module named {name}")
 
@@ -24,7 +26,7 @@ def test_a_missing_package_is_named(forgotten: None, monkeypatch: pytest.MonkeyP
         binding.parse_schema("")
 
 
-def test_refusals_are_one_line() -> None:
+def test_cedar_errors_are_reported_in_one_line() -> None:
     with pytest.raises(binding.CedarRefused) as caught:
         binding.parse_schema("entity\n\nentity")
     assert "\n" not in str(caught.value)
@@ -32,7 +34,7 @@ def test_refusals_are_one_line() -> None:
         binding.compile_policies({"x": {"effect": "nothing"}})
 
 
-def test_actions_of_a_schema_with_their_groups() -> None:
+def test_cedar_schema_actions_are_listed_with_their_parent_groups() -> None:
     schema = binding.parse_schema(
         "entity User, Topic; action anything; "
         "action Read in [anything] appliesTo { principal: User, resource: Topic };"

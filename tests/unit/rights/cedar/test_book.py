@@ -24,7 +24,7 @@ def refusal(*texts: str) -> str:
     return str(caught.value)
 
 
-def test_policies_know_their_id_file_and_line() -> None:
+def test_parsed_cedar_policies_carry_their_id_file_and_line() -> None:
     later = '\n\n@id("later")\n@why("because")\nforbid(principal == User::"u", action, resource);'
     found = parse(later, FINE)
     assert [(p.id, p.line, p.permits) for p in found.policies.values()] == [
@@ -34,7 +34,7 @@ def test_policies_know_their_id_file_and_line() -> None:
     assert found.policies["fine"].rule == "fine (b.cedar:1)"
 
 
-def test_what_policies_mention_of_the_context() -> None:
+def test_parsed_cedar_policies_list_the_context_attributes_that_they_use() -> None:
     assert parse(FINE).context == frozenset()
     assert parse(FINE, '@id("x") permit(principal, action, resource) when { context.tls };').context == {
         "tls"
@@ -63,25 +63,27 @@ def test_what_policies_mention_of_the_context() -> None:
         ('@id("x") permit(principal, action == Action::"Read", resource is Cluster);', "x: "),
     ],
 )
-def test_what_is_refused(text: str, reason: str) -> None:
+def test_invalid_cedar_policy_is_refused_with_a_one_line_reason(text: str, reason: str) -> None:
     found = refusal(text)
     assert reason in found
     assert "\n" not in found
 
 
-def test_a_policy_that_only_cedar_finds_is_a_problem(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_policy_file_is_refused_if_cedar_counts_its_policies_differently(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """It could be a forbid: files that are read differently here and there are refused."""
     monkeypatch.setattr(validated_policies, "split_statements", lambda text: split_statements(text)[:1])
     assert "a.cedar: read as 1 policies here and as 2 by Cedar" in refusal(FINE + FINE.replace("fine", "b"))
 
 
-def test_every_problem_is_told_up_to_a_number(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_all_cedar_policy_problems_are_reported_up_to_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     found = refusal("permit(principal, action, resource);\nforbid;", "permit(")
     assert [place in found for place in ("a.cedar:1", "a.cedar:2", "b.cedar:1")] == [True] * 3
     monkeypatch.setattr(validated_policies, "PROBLEMS_MAX", 2)
     assert "b.cedar:1" not in refusal("permit(principal, action, resource);\nforbid;", "permit(")
 
 
-def test_the_number_of_policies_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_number_of_cedar_policies_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(validated_policies, "POLICIES_MAX", 1)
     assert "policies: more than 1 policies" in refusal(FINE, FINE.replace("fine", "other"))

@@ -30,7 +30,7 @@ when { resource.name like "orders*" };
 """
 
 
-def test_a_permit_allows_and_is_named_with_its_place(tmp_path: Path) -> None:
+def test_cedar_permit_allows_and_the_reason_names_its_file_and_line(tmp_path: Path) -> None:
     decision = on_topic(authorizer(tmp_path, ORDERS), WRITE)(user("u", "orders"), "orders-1")
     assert decision.verdict is Verdict.ALLOW
     assert decision.engine == "cedar"
@@ -42,11 +42,11 @@ def test_a_permit_allows_and_is_named_with_its_place(tmp_path: Path) -> None:
     ("subject", "topic"),
     [(user("u"), "orders-1"), (user("u", "orders"), "other"), (user("orders"), "orders-1")],
 )
-def test_nothing_that_matches_is_no_opinion(tmp_path: Path, subject: Subject, topic: str) -> None:
+def test_cedar_has_no_opinion_when_no_policy_matches(tmp_path: Path, subject: Subject, topic: str) -> None:
     assert on_topic(authorizer(tmp_path, ORDERS), WRITE)(subject, topic).verdict is Verdict.NO_OPINION
 
 
-def test_a_forbid_denies_whatever_is_permitted(tmp_path: Path) -> None:
+def test_cedar_forbid_overrides_every_permit(tmp_path: Path) -> None:
     text = ORDERS + '@id("not-u") forbid(principal == User::"u", action, resource is Topic);'
     decision = on_topic(authorizer(tmp_path, text), WRITE)(user("u", "orders"), "orders-1")
     assert decision.verdict is Verdict.DENY
@@ -54,7 +54,7 @@ def test_a_forbid_denies_whatever_is_permitted(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("effect", ["permit", "forbid"])
-def test_a_policy_that_fails_denies(tmp_path: Path, effect: str) -> None:
+def test_cedar_policy_that_fails_to_evaluate_denies(tmp_path: Path, effect: str) -> None:
     text = ORDERS + f'@id("sum") {effect}(principal, action, resource) when {{ {MIDNIGHT_OVERFLOWS} }};'
     decision = on_topic(authorizer(tmp_path, text, clock=Standing(1)), WRITE)(user("u", "orders"), "orders-1")
     assert decision.verdict is Verdict.DENY
@@ -62,7 +62,7 @@ def test_a_policy_that_fails_denies(tmp_path: Path, effect: str) -> None:
     assert "failed: integer overflow" in decision.reason
 
 
-def test_writing_carries_describing_as_in_kafka(tmp_path: Path) -> None:
+def test_cedar_permit_to_write_implies_describe_as_in_kafka(tmp_path: Path) -> None:
     engine = authorizer(tmp_path, ORDERS)
     assert on_topic(engine, DESCRIBE)(user("u", "orders"), "orders-1").allowed
     assert not on_topic(engine, READ)(user("u", "orders"), "orders-1").allowed
@@ -71,7 +71,7 @@ def test_writing_carries_describing_as_in_kafka(tmp_path: Path) -> None:
     assert engine.authorize_any(user("u", "orders"), READ, TOPIC).verdict is Verdict.NO_OPINION
 
 
-def test_describing_may_be_forbidden_for_itself_and_falls_with_writing(tmp_path: Path) -> None:
+def test_cedar_denies_describe_if_it_is_forbidden_and_drops_it_if_write_is_forbidden(tmp_path: Path) -> None:
     forbid = '@id("no") forbid(principal, action == Action::"{}", resource is Topic);'
     blind = authorizer(tmp_path, ORDERS + forbid.format("Describe"))
     assert on_topic(blind, WRITE)(user("u", "orders"), "orders-1").allowed
@@ -80,7 +80,7 @@ def test_describing_may_be_forbidden_for_itself_and_falls_with_writing(tmp_path:
     assert on_topic(mute, DESCRIBE)(user("u", "orders"), "orders-1").verdict is Verdict.NO_OPINION
 
 
-def test_the_same_policies_are_not_asked_again_for_what_implies(
+def test_cedar_does_not_evaluate_the_same_policies_again_for_implying_operations(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Describe follows from four operations; policies about every action have answered for all of them."""
@@ -103,7 +103,7 @@ def some(engine: CedarAuthorizer, subject: Subject) -> Verdict:
     return engine.authorize_any(subject, WRITE, TOPIC).verdict
 
 
-def test_some_resource_is_answered_from_scopes(tmp_path: Path) -> None:
+def test_cedar_answers_authorize_any_from_policy_scopes(tmp_path: Path) -> None:
     text = '@id("x") permit(principal == User::"u", action == Action::"Write", resource == Topic::"t");'
     engine = authorizer(tmp_path, text)
     assert some(engine, user("u")) is Verdict.ALLOW
@@ -120,14 +120,14 @@ def test_some_resource_is_answered_from_scopes(tmp_path: Path) -> None:
         ('principal == User::"v", action, resource is Topic', Verdict.ALLOW),
     ],
 )
-def test_only_a_forbid_of_every_resource_closes_them_all(
+def test_only_a_cedar_forbid_of_every_resource_denies_authorize_any(
     tmp_path: Path, forbid: str, expected: Verdict
 ) -> None:
     engine = authorizer(tmp_path, ORDERS + f'@id("no") forbid({forbid});')
     assert some(engine, user("u", "orders")) is expected
 
 
-def test_conditions_that_need_no_resource_count_for_some_resource(tmp_path: Path) -> None:
+def test_cedar_conditions_without_a_resource_apply_to_authorize_any(tmp_path: Path) -> None:
     text = '@id("x") permit(principal, action, resource is Topic) when { context.tls && context.hour < 9 };'
     clock = Standing(3)
     engine = authorizer(tmp_path, text, clock=clock)
@@ -137,7 +137,7 @@ def test_conditions_that_need_no_resource_count_for_some_resource(tmp_path: Path
     assert some(engine, user()) is Verdict.NO_OPINION
 
 
-def test_a_failing_permit_closes_nothing_else_but_a_failing_forbid_does(tmp_path: Path) -> None:
+def test_failing_cedar_permit_blocks_nothing_else_but_a_failing_forbid_does(tmp_path: Path) -> None:
     failing = '@id("sum") {}(principal, action, {}) when {{ ' + MIDNIGHT_OVERFLOWS + " }};"
     elsewhere = authorizer(
         tmp_path, ORDERS + failing.format("permit", 'resource == Topic::"t"'), clock=Standing(1)
@@ -164,7 +164,7 @@ def test_a_failing_permit_closes_nothing_else_but_a_failing_forbid_does(tmp_path
         ('principal.name == "u"', {}, None),
     ],
 )
-def test_conditions_see_the_session(
+def test_cedar_conditions_can_read_session_attributes(
     tmp_path: Path, condition: str, fits: dict[str, object], fails: dict[str, object] | None
 ) -> None:
     ask = on_topic(
@@ -174,7 +174,7 @@ def test_conditions_see_the_session(
     assert not ask(user("other") if fails is None else user(**fails), "t").allowed
 
 
-def test_a_peer_without_an_address_fails_what_asks_for_it(tmp_path: Path) -> None:
+def test_cedar_policy_on_the_address_fails_for_a_peer_without_one(tmp_path: Path) -> None:
     text = '@id("x") permit(principal, action, resource) when { context.address == ip("10.0.0.1") };'
     decision = on_topic(authorizer(tmp_path, text), READ)(user(host="nowhere"), "t")
     assert decision.verdict is Verdict.DENY
@@ -185,14 +185,16 @@ def test_a_peer_without_an_address_fails_what_asks_for_it(tmp_path: Path) -> Non
     ("hour", "allowed"),
     [(9, True), (8, False), (17, False), (24 + 9, True), (48 + 9, False), (72 + 9, False), (96 + 9, True)],
 )
-def test_who_may_produce_by_hour_and_weekday(tmp_path: Path, hour: int, allowed: bool) -> None:
+def test_cedar_policy_can_limit_producing_by_hour_and_weekday(
+    tmp_path: Path, hour: int, allowed: bool
+) -> None:
     """Hour 0 was a Thursday; hours 48 to 95 a weekend."""
     text = """@id("office") permit(principal, action == Action::"Write", resource is Topic)
     when { context.weekday <= 5 && context.hour >= 9 && context.hour < 17 };"""
     assert on_topic(authorizer(tmp_path, text, clock=Standing(hour)), WRITE)(user(), "t").allowed is allowed
 
 
-def test_answers_about_time_end_at_the_hour(tmp_path: Path) -> None:
+def test_cached_time_dependent_cedar_decisions_expire_on_the_hour(tmp_path: Path) -> None:
     clock = Standing(8)
     text = '@id("office") permit(principal, action, resource) when { context.hour >= 9 };'
     ask = on_topic(authorizer(tmp_path, text, clock=clock), WRITE)
@@ -201,7 +203,7 @@ def test_answers_about_time_end_at_the_hour(tmp_path: Path) -> None:
     assert ask(user(), "t").allowed
 
 
-def test_roles_are_those_of_now(tmp_path: Path) -> None:
+def test_cedar_decides_with_the_users_current_roles(tmp_path: Path) -> None:
     roles = Roles(u=("writer",))
     engine = authorizer(tmp_path, '@id("x") permit(principal in Role::"writer", action, resource);', roles)
     ask = on_topic(engine, WRITE)
@@ -212,7 +214,7 @@ def test_roles_are_those_of_now(tmp_path: Path) -> None:
     assert not ask(user(), "t").allowed
 
 
-def test_answers_about_very_long_names_are_right_and_not_remembered(tmp_path: Path) -> None:
+def test_cedar_decisions_about_very_long_names_are_correct_and_not_cached(tmp_path: Path) -> None:
     roles = Roles(u=("writer",))
     engine = authorizer(tmp_path, '@id("x") permit(principal in Role::"writer", action, resource);', roles)
     for more, asked in ((0, 1), (1, 4)):
@@ -221,7 +223,7 @@ def test_answers_about_very_long_names_are_right_and_not_remembered(tmp_path: Pa
         assert roles.asked == asked
 
 
-def test_other_policies_are_other_answers(tmp_path: Path) -> None:
+def test_changed_cedar_policies_invalidate_cached_decisions(tmp_path: Path) -> None:
     now = [rules(tmp_path, ORDERS)]
     ask = on_topic(CedarAuthorizer(lambda: now[0], NoRoles(), Standing().now_ms), WRITE)
     assert ask(user("u", "orders"), "orders-1").allowed
@@ -229,7 +231,7 @@ def test_other_policies_are_other_answers(tmp_path: Path) -> None:
     assert ask(user("u", "orders"), "orders-1").verdict is Verdict.DENY
 
 
-def test_what_no_policy_mentions_does_not_make_another_answer(tmp_path: Path) -> None:
+def test_attributes_that_no_policy_mentions_do_not_split_the_cedar_cache(tmp_path: Path) -> None:
     roles = Roles()
     ask = on_topic(authorizer(tmp_path, ORDERS, roles), WRITE)
     for number in range(10):
@@ -237,7 +239,7 @@ def test_what_no_policy_mentions_does_not_make_another_answer(tmp_path: Path) ->
     assert roles.asked == 1
 
 
-def test_memory_is_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cedar_decision_cache_is_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(engine_module, "ANSWERS_MAX", 2)
     roles = Roles()
     ask = on_topic(authorizer(tmp_path, ORDERS, roles), WRITE)
@@ -249,7 +251,7 @@ def test_memory_is_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
 # --- what policies have no word for -------------------------------------------------------------------------
 
 
-def test_only_users_and_known_operations_are_asked_about(tmp_path: Path) -> None:
+def test_cedar_is_consulted_only_for_user_principals_and_known_operations(tmp_path: Path) -> None:
     engine = authorizer(tmp_path, '@id("x") permit(principal, action, resource);')
     service = Subject(Principal("Service", "u"), "10.0.0.1")
     assert on_topic(engine, WRITE)(service, "t").verdict is Verdict.NO_OPINION
@@ -260,7 +262,7 @@ def test_only_users_and_known_operations_are_asked_about(tmp_path: Path) -> None
     assert engine.authorize_any(user(), WRITE, ResourceType.ANY).verdict is Verdict.NO_OPINION
 
 
-def test_names_that_are_no_text_are_denied(tmp_path: Path) -> None:
+def test_cedar_denies_names_that_are_not_valid_unicode(tmp_path: Path) -> None:
     ask = on_topic(authorizer(tmp_path, '@id("x") permit(principal, action, resource);'), WRITE)
     assert ask(user("\ud800"), "t").verdict is Verdict.DENY
     assert ask(user("u"), "\ud800").verdict is Verdict.DENY

@@ -65,7 +65,7 @@ askers = st.builds(
     name=st.sampled_from(["t", "s", "other"]),
     operation=st.sampled_from([Operation.READ, Operation.WRITE]),
 )
-def test_files_of_policies_answer_as_all_policies(
+def test_evaluating_only_relevant_cedar_policies_equals_evaluating_all(
     tmp_path: Path, chosen: list[tuple[str, ...]], asker: Asker, name: str, operation: Operation
 ) -> None:
     text = "\n".join(
@@ -103,7 +103,7 @@ def everything_at_once(text: str, asker: Asker, action: str, topic: str) -> tupl
     return binding.ask(text, request, entities)
 
 
-def test_nobody_is_asked_where_no_policy_can_speak(tmp_path: Path) -> None:
+def test_cedar_is_not_called_when_no_policy_can_apply(tmp_path: Path) -> None:
     found = book(
         tmp_path, '@id("x") permit(principal == User::"u", action == Action::"Read", resource);'
     ).policies
@@ -112,7 +112,7 @@ def test_nobody_is_asked_where_no_policy_can_speak(tmp_path: Path) -> None:
     assert not evaluator.evaluate(asker, Operation.READ, ResourceType.TOPIC, "t").permits
 
 
-def test_errors_name_the_policy(tmp_path: Path) -> None:
+def test_cedar_evaluation_errors_name_the_policy(tmp_path: Path) -> None:
     found = book(tmp_path, '@id("x") permit(principal, action, resource) when { context.tls };').policies
     outcome = Evaluator({key: item.json for key, item in found.items()}).evaluate(
         Asker("u", (), (), None, {}), Operation.READ, ResourceType.TOPIC, "t"
@@ -121,7 +121,7 @@ def test_errors_name_the_policy(tmp_path: Path) -> None:
     assert not outcome.permitted
 
 
-def test_a_user_may_be_the_resource_of_its_own_question(tmp_path: Path) -> None:
+def test_cedar_request_may_have_the_same_user_as_principal_and_resource(tmp_path: Path) -> None:
     found = book(
         tmp_path, '@id("x") permit(principal, action, resource) when { resource == principal };'
     ).policies

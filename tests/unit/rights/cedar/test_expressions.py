@@ -18,7 +18,9 @@ from tests.unit.rights.cedar.policy_world import policy
         ('principal is User in Role::"r"', Constraint("User", ("Role", "r"))),
     ],
 )
-def test_constraints(tmp_path: Path, scope: str, expected: Constraint) -> None:
+def test_principal_constraint_is_read_from_a_policy_scope(
+    tmp_path: Path, scope: str, expected: Constraint
+) -> None:
     assert policy(tmp_path, f'@id("x") permit({scope}, action, resource);').principal == expected
 
 
@@ -31,12 +33,12 @@ def test_constraints(tmp_path: Path, scope: str, expected: Constraint) -> None:
         ('action in [Action::"Read", Action::"Write"]', {"Read", "Write"}),
     ],
 )
-def test_actions(tmp_path: Path, scope: str, expected: set[str] | None) -> None:
+def test_actions_are_read_from_a_policy_scope(tmp_path: Path, scope: str, expected: set[str] | None) -> None:
     actions = policy(tmp_path, f'@id("x") permit(principal, {scope}, resource);').actions
     assert expected == (None if actions is None else {name for _type, name in actions})
 
 
-def test_mentions(tmp_path: Path) -> None:
+def test_context_attributes_and_entities_are_read_from_policy_conditions(tmp_path: Path) -> None:
     found = policy(
         tmp_path,
         """@id("x") permit(principal in Group::"g", action, resource is Topic)
@@ -49,12 +51,12 @@ def test_mentions(tmp_path: Path) -> None:
     assert found.entities == {("Group", "g"), ("Role", "r"), ("Group", "h")}
 
 
-def test_the_context_as_a_whole_is_everything_in_it(tmp_path: Path) -> None:
+def test_policy_that_uses_the_entire_context_mentions_all_its_attributes(tmp_path: Path) -> None:
     text = '@id("x") permit(principal, action, resource) when { {a: context}.a.hour == 1 };'
     assert "*" in policy(tmp_path, text).mentions.context
 
 
-def test_keys_of_records_are_no_operators() -> None:
+def test_cedar_record_keys_are_not_mistaken_for_operators() -> None:
     record = {
         "Record": {"Var": {"Value": 1}, ".": {"Value": 2}, "__entity": {"Value": 3}, "has": {"Value": 4}}
     }
@@ -75,12 +77,14 @@ def test_keys_of_records_are_no_operators() -> None:
         ("unless { true }", False),
     ],
 )
-def test_unconditional(tmp_path: Path, conditions: str, expected: bool) -> None:
+def test_policy_is_unconditional_only_if_its_conditions_always_hold(
+    tmp_path: Path, conditions: str, expected: bool
+) -> None:
     found = policy(tmp_path, f'@id("x") permit(principal, action, resource) {conditions};')
     assert unconditional(found.json) is expected
 
 
-def test_a_permit_without_its_resource_reaches_as_far_as_its_scope(tmp_path: Path) -> None:
+def test_permit_stripped_of_its_resource_keeps_its_type_and_other_conditions(tmp_path: Path) -> None:
     text = """@id("x") permit(principal, action, resource == Topic::"t")
     when { resource.name == "t" } when { context.tls };"""
     found = without_resource(policy(tmp_path, text).json)
@@ -98,7 +102,7 @@ def test_a_permit_without_its_resource_reaches_as_far_as_its_scope(tmp_path: Pat
         ("resource is Topic", 'when { resource.name like "a*" }', False),
     ],
 )
-def test_a_forbid_without_its_resource_stays_only_if_it_covers_all(
+def test_forbid_stripped_of_its_resource_is_kept_only_if_it_covers_all_resources(
     tmp_path: Path, resource: str, condition: str, kept: bool
 ) -> None:
     text = f'@id("x") forbid(principal == User::"u", action, {resource}) {condition};'

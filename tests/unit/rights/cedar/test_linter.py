@@ -25,26 +25,26 @@ def findings(directory: Path, text: str, **known: tuple[str, ...]) -> list[Polic
         ('principal, action, resource == Topic::"t"', False),
     ],
 )
-def test_a_forbid_of_everything_is_refused(tmp_path: Path, scope: str, refused: bool) -> None:
+def test_policy_linter_refuses_a_forbid_of_everything(tmp_path: Path, scope: str, refused: bool) -> None:
     found = findings(tmp_path, f'@id("x") forbid({scope});')
     assert [finding.level for finding in found] == ["error"] * refused
 
 
-def test_every_action_by_name_is_every_action(tmp_path: Path) -> None:
+def test_policy_linter_refuses_a_forbid_that_lists_every_action_by_name(tmp_path: Path) -> None:
     every = sorted(f'Action::"{ACTIONS[item]}"' for valid in VALID_OPERATIONS.values() for item in valid)
     text = '@id("x") forbid(principal, action in [{}], resource);'
     assert [finding.level for finding in findings(tmp_path, text.format(", ".join(every)))] == ["error"]
     assert not findings(tmp_path, text.format(", ".join(item for item in every if "Read" not in item)))
 
 
-def test_a_condition_that_is_none_does_not_help(tmp_path: Path) -> None:
+def test_policy_linter_refuses_a_forbid_of_everything_with_a_trivial_condition(tmp_path: Path) -> None:
     scope = "principal, action, resource"
     assert findings(tmp_path, f'@id("x") forbid({scope}) when {{ true }};')
     assert not findings(tmp_path, f'@id("x") forbid({scope}) unless {{ context.tls }};')
     assert not findings(tmp_path, f'@id("x") permit({scope});')
 
 
-def test_a_permit_by_client_id_is_warned_about(tmp_path: Path) -> None:
+def test_policy_linter_warns_of_a_permit_by_client_id(tmp_path: Path) -> None:
     (found,) = findings(
         tmp_path, '@id("x") permit(principal, action, resource) when { context.client_id == "a" };'
     )
@@ -55,7 +55,7 @@ def test_a_permit_by_client_id_is_warned_about(tmp_path: Path) -> None:
     assert not findings(tmp_path, text)
 
 
-def test_unknown_ids_are_warned_about_where_ids_are_known(tmp_path: Path) -> None:
+def test_policy_linter_warns_of_unknown_entity_ids_when_ids_are_known(tmp_path: Path) -> None:
     text = """@id("x") permit(principal in Group::"g", action, resource) when { principal in Role::"r" };
     @id("y") permit(principal, action, resource == Cluster::"mine");"""
     assert [str(f).split(": ", 2)[2] for f in findings(tmp_path, text)] == ['Cluster::"mine" is not known']

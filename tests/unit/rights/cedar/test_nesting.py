@@ -49,7 +49,7 @@ def answer(condition: str) -> Verdict:
 
 @pytest.mark.parametrize("levels", [60, 1000, 20_000])
 @pytest.mark.parametrize("shape", DEEP)
-def test_deep_nesting_is_refused_with_its_line(shape: str, levels: int) -> None:
+def test_deeply_nested_cedar_policy_is_refused_with_its_line(shape: str, levels: int) -> None:
     with pytest.raises(PoliciesRefused) as refused:
         answer(DEEP[shape](levels))
     assert str(refused.value) == "a.cedar:3: nested deeper than 50 levels"
@@ -58,18 +58,18 @@ def test_deep_nesting_is_refused_with_its_line(shape: str, levels: int) -> None:
 @pytest.mark.parametrize(
     "shape", ["brackets", "if", "else if", "not in brackets", "minus in brackets", "sum"]
 )
-def test_what_people_nest_is_taken(shape: str) -> None:
+def test_ordinary_nesting_in_a_cedar_policy_is_accepted(shape: str) -> None:
     answer(DEEP[shape](20))
 
 
-def test_what_the_engine_would_not_read_again_is_refused_too() -> None:
+def test_cedar_policy_nested_too_deep_through_operators_is_refused() -> None:
     """Every bracket holds several operators, which the text alone does not count."""
     with pytest.raises(PoliciesRefused, match="nested deeper than 50 levels"):
         answer("(true || true && 1 == 1 && " * 45 + "true" + ")" * 45)
 
 
 @pytest.mark.nightly
-def test_five_thousand_alternatives() -> None:
+def test_cedar_condition_with_five_thousand_alternatives_is_evaluated_correctly() -> None:
     others = " || ".join(f'context.client_id == "{number}"' for number in range(5000))
     assert answer(others) is Verdict.NO_OPINION
     assert answer(f'{others} || context.client_id == "a"') is Verdict.ALLOW
@@ -77,7 +77,7 @@ def test_five_thousand_alternatives() -> None:
 
 @pytest.mark.parametrize("members", [10, 500])
 @pytest.mark.slow
-def test_long_chains_are_taken_and_mean_the_same(members: int) -> None:
+def test_long_cedar_operator_chains_are_accepted_and_keep_their_meaning(members: int) -> None:
     other, mine = 'context.client_id == "b"', 'context.client_id == "a"'
     assert answer(" || ".join([other] * members)) is Verdict.NO_OPINION
     assert answer(" || ".join([other] * members + [mine])) is Verdict.ALLOW
@@ -88,18 +88,18 @@ def test_long_chains_are_taken_and_mean_the_same(members: int) -> None:
     assert answer(" } unless { ".join([mine] + [other] * members + [mine])) is Verdict.NO_OPINION
 
 
-def test_a_list_of_many_is_no_nesting() -> None:
+def test_long_list_in_a_cedar_policy_does_not_count_as_nesting() -> None:
     users = ", ".join(f'User::"{number}"' for number in range(5000))
     assert answer(f'principal in [{users}, User::"alice"]') is Verdict.ALLOW
 
 
-def test_ordinary_policies_stay_as_they_are_written() -> None:
+def test_chain_rewriting_leaves_ordinary_cedar_policies_unchanged() -> None:
     for path in (Path(__file__).parents[4] / "config").rglob("*.cedar"):
         for statement in split_statements(path.read_text()):
             assert shallow(statement.text) == statement.text
 
 
-def test_few_clauses_stay_as_they_are() -> None:
+def test_cedar_policy_with_few_clauses_is_not_joined() -> None:
     policy = {"conditions": [{"kind": "when", "body": {"Value": True}}] * 3}
     assert joined(policy) is policy
 
@@ -135,7 +135,7 @@ def _flat(node: object) -> object:
 
 @settings(max_examples=examples(100))
 @given(TERMS)
-def test_the_engine_reads_the_same_expression(condition: str) -> None:
+def test_rewritten_cedar_chain_parses_to_an_equivalent_expression(condition: str) -> None:
     policy = POLICY.format(condition.replace("x ", "1 "))
     chain = " || ".join(["true"] * 20)  # so that it is not left as it is
     policy = policy.replace("when {", f"when {{ {chain} }} when {{")

@@ -19,7 +19,7 @@ def refusal(directory: Path, text: str) -> str:
     return str(caught.value)
 
 
-def test_an_empty_file_is_no_policies_but_no_file_is_a_problem(tmp_path: Path) -> None:
+def test_empty_policy_file_is_valid_but_a_directory_without_one_is_refused(tmp_path: Path) -> None:
     assert book(tmp_path, "// none yet\n").policies == {}
     (tmp_path / "a.cedar").unlink()
     with pytest.raises(PoliciesRefused, match=r"holds no \.cedar file"):
@@ -28,12 +28,14 @@ def test_an_empty_file_is_no_policies_but_no_file_is_a_problem(tmp_path: Path) -
         load_policies(tmp_path / "gone", load_schema())
 
 
-def test_other_files_are_left_alone(tmp_path: Path) -> None:
+def test_policy_loading_ignores_files_that_are_not_cedar_files(tmp_path: Path) -> None:
     write(tmp_path, "permit(", "notes.txt")
     assert list(book(tmp_path, FINE).policies) == ["fine"]
 
 
-def test_bounds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_policy_directory_limits_the_size_and_number_of_files(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(policies, "FILE_BYTES_MAX", 200)
     assert "larger than 200 bytes" in refusal(tmp_path, " " * 201)
     write(tmp_path, FINE.replace("fine", "other"), "b.cedar")
@@ -41,19 +43,19 @@ def test_bounds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert "more than 1 .cedar files" in refusal(tmp_path, FINE)
 
 
-def test_text_that_is_no_text(tmp_path: Path) -> None:
+def test_policy_file_that_is_not_utf_8_is_refused(tmp_path: Path) -> None:
     (tmp_path / "a.cedar").write_bytes(b"\xff")
     with pytest.raises(PoliciesRefused, match="line 1 is not UTF-8"):
         load_policies(tmp_path, load_schema())
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_a_byte_order_mark_is_no_policy(tmp_path: Path, encoding: str) -> None:
+def test_byte_order_mark_in_a_policy_file_is_ignored(tmp_path: Path, encoding: str) -> None:
     (tmp_path / "a.cedar").write_text(FINE, encoding=encoding)
     assert list(load_policies(tmp_path, load_schema()).policies) == ["fine"]
 
 
-def test_a_schema_that_the_engine_would_not_survive_is_refused(tmp_path: Path) -> None:
+def test_cedar_schema_that_would_crash_the_engine_is_refused(tmp_path: Path) -> None:
     schema = tmp_path / "own.cedarschema"
     for text, reason in (
         ("entity User =\n" + "{a:" * 5000 + "Long" + "}" * 5000 + ";", ":2: nested deeper than 50 levels"),
@@ -65,7 +67,7 @@ def test_a_schema_that_the_engine_would_not_survive_is_refused(tmp_path: Path) -
             load_schema(schema)
 
 
-def test_a_pipe_or_a_directory_is_no_file_of_policies(tmp_path: Path) -> None:
+def test_pipe_or_directory_is_refused_as_a_policy_file(tmp_path: Path) -> None:
     for make in (os.mkfifo, os.mkdir):
         directory = tmp_path / make.__name__
         directory.mkdir()
@@ -74,7 +76,7 @@ def test_a_pipe_or_a_directory_is_no_file_of_policies(tmp_path: Path) -> None:
             load_policies(directory, load_schema())
 
 
-def test_a_schema_of_ones_own(tmp_path: Path) -> None:
+def test_custom_cedar_schema_is_loaded_and_checked_against_the_broker(tmp_path: Path) -> None:
     schema = tmp_path / "own.cedarschema"
     schema.write_text(
         'entity User { name: String }; entity Topic { name: String }; action "Read" appliesTo '

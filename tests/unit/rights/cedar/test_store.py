@@ -33,7 +33,7 @@ def ids(policies: PolicyStore) -> list[str]:
     return sorted(policies.rules.book.policies)
 
 
-async def test_a_change_a_new_file_and_a_removal_come_into_force(tmp_path: Path) -> None:
+async def test_changed_added_and_removed_policy_files_take_effect(tmp_path: Path) -> None:
     told = Told()
     write(tmp_path, PERMIT.format("one"))
     policies = store(tmp_path, told)
@@ -55,7 +55,7 @@ async def test_a_change_a_new_file_and_a_removal_come_into_force(tmp_path: Path)
     assert told.failed == 0
 
 
-def test_the_stamp_covers_the_hour_where_policies_ask_for_it(tmp_path: Path) -> None:
+def test_policy_stamp_includes_the_hour_if_policies_depend_on_time(tmp_path: Path) -> None:
     clock = Standing(1)
     for name, condition, timed in (
         ("tls", "context.tls", False),
@@ -80,7 +80,7 @@ def test_the_stamp_covers_the_hour_where_policies_ask_for_it(tmp_path: Path) -> 
         f'@id("x") permit(principal, action, resource) when {{ {"(" * 1000}true{")" * 1000} }};',
     ],
 )
-async def test_what_is_refused_leaves_the_policies_from_before(
+async def test_refused_policy_change_keeps_the_previous_policies(
     tmp_path: Path, broken: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     told = Told()
@@ -97,7 +97,7 @@ async def test_what_is_refused_leaves_the_policies_from_before(
     assert ids(policies) == ["two"]
 
 
-async def test_a_change_that_fails_in_another_way_counts_as_refused(
+async def test_unexpected_error_in_a_policy_reload_counts_as_a_refusal(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     told = Told()
@@ -113,7 +113,7 @@ async def test_a_change_that_fails_in_another_way_counts_as_refused(
     assert (ids(policies), told.failed) == (["one"], 1)
 
 
-async def test_a_directory_that_goes_away_drops_no_policy(tmp_path: Path) -> None:
+async def test_vanished_policy_directory_keeps_the_previous_policies(tmp_path: Path) -> None:
     told = Told()
     directory = tmp_path / "policies"
     path = write(directory, PERMIT.format("one"))
@@ -125,19 +125,19 @@ async def test_a_directory_that_goes_away_drops_no_policy(tmp_path: Path) -> Non
     assert told.failed == 1
 
 
-def test_at_the_start_a_refusal_is_raised(tmp_path: Path) -> None:
+def test_invalid_policies_raise_an_error_at_start(tmp_path: Path) -> None:
     write(tmp_path, '@id("x") forbid(principal, action, resource);')
     with pytest.raises(PoliciesRefused, match="unconditional forbid"):
         store(tmp_path, Told())
 
 
-def test_warnings_are_logged(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_policy_warnings_are_logged(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     write(tmp_path, '@id("x") permit(principal in Role::"unknown", action, resource);')
     store(tmp_path, Told())
     assert 'Role::"unknown" is not known' in caplog.text
 
 
-async def test_the_schema_is_followed_too(tmp_path: Path) -> None:
+async def test_changed_cedar_schema_file_is_reloaded(tmp_path: Path) -> None:
     schema = tmp_path / "own.cedarschema"
     declared = 'entity User, Topic, Role; action "Read" appliesTo {{ principal: User, resource: {} }};'
     schema.write_text(declared.format("Topic"))

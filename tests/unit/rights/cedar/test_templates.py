@@ -23,7 +23,7 @@ READ, WRITE, ALTER = Operation.READ, Operation.WRITE, Operation.ALTER
 TOPIC, GROUP, CLUSTER = ResourceType.TOPIC, ResourceType.GROUP, ResourceType.CLUSTER
 
 
-def test_the_linter_has_nothing_to_say() -> None:
+def test_shipped_policy_templates_have_no_linter_findings() -> None:
     found = load_policies(TEMPLATES, load_schema()).policies.values()
     assert len(found) >= 10
     assert not lint(found, {"Role": ("admin", "producer", "consumer")})
@@ -48,7 +48,7 @@ def test_the_linter_has_nothing_to_say() -> None:
         ("none", ("payments",), {}, (WRITE, TOPIC, "payments.in"), 0, ALLOW),
     ],
 )
-def test_they_do_what_they_say(
+def test_shipped_policy_templates_decide_as_documented(
     role: str,
     groups: tuple[str, ...],
     facts: dict[str, object],

@@ -15,7 +15,7 @@ TYPES = ("User", "Role", "Group", "Token", "Topic", "ConsumerGroup", "Cluster", 
 PAIRS = [(operation, kind) for operation in ACTIONS for kind in RESOURCES]
 
 
-def test_every_type_and_attribute_is_declared() -> None:
+def test_cedar_schema_declares_every_type_and_attribute() -> None:
     text = schema_text()
     for name in TYPES:
         assert f"entity {name}" in text
@@ -29,7 +29,7 @@ def test_every_resource_type_with_operations_has_an_entity_type() -> None:
 
 
 @pytest.mark.parametrize(("operation", "kind"), PAIRS, ids=lambda value: value.name)
-def test_the_schema_allows_what_can_be_asked(
+def test_cedar_schema_allows_every_request_that_the_broker_can_make(
     tmp_path: Path, operation: Operation, kind: ResourceType
 ) -> None:
     scope = f'principal, action == Action::"{ACTIONS[operation]}", resource is {RESOURCES[kind]}'
