@@ -119,7 +119,7 @@ class Conformance:
         subject.refused(KeyRefused, lambda: provider.destroy(provider.current_id("")))
         assert provider.unwrap(provider.wrap("", PLAIN, CONTEXT), CONTEXT) == PLAIN
 
-    def test_rotation_keeps_the_old_key_and_wraps_with_the_new_one(self, subject: Subject) -> None:
+    def test_kek_rotation_keeps_the_old_key_and_wraps_with_the_new_one(self, subject: Subject) -> None:
         provider = subject.provider
         old_id, old = provider.current_id(""), provider.wrap("", PLAIN, CONTEXT)
         made = provider.rotate("")

@@ -63,7 +63,7 @@ def test_responses_advertise_the_address_of_the_listener_that_was_asked(
         assert (node.host, node.port) == expected
 
 
-def test_all_listeners_serve_one_log(broker: ShippedBroker) -> None:
+def test_records_produced_on_one_listener_are_readable_on_all_others(broker: ShippedBroker) -> None:
     with (
         Client(connection(broker, "inside")) as inside,
         Client(connection(broker, "outside")) as outside,

@@ -89,7 +89,9 @@ def test_audit_counts_every_allowed_use_in_per_minute_totals(own_directory: Path
     assert all(use["client_id"] == "wire" and use["engine"] == "acl" and use["rule"] for use in uses)
 
 
-def test_every_use_of_super_user_rights_is_recorded_with_the_key_that_gave_them(own_directory: Path) -> None:
+def test_every_use_of_super_user_rights_is_audited_with_the_setting_that_granted_them(
+    own_directory: Path,
+) -> None:
     with ShippedBroker(own_directory, extra={"audit": {"allowed": "each"}}) as broker:
         load(broker, 3)
         produced = wait_for(

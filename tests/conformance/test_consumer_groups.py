@@ -114,7 +114,7 @@ def test_invalid_consumer_group_joins_are_refused(either):
     assert member.join() == E.GROUP_ID_NOT_FOUND
 
 
-def test_an_empty_group_changes_its_type_and_keeps_its_offsets(either):
+def test_empty_group_can_change_its_protocol_type_and_keeps_its_offsets(either):
     name, member = first_member(either)
     assert classic_join(either, name, protocol_type="connect").error_code == E.INCONSISTENT_GROUP_PROTOCOL
     assert member.commit(*member.assigned, 0, member.epoch) == member.beat(member_epoch=-1) == 0

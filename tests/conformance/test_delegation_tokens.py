@@ -130,7 +130,9 @@ def test_withdrawing_a_delegation_token_closes_its_live_connections(
         pass
 
 
-def test_a_later_user_of_the_same_name_does_not_inherit_tokens(plain: Connection, admin: Client) -> None:
+def test_recreated_user_does_not_inherit_the_delegation_tokens_of_its_namesake(
+    plain: Connection, admin: Client
+) -> None:
     account = admin.create_user()
     with Client(plain.as_user(account)) as client:
         token = made(client)

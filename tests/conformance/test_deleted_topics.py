@@ -335,7 +335,7 @@ def test_deleted_topics_of_a_namespace_are_restorable_count_for_its_quota_and_go
 @pytest.mark.nightly
 @pytest.mark.cluster
 @pytest.mark.timeout(300)
-def test_a_cluster_restores_purges_and_shreds_after_its_controller_is_lost(tmp_path):
+def test_cluster_restores_purges_and_shreds_deleted_topics_after_losing_its_controller(tmp_path):
     with ShippedCluster(tmp_path, settings=GRACE, extra=ENCRYPTED) as cluster:
         cluster.add(4, settings={"delete.topic.grace.ms": 4000})
         cluster.start(4)

@@ -364,7 +364,7 @@ def test_cluster_wide_authorized_operations_need_describe(nobody: Client, module
     assert module_admin.call(ApiKey.DESCRIBE_CLUSTER, 1, request).cluster_authorized_operations > 0
 
 
-def test_returned_settings_of_a_new_topic_need_describe_configs(
+def test_create_topics_returns_the_new_topics_settings_only_with_describe_configs(
     module_admin: Client, plain: Connection
 ) -> None:
     account = module_admin.create_user()

@@ -283,7 +283,7 @@ def test_answers_accepted_before_a_malformed_frame_are_still_sent(admin: Client)
         admin.receive_frame()
 
 
-def test_requests_for_unknown_names_do_not_accumulate_memory(admin: Client) -> None:
+def test_metadata_requests_for_unknown_names_create_no_topics(admin: Client) -> None:
     """Metadata of a thousand names that do not exist leaves the table of topics as it was."""
     names = [fresh("none") for _ in range(1000)]
     assert {topic.error_code for topic in admin.metadata(*names).topics} == {E.UNKNOWN_TOPIC_OR_PARTITION}

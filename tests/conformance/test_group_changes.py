@@ -104,7 +104,7 @@ def test_share_group_assigns_many_added_partitions_over_several_heartbeats(admin
 
 
 @pytest.mark.parametrize("first", [first_member, first_thread])
-def test_a_static_member_returns_under_its_member_id(admin, first):
+def test_static_group_member_can_rejoin_under_its_old_member_id(admin, first):
     _, member = first(admin, instance_id="i")
     had, epoch = member.partitions, member.epoch
     for _ in range(2):

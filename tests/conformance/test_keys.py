@@ -167,7 +167,7 @@ class TestReencryption:
 class TestShredding:
     """Erasure, and its certificate."""
 
-    def test_a_shredded_topic_is_gone_and_the_certificate_says_so(
+    def test_shredding_deletes_the_topic_and_issues_a_certificate(
         self, broker: ShippedBroker, admin: Client, keys: KeysCommand, topic: str
     ) -> None:
         keeper = admin.create_topic(partitions=2)
@@ -200,7 +200,7 @@ class TestShredding:
             assert client.values(keeper) == [b"kept"]
         (keys.place / "c.json").unlink()
 
-    def test_shredding_empties_the_memory_of_the_newest_batches(
+    def test_shredding_clears_the_in_memory_cache_of_the_newest_batches(
         self, broker: ShippedBroker, admin: Client, keys: KeysCommand
     ) -> None:
         def held() -> float:

@@ -34,7 +34,9 @@ def admin(broker):
         yield made
 
 
-def test_shredding_hands_out_every_certificate_and_names_dead_letter_topics(broker, client, admin, tmp_path):
+def test_shred_command_outputs_every_certificate_and_names_dead_letter_topics(
+    broker, client, admin, tmp_path
+):
     name = fresh()
     admin.create_topic(name, partitions=1, settings={"encryption.enabled": "false"})
     client.produced(name, b"plain")

@@ -141,7 +141,7 @@ def test_group_member_continues_after_a_broker_restart(own: ShippedBroker) -> No
 # -- stopping ------------------------------------------------------------------------------------------------
 
 
-def test_sigterm_finishes_what_is_in_flight_and_exits_0(own: ShippedBroker) -> None:
+def test_sigterm_finishes_requests_in_flight_and_exits_0(own: ShippedBroker) -> None:
     """What was acknowledged is there; what was not was never answered."""
     with connect(own) as client:
         topic = client.create_topic()
@@ -427,7 +427,7 @@ def test_ready_line_reports_the_bound_addresses(own_directory: Path) -> None:
         assert process.wait(20) == 0
 
 
-def test_files_of_two_data_directories_are_not_mixed(own_directory: Path) -> None:
+def test_start_is_refused_when_the_identity_file_belongs_to_another_cluster(own_directory: Path) -> None:
     """The identity, the metadata and the ready line name one cluster; a foreign identity is refused."""
     with ShippedBroker(own_directory / "one") as broker:
         identity_path = broker.data / "identity.json"

@@ -196,7 +196,7 @@ def test_new_entry_in_the_certificate_deny_list_file_ends_live_connections(
 
 
 @pytest.mark.parametrize("how", ["revoked", "denied"])
-def test_a_token_ends_with_the_certificate_it_was_made_with(
+def test_token_ends_with_the_client_certificate_that_it_was_created_with(
     broker: ShippedBroker, mtls: Connection, authority: ClientAuthority, denied: Path, how: str
 ) -> None:
     """A token of another certificate of the same name stays."""

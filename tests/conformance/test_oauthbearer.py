@@ -265,7 +265,7 @@ def logged(broker: ShippedBroker, *texts: str) -> bool:
     return any(all(text in line for text in texts) for line in broker.log.read_text().splitlines())
 
 
-def test_an_issuer_whose_certificate_is_not_trusted_gives_no_keys(
+def test_keys_are_not_fetched_from_an_issuer_with_an_untrusted_certificate(
     tmp_path: Path, issuer: ScriptedIssuer
 ) -> None:
     from tests.shipped.pki import make_pki
@@ -276,7 +276,7 @@ def test_an_issuer_whose_certificate_is_not_trusted_gives_no_keys(
         eventually(lambda: "CERTIFICATE_VERIFY_FAILED" in broker.tail())
 
 
-def test_taking_an_issuer_out_of_its_file_ends_its_connections(
+def test_removing_an_issuer_from_the_issuers_file_ends_its_users_connections(
     tmp_path: Path, issuer: ScriptedIssuer
 ) -> None:
     path = tmp_path / "issuers.yaml"
@@ -311,7 +311,7 @@ GOOD_ISSUER = {"issuer": "https://a.example", "audiences": ["x"]}
 
 @pytest.mark.parametrize("where", ["listener", "admin", "both"])
 @pytest.mark.nightly_variants
-def test_beside_client_certificates_an_issuer_needs_a_prefix(
+def test_oidc_issuer_needs_a_name_prefix_when_client_certificates_are_also_used(
     tmp_path: Path, issuer: ScriptedIssuer, where: str
 ) -> None:
     """CN=alice of an authority and alice of an issuer are not one person, wherever certificates are shown."""

@@ -75,7 +75,7 @@ def test_jwt_groups_get_the_roles_that_the_issuer_maps_them_to(
     assert answers == {"writers": 0, "readers": denied, "producer": denied, "kc-writers": denied}
 
 
-def test_bearer_tokens_are_logins_of_the_admin_api(broker: ShippedBroker, issuer: ScriptedIssuer) -> None:
+def test_admin_api_accepts_jwt_bearer_tokens(broker: ShippedBroker, issuer: ScriptedIssuer) -> None:
     web = web_of(broker)
     path = "/v1/revocations"
     assert web.with_token(issuer.token(groups=["platform"])).get(path).status == 200
@@ -114,7 +114,7 @@ def test_single_jwt_can_be_revoked_by_its_id(broker: ShippedBroker, issuer: Scri
     login(broker, good).close()
 
 
-def test_all_older_tokens_of_a_subject_are_revoked_at_once(
+def test_revoking_a_jwt_subject_revokes_all_its_older_tokens_at_once(
     broker: ShippedBroker, issuer: ScriptedIssuer
 ) -> None:
     now = int(time.time())

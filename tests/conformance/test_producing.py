@@ -55,7 +55,7 @@ def test_produce_with_invalid_acks_is_refused(admin: Client, topic: str, acks: i
     assert admin.values(topic) == []
 
 
-def test_a_topic_definition_copied_from_a_cluster_takes_records(admin: Client) -> None:
+def test_topic_with_more_min_insync_replicas_than_replicas_accepts_records(admin: Client) -> None:
     """More replicas than are assigned cannot be asked for; the setting is told as it was given."""
     topic = admin.create_topic(min_insync_replicas="2")
     assert code(admin, topic, batch(b"v")) is E.NONE
@@ -245,7 +245,7 @@ def test_batches_are_stored_with_the_codec_that_the_producer_used(
 
 
 @pytest.mark.parametrize("target", ["gzip", "snappy", "lz4", "zstd", "uncompressed"])
-def test_a_topic_with_a_codec_of_its_own_recompresses(admin: Client, target: str) -> None:
+def test_topic_with_its_own_compression_type_recompresses_batches(admin: Client, target: str) -> None:
     topic = admin.create_topic(compression_type=target)
     values = [b"value %d" % index for index in range(100)]
     expected = CODECS.get(target, NONE)

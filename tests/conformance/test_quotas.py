@@ -255,7 +255,7 @@ def test_topic_names_must_follow_the_configured_naming_policy(admin: Client, nam
 
 
 @pytest.mark.parametrize("codec", [0, 3], ids=["plain", "lz4"])
-def test_records_over_a_limit_are_refused_by_index(admin: Client, codec: int) -> None:
+def test_records_over_a_limit_are_refused_with_their_index_in_the_batch(admin: Client, codec: int) -> None:
     topic = admin.create_topic()
     keys = [b"12345678", b"123456789", None]
     entry = admin.produce(topic, batch(b"a", b"b", b"c", keys=keys, codec=codec))

@@ -46,7 +46,7 @@ def test_standard_producer_fails_at_once_on_an_illegal_topic_name(plain: Connect
 
 @pytest.mark.parametrize("size", [3, 200], ids=["looked at on the loop", "opened in a worker"])
 @pytest.mark.parametrize("codec", ["uncompressed", "zstd"])
-def test_every_record_is_held_to_the_age_a_topic_allows(admin: Client, size: int, codec: str) -> None:
+def test_timestamp_age_limit_of_a_topic_applies_to_every_record(admin: Client, size: int, codec: str) -> None:
     """The header has the first and the largest timestamp only; the old record is in the middle."""
     topic = admin.create_topic(message_timestamp_before_max_ms=str(MINUTE_MS))
     times = [now_ms()] * size

@@ -109,7 +109,7 @@ def test_session_list_shows_the_principal_mechanism_and_credential(
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_killed_session_is_over_within_a_second(
+def test_killed_session_is_disconnected_within_a_second(
     api: AdminApi, broker: ShippedBroker, admin: Client, user: Account, kind: str
 ) -> None:
     topic = admin.create_topic()

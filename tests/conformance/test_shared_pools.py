@@ -64,7 +64,7 @@ def test_millions_of_records_in_a_small_batch_are_refused(admin, greedy):
 
 
 @pytest.mark.skipif(not Path("/proc/thread-self/children").exists(), reason="finds the worker in /proc")
-def test_batches_that_occupy_a_worker_hold_up_nobody_else(broker, admin, greedy, held):
+def test_batches_that_occupy_a_worker_do_not_delay_other_users(broker, admin, greedy, held):
     """The worker is stopped, so that its job lasts as long as the test needs."""
     topic, clients = admin.create_topic(), [held.enter_context(Client(greedy)) for _ in range(8)]
     assert clients[0].produce(topic, many_records(100)).error_code == 0
@@ -129,7 +129,7 @@ def test_one_user_cannot_take_all_fetch_sessions(admin, greedy):
 
 @pytest.mark.nightly
 @pytest.mark.skipif(not compiled(), reason="the checks in Python refuse such a batch")
-def test_a_topic_that_is_slow_to_compact_holds_up_no_other(broker, admin, greedy):
+def test_slow_compaction_of_one_topic_does_not_delay_other_topics(broker, admin, greedy):
     settings = {"cleanup.policy": "compact", "segment.ms": "1", "min.cleanable.dirty.ratio": "0"}
     slow, other = admin.create_topic(**settings), admin.create_topic(**settings)
     with Client(greedy) as client:

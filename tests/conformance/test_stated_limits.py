@@ -287,7 +287,7 @@ FOLLOWED: dict[str, Callable[[int], tuple[str, str, dict[str, Any]]]] = {
 @pytest.mark.parametrize("what", FOLLOWED)
 @pytest.mark.nightly_variants
 @pytest.mark.slow
-def test_a_file_past_a_limit_is_named_with_its_setting(tmp_path: Path, what: str) -> None:
+def test_file_over_a_size_limit_is_reported_with_the_setting_that_names_it(tmp_path: Path, what: str) -> None:
     most = value_of(ROWS[what])
     section, key, content = FOLLOWED[what](most + 1)
     path = tmp_path / "followed.yaml"

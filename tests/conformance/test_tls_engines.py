@@ -122,7 +122,7 @@ def test_tls_sessions_are_resumed_only_with_tls_1_2(broker, version, engine, res
     assert handshakes(broker, "sasl_ssl")[engine] == before + 2
 
 
-def test_a_client_certificate_with_a_key_that_rustls_lacks_gets_in(broker, tmp_path):
+def test_client_certificate_with_a_key_type_that_rustls_lacks_can_log_in(broker, tmp_path):
     shown = ClientFiles(*ROOT.issue(key=ec.generate_private_key(ec.SECP521R1())).write(tmp_path, "client"))
     context = client()
     context.load_cert_chain(shown.certificate, shown.key)

@@ -298,7 +298,7 @@ class TestClients:
         self.restore(world, world.clients.issue("old"))
 
     @pytest.mark.slow
-    def test_session_ends_with_the_ca_that_issued_its_client_certificate(self, world: World) -> None:
+    def test_session_ends_when_the_ca_of_its_client_certificate_expires(self, world: World) -> None:
         brief = Authority("brief", seconds=3.0)
         client = brief.issue("outlives")
         world.trust(world.clients, world.others, brief)

@@ -279,7 +279,7 @@ def test_transaction_state_is_encrypted_survives_a_kill_and_expires(own_director
             until(lambda: done.described().error_code == E.TRANSACTIONAL_ID_NOT_FOUND)
 
 
-def test_large_encrypted_batches_of_a_coordinator_are_loaded_again(own_directory):
+def test_large_encrypted_coordinator_batches_are_reloaded_after_a_restart(own_directory):
     with ShippedBroker(own_directory, extra={"storage": encryption()}) as broker:
         with Client(broker.connection()) as client:
             topic = client.create_topic()

@@ -141,7 +141,9 @@ def test_metadata_finds_a_topic_by_its_id(
 
 
 @pytest.mark.parametrize("version", [10, 11])
-def test_metadata_without_a_name_needs_version_12(admin: Client, names: Names, version: int) -> None:
+def test_metadata_request_by_topic_id_without_a_name_needs_version_12(
+    admin: Client, names: Names, version: int
+) -> None:
     asked = m.MetadataRequest.MetadataRequestTopic(name=None, topic_id=names.topic_id)
     (topic,) = admin.call(ApiKey.METADATA, version, m.MetadataRequest(topics=[asked])).topics
     assert (topic.error_code, topic.name) == (ErrorCode.INVALID_REQUEST, "")
@@ -201,7 +203,7 @@ def stranger(plain: Connection) -> Iterator[Client]:
 
 
 @pytest.mark.parametrize("version", [6, 9, 32767])
-def test_too_new_api_versions_is_answered_in_version_0(
+def test_too_new_api_versions_request_is_answered_in_version_0(
     stranger: Client, plain: Connection, version: int
 ) -> None:
     stranger.send_raw(_header(ApiKey.API_VERSIONS, version)[:-2] + b"\xff" * 32)
@@ -234,7 +236,7 @@ def test_client_that_expects_another_broker_gets_an_error(admin: Client, strange
         assert stranger.call(ApiKey.API_VERSIONS, 5, request).error_code == code
 
 
-def test_a_nonsense_software_name_is_refused_and_the_connection_goes_on(stranger: Client) -> None:
+def test_invalid_client_software_name_is_refused_but_the_connection_stays_open(stranger: Client) -> None:
     request = m.ApiVersionsRequest(client_software_name="no spaces", client_software_version="1")
     assert stranger.call(ApiKey.API_VERSIONS, 3, request).error_code == ErrorCode.INVALID_REQUEST
     assert stranger.call(ApiKey.API_VERSIONS, 0, m.ApiVersionsRequest()).error_code == 0

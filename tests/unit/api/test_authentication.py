@@ -158,7 +158,7 @@ async def test_refused_raw_sasl_token_raises_a_protocol_error_instead_of_a_respo
     assert world.heard.events == [("no", NAME)]
 
 
-async def test_an_unknown_mechanism_ends_the_connection_after_its_answer() -> None:
+async def test_unknown_sasl_mechanism_closes_the_connection_after_the_response() -> None:
     world = World()
     answer = await world.handshake("GSSAPI")
     assert (answer.error_code, answer.mechanisms) == (E.UNSUPPORTED_SASL_MECHANISM, [NAME])

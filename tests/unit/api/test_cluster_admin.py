@@ -151,7 +151,7 @@ async def test_single_node_lists_no_ongoing_reassignment(world: World) -> None:
 
 
 @pytest.mark.parametrize("version", [0, 2, 3, 5])
-async def test_every_producer_gets_its_own_id(world: World, version: int) -> None:
+async def test_init_producer_id_gives_every_producer_its_own_id(world: World, version: int) -> None:
     request = m.InitProducerIdRequest(transactional_id=None)
     answers = [await world.call(ApiKey.INIT_PRODUCER_ID, version, request) for _ in range(3)]
     assert [answer.error_code for answer in answers] == [0, 0, 0]
@@ -304,7 +304,7 @@ DENIED: list[tuple[ApiKey, int, Any, int]] = [
 @pytest.mark.parametrize(
     ("key", "version", "request_", "code"), DENIED, ids=[case[0].name for case in DENIED]
 )
-async def test_an_existing_name_and_a_missing_one_are_denied_alike(
+async def test_cluster_admin_apis_deny_existing_and_missing_names_alike(
     world: World, key: ApiKey, version: int, request_: Any, code: int
 ) -> None:
     before = repr(await world.call(key, version, request_, user="ann", deny_all=True))

@@ -132,7 +132,7 @@ async def test_reassignment_keeps_the_replication_factor_on_request(node):
         assert await reassign(node, target, allow_replication_factor_change=False) == [code]
 
 
-async def test_fenced_brokers_are_listed_on_request(node):
+async def test_describe_cluster_lists_fenced_brokers_on_request(node):
     await node.fence(2)
     for asked, more in ((False, {}), (True, {2: True})):
         answer = await node.call(
@@ -184,7 +184,7 @@ async def test_long_admin_lists_are_processed_in_slices_and_wait_for_a_quorum_on
     assert [len(command.targets) for command in tried] == [3]
 
 
-async def test_only_an_unclean_election_takes_a_replica_that_is_not_synced(node):
+async def test_only_an_unclean_election_makes_an_out_of_sync_replica_leader(node):
     await node.placed((2,))
     await reassign(node, [3, 2])
     await node.fence(2)

@@ -127,7 +127,7 @@ async def test_a_consumer_is_sent_to_a_follower_in_its_rack_that_has_its_offset(
     assert (await served.fetch(2, rack_id="b")).records
 
 
-async def test_only_the_leader_serves_what_a_follower_may_have_left_to_the_bucket(served):
+async def test_only_the_leader_serves_offsets_that_a_follower_may_have_only_in_remote_storage(served):
     served.copy.commit()
     served.copy.ends = {2: 3}
     served.copy.remote = remote = SimpleNamespace(two_tiers=True, start=0, end=2, log=object())
@@ -207,7 +207,7 @@ async def test_missing_batch_is_assumed_stuck_at_the_former_leader_only_just_aft
     assert await codes_of(served, 2) == [E.OUT_OF_ORDER_SEQUENCE_NUMBER]
 
 
-async def test_a_first_batch_that_never_returns_does_not_stop_its_producer(served):
+async def test_producer_continues_although_its_refused_first_batch_is_never_resent(served):
     served.copy.leads = False
     for batch in (numbered(0), None, memoryview(bytes(100))):
         assert (await served.produce(batch)).error_code == E.NOT_LEADER_OR_FOLLOWER
@@ -216,12 +216,12 @@ async def test_a_first_batch_that_never_returns_does_not_stop_its_producer(serve
     assert codes == [E.NOT_LEADER_OR_FOLLOWER, 0]
 
 
-async def test_a_first_batch_that_hangs_at_the_former_leader_is_not_overtaken(served):
+async def test_first_batch_stuck_at_the_former_leader_is_not_overtaken_by_later_ones(served):
     found = [(await served.produce(numbered(number))).base_offset for number in (2, 3, 1, 2, 0, 1, 2)]
     assert found == [-1, -1, -1, -1, 3, 4, 5]
 
 
-async def test_a_producer_whose_state_has_expired_goes_on_with_its_first_retry(served):
+async def test_producer_with_expired_state_is_accepted_on_its_first_retry(served):
     assert [(await served.produce(numbered(number))).base_offset for number in (7, 8, 7, 8)] == [-1, -1, 3, 4]
 
 
@@ -230,7 +230,7 @@ async def test_an_unknown_producer_that_does_not_retry_is_not_refused_for_long(s
     assert [(await served.produce(numbered(number))).base_offset for number in (7, 8)] == [-1, 3]
 
 
-async def test_too_many_unknown_producers_do_not_keep_each_other_out(served, monkeypatch):
+async def test_too_many_unknown_producers_do_not_lock_each_other_out(served, monkeypatch):
     monkeypatch.setattr("rivven.api.sequence_gaps.REMEMBERED", 1)
     batches = numbered(7), batch_of(b"x", producer_id=1, producer_epoch=0, base_sequence=7), numbered(7)
     assert [(await served.produce(batch)).base_offset for batch in batches] == [-1, 3, 4]

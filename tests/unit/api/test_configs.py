@@ -200,7 +200,7 @@ async def test_alter_configs_with_validate_only_changes_nothing(world: World, ke
     assert not world.metadata.image.topics["orders"].configs
 
 
-async def test_librdkafka_reads_modifies_and_writes_back_all_settings(world: World) -> None:
+async def test_config_read_modify_write_as_librdkafka_does_it_is_accepted(world: World) -> None:
     await world.topic("orders", retention_ms="5000")
     found = await entries(world, TOPIC, "orders", 1)
     settings = {name.replace(".", "_"): entry.value for name, entry in found.items()}

@@ -48,7 +48,7 @@ async def describe(world: World, *users: str, user: str = "admin") -> Any:
     return await world.call(DESCRIBE, 0, request, user=user)
 
 
-async def test_a_user_can_log_in_as_soon_as_the_creation_is_answered(world: World) -> None:
+async def test_scram_user_can_log_in_as_soon_as_its_creation_is_answered(world: World) -> None:
     assert await alter(world, [upsertion("ann"), upsertion("ann", 2, 8192), upsertion("bob")]) == {
         "ann": 0,
         "bob": 0,

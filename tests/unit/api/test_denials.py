@@ -90,7 +90,7 @@ def test_denials_of_a_tenant_with_many_users_leave_room_for_other_tenants(denial
     assert names(denials) == ["billing"] and 0 < len(names(denials, realm="acme/prod")) < 60
 
 
-def test_old_denials_and_those_of_a_deleted_realm_are_forgotten(denials, clock):
+def test_denial_log_drops_old_denials_and_those_of_a_deleted_namespace(denials, clock):
     deny(denials, name="old")
     clock.ms += module.KEPT_SECONDS * 1000 + 1
     deny(denials, name="new")
@@ -101,7 +101,7 @@ def test_old_denials_and_those_of_a_deleted_realm_are_forgotten(denials, clock):
     assert names(denials) == ["new"] and names(denials, realm="acme/prod") == []
 
 
-def test_a_denial_reaches_another_node_without_secrets(denials):
+def test_denial_is_passed_to_another_node_without_secrets(denials):
     token = "rvn_" + "a" * 16 + "b2" * 20
     for name in token, "x" * 1_000 + token, "\udcff":
         deny(denials, name=name, client_id=name, groups=("staff",), scope=("topic:a:list",))

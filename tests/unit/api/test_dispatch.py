@@ -132,7 +132,7 @@ async def test_api_versions_request_of_a_too_new_version_is_answered_in_version_
     assert [(key.api_key, key.min_version) for key in response.api_keys] == [(18, 0)]
 
 
-async def test_a_denied_whole_request_never_reaches_its_handler() -> None:
+async def test_request_denied_as_a_whole_never_reaches_its_handler() -> None:
     made, observer = dispatch(heartbeat_row(never), DenyAll())
     call = made.accept(session(), frame(ApiKey.HEARTBEAT, 4, m.HeartbeatRequest(group_id="g")))
     _, response = decode(ApiKey.HEARTBEAT, 4, made.encode(call, await made.perform(call)))
@@ -168,7 +168,7 @@ async def test_known_handler_failure_becomes_the_apis_error_response() -> None:
     assert not observer.failures
 
 
-async def test_an_unexpected_error_is_logged_once_and_answered_without_detail(caplog) -> None:
+async def test_unexpected_handler_error_is_logged_once_and_answered_without_detail(caplog) -> None:
     async def handler(context, request):
         raise RuntimeError("secret detail")
 

@@ -81,7 +81,9 @@ async def test_new_join_group_versions_require_a_rejoin_with_the_assigned_member
 
 
 @pytest.mark.parametrize(("version", "name"), [(0, ""), (6, ""), (7, None), (9, None)])
-async def test_a_refused_join_names_no_protocol(world: Coordination, version: int, name: str | None) -> None:
+async def test_refused_join_group_response_names_no_protocol(
+    world: Coordination, version: int, name: str | None
+) -> None:
     answer = await world.join(version, session_timeout_ms=1)
     assert (answer.error_code, answer.protocol_name) == (ErrorCode.INVALID_SESSION_TIMEOUT, name)
 
@@ -167,7 +169,7 @@ async def test_group_apis_refuse_an_empty_group_id(world: Coordination) -> None:
         assert (await world.call(version, request)).error_code == ErrorCode.INVALID_GROUP_ID
 
 
-async def test_members_need_read_on_the_group(world: Coordination) -> None:
+async def test_group_members_need_read_on_the_group(world: Coordination) -> None:
     world.allow("bob", Operation.DESCRIBE, ResourceType.GROUP, "g")
     for request, version in (
         (m.JoinGroupRequest(group_id="g"), 9),
@@ -251,7 +253,7 @@ async def test_list_groups_filters_by_state_and_type(world: Coordination) -> Non
     assert await listed(5, types_filter=["consumer"]) == []
 
 
-async def test_list_groups_hides_what_one_may_not_describe(world: Coordination) -> None:
+async def test_list_groups_hides_groups_that_the_user_may_not_describe(world: Coordination) -> None:
     for name in ("mine", "theirs"):
         await world.commit(name, ("t", 0, 1))
     world.allow("bob", Operation.DESCRIBE, ResourceType.GROUP, "mine")

@@ -38,7 +38,9 @@ def pause_wherever_possible() -> None:
     Scheduler(seconds=0).begin()
 
 
-async def test_listing_of_a_coordinator_asks_one_shard_per_turn(tasks: Tasks, monkeypatch: Any) -> None:
+async def test_coordinator_listing_reads_one_shard_per_event_loop_turn(
+    tasks: Tasks, monkeypatch: Any
+) -> None:
     coordinator = (await Coordination(tasks).start()).coordinator
     asked = counting(monkeypatch, GroupMachine, "group_ids")
     pause_wherever_possible()
@@ -76,7 +78,7 @@ async def test_deletion_of_many_acls_builds_its_answer_in_slices(world: World, m
     assert built() == len(rules)
 
 
-async def test_streams_members_get_the_list_of_many_hosts_one_per_turn(monkeypatch: Any) -> None:
+async def test_large_streams_host_lists_are_sent_to_one_member_per_event_loop_turn(monkeypatch: Any) -> None:
     reply = StreamsReply(1, hosts_epoch=1, hosts=tuple(Host((f"h{n}", 1), {"t": [n]}, {}) for n in range(20)))
     rebalanced, scheduler = asyncio.Event(), Scheduler(seconds=60)
 
@@ -105,7 +107,7 @@ def registry_of(count: int) -> MetadataImage:
     return image
 
 
-async def test_listing_of_schemas_reads_one_subject_per_turn(monkeypatch: Any) -> None:
+async def test_schema_listing_reads_one_subject_per_event_loop_turn(monkeypatch: Any) -> None:
     own = registry_of(10).of(Subjects)
 
     async def subjects(_request: object) -> list[str]:
@@ -119,7 +121,7 @@ async def test_listing_of_schemas_reads_one_subject_per_turn(monkeypatch: Any) -
     assert read() == 10
 
 
-def test_schemas_count_as_lasting_objects_so_that_full_collections_skip_them() -> None:
+def test_schemas_count_as_long_lived_objects_so_that_full_garbage_collections_skip_them() -> None:
     assert registry_of(100).lasting_objects >= MetadataImage().lasting_objects + 500
 
 
@@ -133,7 +135,9 @@ def test_idle_transactional_ids_share_one_empty_set_of_partitions() -> None:
     assert stored_records.decode(record).partitions is stored_records.decode(record).partitions
 
 
-async def test_shards_whose_timers_fire_together_wake_one_per_turn(tasks: Tasks, monkeypatch: Any) -> None:
+async def test_coordinator_shards_whose_timers_fire_together_wake_one_per_event_loop_turn(
+    tasks: Tasks, monkeypatch: Any
+) -> None:
     coordinator = (await Coordination(tasks).start()).coordinator
     woken = counting(monkeypatch, Runner, "wake")
     for shard in coordinator._shards.values():

@@ -31,7 +31,7 @@ async def site():
     made.enforcer.reports.flush()
 
 
-async def test_only_small_uncompressed_batches_are_masked_on_the_loop(site, monkeypatch):
+async def test_only_small_uncompressed_batches_are_masked_on_the_event_loop(site, monkeypatch):
     monkeypatch.setattr(enforcer, "LOOP_SECONDS_MAX", 60)
     await site.topic("t", order(1))
     assert (await site.read("t"), site.jobs) == ([(0, [masked_order(1)])], [])
@@ -118,7 +118,7 @@ async def test_stream_of_unknown_schema_ids_does_not_stall_a_masked_reader(site)
     assert masked and withheld == {"cards": 100} and len(site.jobs) < 10
 
 
-async def test_an_answer_that_has_taken_long_gets_no_further_masked_partition(site, monkeypatch):
+async def test_masked_fetch_that_is_out_of_time_returns_no_records_for_further_partitions(site, monkeypatch):
     monkeypatch.setattr(topic_rules, "READ_SECONDS_MAX", 0)
     for name in "ab":
         await site.topic(name, order(1))

@@ -15,7 +15,7 @@ def test_memory_share_is_at_most_a_quarter_of_the_free_budget() -> None:
     assert budget.used_bytes == 0
 
 
-def test_a_hundred_stalled_fetches_of_50_mib_stay_within_the_budget_plus_their_floors() -> None:
+def test_a_hundred_stalled_50_mib_fetches_stay_within_the_memory_budget_plus_floors() -> None:
     total, floor = 256 << 20, 1 << 20
     budget = MemoryBudget(total)
     leases = [budget.take_share(50 << 20, floor) for _ in range(100)]
@@ -65,7 +65,7 @@ def test_full_memory_leases_wait_in_order_and_a_cancelled_waiter_is_skipped() ->
     assert budget.waiting == 0
 
 
-def test_a_principal_whose_frames_wait_holds_up_no_other() -> None:
+def test_principal_whose_frames_wait_for_memory_does_not_block_other_principals() -> None:
     budget, greedy, other = MemoryBudget(100), [], []
     for _ in range(20):
         budget.take_whole(10, greedy.append, "greedy")

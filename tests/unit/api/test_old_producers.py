@@ -205,7 +205,7 @@ async def look_for_lost_keys(plane: DataPlane) -> None:
         flush_to_the_bucket,
     ],
 )
-async def test_first_use_after_a_restart_opens_one_large_log_per_turn(
+async def test_first_use_after_a_restart_opens_one_large_log_per_event_loop_turn(
     first_use: Callable[[DataPlane], Awaitable[None]],
 ) -> None:
     plane = await restarted(await aged())
@@ -213,7 +213,7 @@ async def test_first_use_after_a_restart_opens_one_large_log_per_turn(
     assert remembered(plane) == PARTITIONS * PRODUCERS
 
 
-async def test_search_for_compaction_opens_one_large_log_per_turn() -> None:
+async def test_search_for_logs_to_compact_opens_one_large_log_per_event_loop_turn() -> None:
     plane = await restarted(await aged(cleanup_policy="compact"))
     logs = [partition.log for partition in plane.replicas]
     compactor = Compactor(
@@ -232,14 +232,14 @@ async def test_search_for_compaction_opens_one_large_log_per_turn() -> None:
     running.cancel()
 
 
-async def test_retention_expires_the_producers_of_one_large_log_per_turn() -> None:
+async def test_retention_expires_the_producers_of_one_large_log_per_event_loop_turn() -> None:
     plane = await aged()
     plane.clock.ms += DAY_MS + 1
     expiring = retain_until(plane, lambda: not remembered(plane))
     assert await most_in_one_turn(lambda: -remembered(plane), expiring) == PRODUCERS
 
 
-async def test_new_producer_at_a_full_share_evicts_from_one_large_log_only(monkeypatch: Any) -> None:
+async def test_new_producer_of_a_user_at_its_limit_evicts_from_only_one_large_log(monkeypatch: Any) -> None:
     monkeypatch.setattr("rivven.api.producer_shares.ENTRIES_MAX", PARTITIONS * PRODUCERS * 10 // 9 + 1)
     plane = await aged()
     shares, partitions = ProducerShares(plane.replicas), list(plane.replicas)

@@ -97,7 +97,9 @@ async def test_acknowledged_batches_have_their_true_timestamps_and_order(produce
     assert all(crc_matches(stored, position, header) for position, header in iterate_batches(stored))
 
 
-async def test_topics_with_settings_copied_from_kafka_accept_records(produced: Produced) -> None:
+async def test_produce_succeeds_when_min_insync_replicas_exceeds_the_replica_count(
+    produced: Produced,
+) -> None:
     """min.insync.replicas means at most the replicas that are assigned, here one."""
     await produced.plane.topic("t", min_insync_replicas="3")
     produced.start(produce("t", batch_of(b"a"), acks=-1))
@@ -150,7 +152,7 @@ async def test_topic_deletion_answers_produce_requests_in_flight(produced: Produ
     assert produced.codes() == [E.UNKNOWN_TOPIC_OR_PARTITION]
 
 
-async def test_each_batch_of_a_request_has_its_own_outcome(produced: Produced) -> None:
+async def test_each_batch_of_a_produce_request_has_its_own_outcome(produced: Produced) -> None:
     """Over two topics, with a partition named twice, a duplicate, and a partition that goes away."""
     plane, first = produced.plane, {"producer_id": 5, "producer_epoch": 0, "base_sequence": 0}
     await plane.topic("t", 3)

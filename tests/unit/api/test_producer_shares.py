@@ -49,7 +49,7 @@ async def test_idle_producers_are_evicted_when_a_user_reaches_its_share(send):
     assert await send("greedy", 0, sequence=5, later_ms=IDLE_MS + 1) == E.OUT_OF_ORDER_SEQUENCE_NUMBER
 
 
-async def test_doubtful_clock_makes_no_producer_count_as_idle(send):
+async def test_producer_share_evicts_nobody_as_idle_while_the_clock_is_in_doubt(send):
     assert [await send("greedy", number) for number in range(18)] == [0] * 18
     assert await send("greedy", 20, ahead_ms=2 * IDLE_MS) == E.POLICY_VIOLATION
 

@@ -47,14 +47,14 @@ def test_session_registers_at_login_and_is_closed_only_once() -> None:
     assert (closed, session.closing) == (["f is over"], "f is over")
 
 
-def test_a_listener_without_sasl_knows_one_principal() -> None:
+def test_listener_without_sasl_gives_every_session_the_same_principal() -> None:
     session = Session(LISTENER, "10.0.0.1", None)
     session.become_anonymous()
     assert session.subject is not None
     assert session.subject.principal == ANONYMOUS
 
 
-def test_a_request_holds_no_memory_until_its_answer_does() -> None:
+def test_new_request_context_has_no_memory_lease() -> None:
     assert context().lease is None
 
 

@@ -32,7 +32,9 @@ def deletion(version: int, *names: str) -> Any:
 
 
 @pytest.mark.parametrize("version", [2, 4, 5, 7])
-async def test_a_created_topic_is_hosted_when_the_answer_arrives(world: World, version: int) -> None:
+async def test_created_topic_has_its_partitions_open_when_the_response_arrives(
+    world: World, version: int
+) -> None:
     answer = await world.call(CREATE, version, creation(new("orders", 3, retention_ms="5000")))
     (result,) = answer.topics
     assert (result.name, result.error_code, result.error_message) == ("orders", 0, None)
@@ -120,13 +122,15 @@ async def test_create_topics_returns_settings_only_to_users_who_may_describe_the
     assert shown.configs
 
 
-async def test_a_disk_that_cannot_hold_the_topic_is_reported(world: World) -> None:
+async def test_create_topics_reports_a_disk_that_cannot_hold_the_topic(world: World) -> None:
     world.replicas.disk_error = StorageFailed("the log directory is offline")
     answer = await world.call(CREATE, 7, creation(new("orders")))
     assert codes(answer.topics) == {"orders": ErrorCode.KAFKA_STORAGE_ERROR}
 
 
-async def test_a_topic_deleted_while_it_is_hosted_leaves_nothing_behind(world: World) -> None:
+async def test_topic_deleted_while_its_partitions_are_being_opened_leaves_nothing_behind(
+    world: World,
+) -> None:
     world.replicas.while_hosting = lambda topic: world.metadata.submit(DeleteTopic(topic.topic_id))
     answer = await world.call(CREATE, 7, creation(new("orders")))
     assert codes(answer.topics) == {"orders": ErrorCode.UNKNOWN_TOPIC_OR_PARTITION}
@@ -227,7 +231,7 @@ def growth(name: str, count: int, assignments: list[list[int]] | None = None) ->
 
 
 @pytest.mark.parametrize("version", [0, 3])
-async def test_added_partitions_are_hosted_when_the_response_arrives(world: World, version: int) -> None:
+async def test_added_partitions_are_open_when_the_response_arrives(world: World, version: int) -> None:
     await world.topic("orders")
     request = m.CreatePartitionsRequest(topics=[growth("orders", 4), growth("nothing", 2)])
     answer = await world.call(GROW, version, request)

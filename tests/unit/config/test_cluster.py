@@ -26,7 +26,7 @@ def test_cluster_section_can_be_set_entirely_from_the_environment() -> None:
     assert cluster.model_dump(mode="json")["secret"] == "env:RIVVEN_CLUSTER_SECRET"
 
 
-def test_a_rack_may_be_a_number() -> None:
+def test_cluster_rack_setting_accepts_a_number() -> None:
     assert load(None, ALONE, {"node": {"rack": 7}}).node.rack == "7"
 
 

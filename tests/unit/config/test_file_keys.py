@@ -32,7 +32,7 @@ def test_file_key_sets_its_broker_setting_in_kafkas_unit() -> None:
     assert given.broker_explicit == {"connections.max.idle.ms", "max.connections"}
 
 
-def test_encryption_of_the_broker_is_the_default_of_topics_and_a_topic_may_differ() -> None:
+def test_brokers_encryption_setting_is_the_default_that_a_topic_may_override() -> None:
     on = config(storage={"encryption": {"enabled": True}})
     assert on.broker["log.encryption.enabled"] is True
     assert on.broker_explicit == {"log.encryption.enabled"}

@@ -172,7 +172,7 @@ def test_config_error_names_file_key_and_reason(tmp_path: Path, text: str, key: 
         ("a: &x [1]\nb: *x\n", "aliases are not accepted"),
     ],
 )
-def test_text_that_is_not_plain_yaml_is_refused_with_its_place(
+def test_config_that_is_not_plain_yaml_is_refused_with_the_position(
     tmp_path: Path, text: str, reason: str
 ) -> None:
     assert reason in refusal(tmp_path, text)
@@ -243,7 +243,7 @@ def test_insecure_setting_allows_configurations_that_are_otherwise_refused(tmp_p
     assert config.tls_of(config.listeners[0]) is None
 
 
-def test_a_password_in_the_clear_is_accepted_on_loopback_only(tmp_path: Path) -> None:
+def test_cleartext_password_login_is_accepted_only_on_loopback(tmp_path: Path) -> None:
     config = loaded(tmp_path, "listeners: [{name: a, bind: '[::1]:9092', protocol: sasl_plaintext}]\n")
     assert config.listeners[0].address.loopback
 
@@ -281,7 +281,7 @@ def test_config_file_overrides_parts_of_the_development_profile(tmp_path: Path) 
     assert str(config.tls_of(config.listeners[0]).key_path) == "elsewhere/dev/server.key"  # type: ignore[union-attr]
 
 
-def test_another_data_directory_moves_the_files_of_the_development_profile() -> None:
+def test_changing_the_data_directory_moves_the_files_of_the_development_profile() -> None:
     config = load(None, {"RIVVEN_DATA_DIR": "elsewhere"}, dev=True)
     assert str(config.data_dir) == "elsewhere"
     assert str(config.tls_of(config.listeners[0]).cert_path) == "elsewhere/dev/server.crt"  # type: ignore[union-attr]
@@ -305,12 +305,14 @@ def test_changed_development_port_applies_to_every_listener() -> None:
         ("protocol: ssl, advertised: '{namespace}.b1.test:1'", "every client has to log in"),
     ],
 )
-def test_a_listener_that_cannot_select_a_namespace_is_refused(tmp_path: Path, keys: str, reason: str) -> None:
+def test_namespace_selection_is_refused_on_a_listener_that_cannot_support_it(
+    tmp_path: Path, keys: str, reason: str
+) -> None:
     text = f"insecure: true\nlisteners: [{{name: main, bind: '127.0.0.1:1', {keys}}}]\n"
     assert reason in refusal(tmp_path, text + "server: {tls: {cert_path: a.crt, key_path: a.key}}\n")
 
 
-def test_listeners_without_mechanisms_take_those_of_the_section_auth(tmp_path: Path) -> None:
+def test_listeners_without_mechanisms_inherit_those_of_the_auth_section(tmp_path: Path) -> None:
     assert loaded(tmp_path, GOOD).listeners[0].sasl == ["SCRAM-SHA-256", "SCRAM-SHA-512"]
     documented = GOOD + "auth: {mechanism: scram-sha-256}\n"
     assert loaded(tmp_path, documented).listeners[0].sasl == ["SCRAM-SHA-256"]

@@ -96,7 +96,7 @@ def test_an_unknown_topic_setting_and_a_contradiction_are_refused() -> None:
         topic_config({"min.compaction.lag.ms": "10", "max.compaction.lag.ms": "9"})
 
 
-def test_cleanup_policy_is_a_set_with_readable_questions() -> None:
+def test_cleanup_policy_is_a_set_that_tells_whether_it_compacts_or_deletes() -> None:
     config = topic_config({"cleanup.policy": "compact, delete", "message.timestamp.type": "LogAppendTime"})
     assert config.compacted
     assert config.deletes
@@ -118,7 +118,7 @@ def test_broker_defaults_give_the_built_in_topic_defaults() -> None:
         ({"log.retention.hours": "-1"}, -1),
     ],
 )
-def test_the_finest_unit_that_is_set_gives_the_retention_time(broker: dict[str, str], expected: int) -> None:
+def test_retention_time_comes_from_the_finest_unit_that_is_set(broker: dict[str, str], expected: int) -> None:
     assert topic_defaults(parse_broker_settings(broker))["retention.ms"] == str(expected)
 
 

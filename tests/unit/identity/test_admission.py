@@ -73,7 +73,7 @@ def test_peer_of_unmaps_ipv4_and_reduces_ipv6_to_its_64_bit_prefix() -> None:
     assert peer_of("local") == "local"
 
 
-def test_failed_logins_are_answered_later_and_later() -> None:
+def test_repeated_failed_logins_are_answered_with_growing_delays() -> None:
     door = admission()
     delays = [door.authentication_failed("10.0.0.1", now) for now in range(8)]
     assert delays == [0.1, 0.2, 0.4, 0.8, 1.6, 3.2, 4.0, 4.0]

@@ -72,7 +72,7 @@ def test_dev_profile_writes_valid_librdkafka_and_java_client_files(tmp_path: Pat
     }
 
 
-def test_a_name_with_quotes_stays_one_jaas_value(tmp_path: Path) -> None:
+def test_user_name_with_quotes_stays_one_value_in_the_jaas_config(tmp_path: Path) -> None:
     write_client_files(tmp_path, admin('o"neil\\'), "127.0.0.1:9092", tmp_path / "ca.crt")
     java = java_properties((tmp_path / JAVA_CLIENT_FILE).read_text())
     assert 'username="o\\"neil\\\\" password="' in java["sasl.jaas.config"]

@@ -24,7 +24,7 @@ def document(*jwks: Any) -> bytes:
     "algorithm",
     ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA"],
 )
-def test_every_algorithm_verifies_its_signatures_and_no_others(algorithm: str) -> None:
+def test_every_jwt_algorithm_verifies_its_own_signatures_and_no_others(algorithm: str) -> None:
     private = RS.private if algorithm[:2] in ("RS", "PS") else None
     signer = SigningKey(algorithm, "k", private=private)
     key = parse_jwk_set(document(signer.jwk())).choose("k", algorithm)
@@ -165,7 +165,7 @@ def test_single_jwk_needs_no_kid_and_one_kid_may_name_keys_of_two_types() -> Non
     assert chosen is not None and set(chosen.verifiers) == {"RS256"}
 
 
-def test_a_private_key_published_by_mistake_is_not_kept() -> None:
+def test_private_key_published_in_a_jwk_set_by_mistake_is_not_kept() -> None:
     numbers = RS.private.private_numbers()
     found = parse_jwk_set(document(RS.jwk(d="c2VjcmV0LWV4cG9uZW50", p="AQAB", q="AQAB")))
     assert "c2VjcmV0" not in repr(found)

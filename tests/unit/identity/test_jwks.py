@@ -293,7 +293,7 @@ async def test_login_waits_for_a_jwks_fetch_no_longer_than_its_timeout(world: Wo
     world.provider.gate.set()
 
 
-async def test_the_number_of_waiting_logins_is_bounded_per_address_and_in_total(world: World) -> None:
+async def test_logins_waiting_for_jwks_are_bounded_per_address_and_in_total(world: World) -> None:
     await world.time.pass_(100)
     world.provider.gate = asyncio.Event()
     for number in range(WAITING_PER_HOST_MAX):

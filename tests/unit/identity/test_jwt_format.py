@@ -58,7 +58,7 @@ def test_parse_jwt_returns_header_claims_signing_input_and_signature() -> None:
         ("a" * (TOKEN_CHARACTERS_MAX + 1), "more than 16384 characters"),
     ],
 )
-def test_what_is_not_exactly_a_signed_jwt_is_refused(text: str, reason: str) -> None:
+def test_text_that_is_not_exactly_a_signed_jwt_is_refused(text: str, reason: str) -> None:
     with pytest.raises(MalformedJwt, match=reason):
         parse_jwt(text)
 

@@ -33,7 +33,7 @@ from tests.unit.identity.bearing import (
 RSA = SigningKey("RS256", "rsa")
 
 
-def test_a_good_token_becomes_a_principal_with_groups_in_the_issuers_namespace() -> None:
+def test_valid_jwt_becomes_a_principal_with_groups_in_the_issuers_namespace() -> None:
     world = World()
     found = world.accepted(token(groups=["dev", "ops"], jti="token-1"))
     assert found == Authenticated(
@@ -93,7 +93,7 @@ def test_modified_jwt_fails_signature_verification() -> None:
     assert "signature: " in world.refused(f"{header}.{other}.{signature}")
 
 
-def test_the_key_of_one_issuer_signs_for_no_other() -> None:
+def test_jwt_signed_with_the_key_of_another_issuer_is_refused() -> None:
     second = replace(ISSUER, issuer="https://two.example", prefix="two-")
     keys = KeysAtHand(key_set(KEY))
     keys.sets["https://two.example"] = key_set(NEW)
@@ -130,7 +130,7 @@ async def test_jwt_login_with_an_unknown_key_continues_once_the_key_is_fetched()
     assert isinstance(world.verify(token(key=NEW)), Authenticated)
 
 
-async def test_a_token_without_a_kid_is_tried_with_every_key_then_with_newer_ones() -> None:
+async def test_jwt_without_kid_is_tried_with_every_known_key_and_then_with_fetched_ones() -> None:
     world = World(keys=KeysAtHand(key_set(KEY, RSA), later=key_set(KEY, RSA, NEW)))
     assert world.accepted(token(header={"kid": None}))
     assert world.accepted(token(key=RSA, header={"kid": None}))

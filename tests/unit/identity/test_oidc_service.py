@@ -210,7 +210,7 @@ async def test_unusable_issuers_file_keeps_the_previous_issuers(
         ([entry(ONE, "a-"), entry(ONE, "b-")], {}, "given twice"),
     ],
 )
-async def test_issuers_that_cannot_be_trusted_together_refuse_the_start(
+async def test_conflicting_oidc_issuers_stop_the_start(
     tmp_path: Path, issuers: list[dict[str, Any]], keys: dict[str, Any], reason: str
 ) -> None:
     """Wherever they stand: in the configuration file they are refused when it is read."""

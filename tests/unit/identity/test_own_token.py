@@ -94,7 +94,7 @@ def test_wrong_audience_or_unusable_service_account_token_stops_the_start(cluste
             first_issuers(config(cluster.section(**keys)), None)
 
 
-def test_no_other_issuer_can_name_a_service_account():
+def test_only_the_kubernetes_issuer_can_name_a_service_account():
     section, other = {"audiences": ["rivven"]}, {"issuer": "https://localhost", "audiences": ["rivven"]}
     config(section, issuers=[other | {"prefix": "kc-"}])
     for keys, reason in (

@@ -94,7 +94,7 @@ def test_hash_password_refuses_simple_passwords() -> None:
         passwords.hash_password("a", ScramMechanism.SCRAM_SHA_256, os.urandom)
 
 
-def test_verifiers_of_makes_one_per_mechanism_with_its_own_salt() -> None:
+def test_password_gets_one_scram_verifier_per_mechanism_each_with_its_own_salt() -> None:
     made = passwords.verifiers_of("pw", os.urandom)
     assert [item.mechanism for item in made] == list(ScramMechanism)
     assert {item.iterations for item in made} == {8192}

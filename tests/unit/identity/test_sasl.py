@@ -139,7 +139,7 @@ def test_sasl_exchange_with_too_many_steps_is_ended() -> None:
     assert sasl.state is SaslState.FAILED
 
 
-def test_a_huge_token_never_reaches_the_mechanism() -> None:
+def test_oversized_sasl_token_never_reaches_the_mechanism() -> None:
     sasl = exchange()
     sasl.handshake("ONE", 0)
     assert sasl.authenticate(b"x" * (TOKEN_BYTES_MAX + 1), 0) == Rejected(
@@ -200,7 +200,7 @@ class TestSessions:
         sasl.handshake("ONE", 1_000)
         assert sasl.authenticate(b"alice", 1_000) == Authenticated(ALICE, b"welcome", 61_000)
 
-    def test_an_expired_credential_is_refused(self) -> None:
+    def test_sasl_login_with_an_expired_credential_is_refused(self) -> None:
         sasl = exchange()
         sasl.handshake("ONE", 1_000)
         assert isinstance(sasl.authenticate(b"alice until 1000", 1_000), Rejected)

@@ -120,7 +120,7 @@ CHANGES = {
 
 
 @pytest.mark.parametrize("change", CHANGES)
-def test_a_user_who_is_changed_during_the_login_does_not_get_in(change: str) -> None:
+def test_user_changed_during_a_scram_login_is_rejected(change: str) -> None:
     directory = Directory(("alice", verifier()))
     authenticator = conversation(directory)
     first = scram.client_first("alice", "clientnonce")

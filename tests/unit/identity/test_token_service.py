@@ -126,7 +126,7 @@ def test_right_to_manage_tokens_depends_on_principal_scope_and_credential(
     assert may_manage_tokens(Subject(principal, HOST, scope=scope), credential) is may
 
 
-async def test_a_clock_that_leaps_ahead_drops_no_token_and_no_revocation(world: TokenWorld) -> None:
+async def test_forward_clock_jump_drops_no_token_and_no_revocation(world: TokenWorld) -> None:
     async def revoke(serial: str) -> None:
         ends_ms = world.clock.now_ms() + HOUR
         await world.metadata.submit(Revoke(Revocation("jwt-id", serial, forget_after_ms=ends_ms)))

@@ -105,7 +105,7 @@ async def settle() -> None:
         await asyncio.sleep(0)
 
 
-async def test_a_session_ends_when_its_token_was_shortened(running: Running) -> None:
+async def test_session_ends_when_its_tokens_lifetime_is_shortened(running: Running) -> None:
     _, new = await running.world.issue()
     session = running.login(new)
     await running.world.service.expire(new.secret, ALICE, 1000)
@@ -136,7 +136,7 @@ async def test_timer_ends_the_session_of_an_expired_token_unprompted(running: Ru
 
 
 @pytest.mark.parametrize("days", [-365, 1])
-async def test_a_clock_that_is_set_ends_no_session_and_prolongs_none(running: Running, days: int) -> None:
+async def test_clock_change_neither_ends_nor_prolongs_a_token_session(running: Running, days: int) -> None:
     token, new = await running.world.issue()
     _, newer = await running.world.service.rotate(token.token_id, HOUR // 2)
     old, session = running.login(new), running.login(newer)

@@ -22,7 +22,7 @@ def store() -> Store:
     return Store()
 
 
-def test_a_token_acts_as_its_owner(store: Store) -> None:
+def test_api_token_authenticates_as_its_owner(store: Store) -> None:
     new = store.make(scope=("topic:orders:produce",))
     assert store.accepted(new.text) == Authenticated(
         Principal("User", "alice"),
@@ -60,7 +60,7 @@ def test_refused_token_has_a_precise_reason_for_the_operator_and_counts_as_no_us
     assert store.uses == []
 
 
-def test_a_wrong_secret_learns_nothing_about_the_token(store: Store) -> None:
+def test_login_with_a_wrong_secret_reveals_nothing_about_the_token(store: Store) -> None:
     """State and address are judged after the secret: else a stranger could probe them by the log's reader."""
     new = store.make(revoked_at_ms=NOW)
     forged = NewToken(new.token_id, b"f" * 32).text
@@ -208,7 +208,7 @@ def test_token_whose_origin_cannot_be_checked_is_refused(store: Store) -> None:
     assert store.refused(new.text).endswith("made with a certificate, and none is accepted here")
 
 
-def test_a_local_user_does_not_inherit_the_token_of_an_outsider(store: Store) -> None:
+def test_local_user_does_not_inherit_the_token_of_an_external_user_of_that_name(store: Store) -> None:
     """Made by somebody else for that name, it is meant for whoever has it."""
     store.authentication.origins["jwt"] = lambda _credential: None
     own = store.make(owner=CAROL, creator=CAROL, local_owner=False, origin=ORIGINS[0])

@@ -86,7 +86,7 @@ def test_disabled_or_unknown_user_has_no_verifiers(users: Users, name: str) -> N
     assert users.identity(name) is None
 
 
-def test_verifiers_are_found_by_mechanism_and_argon2id_comes_first_for_passwords(users: Users) -> None:
+def test_user_directory_finds_verifiers_by_mechanism_and_prefers_argon2id_for_passwords(users: Users) -> None:
     assert users.scram_verifier("ann", SHA_512) == verifier(SHA_512)
     assert users.scram_verifier("fred", SHA_512) is None
     assert users.password_verifier("fred") == ScramPassword(verifier())
@@ -174,7 +174,7 @@ class TestSessions:
         users.replace_file_users({})
         assert users.no_longer_valid(*session) == "the user was deleted"
 
-    def test_a_name_that_moves_from_the_file_to_the_metadata_is_another_user(
+    def test_user_moved_from_the_users_file_to_the_metadata_counts_as_another_user(
         self, users: Users, store: Store
     ) -> None:
         session = self.opened(users, "fred")

@@ -132,7 +132,7 @@ async def test_cached_login_of_one_tenants_user_does_not_work_for_another_tenant
         assert isinstance(await world.passwords.verify_among(other, "ann", "right", HERE, tenant), Rejected)
 
 
-async def test_guesses_at_many_names_of_a_tenant_displace_no_login_of_another(world: World) -> None:
+async def test_password_guesses_at_many_names_of_one_tenant_evict_no_login_of_another(world: World) -> None:
     def start(user, password, tenant):
         return asyncio.create_task(
             world.passwords.verify_among(world.directory, user, password, HERE, tenant)
@@ -151,7 +151,7 @@ async def test_unknown_user_is_rejected_even_if_the_password_matches_the_decoy(w
     assert isinstance(await world.verify("eve", "no password at all"), Rejected)
 
 
-async def test_a_right_password_is_remembered_for_a_minute_and_no_longer(world: World) -> None:
+async def test_verified_password_is_cached_for_a_minute_and_no_longer(world: World) -> None:
     for _ in range(5):
         assert isinstance(await world.verify("ann", "right"), Authenticated)
     assert world.checked == 1
@@ -182,7 +182,7 @@ async def test_disabled_user_cannot_log_in_from_the_password_cache(world: World)
     assert isinstance(await world.verify("ann", "right"), Rejected)
 
 
-async def test_wrong_passwords_are_not_remembered(world: World) -> None:
+async def test_wrong_passwords_are_not_cached(world: World) -> None:
     for _ in range(3):
         await world.verify("ann", "wrong")
     assert world.checked == 3
@@ -229,7 +229,7 @@ async def test_password_guesses_at_one_name_evict_each_other_but_not_another_use
     assert world.passwords.refused_for_room == 37
 
 
-async def test_a_password_that_was_right_before_goes_in_front_of_any_number_of_guesses(world: World) -> None:
+async def test_previously_correct_password_is_checked_ahead_of_any_number_of_guesses(world: World) -> None:
     assert isinstance(await world.verify("ann", "right"), Authenticated)
     world.clock.seconds += 3600
     busy = await world.occupied()
@@ -301,7 +301,7 @@ async def test_disconnected_client_frees_its_place_in_the_password_queue(world: 
     assert not any("guess0" in item for item in world.directory.gate.checked)
 
 
-async def test_a_credential_changed_during_the_login_does_not_let_the_old_one_in(world: World) -> None:
+async def test_old_password_is_rejected_if_it_is_changed_during_the_login(world: World) -> None:
     busy = await world.occupied()
     login = world.start("ann", "right")
     await settled()

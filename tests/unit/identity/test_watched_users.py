@@ -148,7 +148,9 @@ class TestFollowing:
         assert await file.poll_once()
         assert (users.names(), refused(metrics), told) == (["eve"], 0, [1])
 
-    async def test_the_symlink_swap_of_a_mounted_secret_is_seen(self, mounted: Path) -> None:
+    async def test_users_file_is_reloaded_after_the_symlink_swap_of_a_mounted_secret(
+        self, mounted: Path
+    ) -> None:
         file, users, _ = self.follow(mounted / "users.yaml")
         file.load()
         assert users.names() == ["one"]

@@ -42,7 +42,7 @@ def test_buffer_pool_keeps_neither_small_nor_huge_buffers() -> None:
     assert pool.kept_bytes == 0
 
 
-def test_a_small_request_does_not_take_a_large_buffer() -> None:
+def test_buffer_pool_does_not_give_a_large_buffer_to_a_small_request() -> None:
     pool = BufferPool()
     large = pool.take(8 * MEGABYTE)
     pool.give_back(large)

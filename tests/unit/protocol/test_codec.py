@@ -104,7 +104,7 @@ def test_api_versions_request_above_the_maximum_version_reads_only_eight_header_
     assert codec.parse_request_header(raw) == (RequestHeader(18, 6, 42, None), len(raw))
 
 
-def test_what_follows_the_last_field_of_a_request_is_ignored() -> None:
+def test_bytes_after_the_last_field_of_a_request_are_ignored() -> None:
     raw = codec.write_request(ApiKey.HEARTBEAT, 4, m.HeartbeatRequest(group_id="g"))
     assert codec.parse_request(ApiKey.HEARTBEAT, 4, raw + b"\0 more") == m.HeartbeatRequest(group_id="g")
 
@@ -171,7 +171,7 @@ def test_known_tagged_field_must_fill_its_declared_size() -> None:
         codec.parse_request(ApiKey.FETCH, 12, longer)
 
 
-def test_unknown_tags_are_skipped_and_truncated_ones_refused() -> None:
+def test_unknown_tagged_fields_are_skipped_and_truncated_ones_refused() -> None:
     raw = codec.write_request(ApiKey.HEARTBEAT, 4, m.HeartbeatRequest())
     assert codec.parse_request(ApiKey.HEARTBEAT, 4, raw[:-1] + bytes([2, 77, 2, 1, 2, 99, 0])) == (
         m.HeartbeatRequest()
@@ -238,7 +238,7 @@ def test_fetch_responses_carry_the_callers_buffers_without_copying(version: int)
 
 @pytest.mark.parametrize("version", [11, 12])
 @pytest.mark.parametrize("size", [126, 127, GATHERED_FROM_BYTES - 1, GATHERED_FROM_BYTES, 16_382, 16_383])
-def test_records_keep_their_length_whether_copied_or_gathered(version: int, size: int) -> None:
+def test_encoded_records_have_the_same_length_whether_copied_or_gathered(version: int, size: int) -> None:
     answer = small_fetch_answer(b"r" * size)
     buffers = codec.write_response_buffers(ApiKey.FETCH, version, answer, 1)
     assert (len(buffers) > 1) == (size >= GATHERED_FROM_BYTES)

@@ -54,7 +54,7 @@ def test_frame_size_may_arrive_byte_by_byte() -> None:
     assert buffered_bytes(connection) == connection.expected_bytes == 0
 
 
-def test_a_frame_owns_its_writable_bytes() -> None:
+def test_received_frame_has_its_own_writable_bytes() -> None:
     scratch = bytearray(64)
     connection = ProtocolCore(scratch=scratch)
     (frame,) = feed(connection, framed(b"first"))
@@ -121,7 +121,7 @@ def test_frame_size_limit_is_lower_before_authentication_than_after() -> None:
         feed(known, (size + 2).to_bytes(4))
 
 
-def test_frames_before_a_malformed_one_are_handed_out_and_the_failure_is_kept() -> None:
+def test_frames_before_a_malformed_one_are_delivered_and_the_error_is_kept() -> None:
     connection = ProtocolCore()
     assert [bytes(item.data) for item in feed(connection, framed(b"first") + b"\x80\0\0\0")] == [b"first"]
     assert isinstance(connection.failure, MalformedFrameSize)

@@ -55,7 +55,7 @@ def test_every_request_with_a_list_can_be_cut_into_pieces(request_: Any) -> None
     assert joined(parts) == request_
 
 
-def test_a_request_and_its_answer_are_cut_at_the_same_places() -> None:
+def test_long_request_and_its_response_are_split_at_the_same_places() -> None:
     request = m.DeleteGroupsRequest(groups_names=[f"g{number}" for number in range(7)])
     result = m.DeleteGroupsResponse.DeletableGroupResult
     answer = m.DeleteGroupsResponse(results=[result(group_id=name) for name in request.groups_names])

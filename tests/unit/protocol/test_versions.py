@@ -50,7 +50,7 @@ def test_invalid_client_software_names_are_refused(name: str) -> None:
     assert not versions.is_valid_client_software("a", name)
 
 
-def test_malformed_software_gets_invalid_request_from_version_3() -> None:
+def test_malformed_client_software_gets_invalid_request_from_api_versions_v3() -> None:
     answers = ApiVersionsAnswers(API_RANGES)
     refused = answers.answer_to(3, "", "")
     assert codec.parse_response(ApiKey.API_VERSIONS, 3, refused.body) == m.ApiVersionsResponse(error_code=42)

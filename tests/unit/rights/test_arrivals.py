@@ -13,7 +13,7 @@ def arrivals(*, networks: AllowedNetworks | None = None, rate: int = 1000) -> Ar
     return Arrivals(networks or AllowedNetworks([]), quotas, CreationRate(rate))
 
 
-def test_only_allowed_networks_may_connect_and_the_reason_names_the_keys() -> None:
+def test_only_allowed_networks_may_connect_and_the_refusal_names_the_settings() -> None:
     rules = arrivals(networks=AllowedNetworks([["10.0.0.0/8"]]))
     assert rules.refusal("10.0.0.1") is None
     assert "allowed_cidrs" in str(rules.refusal("192.0.2.1"))

@@ -34,7 +34,7 @@ def test_small_rate_share_mutes_a_tenant_only_until_the_next_usage_report():
     assert SharedRate("rate", 1000, 0.001, 0.0).use(100, 0.0) == 1
 
 
-def test_the_rates_of_a_namespace_and_of_its_tenant_both_hold():
+def test_rate_limits_of_a_namespace_and_of_its_tenant_both_apply():
     acme = Acme({"consumer_byte_rate": 1000}, {"consumer_byte_rate": 100})
     assert acme.prod.answered(0, 300) == 2000
     assert acme.test.answered(0, 700) == 0

@@ -63,7 +63,7 @@ def entry(**changes: str) -> str:
         ),
     ],
 )
-def test_policy_test_reports_whether_it_passed_and_the_actual_verdict(
+def test_cedar_policy_test_runner_reports_pass_or_fail_and_the_actual_verdict(
     tmp_path: Path, changes: dict[str, str], passed: bool, actual: str
 ) -> None:
     (result,) = run(tmp_path, entry(**changes))

@@ -148,7 +148,7 @@ def test_quota_manager_is_inactive_until_a_quota_is_set_and_follows_changes() ->
     assert not limited.active
 
 
-def test_requests_are_limited_for_everybody_per_client_per_address_and_per_topic() -> None:
+def test_request_rate_limits_apply_in_total_per_client_per_address_and_per_topic() -> None:
     two = RequestRate(2, 2)
     for rates, other in (
         (RequestRates(everybody=two), ("v", "10.0.0.2", ["b"])),

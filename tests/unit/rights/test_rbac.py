@@ -294,7 +294,9 @@ def test_token_scope_follows_changes_of_the_roles_that_it_names() -> None:
     assert not ceiling.permits(("role:r",), action).allowed
 
 
-def test_compiled_scopes_and_their_answers_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_caches_of_compiled_token_scopes_and_their_decisions_are_bounded(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(rbac, "SCOPES_MAX", 3)
     monkeypatch.setattr("rivven.rights.rule_index.ANSWERS_MAX", 50)
     ceiling = ScopeCeiling(directory_of())

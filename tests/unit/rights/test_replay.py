@@ -40,7 +40,7 @@ def replay(tmp_path: Path) -> Replay:
         (Recorded(question(tls=False), False, engine="scope"), SAME),
     ],
 )
-def test_replay_classifies_a_recorded_decision_as_same_changed_or_unknown(
+def test_policy_replay_classifies_a_recorded_decision_as_same_changed_or_unknown(
     replay: Replay, recorded: Recorded, outcome: str
 ) -> None:
     assert replay.take(recorded) == outcome
@@ -48,7 +48,7 @@ def test_replay_classifies_a_recorded_decision_as_same_changed_or_unknown(
     assert [row.outcome for row in replay.rows] == ([] if outcome == SAME else [outcome])
 
 
-def test_replay_sums_decisions_and_names_the_facts_that_were_not_recorded(replay: Replay) -> None:
+def test_policy_replay_sums_decisions_and_names_the_facts_that_were_not_recorded(replay: Replay) -> None:
     for _ in range(2):
         replay.take(Recorded(question(), True, count=10))
     replay.take(Recorded(question("s"), True, count=5))
@@ -61,7 +61,7 @@ def test_replay_sums_decisions_and_names_the_facts_that_were_not_recorded(replay
     assert (change.resource, change.recorded, change.candidate) == ("topic:s", "allowed", "denied")
 
 
-def test_replay_limits_its_rows_but_counts_every_decision(
+def test_policy_replay_limits_its_rows_but_counts_every_decision(
     replay: Replay, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(replay_module, "ROWS_MAX", 2)

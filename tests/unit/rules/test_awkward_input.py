@@ -97,7 +97,7 @@ def test_masking_a_long_text_keeps_the_escapes_around_a_match():
 
 
 @pytest.mark.slow
-def test_a_value_that_is_too_large_to_decode_is_invalid():
+def test_data_rules_treat_a_value_too_large_to_decode_as_invalid():
     rules = Rules(Validate(), shapes={1: format_of(JSON).shape(SchemaSource(JSON, "{}"))})
     assert "at most" in rules.refusal(prefixed(1, b"{}" + b" " * CHECKED_JSON_BYTES_MAX)).problem
 

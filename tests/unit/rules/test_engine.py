@@ -131,7 +131,7 @@ def test_pii_patterns_never_change_or_refuse_the_time_of_a_delayed_job():
     assert refusing.refusal((None, b"{}", delayed(CARD)[2]))
 
 
-def test_with_a_key_subject_only_selected_fields_become_tokens():
+def test_masking_a_key_with_a_schema_tokenises_only_the_selected_fields():
     options = {"shapes": {1: JSON, 2: JSON}, "subjects": {"t-key": (1,)}}
     rules = Rules(ON_WRITE, **options)
     assert rules.stored((prefixed(1, SECRET), None)).key == prefixed(1, SECRET.replace(CARD, token(CARD)))

@@ -101,7 +101,7 @@ def test_mask_by_tags_uses_the_tags_of_all_schema_versions():
         assert rules.masked(value) == prefixed(version, b'{"a":"#","x":{"a":"2","b":"#"},"c":"4"}')
 
 
-def test_a_mask_by_tags_trusts_only_its_subjects():
+def test_mask_by_tags_withholds_records_whose_schema_is_outside_its_subjects():
     shapes = dict.fromkeys((1, 2, 3), Shape("JSON", None))
     subjects = {"t-value": (1,), "more": (2,)}
     rules = Rules(MaskField(tags=("PCI",), subjects=("more",)), shapes=shapes, subjects=subjects)
@@ -115,7 +115,7 @@ def test_a_mask_by_tags_trusts_only_its_subjects():
     "value",
     [b'"lone"', b"4111", b"", b"plain", b"{}{}", b"[1,]", b"[01]", b"[NaN]", b'["\xff"]', b"\xef\xbb\xbf{}"],
 )
-def test_masked_value_that_is_no_strict_json_with_fields_is_withheld(value):
+def test_masked_read_withholds_a_value_that_is_not_strict_json_with_fields(value):
     assert Rules(MaskField(fields=("a",))).masked(value) is None
 
 

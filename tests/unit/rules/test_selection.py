@@ -104,7 +104,7 @@ def test_the_pattern_of_a_dotted_path_never_replaces_a_mask_that_the_rule_gives_
         ("JSON", "$.pan", {"inner"}),
     ],
 )
-def test_metadata_tags_select_by_full_names_in_all_versions(kind, path, clear):
+def test_schema_metadata_tags_select_fields_by_full_name_in_all_versions(kind, path, clear):
     shapes = {1: shape(kind, ORDER[kind]), 2: shape(kind, ORDER[kind], **{path: ["PII"], "**.*": ["other"]})}
     rules = Rules(MaskField(tags=("PII",)), shapes=shapes)
     assert clear_parts(rules, kind, 1) == clear_parts(rules, kind, 2) == clear
@@ -150,11 +150,11 @@ def test_old_field_name_neither_exempts_nor_weakens_the_mask_of_the_new_name():
 
 
 @pytest.mark.parametrize("siblings", [(1, 2, 3), tuple(range(RELATIVES_MAX + 1))])
-def test_a_record_is_withheld_if_the_versions_of_its_subject_cannot_be_read(siblings):
+def test_masked_record_is_withheld_if_its_subjects_schema_versions_cannot_be_read(siblings):
     assert renamed(MaskField(fields=("card",)), (siblings, ())) is None
 
 
-def test_a_tag_path_that_takes_too_long_to_match_covers_the_whole_value(monkeypatch):
+def test_tag_path_that_takes_too_long_to_match_masks_the_entire_value(monkeypatch):
     monkeypatch.setattr("rivven.schemas.json.tags._MATCHING_STEPS_MAX", 1)
     rules = Rules(MaskField(tags=("PII",)), shapes={1: shape("JSON", ORDER["JSON"], **{"$.c*.p*": ["PII"]})})
     assert clear_parts(rules, "JSON") == set()

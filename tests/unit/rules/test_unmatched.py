@@ -69,7 +69,7 @@ def test_each_unmatched_mask_entry_is_reported_with_the_nearest_name(kind):
 
 
 @pytest.mark.parametrize("kind", SCHEMAS)
-def test_a_tag_whose_path_names_no_field_is_reported(kind):
+def test_mask_tag_whose_path_names_no_field_is_reported(kind):
     metadata = '{"tags": {"**.card_number": ["meta"]}}'
     assert misses(MaskField(tags=("meta",)), kind, metadata=metadata) == [("tag", "meta", "meta")]
 

@@ -158,7 +158,7 @@ async def test_each_queued_large_frame_holds_its_own_memory(wired: Wired) -> Non
     assert wired.requests.used_bytes == 0
 
 
-async def test_few_small_frames_are_read_behind_a_parked_request(wired: Wired) -> None:
+async def test_connection_reads_only_a_few_small_frames_behind_a_parked_request(wired: Wired) -> None:
     release = asyncio.Event()
 
     async def parked(context: RequestContext, _request: Any) -> Any:

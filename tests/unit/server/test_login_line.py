@@ -20,7 +20,7 @@ from tests.unit.turns import counting, most_in_one_turn
 from tests.unit.waiting import until
 
 
-async def test_simultaneous_handshakes_take_turns_and_a_closed_one_blocks_nobody(
+async def test_simultaneous_tls_handshakes_take_turns_and_a_closed_one_blocks_no_other(
     tmp_path: Path, monkeypatch: Any
 ) -> None:
     server, line = Server(tmp_path), LoginLine()

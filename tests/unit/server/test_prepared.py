@@ -260,7 +260,7 @@ async def test_topic_handle_does_not_carry_the_quota_of_another_user(nodes):
     assert (node.decoded, node.mutes, node.wired.session.topics["t"].quotas) == (1, [], None)
 
 
-async def test_prepared_requests_are_charged_for_their_time(nodes):
+async def test_prepared_requests_count_against_the_request_time_quota(nodes):
     """The quota is so small that any time at all leads to the longest wait."""
     node, frame = await nodes(), produce_frame(9, batch_of(b"a"))
     node.outcome(frame)

@@ -79,7 +79,7 @@ async def test_all_failed_admin_authentications_look_the_same(header: str) -> No
     assert len(doors.failed_by) == 1, "who sends nothing has not failed"
 
 
-async def test_a_wrong_password_is_not_rescued_by_a_certificate() -> None:
+async def test_valid_client_certificate_does_not_make_up_for_a_wrong_password() -> None:
     assert (await refused(make(Doors()), [MALLORY], HttpPeer("10.0.0.1", True, b"alice"))).status == 401
 
 

@@ -184,7 +184,9 @@ async def test_cluster_status_blames_a_slow_or_hanging_disk_instead_of_the_netwo
 
 @pytest.mark.parametrize("disk", ["slow", "hanging"])
 @pytest.mark.parametrize(("stalled", "majority"), [((1,), True), ((1, 2), False), ((2, 3), False)])
-async def test_a_quorum_that_is_lost_to_disks_is_not_blamed_on_the_network(stalled, majority, disk):
+async def test_cluster_status_blames_disks_and_not_the_network_for_a_quorum_lost_to_disks(
+    stalled, majority, disk
+):
     found = await World().status() | {"quorum": False}
     for node in stalled:
         found["nodes"][node - 1] |= {"disk": disk, "sync_ms": 9000}
@@ -217,7 +219,7 @@ async def test_cluster_status_names_nodes_that_disagree():
 
 
 @pytest.mark.parametrize("action", ["remove", "replace"])
-async def test_a_dry_run_shows_that_a_voter_is_needed(action):
+async def test_dry_run_of_a_node_loss_is_refused_if_no_majority_would_remain(action):
     world = World()
     [handler] = [row.handler for row in cluster.routes(world, world) if row.path.endswith(action)]
     call = SimpleNamespace(body=cluster.NodeLoss(dry_run=True), path={"node": "3"}, now_ms=0)

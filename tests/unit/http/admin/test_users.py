@@ -96,7 +96,7 @@ async def world() -> AsyncIterator[World]:
     await tasks.cancel_all()
 
 
-async def test_a_user_with_a_given_password_logs_in_with_it(world: World) -> None:
+async def test_user_created_with_a_given_password_can_log_in_with_it(world: World) -> None:
     made = await world.call("POST", LIST, name="ann", password=PASSWORD, groups=["ops", "dev"])
     assert made.password is None
     assert made.user == await world.call("GET", ONE, "ann")
@@ -168,7 +168,7 @@ async def test_user_creation_refuses_taken_and_invalid_names(world: World) -> No
     assert [item.name for item in (await world.call("GET", LIST)).items] == ["ann", "fred"]
 
 
-async def test_one_user_too_many_is_refused_before_its_password_is_hashed(
+async def test_user_beyond_the_user_limit_is_refused_before_its_password_is_hashed(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(users, "USERS_MAX", 0)

@@ -20,7 +20,7 @@ def test_semicolons_in_strings_and_comments_do_not_end_a_cedar_statement() -> No
     assert [s.text[:6] for s in split_statements(text)] == ["permit", "forbid"]
 
 
-def test_a_carriage_return_ends_a_comment_as_it_does_for_cedar() -> None:
+def test_carriage_return_ends_a_policy_comment_as_it_does_in_cedar() -> None:
     """Otherwise a comment of an old Mac's editor would swallow a forbid."""
     text = "// first\rforbid(a);\r\n// second\r\npermit(b);"
     assert split_statements(text) == [Statement("forbid(a);", 2, 9), Statement("permit(b);", 4, 32)]

@@ -23,7 +23,7 @@ def test_cedar_schema_declares_every_type_and_attribute() -> None:
         assert f"  {name}: {kind}," in text
 
 
-def test_every_resource_type_with_operations_has_an_entity_type() -> None:
+def test_every_resource_type_with_operations_has_a_cedar_entity_type() -> None:
     assert set(VALID_OPERATIONS) == set(RESOURCES)
     assert ACTIONS[Operation.DESCRIBE_CONFIGS] == "DescribeConfigs"
 
