@@ -82,6 +82,7 @@ nav:
       - operate/bridges.md
       - operate/tiered-storage.md
       - operate/backup.md
+      - operate/repair.md
       - operate/throttles.md
       - operate/monitoring.md
       - operate/console.md

@@ -190,7 +190,7 @@ auth:
 authorization:
   # Authorizers consulted; any denial wins.
   authorizers: [acl, rbac]
-  # Principals that may do everything, written User:name.
+  # Principals that may do everything except erase records, written User:name.
   # super_users: [User:admin]
   # Roles, for the authorizer `rbac`.
   rbac:

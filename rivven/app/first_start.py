@@ -117,7 +117,7 @@ async def _init(config: Config, name: str) -> FirstAdmin:
 
 
 async def _store(metadata: MetadataService, admin: FirstAdmin) -> None:
-    """Commit the verifiers of a first user, who may do everything."""
+    """Commit the verifiers of a first user, who is a super user."""
     await metadata.submit(StoreScram(admin.name, admin.verifiers, new=True, super_user=True))
 
 

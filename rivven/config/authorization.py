@@ -21,7 +21,7 @@ class AuthorizationConfig(Strict):
     super_users: list[str] = Field(
         default=[],
         max_length=SUPER_USERS_MAX,
-        description="Principals that may do everything, written User:name.",
+        description="Principals that may do everything except erase records, written User:name.",
     )
     rbac: RbacConfig = Field(default=RbacConfig(), description="Roles, for the authorizer `rbac`.")
     allow_everyone_if_no_acl_found: bool = Field(

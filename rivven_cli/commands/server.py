@@ -106,7 +106,7 @@ def serve(
 @server.command("init")
 @_config
 @data_dir_option
-@click.option("--admin", metavar="NAME", required=True, help="The first user; it may do everything.")
+@click.option("--admin", metavar="NAME", required=True, help="The first user, who is a super user.")
 @output_option
 def init(config_path: Path | None, data_dir: Path | None, admin: str, output: str) -> int:
     """Store the first user in a stopped broker's data directory and show its password once."""

@@ -26,7 +26,7 @@ GUIDES: Final = {
     "doctor": "operate/troubleshooting.md",
     "debug": "reference/debug.md",
     "bench": "operate/speed.md#measure-your-cluster",
-    "log": "operate/backup.md#repair-a-data-directory",
+    "log": "operate/repair.md",
     "rules": "secure/masking.md",
     "queue": "use/work-queue.md",
     "cache": "use/caches.md",

@@ -63,7 +63,7 @@ Limit (Users, ACLs and quotas): name of a user's group, in characters. Refusal: 
 
 
 class UserSettings(Struct, frozen=True):
-    """The settings of one user. `groups` are sorted. A super user may do everything, regardless of ACLs."""
+    """The settings of one user. `groups` are sorted. A super user may do all but erase, despite ACLs."""
 
     enabled: bool = True
     groups: tuple[str, ...] = ()
