@@ -5,6 +5,7 @@ The rest of the client and the commands decide by `ClientFailed.code`. A broker'
 - Nodes of 0.5.0 and earlier send problems without a code. Their texts can no longer change.
 - Kafka's protocol has no room for a code of ours. One of its codes covers many refusals, so only the
   broker's message says which one it is. `tests/architecture/test_released_texts.py` pins these messages.
+- The schema registry's errors have Confluent's form, which has no room for a code of ours either.
 - Audit trails of 0.5.0 and earlier stay readable for years, and their events lack a newer detail.
 - librdkafka gives one code to errors that need different handling.
 """
@@ -23,13 +24,12 @@ class Recognised(NamedTuple):
     facts: dict[str, str]
 
 
-# In both tables, the named groups of a pattern become the failure's facts.
+# The named groups of a pattern become the failure's facts.
+_RIGHT_MISSING = r"^you are not allowed to do this: it needs (?P<operation>[A-Z_]+) on (?P<resource>.+)"
 _DETAILS_OF_OLDER_NODES = {
     FailureCode.NO_SUCH_ROUTE: r"^there is no such page",
     FailureCode.METHOD_NOT_ALLOWED: r"^not with this method",
-    FailureCode.RIGHT_MISSING: (
-        r"^you are not allowed to do this: it needs (?P<operation>[A-Z_]+) on (?P<resource>.+)"
-    ),
+    FailureCode.RIGHT_MISSING: _RIGHT_MISSING,
     FailureCode.ERASURE_NOT_ALLOWED: r"topic (?P<topic>\S+) does not allow erasure",
     FailureCode.NO_BUCKET: r"^this node has no storage\.remote",
 }
@@ -68,8 +68,13 @@ def code_of_older_field(reason: str) -> str:
 
 
 def is_unknown_registry_route(problem: Mapping[str, Any]) -> bool:
-    """Whether a schema registry lacks the route. Its errors have Confluent's form, without a code of ours."""
+    """Whether a schema registry lacks the route itself, and not a subject or a version that it names."""
     return problem.get("message") == "HTTP 404 Not Found"
+
+
+def code_of_registry_error(error_code: str, message: str) -> Recognised:
+    """The registry's own code, unless the message names the right that the caller lacks."""
+    return _recognise(message, {FailureCode.RIGHT_MISSING: _RIGHT_MISSING}) or Recognised(error_code, {})
 
 
 def code_of_kafka_message(message: str) -> Recognised | None:

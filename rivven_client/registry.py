@@ -11,6 +11,7 @@ from uuid import UUID
 
 from rivven_client.admin import AdminApi, Unspent
 from rivven_client.calls import Calls, Item, awaited, changes, reads
+from rivven_client.error_texts import code_of_registry_error
 from rivven_client.failures import ClientFailed, FailureKind, NoQuorum, WrongArgument
 from rivven_client.profile import Profile
 
@@ -193,7 +194,8 @@ class RegistryApi(AdminApi):
         if code == _NO_QUORUM:
             raise Unspent(NoQuorum(reason, FailureKind.UNREACHABLE, code=str(code)))
         kind = _KINDS.get(status, FailureKind.INVALID if status < 500 else FailureKind.OTHER)
-        raise ClientFailed(reason, kind, code=str(code))
+        found = code_of_registry_error(str(code), reason)
+        raise ClientFailed(reason, kind, code=found.code, facts=found.facts)
 
 
 def _setting_path(kind: str, subject: str | None) -> str:
