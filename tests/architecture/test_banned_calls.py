@@ -293,13 +293,13 @@ RULES = (
 
 
 @pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule.name)
-def test_calls_stay_in_their_place(rule: Rule) -> None:
+def test_restricted_calls_appear_only_in_their_permitted_modules(rule: Rule) -> None:
     broken = [found for module in select(*rule.within).values() for found in rule.broken_by(module)]
     assert not broken, f"{rule.why}\n" + "\n".join(broken)
 
 
 @pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule.name)
-def test_exceptions_are_still_needed(rule: Rule) -> None:
+def test_every_exemption_from_the_banned_calls_is_still_needed(rule: Rule) -> None:
     strict = Rule(rule.name, rule.pattern, rule.why, {}, rule.within)
     for pattern, reason in rule.allowed.items():
         users = [m for m in modules() if fnmatch(m.name, pattern) and strict.broken_by(m)]
@@ -357,25 +357,25 @@ def broad_clauses(module: Module) -> list[ast.ExceptHandler]:
     ]
 
 
-def test_only_outermost_frames_catch_everything() -> None:
+def test_only_outermost_frames_catch_all_exceptions() -> None:
     found = {module.name for module in modules() if broad_clauses(module)}
     assert found == set(BROAD_CLAUSES)
 
 
-def test_no_global_is_rebound() -> None:
+def test_source_code_rebinds_no_global_variable() -> None:
     """State lives in objects that the composition root builds."""
     for module in modules():
         assert not [f"{module.path}:{node.lineno}" for node in module.of(ast.Global)]
 
 
-def test_entropy_is_banned_in_simulated_code_alone() -> None:
+def test_randomness_is_banned_only_in_simulated_modules() -> None:
     [rule] = [rule for rule in RULES if rule.name == "entropy"]
     text = "import random\nrandom.random()\n"
     assert rule.broken_by(Module("rivven.cluster.x", "x.py", text))
     assert not rule.broken_by(Module("rivven.app.x", "x.py", text))
 
 
-def test_an_import_under_another_name_is_seen() -> None:
+def test_banned_call_check_sees_through_an_import_alias() -> None:
     text = "from os import urandom as r\nimport time as t\nr(3); t.time()\n"
     names = {name for _, name in Module("x", "x.py", text).uses()}
     assert {"os.urandom", "time.time"} <= names

@@ -59,12 +59,12 @@ def test_no_two_classes_share_a_name() -> None:
     assert not doubles(modules())
 
 
-def test_every_exception_is_needed() -> None:
+def test_every_exemption_for_a_duplicate_class_name_is_still_needed() -> None:
     homes = homes_of(modules())
     assert not [(home, name) for home, name in EXCEPTIONS if home not in homes[name] or len(homes[name]) < 2]
 
 
-def test_a_new_double_is_found() -> None:
+def test_class_name_check_detects_a_new_duplicate() -> None:
     one, other = (Module(name, f"{name}.py", "class Broker: ...") for name in ("one", "other"))
     assert doubles([one, other]) == {"Broker": {"one", "other"}}
     assert not doubles([one, Module("rivven.testing.broker", "broker.py", one.text)])

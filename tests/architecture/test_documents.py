@@ -30,7 +30,7 @@ def pages() -> list[Path]:
 
 
 @pytest.mark.parametrize("page", pages(), ids=lambda page: page.relative_to(ROOT).as_posix())
-def test_page_points_at_what_is_there(page: Path) -> None:
+def test_documentation_page_refers_only_to_things_that_exist(page: Path) -> None:
     text = page.read_text(encoding="utf-8")
     for target in re.findall(r"\]\(([^)#]+)(?:#[^)]*)?\)", text):
         if "://" not in target:
@@ -122,7 +122,7 @@ def test_no_guide_names_a_commit() -> None:
         ("[left to the strict build](../../gone.md)", "[left to the strict build](../../gone.md)"),
     ],
 )
-def test_the_site_has_no_link_that_leaves_it(written: str, shown: str) -> None:
+def test_manual_site_rewrites_links_to_repository_files_outside_the_docs(written: str, shown: str) -> None:
     docs = (ROOT / "docs").resolve()
     assert for_site(written, docs / "start/install.md", docs) == shown
 

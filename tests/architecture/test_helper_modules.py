@@ -20,7 +20,7 @@ def names_a_test(text: str) -> bool:
     return "test_" in text.replace("def test_", "")
 
 
-def test_both_forms_of_import_are_found(tmp_path) -> None:
+def test_check_for_imported_test_modules_detects_both_import_forms(tmp_path) -> None:
     path = tmp_path / "sample.py"
     path.write_text("from tests.a import test_b, c\nimport tests.test_d\n")
     assert names_a_test(path.read_text())

@@ -31,16 +31,16 @@ def by_index_name(text: str) -> list[str]:
     return found
 
 
-def test_the_distribution_has_a_name_of_its_own() -> None:
+def test_distribution_is_named_rivven_broker_and_installs_only_the_rivven_command() -> None:
     assert PROJECT["name"] == "rivven-broker"
     assert list(PROJECT["scripts"]) == ["rivven"]
 
 
-def test_hints_name_what_the_extras_install() -> None:
+def test_install_hints_name_the_packages_that_the_extras_install() -> None:
     assert {extra: names for extra, names in EXTRAS.items() if extra != "all"} == PACKAGES
 
 
-def test_nothing_names_the_project_as_an_index_would() -> None:
+def test_no_install_instruction_fetches_the_project_by_name_from_a_public_index() -> None:
     here = "tests/architecture/test_installation.py"
     found = {}
     for name in tracked():
@@ -54,14 +54,14 @@ def test_nothing_names_the_project_as_an_index_would() -> None:
     assert not found
 
 
-def test_documents_install_what_the_extras_name() -> None:
+def test_documented_install_commands_match_the_extras() -> None:
     known = {name for packages in EXTRAS.values() for name in packages} | TOOLS
     pages = [name for name in tracked() if name.endswith((".md", ".yaml")) or name == "Makefile"]
     named = {word for name in pages for word in by_index_name(text_of(name))}
     assert {"boto3", "hvac", "PyJWT", "cedarpy"} <= named <= known
 
 
-def test_the_expressions_find_what_they_look_for() -> None:
+def test_install_instruction_patterns_match_their_sample_violations() -> None:
     for line in ("pip install 'rivven[aws]'", "pip install -U rivven", "pip3 install rivven-broker==1.0"):
         assert [word for word in by_index_name(line) if BY_INDEX_NAME.match(word)], line
     for line in (

@@ -42,7 +42,7 @@ CLI_MAY_IMPORT = {
 }
 
 
-def test_imports_keep_the_contracts() -> None:
+def test_imports_satisfy_the_import_linter_contracts() -> None:
     done = subprocess.run(
         [Path(sys.executable).with_name("lint-imports"), "--no-cache"],
         cwd=ROOT,
@@ -55,7 +55,7 @@ def test_imports_keep_the_contracts() -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_the_command_line_is_a_client() -> None:
+def test_cli_package_depends_on_the_broker_only_as_a_client() -> None:
     select("rivven_client")
     may_import = select(*CLI_MAY_IMPORT)
     for module in modules():

@@ -13,7 +13,7 @@ from tools import wheels
 
 
 @pytest.mark.parametrize("folder", [".", "client"])
-def test_the_lowest_lock_pins_every_floor(folder):
+def test_lowest_lock_pins_every_dependency_at_its_minimum_version(folder):
     pins = re.findall(r"(?m)^([\w.-]+)==(\S+)", (ROOT / "requirements/lowest.lock").read_text())
     declared = tomllib.loads((ROOT / folder / "pyproject.toml").read_text())
     project, groups = declared["project"], declared.get("dependency-groups", {})
@@ -26,18 +26,18 @@ def test_the_lowest_lock_pins_every_floor(folder):
     assert floors == {(name, Version(pin)) for name, pin in pins if name in names}, "run `make lock`"
 
 
-def test_the_tools_of_the_lowest_lock_have_the_floors_of_development():
+def test_lowest_lock_uses_the_minimum_development_versions_for_tools():
     groups = tomllib.loads((ROOT / "pyproject.toml").read_text())["dependency-groups"]
     assert set(groups["lowest"]) <= {*groups["dev"], *groups["build"]}
 
 
-def test_a_missing_wheel_is_named_with_its_pythons():
+def test_missing_wheel_is_reported_with_the_affected_python_versions():
     missing = {("macOS on ARM", python): ["b"] for python in wheels.pythons()}
     missing["macOS on ARM", "3.13"].append("a")
     assert wheels.table(missing) == ["| `a` | macOS on ARM | 3.13 |", "| `b` | macOS on ARM | all |"]
 
 
-def test_the_stage_of_the_lowest_versions_names_tests_that_exist():
+def test_lowest_versions_ci_stage_names_only_existing_tests():
     named = re.findall(r'"(tests/[^":]+)(?:::(\w+))?"', (ROOT / "tools/lowest.py").read_text())
     assert named
     for path, test in named:

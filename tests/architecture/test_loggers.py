@@ -6,7 +6,7 @@ from pathlib import Path
 from rivven.telemetry.log_levels import LOGGERS
 
 
-def test_every_logger_is_listed():
+def test_every_broker_logger_is_in_the_list_of_adjustable_loggers():
     root = Path(__file__).parents[2]
     source = "".join(
         path.read_text()

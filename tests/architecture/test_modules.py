@@ -45,7 +45,7 @@ def python_files(folder: str) -> list[Path]:
 
 
 @pytest.mark.parametrize("folder", CHECKED_FOLDERS)
-def test_every_file(folder: str) -> None:
+def test_every_python_file_passes_the_per_file_source_checks(folder: str) -> None:
     found = [
         f"{path.relative_to(ROOT)}: {problem}"
         for path in python_files(folder)
@@ -66,7 +66,7 @@ def problems_of(path: Path) -> list[str]:
     return found
 
 
-def test_a_name_selects_its_submodules_and_a_stale_name_fails() -> None:
+def test_module_selector_includes_submodules_and_fails_for_a_stale_name() -> None:
     assert {"rivven.log", "rivven.log.compaction.plan"} <= select("rivven.log").keys()
     assert set(select("rivven.workers.process")) == {"rivven.workers.process"}
     for stale in ("rivven.lo", "rivven.log.gone", "rivven.gone*"):
@@ -74,14 +74,14 @@ def test_a_name_selects_its_submodules_and_a_stale_name_fails() -> None:
             select("rivven.log", stale)
 
 
-def test_every_folder_is_a_package() -> None:
+def test_every_source_folder_is_a_python_package() -> None:
     packages = [module for module in modules() if module.is_package]
     assert len(packages) > 15
     folders = {path.parent for package in PACKAGES for path in (ROOT / package).rglob("*.py")}
     assert {(ROOT / module.path).parent for module in packages} == folders
 
 
-def test_nothing_is_imported_by_nobody() -> None:
+def test_every_module_is_imported_by_something() -> None:
     """A module nobody imports is dead. Tests do not count, except for the fakes shipped for them."""
     importers = {name for module in modules() for name in modules_imported(module) if name != module.name}
     importers |= {name for path in python_files("tools") for name in file_imports(path)}
@@ -111,7 +111,7 @@ def test_the_broker_does_not_import_what_only_tests_use() -> None:
         assert not development & {name.split(".")[0] for name in module.imports()}, module.name
 
 
-def test_fakes_do_not_reach_the_broker() -> None:
+def test_broker_code_imports_no_fakes() -> None:
     """rivven.testing is shipped for tests: nothing that runs in production imports it."""
     for module in modules():
         if not module.name.startswith("rivven.testing"):

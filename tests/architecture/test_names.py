@@ -53,7 +53,7 @@ def offences(tree):
     return found
 
 
-def test_handlers_leave_names_to_the_gate():
+def test_request_handlers_leave_topic_and_group_name_translation_to_the_gate():
     gate = select(*GATE)
     found = {name: offences(each.tree) for name, each in select(*REQUEST_PATH).items() if name not in gate}
     assert {name: kinds for name, kinds in found.items() if kinds} == EXCEPTIONS
@@ -70,5 +70,5 @@ def test_handlers_leave_names_to_the_gate():
         ("context.names.resolve(READ_TOPIC, request.topic)", {DIGS}),
     ],
 )
-def test_each_offence_is_noticed(source, expected):
+def test_handler_name_check_detects_each_kind_of_violation(source, expected):
     assert offences(ast.parse(source)) == expected

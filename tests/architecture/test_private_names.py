@@ -89,14 +89,14 @@ def foreign_private_names(module: Module) -> set[str]:
     return set(filter(is_private, attributes | imported))
 
 
-def test_the_list_names_every_use_and_no_other() -> None:
+def test_list_of_private_library_names_matches_their_uses_exactly() -> None:
     assert {(module.name, name) for module in modules() for name in foreign_private_names(module)} == set(
         USES
     )
 
 
 @pytest.mark.parametrize("use", USES, ids=":".join)
-def test_the_private_name_still_works(use: tuple[str, str]) -> None:
+def test_each_private_library_name_in_use_still_works(use: tuple[str, str]) -> None:
     USES[use]()
 
 
@@ -112,5 +112,5 @@ def test_the_private_name_still_works(use: tuple[str, str]) -> None:
         "getattr(a, '_x')",
     ],
 )
-def test_a_new_use_is_found(text: str) -> None:
+def test_private_name_check_detects_a_new_use(text: str) -> None:
     assert foreign_private_names(Module("new", "new.py", text)) == {"_x"}

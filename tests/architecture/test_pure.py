@@ -146,14 +146,14 @@ def effects_of(name: str) -> list[str]:
     return found
 
 
-def test_every_pattern_still_names_something() -> None:
+def test_every_pure_module_pattern_still_matches_a_module() -> None:
     select(*(pattern.lstrip("!") for pattern in PURE))
     covered = select(*(pattern for pattern in PURE if not pattern.startswith("!")))
     assert [each for each in PURE if each.startswith("!") and not select(each[1:]).keys() & covered] == []
 
 
 @pytest.mark.parametrize("name", [module.name for module in modules() if is_pure(module.name)])
-def test_pure_module_has_no_effects(name: str) -> None:
+def test_pure_module_has_no_side_effects(name: str) -> None:
     waiting, seen = [name], set[str]()
     while waiting:
         current = waiting.pop()
@@ -164,7 +164,7 @@ def test_pure_module_has_no_effects(name: str) -> None:
         waiting.extend(modules_imported(by_name()[current]))
 
 
-def test_the_check_sees_effects() -> None:
+def test_purity_check_detects_side_effects() -> None:
     """Against a check that always passes: modules known to have effects are recognised."""
     assert effects_of("rivven_shared.clock")
     assert effects_of("rivven.log.files")

@@ -27,7 +27,7 @@ GENERATED = re.compile(
 FILE_BYTES_MAX = 1 << 20  # a source repository; measured data and jars belong elsewhere
 
 
-def test_no_machine_paths_hosts_or_keys() -> None:
+def test_repository_contains_no_machine_paths_hosts_or_private_keys() -> None:
     found = []
     for name in tracked():
         text = text_of(name)
@@ -38,7 +38,7 @@ def test_no_machine_paths_hosts_or_keys() -> None:
     assert not found, "\n".join(found)
 
 
-def test_the_expressions_find_what_they_look_for() -> None:
+def test_repository_hygiene_patterns_match_their_sample_violations() -> None:
     assert MACHINE_PATHS.search("see /ro" + "ot/x") and MACHINE_PATHS.search('"/wo' + 'rk/main"')
     assert not MACHINE_PATHS.search("https://example.com/work/x") and not MACHINE_PATHS.search(
         "the root/work of it"
@@ -47,14 +47,14 @@ def test_the_expressions_find_what_they_look_for() -> None:
     assert PRIVATE_KEY.search("-----BEGIN EC PRIVATE" + " KEY-----\nMHcCAQEEIAABBBCCCDDD")
 
 
-def test_nothing_secret_or_generated_is_tracked() -> None:
+def test_git_tracks_no_secret_or_generated_files() -> None:
     names = tracked()
     assert "pyproject.toml" in names
     assert not [name for name in names if SECRET_FILES.search(name) or GENERATED.search(name)]
     assert not [name for name in names if (ROOT / name).stat().st_size > FILE_BYTES_MAX]
 
 
-def test_nothing_that_tests_read_is_ignored() -> None:
+def test_git_ignores_no_file_that_tests_read() -> None:
     """A vector named like a secret would be here and in no clone."""
     tracked()  # skips where there is no checkout
     done = subprocess.run(
@@ -72,7 +72,7 @@ def test_nothing_that_tests_read_is_ignored() -> None:
     [ROOT / "requirements.lock", *sorted(ROOT.glob("requirements/*.lock"))],
     ids=lambda path: path.name,
 )
-def test_python_lock_has_hashes_and_no_address(path: Path) -> None:
+def test_python_lock_has_hashes_and_no_registry_address(path: Path) -> None:
     text = path.read_text(encoding="utf-8")
     pinned = re.findall(r"^([A-Za-z0-9_.-]+)==", text, re.MULTILINE)
     assert pinned
@@ -86,7 +86,7 @@ def test_python_lock_has_hashes_and_no_address(path: Path) -> None:
     sorted((ROOT / "tests/interop/clients").rglob("package-lock.json"))[:1],
     ids=lambda path: path.parent.name,
 )
-def test_node_lock_has_integrity_and_no_address(path: Path) -> None:
+def test_node_lock_has_integrity_hashes_and_no_registry_address(path: Path) -> None:
     lock = json.loads(path.read_text(encoding="utf-8"))
     packages = {name: entry for name, entry in lock["packages"].items() if name}
     assert packages

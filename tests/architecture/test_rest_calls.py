@@ -47,16 +47,16 @@ def spelled(module: Module) -> list[int]:
     ]
 
 
-def test_each_call_is_a_route_of_the_broker():
+def test_each_rest_client_call_is_a_route_of_the_broker():
     assert len(CALLS) > 100
     assert [name for name, call in CALLS.items() if (call.method, call.route) not in served()] == []
 
 
-def test_no_call_has_two_rows():
+def test_no_admin_api_call_is_declared_twice_in_the_rest_client():
     assert len({(call.method, call.route) for call in CALLS.values()}) == len(CALLS)
 
 
-def test_the_arguments_are_those_of_the_route():
+def test_rest_client_call_arguments_match_those_of_the_route():
     for name, call in CALLS.items():
         members = getattr(call, "members", ())
         assert len(get_args(call.__orig_class__)) == call.route.count("{") + len(members), name
@@ -64,7 +64,7 @@ def test_the_arguments_are_those_of_the_route():
             assert set(members) <= served()[call.method, call.route].request.model_fields.keys(), name
 
 
-def test_each_call_is_used_and_no_path_is_spelled_elsewhere():
+def test_each_rest_client_call_is_used_and_no_api_path_is_hard_coded_elsewhere():
     clients = [each for name, each in select("rivven_cli", "rivven_client").items() if name not in MAY_SPELL]
     assert {each.path: lines for each in clients if (lines := spelled(each))} == {}
     used = {name.split(".")[2] for each in clients for _, name in each.uses() if ".rest." in name}
@@ -75,7 +75,7 @@ def test_each_call_is_used_and_no_path_is_spelled_elsewhere():
     "text",
     ['api.get("/v1/users")', 'api.get(f"/v1/{noun}")', 'from rivven_client.admin import path; path("users")'],
 )
-def test_a_spelled_path_is_found(text):
+def test_rest_call_check_detects_a_hard_coded_api_path(text):
     assert spelled(Module("new", "new.py", text)) == [1]
 
 
@@ -83,7 +83,7 @@ def test_a_spelled_path_is_found(text):
     ("realm", "prefix"),
     [("", "/v1"), ("a b", "/v1/tenants/a%20b"), ("acme/p?", "/v1/tenants/acme/namespaces/p%3F")],
 )
-def test_names_are_escaped_and_members_go_into_the_body(realm, prefix):
+def test_rest_client_escapes_path_names_and_puts_other_arguments_into_the_body(realm, prefix):
     api = SimpleNamespace(post=lambda *sent: sent)
     sent = rest.add_members(api, "{a}/b", ["user:c"], realm=realm)
     assert sent == (f"{prefix}/roles/%7Ba%7D%2Fb/members", {"members": ["user:c"]})

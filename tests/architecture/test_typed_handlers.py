@@ -33,7 +33,7 @@ def annotations(function: Function) -> str:
     return " ".join(ast.unparse(each) for each in (*found, function.returns) if each)
 
 
-def test_no_handler_takes_or_returns_any() -> None:
+def test_no_request_handler_is_annotated_with_any() -> None:
     found = {
         module if module in MAY_USE_ANY else f"{module}.{function.name}"
         for module, function in functions()
@@ -42,7 +42,7 @@ def test_no_handler_takes_or_returns_any() -> None:
     assert found == set(MAY_USE_ANY)
 
 
-def test_a_handler_answers_the_request_that_it_takes() -> None:
+def test_handler_response_type_matches_its_request_type() -> None:
     """A row of the table names only its request, so mypy would not notice the response of another API."""
     pairs = 0
     for module, function in functions():

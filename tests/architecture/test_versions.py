@@ -20,7 +20,7 @@ def test_the_packages_and_the_chart_have_one_version():
     assert {version_of("."), version_of("client"), chart["version"], chart["appVersion"]} == {__version__}
 
 
-def test_the_broker_looks_for_the_wheel_that_native_builds():
+def test_broker_expects_the_version_of_the_native_wheel_that_is_built():
     assert version_of("native") == ENGINE_VERSION
 
 

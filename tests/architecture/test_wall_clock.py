@@ -96,7 +96,7 @@ def judgements(module: Module) -> Iterator[int]:
 
 
 @pytest.mark.parametrize(("find", "listed"), [(raw_reads, READ_THE_MACHINE), (judgements, JUDGE_BY_THE_DATE)])
-def test_exactly_the_listed_places_do(
+def test_only_the_listed_modules_decide_by_the_wall_clock(
     find: Callable[[Module], Iterator[int]], listed: dict[str, str]
 ) -> None:
     patterns = [f"rivven.{name}" for names in listed.values() for name in names.split()]
@@ -115,6 +115,6 @@ def test_exactly_the_listed_places_do(
         ("event = Event(at_ms=clock.now_ms())\nlimit = clock.expiry_ms() - keep_ms", False, False),
     ],
 )
-def test_what_counts(text: str, raw: bool, judges: bool) -> None:
+def test_wall_clock_check_distinguishes_raw_reads_from_decisions(text: str, raw: bool, judges: bool) -> None:
     module = Module("rivven.example", "rivven/example.py", text)
     assert (any(raw_reads(module)), any(judgements(module))) == (raw, judges)

@@ -45,7 +45,7 @@ def ways_around(module):
     return [f"{module.path}:{node.lineno}: {ast.unparse(node)}" for node in found]
 
 
-def test_no_other_module_that_serves_clients_reads_or_appends():
+def test_client_facing_modules_read_and_append_only_through_the_topic_handle():
     allowed = select(HANDLE, *USE_A_LOG)
     others = [each for name, each in select(*SERVE_CLIENTS).items() if name not in allowed]
     assert [way for module in others for way in ways_around(module)] == []
@@ -65,7 +65,7 @@ def test_no_other_module_that_serves_clients_reads_or_appends():
         "log.writer.append_replica(batches)",
     ],
 )
-def test_a_way_around_is_found(text):
+def test_check_detects_record_access_that_bypasses_the_topic_handle(text):
     assert ways_around(Module("new", "new.py", text))
 
 
@@ -104,7 +104,7 @@ def routes_about_a_topic():
             yield route.key
 
 
-def test_all_that_may_carry_records_is_classified():
+def test_every_api_and_route_that_may_carry_records_is_classified():
     inside = select("rivven.log", "rivven.protocol")
     found = {*apis_with_records(), *routes_about_a_topic()}
     found |= {each.name for each in modules() if each.name not in inside and carries_records(each)}
@@ -115,11 +115,11 @@ def test_all_that_may_carry_records_is_classified():
     assert not gone, f"Remove {gone} from tests/features/data_rules/ways.py."
 
 
-def test_each_kind_of_rule_has_a_sample():
+def test_each_kind_of_data_rule_has_a_test_sample():
     assert sorted(kinds_in_the_code()) == sorted(SAMPLES)
 
 
-def test_the_manual_has_each_limit_and_no_other():
+def test_manual_lists_exactly_the_known_limits_of_data_rules():
     section = (
         (ROOT / "docs/reference/data-rules.md")
         .read_text()

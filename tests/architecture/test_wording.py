@@ -53,11 +53,11 @@ def test_messages_and_help_texts_use_kafkas_words() -> None:
 
 
 @pytest.mark.parametrize("page", files(*GUIDES), ids=lambda page: page.relative_to(ROOT).as_posix())
-def test_sentences_are_short(page: Path) -> None:
+def test_documentation_sentences_stay_within_the_length_limit(page: Path) -> None:
     assert long_sentences(page.read_text(encoding="utf-8")) == []
 
 
-def test_the_checks_find_what_they_look_for() -> None:
+def test_wording_checks_detect_their_sample_violations() -> None:
     assert avoided("It leaves the synced\nset.") == ["'synced\\nset': write in-sync replicas, or ISR"]
     assert not avoided("The file is synced. Destroy the copies of the keyring.")
     source = '"""A comment."""\n@topic.command()\ndef alter():\n    """A help."""\n    fail("A message.")'

@@ -114,14 +114,14 @@ def prepared(rivven, line, topic):
         ),
     ],
 )
-def test_the_offered_command_cures_the_refusal(broker, rivven, topic, line):
+def test_command_suggested_by_a_denial_grants_the_missing_permission(broker, rivven, topic, line):
     user, words = user_with(broker, {"topic:other": ["list"]}), prepared(rivven, line, topic)
     for command in offered(rivven(*words, by=user, code=Exit.DENIED)):
         rivven(*command)
     rivven(*words, by=user)
 
 
-def test_only_what_is_missing_and_would_help_is_offered(broker, rivven, topic):
+def test_denial_advice_offers_only_missing_permissions_that_would_help(broker, rivven, topic):
     user = user_with(broker, {f"topic:{topic}": ["consume"]})
     [grant] = offered(rivven("consume", topic, "--group", "g", by=user, code=Exit.DENIED))
     assert "group:g" in grant
@@ -135,7 +135,7 @@ def test_only_what_is_missing_and_would_help_is_offered(broker, rivven, topic):
     assert f"--action delete --resource topic:{topic}" in without_the_api
 
 
-def test_advice_in_a_tenant(broker, rivven):
+def test_cli_in_a_tenant_explains_operator_logins_and_logs_no_needless_denial(broker, rivven):
     alice = make_tenant(broker, "acme", admin="alice-of-acme").account()
     for command in ("topic", "role"):
         said = rivven("--tenant", "acme", command, "list", code=Exit.AUTHENTICATION)
@@ -182,7 +182,7 @@ def test_advice_in_a_tenant(broker, rivven):
         ),
     ],
 )
-def test_an_allowed_command_leaves_no_denial(broker, rivven, topic, case):
+def test_allowed_cli_command_logs_no_denial(broker, rivven, topic, case):
     on_topic, on_group, line = re.split("/|: ", case)
     user = user_with(broker, {f"topic:{topic}": on_topic.split(","), f"group:{topic}": [on_group]})
     rivven(*prepared(rivven, line, topic), by=user)
@@ -191,7 +191,7 @@ def test_an_allowed_command_leaves_no_denial(broker, rivven, topic, case):
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("place", ["root", "tenant", "namespace"])
-def test_an_export_leaves_no_denial(broker, rivven, place):
+def test_export_command_logs_no_denial(broker, rivven, place):
     user = user_with(broker, {"*": ["describe", "list"]})
     if place != "root":
         tenant, name = make_tenant(broker, place), fresh("reader")
@@ -203,7 +203,7 @@ def test_an_export_leaves_no_denial(broker, rivven, place):
     assert denials(broker, rivven, user) == []
 
 
-def test_apply_by_a_namespaces_user_leaves_no_denial(broker, rivven, tmp_path):
+def test_apply_by_a_namespace_user_logs_no_denial(broker, rivven, tmp_path):
     alice, name = make_tenant(broker, "applier").account(), fresh("applier")
     made = json.loads(rivven("user", "create", name, "--generate", "-o", "json", by=alice))
     rivven("role", "grant", "admin", f"user:{name}", by=alice)
@@ -220,14 +220,14 @@ def consumer(broker, user, topic):
     )
 
 
-def test_a_consumer_without_a_group_leaves_no_denial(broker, rivven, topic):
+def test_consume_without_a_group_logs_no_denial(broker, rivven, topic):
     user = user_with(broker, {f"topic:{topic}": ["consume"]})
     with consumer(broker, user, topic) as records:
         assert next(iter(records)).value == b"one"
     assert denials(broker, rivven, user) == []
 
 
-def test_consumers_without_a_group_share_no_offsets(broker, rivven, topic):
+def test_consume_commands_without_a_group_share_no_offsets(broker, rivven, topic):
     for _ in range(2):
         with consumer(broker, broker.admin, topic) as records:
             next(iter(records))
@@ -236,7 +236,7 @@ def test_consumers_without_a_group_share_no_offsets(broker, rivven, topic):
 
 
 @pytest.mark.skipif(not shutil.which("kcat"), reason="kcat is not installed")
-def test_a_header_name_that_is_not_utf8_stops_no_reader(broker, rivven, topic, tmp_path):
+def test_non_utf8_header_name_does_not_stop_cli_readers(broker, rivven, topic, tmp_path):
     settings = broker.connection().librdkafka_file(tmp_path / "kcat.properties")
     subprocess.run(["kcat", "-F", settings, "-Pt", topic, "-H", b"\xff=1"], input=b"two\n", check=True)
     said = rivven("consume", topic, "--from-beginning", "--exit-at-end", "--headers")
@@ -248,7 +248,7 @@ def test_a_header_name_that_is_not_utf8_stops_no_reader(broker, rivven, topic, t
                 _ = odd.headers
 
 
-def test_a_mistyped_subject_is_not_called_compatible(broker, rivven):
+def test_compatibility_check_does_not_report_a_mistyped_subject_as_compatible(broker, rivven):
     with admin_of(broker) as admin:
         admin.register_schema("orders-value", '"int"')
     check = "schema", "check", "ordres-value", "s.avsc"
@@ -259,7 +259,7 @@ def test_a_mistyped_subject_is_not_called_compatible(broker, rivven):
 
 
 @pytest.mark.nightly
-def test_errors_are_in_our_words(broker, rivven, topic):
+def test_cli_errors_contain_no_raw_librdkafka_or_openssl_text(broker, rivven, topic):
     nobody, listed = user_with(broker, {"topic:other": ["list"]}), ("topic", "list")
     https = broker.admin_url().removeprefix("https://")
     errors = [

@@ -77,7 +77,7 @@ def one_of_each(name):
     }
 
 
-def test_the_file_of_the_manual_is_applied_once_and_changed(broker, admin):
+def test_documented_apply_file_is_idempotent_and_can_be_changed(broker, admin):
     shown = run(broker, SHOP, "--name", "shop", "--dry-run")
     assert "+ topic chargebacks\n    partitions: 3\n    config.retention.ms: 604800000\n" in shown
     assert "chargebacks" not in topics(admin)
@@ -151,7 +151,7 @@ def test_the_file_of_the_manual_is_applied_once_and_changed(broker, admin):
         ({"quotas": [{"entity": {"ip": "here"}, "values": {"connection_creation_rate": 1}}]}, "IP address"),
     ],
 )
-def test_a_fault_anywhere_changes_nothing(broker, admin, fault, reason):
+def test_apply_with_an_error_anywhere_in_the_file_changes_nothing(broker, admin, fault, reason):
     if "taken" not in topics(admin):
         admin.create_topic("taken")
     first = {"tenants": [{"name": "first"}]}
@@ -159,7 +159,7 @@ def test_a_fault_anywhere_changes_nothing(broker, admin, fault, reason):
     assert "first" not in {tenant["name"] for tenant in admin.tenants()}
 
 
-def test_prune_takes_only_what_the_set_has_made(broker, admin):
+def test_apply_prune_deletes_only_what_its_named_set_created(broker, admin):
     api, sets = api_of(broker), {name: one_of_each(name) for name in ("own", "adopted", "other", "anew")}
     run(broker, sets["adopted"])
     run(broker, sets["other"], "--name", "other")
@@ -183,7 +183,9 @@ def test_prune_takes_only_what_the_set_has_made(broker, admin):
 
 
 @pytest.mark.nightly
-def test_an_export_changes_nothing_here_and_makes_the_same_elsewhere(broker, admin, tmp_path):
+def test_applying_an_export_changes_nothing_locally_and_recreates_it_on_another_broker(
+    broker, admin, tmp_path
+):
     odd = {
         "topics": [{"name": name, "config": {"retention.ms": "6.048e+08"}} for name in ("no", "010", "1e3")]
     }
@@ -198,7 +200,7 @@ def test_an_export_changes_nothing_here_and_makes_the_same_elsewhere(broker, adm
         assert rivven_as(second, None, "export", check=True).stdout == exported
 
 
-def test_a_killed_apply_is_finished_and_owns_all_that_it_made(broker, admin, tmp_path):
+def test_killed_apply_can_be_rerun_and_owns_everything_it_created(broker, admin, tmp_path):
     names = {f"killed-{number}" for number in range(30)}
     content = {"topics": [{"name": name} for name in sorted(names)]}
     (tmp_path / "f.json").write_text(json.dumps(content))
@@ -220,7 +222,7 @@ def test_a_killed_apply_is_finished_and_owns_all_that_it_made(broker, admin, tmp
     assert len(changes(broker, "topics: []", "--name", "killed", *EVERYTHING)) == len(names)
 
 
-def test_a_step_after_that_of_another_apply_is_refused(broker):
+def test_apply_step_is_refused_after_a_concurrent_apply_changed_the_set(broker):
     api, name = api_of(broker), fresh()
     step = {"set": name, "after": 0, "marks": {f"topic::{name}": "claimed"}}
     assert api.post("/v1/marks", step) == {"revision": 1}
@@ -231,7 +233,7 @@ def test_a_step_after_that_of_another_apply_is_refused(broker):
     assert changes(broker, "topics: []", "--name", name, *EVERYTHING) == []
 
 
-def test_rights_are_the_callers_own(broker, admin):
+def test_apply_acts_only_with_the_callers_permissions(broker, admin):
     admin.put_user("maker", PASSWORD)
     admin.create_role("makers", {"topic:made-*": ["create", "describe"], "cluster": ["describe"]})
     admin.grant("makers", "user:maker")
@@ -244,7 +246,7 @@ def test_rights_are_the_callers_own(broker, admin):
         api_of(broker, maker).post("/v1/users/admin/password/compare", {"password": PASSWORD})
 
 
-def test_a_tenants_administrator_applies_inside_the_tenant(broker, admin):
+def test_tenant_administrator_runs_apply_inside_the_tenant(broker, admin):
     tenant = make_tenant(broker, "inside")
     more = "\n---\nnamespaces: [{name: dev}]\ntopics: [{name: trial, namespace: dev}]"
     as_alice = {"account": tenant.account()}
@@ -262,7 +264,7 @@ def test_a_tenants_administrator_applies_inside_the_tenant(broker, admin):
 
 
 @pytest.mark.nightly
-def test_an_administrator_can_hand_over_but_not_leave_alone(broker):
+def test_apply_lets_the_last_administrator_hand_over_but_not_remove_itself(broker):
     tenant = make_tenant(broker, "handed")
     successor = {
         "users": [{"name": "bob", "password_env": "TREASURER_PASSWORD"}, {"name": "alice", "enabled": False}],
@@ -291,7 +293,7 @@ def test_the_last_administrator_cannot_join_a_role_that_is_denied_the_cluster(tm
         assert "leave out key and key_rotation_days (in a Tenant, spec.encryption)" in refusal
 
 
-def test_it_warns_of_settings_that_may_delete_records(broker):
+def test_apply_warns_of_settings_that_may_delete_records(broker):
     def shown(config, *words):
         return run(broker, {"topics": [{"name": "kept", "config": config}]}, *words)
 
@@ -325,12 +327,12 @@ def check_documents(broker, replicas):
     assert {name: int(topic.settings[name]) for name in wanted} == wanted
 
 
-def test_tenant_namespace_and_stream(broker):
+def test_apply_creates_tenant_namespace_and_stream_documents_on_a_single_node(broker):
     check_documents(broker, 1)
 
 
 @pytest.mark.nightly
 @pytest.mark.cluster
-def test_tenant_namespace_and_stream_in_a_cluster(tmp_path):
+def test_apply_creates_tenant_namespace_and_stream_documents_in_a_cluster(tmp_path):
     with ShippedCluster(tmp_path, extra=EXTRA) as cluster:
         check_documents(cluster[2], 3)

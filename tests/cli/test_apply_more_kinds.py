@@ -59,7 +59,7 @@ def pair(prefix, amount="int", **more):
     }
 
 
-def test_a_user_of_strimzi_keeps_its_password_and_gets_only_its_rights(broker, admin, tmp_path):
+def test_applied_strimzi_user_keeps_its_password_and_gets_only_its_listed_rights(broker, admin, tmp_path):
     till, documents = Account("till", "q7ZpL2mXv9RtB4nKc8WdY3hJf6GsA1eU"), example("Strimzi's files")
     (tmp_path / "till").mkdir()
     (tmp_path / "till" / "password").write_text(till.password)
@@ -77,7 +77,7 @@ def test_a_user_of_strimzi_keeps_its_password_and_gets_only_its_rights(broker, a
 
 @pytest.mark.parametrize("tenant", ["", "rounds"])
 @pytest.mark.nightly
-def test_a_service_gets_its_rounds_and_its_role_in_a_listed_set(broker, tmp_path, tenant):
+def test_applied_service_user_gets_its_scram_iterations_and_its_role_in_a_named_set(broker, tmp_path, tenant):
     account = make_tenant(broker, tenant).account() if tenant else None
     (tmp_path / "password").write_text(PASSWORD)
 
@@ -103,7 +103,7 @@ def test_a_service_gets_its_rounds_and_its_role_in_a_listed_set(broker, tmp_path
 
 
 @pytest.mark.nightly
-def test_a_retention_is_compared_with_the_brokers_default(broker):
+def test_apply_compares_a_new_retention_with_the_broker_default(broker):
     def warns(config):
         return "may lose" in run(broker, {"topics": [{"name": "kept", "config": config}]})
 
@@ -112,7 +112,7 @@ def test_a_retention_is_compared_with_the_brokers_default(broker):
 
 
 @pytest.mark.parametrize("tenant", ["", pytest.param("subjects", marks=pytest.mark.nightly)])
-def test_schemas_follow_their_references_and_are_checked_before_any_change(broker, tenant):
+def test_apply_orders_schemas_by_reference_and_checks_them_before_any_change(broker, tenant):
     account = make_tenant(broker, tenant).account() if tenant else None
 
     def applied(content, *words, code=0):
@@ -136,7 +136,7 @@ def test_schemas_follow_their_references_and_are_checked_before_any_change(broke
 
 
 @pytest.mark.nightly
-def test_what_the_registry_would_refuse_is_refused_in_the_plan(broker, admin):
+def test_apply_plan_refuses_schemas_that_the_registry_would_refuse(broker, admin):
     run(broker, pair("b"), "--name", "b")
     bill, money = pair("b")["schemas"]
     for entry, reason in [
@@ -163,7 +163,7 @@ def test_what_the_registry_would_refuse_is_refused_in_the_plan(broker, admin):
 
 
 @pytest.mark.nightly
-def test_an_export_carries_history_with_gaps_breaks_and_tags(broker, admin, tmp_path):
+def test_export_keeps_schema_history_with_version_gaps_breaking_changes_and_tags(broker, admin, tmp_path):
     (tmp_path / "money.proto").write_text('syntax = "proto3"; message Money { int64 cents = 1; }')
     (tmp_path / "invoice.proto").write_text(
         'syntax = "proto3"; import "money.proto"; message I { Money m = 1; }'

@@ -111,7 +111,7 @@ def broker(tmp_path_factory):
 
 
 @pytest.mark.slow
-def test_a_tenant_gets_the_same_for_itself_and_only_the_operator_sets_its_limits(broker, tmp_path):
+def test_tenant_gets_its_own_audit_report_and_only_the_operator_sets_its_limits(broker, tmp_path):
     acme, zeta = make_tenant(broker, "acme", audit_days=90), make_tenant(broker, "zeta")
     with Client(zeta.connection()) as client:
         client.produced(client.create_topic("secret"), b"one")
@@ -142,7 +142,7 @@ def test_a_tenant_gets_the_same_for_itself_and_only_the_operator_sets_its_limits
 
 
 @pytest.mark.slow
-def test_the_operators_report(broker, tmp_path):
+def test_operator_audit_report_reflects_what_clients_really_did(broker, tmp_path):
     with Client(make_tenant(broker, "hidden").connection()) as client:
         client.produced(client.create_topic("secret"), b"one")
     with admin_of(broker) as admin:
@@ -170,7 +170,7 @@ def test_the_operators_report(broker, tmp_path):
 
 
 @pytest.mark.nightly
-def test_restarts_are_told_from_times_without_a_trail(tmp_path):
+def test_audit_report_distinguishes_restarts_from_periods_without_a_trail(tmp_path):
     def hiding():
         with admin_of(broker) as admin:
             return [(gap["reason"], bool(gap["hides"])) for gap in admin.audit_report()["gaps"]]
@@ -189,7 +189,7 @@ def test_restarts_are_told_from_times_without_a_trail(tmp_path):
 
 @pytest.mark.nightly
 @pytest.mark.cluster
-def test_on_a_cluster_a_node_that_is_away_or_has_crashed_leaves_everything_open(tmp_path):
+def test_cluster_audit_report_is_inconclusive_when_a_node_is_offline_or_crashed(tmp_path):
     with ShippedCluster(tmp_path, extra=WITH_PLAIN) as cluster:
         acme = make_tenant(cluster[1], "acme")
         with admin_of(cluster[1]) as operator, acme.admin() as admin:

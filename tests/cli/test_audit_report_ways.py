@@ -95,7 +95,7 @@ def at_leader(connection, topic):
     return replace(connection, bootstrap=f"{leader.host}:{leader.port}")
 
 
-def test_ways_and_logins(broker, issuer):
+def test_audit_report_attributes_every_access_path_and_login_type_to_the_right_user(broker, issuer):
     def connection(name, topic="orders"):
         return at_leader(broker.connection(), topic).as_user(Account(name, PASSWORD))
 
@@ -167,7 +167,7 @@ def test_ways_and_logins(broker, issuer):
 
 
 @pytest.mark.parametrize("realm", ["", "@acme/prod"])
-def test_sessions_from_before_the_period(broker, realm):
+def test_audit_report_accounts_for_sessions_opened_before_its_period(broker, realm):
     """The lister's requests leave no line, and the reader's only a count."""
 
     def login(name):

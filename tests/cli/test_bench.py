@@ -36,7 +36,9 @@ def bench(connection: Connection, directory: Path, *arguments: str) -> subproces
     ids=lambda value: value[0],
 )
 @pytest.mark.nightly_variants
-def test_throughput(reference: Reference, tmp_path: Path, arguments: list[str], words: str) -> None:
+def test_bench_reports_throughput_and_method_and_removes_its_temporary_topic(
+    reference: Reference, tmp_path: Path, arguments: list[str], words: str
+) -> None:
     done = bench(reference.connection, tmp_path, *arguments)
     assert done.returncode == 0, done.stderr
     found: dict[str, Any] = json.loads(done.stdout)
@@ -47,7 +49,7 @@ def test_throughput(reference: Reference, tmp_path: Path, arguments: list[str], 
 
 
 @pytest.mark.nightly
-def test_latency_in_a_topic_of_ones_own(
+def test_bench_latency_reports_ordered_percentiles_on_a_user_supplied_topic(
     user: Connection, reference: Reference, topic: str, tmp_path: Path
 ) -> None:
     done = bench(user, tmp_path, "latency", "--topic", topic, "--seconds", "0.5", "--rate", "200")
@@ -59,14 +61,14 @@ def test_latency_in_a_topic_of_ones_own(
     assert len(reference.read(topic)) == 600
 
 
-def test_what_cannot_be_measured_is_said(user: Connection, topic: str, tmp_path: Path) -> None:
+def test_bench_explains_what_it_cannot_measure(user: Connection, topic: str, tmp_path: Path) -> None:
     done = bench(user, tmp_path, "fetch", "--topic", topic)
     assert (done.returncode, "too few to measure" in done.stderr) == (16, True)
     assert bench(user, tmp_path, "produce", "--topic", f"{topic}-missing").returncode == 13
     assert bench(user, tmp_path, "produce").returncode == 12
 
 
-def test_every_counted_request_has_written_a_record(tmp_path: Path) -> None:
+def test_every_request_that_bench_counts_has_written_a_record(tmp_path: Path) -> None:
     mechanisms = ["SCRAM-SHA-256", "SCRAM-SHA-512", "PLAIN"]
     with (
         ShippedBroker(tmp_path, extra={"auth": {"mechanism": mechanisms}}) as broker,
@@ -79,7 +81,9 @@ def test_every_counted_request_has_written_a_record(tmp_path: Path) -> None:
                 assert len(crowd.run(0.05)) == len(client.values(topic)) >= 5
 
 
-def test_an_error_after_good_answers_is_seen(user: Connection, reference: Reference, topic: str) -> None:
+def test_bench_notices_an_error_that_follows_successful_responses(
+    user: Connection, reference: Reference, topic: str
+) -> None:
     with (
         closing(Crowd(user.librdkafka(), topic)) as writers,
         closing(Crowd(user.librdkafka(), topic)) as readers,
@@ -105,7 +109,7 @@ def test_an_error_after_good_answers_is_seen(user: Connection, reference: Refere
     ids=["connections", "idle", "latency"],
 )
 @pytest.mark.nightly_variants
-def test_one_request_after_another(
+def test_bench_with_sequential_requests_reports_its_timings_and_method(
     reference: Reference, tmp_path: Path, arguments: list[str], figure: str, words: str
 ) -> None:
     nowhere, servers = replace(reference.connection, bootstrap=""), reference.connection.bootstrap
@@ -118,7 +122,7 @@ def test_one_request_after_another(
 
 @pytest.mark.parametrize("command", [["latency", "--rate", "0"], ["produce"]], ids=["latency", "produce"])
 @pytest.mark.nightly_variants
-def test_refused_records_are_not_counted(
+def test_bench_does_not_count_refused_records(
     user: Connection, topic: str, tmp_path: Path, command: list[str]
 ) -> None:
     done = bench(user, tmp_path, *command, "--topic", topic, "--size", "2100000")

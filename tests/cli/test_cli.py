@@ -51,7 +51,7 @@ def topic(reference: Reference) -> str:
     return reference.create_topic(f"cli-{uuid.uuid4().hex[:8]}", 2)
 
 
-def test_topics_from_creation_to_deletion(cli: Cli) -> None:
+def test_topic_commands_manage_a_topic_from_creation_to_deletion(cli: Cli) -> None:
     name = f"cli-{uuid.uuid4().hex[:8]}"
     assert cli.json("topic", "create", name, "--validate-only") == {"topic": name, "created": False}
     cli.refused(13, "topic", "describe", name)
@@ -74,7 +74,7 @@ def test_topics_from_creation_to_deletion(cli: Cli) -> None:
     cli.refused(13, "topic", "delete", name, "--yes")
 
 
-def test_records_from_arguments_and_lines_come_back(cli: Cli, topic: str) -> None:
+def test_consume_returns_records_produced_from_arguments_and_stdin(cli: Cli, topic: str) -> None:
     first = cli.json(
         "produce",
         topic,
@@ -119,7 +119,7 @@ def test_records_from_arguments_and_lines_come_back(cli: Cli, topic: str) -> Non
 
 
 @pytest.mark.nightly
-def test_places_in_time_and_the_end_of_an_empty_topic(cli: Cli, topic: str) -> None:
+def test_consume_honours_since_and_exits_at_the_end_of_an_empty_topic(cli: Cli, topic: str) -> None:
     assert cli.records(topic, "--from-beginning", "--exit-at-end") == []
     cli.ok("produce", topic, "now")
     assert len(cli.records(topic, "--since", "10m", "--exit-at-end")) == 1
@@ -133,7 +133,7 @@ def test_consuming_a_missing_topic_is_an_error_and_creates_nothing(cli: Cli) -> 
     assert "cli-missing" not in cli.ok("topic", "list")
 
 
-def test_binary_values_are_base64_in_json(cli: Cli, topic: str, broker: ShippedBroker) -> None:
+def test_consume_prints_binary_values_as_base64_in_json(cli: Cli, topic: str, broker: ShippedBroker) -> None:
     from confluent_kafka import Producer
 
     producer = Producer(broker.connection().librdkafka())
@@ -143,7 +143,7 @@ def test_binary_values_are_base64_in_json(cli: Cli, topic: str, broker: ShippedB
     assert record["value_base64"] == "/wA="
 
 
-def test_groups_read_on_are_described_reset_and_deleted(cli: Cli, topic: str) -> None:
+def test_cli_group_resumes_reading_and_can_be_described_reset_and_deleted(cli: Cli, topic: str) -> None:
     group = f"group-{topic}"
     cli.ok("produce", topic, "--partition", "0", text="1\n2\n3\n")
     read = ["--group", group, "--exit-at-end"]
@@ -178,7 +178,7 @@ def test_groups_read_on_are_described_reset_and_deleted(cli: Cli, topic: str) ->
     cli.refused(13, "group", "reset-offsets", "cli-nobody", "--to-latest", "--yes")
 
 
-def test_the_cluster_is_described(cli: Cli, broker: ShippedBroker) -> None:
+def test_cluster_info_command_describes_the_cluster(cli: Cli, broker: ShippedBroker) -> None:
     info = cli.json("cluster", "info")
     assert info["cluster_id"] == broker.ready["cluster_id"]
     assert info["nodes"] == [{"id": 1, "address": broker.connection().bootstrap}]
@@ -187,7 +187,7 @@ def test_the_cluster_is_described(cli: Cli, broker: ShippedBroker) -> None:
 
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("rounds", ["4096", None])
-def test_users_log_in_with_what_they_were_given_and_not_after_deletion(
+def test_user_created_by_cli_logs_in_with_its_password_until_deleted(
     cli: Cli, broker: ShippedBroker, make_cli: Callable[[Connection], Cli], tmp_path: Path, rounds: str | None
 ) -> None:
     from tests.shipped.connection import Account
@@ -218,7 +218,7 @@ def test_users_log_in_with_what_they_were_given_and_not_after_deletion(
     make_cli(new).refused(11, "topic", "list")
 
 
-def test_rules_decide_and_can_be_listed_and_removed(
+def test_acl_commands_add_list_and_remove_rules_that_the_broker_enforces(
     cli: Cli, topic: str, broker: ShippedBroker, make_cli: Callable[[Connection], Cli]
 ) -> None:
     from tests.shipped.connection import Account
@@ -252,7 +252,7 @@ def test_rules_decide_and_can_be_listed_and_removed(
     assert cli.json("acl", "remove", "--principal", "user:cli-eve", "--yes") == []
 
 
-def test_a_rule_that_never_matches_is_stored_with_a_warning(cli: Cli, broker: ShippedBroker) -> None:
+def test_acl_that_never_matches_is_stored_with_a_warning(cli: Cli, broker: ShippedBroker) -> None:
     who = ["--principal", "user:cli-nobody"]
     rule = ["--resource", "topic:orders-*", "--pattern", "literal", "--action", "consume", "--allow"]
     done = cli("acl", "add", *who, *rule)
@@ -262,7 +262,7 @@ def test_a_rule_that_never_matches_is_stored_with_a_warning(cli: Cli, broker: Sh
     assert cli.json("acl", "remove", *who, "--yes"), "it was stored"
 
 
-def test_a_prefix_that_is_a_star_is_stored_with_a_warning_as_kafka_stores_it(
+def test_acl_with_a_star_as_prefix_is_stored_with_a_warning_as_in_kafka(
     cli: Cli, broker: ShippedBroker
 ) -> None:
     """From Kafka's own tools and other clients; our command says right away that it means nothing."""
@@ -297,7 +297,7 @@ def test_a_prefix_that_is_a_star_is_stored_with_a_warning_as_kafka_stores_it(
     assert len(cli.json("acl", "remove", *who, "--yes")) == 1
 
 
-def test_rules_about_users_and_tokens_are_removed_like_others(cli: Cli, broker: ShippedBroker) -> None:
+def test_acls_on_users_and_tokens_can_be_removed_like_other_acls(cli: Cli, broker: ShippedBroker) -> None:
     """Kafka's own tools make them; librdkafka has no names for them."""
     with Client(broker.connection()) as admin:
         admin.allow("cli-maker", Operation.CREATE_TOKENS, ResourceKind.USER, "User:other")
@@ -322,13 +322,13 @@ def test_rules_about_users_and_tokens_are_removed_like_others(cli: Cli, broker: 
     ],
     ids=" ".join,
 )
-def test_what_a_user_may_not_do_is_denied(
+def test_cli_command_without_the_required_permission_is_denied(
     arguments: list[str], user: Connection, make_cli: Callable[[Connection], Cli]
 ) -> None:
     make_cli(user).refused(12, *arguments)
 
 
-def test_a_wrong_certificate_authority_and_a_wrong_password_are_told_apart(
+def test_cli_distinguishes_a_wrong_ca_from_a_wrong_password(
     broker: ShippedBroker, make_cli: Callable[[Connection], Cli], tmp_path: Path
 ) -> None:
     from tests.shipped.pki import make_pki
@@ -342,7 +342,7 @@ def test_a_wrong_certificate_authority_and_a_wrong_password_are_told_apart(
         assert "Wrong-42" not in message
 
 
-def test_the_java_file_works_too(broker: ShippedBroker, tmp_path: Path) -> None:
+def test_cli_logs_in_with_a_java_client_properties_file(broker: ShippedBroker, tmp_path: Path) -> None:
     connection = broker.connection()
     assert connection.account is not None
     path = tmp_path / "client-java.properties"
@@ -355,7 +355,7 @@ def test_the_java_file_works_too(broker: ShippedBroker, tmp_path: Path) -> None:
     assert Cli(path, tmp_path).json("cluster", "info")["controller"] == 1
 
 
-def test_a_named_profile_is_used(broker: ShippedBroker, tmp_path: Path) -> None:
+def test_cli_connects_with_a_named_profile(broker: ShippedBroker, tmp_path: Path) -> None:
     connection = broker.connection()
     assert connection.account is not None
     directory = tmp_path / "rivven"

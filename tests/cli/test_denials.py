@@ -83,7 +83,9 @@ def listed(api, **query):
     return {each["resource"]: each for each in rest.denials(api, query=query)["items"]}
 
 
-def test_the_commands_cure_the_refusal_and_what_comes_next(broker, admin, rivven, user, client):
+def test_commands_from_authz_denials_fix_the_denial_and_the_following_ones(
+    broker, admin, rivven, user, client
+):
     topic, who = admin.create_topic(), f"user:{user.user}"
     assert look_up(client, "tx", 1) and look_up(client, "billing") and look_up(client, "billing")
     assert client.describe_topic(topic).error_code
@@ -117,7 +119,7 @@ def test_the_commands_cure_the_refusal_and_what_comes_next(broker, admin, rivven
 
 
 @pytest.mark.parametrize("name", ["--allow", "a b'; echo $(id) \\ \"`id`", "g*", "é\u00e9:x"])
-def test_a_hostile_name_is_granted_as_it_is(rivven, user, client, name):
+def test_suggested_grant_command_quotes_a_hostile_resource_name_correctly(rivven, user, client, name):
     assert look_up(client, name)
     join, _see = commands(rivven("authz", "denials", user.user))
     rivven(*join)
@@ -125,7 +127,7 @@ def test_a_hostile_name_is_granted_as_it_is(rivven, user, client, name):
     assert look_up(client, name[:-1] + "other") == ErrorCode.GROUP_AUTHORIZATION_FAILED
 
 
-def test_no_command_is_printed_for_a_name_that_it_cannot_say(broker, rivven, user, client):
+def test_no_grant_command_is_suggested_for_a_name_that_it_cannot_express(broker, rivven, user, client):
     names = ["*", "", " g", "g\nrivven x", "\x1b[2J", "g" * 2_000, TOKEN, "last"]
     for name in names[:-1]:
         assert look_up(client, name)
@@ -137,7 +139,7 @@ def test_no_command_is_printed_for_a_name_that_it_cannot_say(broker, rivven, use
         assert TOKEN not in text and "\x1b" not in text and "\nrivven x" not in text
 
 
-def test_neither_a_deny_nor_a_scope_is_lifted(broker, admin, rivven, user, client):
+def test_suggested_grant_lifts_neither_a_deny_rule_nor_a_token_scope(broker, admin, rivven, user, client):
     admin.allow(user.user, Operation.READ, ResourceType.TOPIC, "wages", permission=Permission.DENY)
     admin.allow(user.user, Operation.ALL, ResourceType.GROUP, "g", permission=Permission.DENY)
     assert client.describe_topic("wages").error_code and look_up(client, "g")
@@ -153,7 +155,9 @@ def test_neither_a_deny_nor_a_scope_is_lifted(broker, admin, rivven, user, clien
     assert "The user is disabled" in rivven("authz", "denials", user.user)
 
 
-def test_a_user_learns_neither_of_others_nor_a_name_that_it_has_not_sent(broker, admin, rivven, user, client):
+def test_denial_list_reveals_no_other_users_and_no_name_the_caller_did_not_send(
+    broker, admin, rivven, user, client
+):
     topic = admin.create_topic()
     asked = m.MetadataRequest.MetadataRequestTopic(topic_id=admin.topic_id(topic), name=None)
     client.call(ApiKey.METADATA, 12, m.MetadataRequest(topics=[asked]))
@@ -162,7 +166,7 @@ def test_a_user_learns_neither_of_others_nor_a_name_that_it_has_not_sent(broker,
     rivven("authz", "denials", "user:admin", by=user, code=Exit.DENIED)
 
 
-def test_a_tenant_sees_its_own_denials_in_its_own_names(broker, rivven):
+def test_tenant_sees_its_own_denials_with_unprefixed_resource_names(broker, rivven):
     tenant, other = make_tenant(broker, "acme", ("prod", "dev")), make_tenant(broker, "other")
     alice = tenant.account()
     password = json.loads(rivven("user", "create", "bob", "--generate", "-o", "json", by=alice))["password"]
@@ -200,7 +204,7 @@ def test_a_tenant_sees_its_own_denials_in_its_own_names(broker, rivven):
 @pytest.mark.parametrize(
     "dialect", ["", "key.serializer=org.apache.kafka.common.serialization.StringSerializer"]
 )
-def test_the_doctor_tries_the_group_and_the_transactional_id(admin, rivven, user, dialect):
+def test_doctor_checks_access_to_the_group_and_the_transactional_id(admin, rivven, user, dialect):
     topic, name = admin.create_topic(), user.user
     for operation in Operation.READ, Operation.WRITE:
         admin.allow(name, operation, ResourceType.TOPIC, topic)

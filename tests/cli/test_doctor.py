@@ -58,7 +58,7 @@ def results(found: dict[str, dict[str, Any]]) -> dict[str, str]:
     return {check: item["result"] for check, item in found.items()}
 
 
-def test_everything_is_tried_and_nothing_is_left(
+def test_doctor_runs_all_checks_and_leaves_nothing_behind(
     broker: ShippedBroker, reference: Reference, tmp_path: Path
 ) -> None:
     code, found = doctor(broker.connection(), tmp_path)
@@ -76,7 +76,9 @@ def test_everything_is_tried_and_nothing_is_left(
         pytest.param({}, "lacks space", marks=pytest.mark.nightly),
     ],
 )
-def test_a_slow_disk_is_named_as_the_limit(tmp_path: Path, settings: dict[str, Any], advice: str) -> None:
+def test_doctor_names_a_slow_disk_as_the_bottleneck(
+    tmp_path: Path, settings: dict[str, Any], advice: str
+) -> None:
     def disks(account: Any = None) -> list[dict[str, str]]:
         done = rivven_as(broker, account, "doctor", "-o", "json")
         assert done.returncode == 0, done.stdout + done.stderr
@@ -107,7 +109,7 @@ def test_a_slow_disk_is_named_as_the_limit(tmp_path: Path, settings: dict[str, A
         assert advice in slow["cure"]
 
 
-def test_missing_rights_are_said_and_a_named_topic_is_enough(
+def test_doctor_reports_missing_rights_and_works_with_a_single_named_topic(
     user: Connection, topic: str, secret_topic: str, reference: Reference, tmp_path: Path
 ) -> None:
     code, found = doctor(user, tmp_path)
@@ -121,7 +123,7 @@ def test_missing_rights_are_said_and_a_named_topic_is_enough(
     assert doctor(user, tmp_path, "--topic", f"{topic}-missing")[0] == 13
 
 
-def test_a_wrong_password_and_a_wrong_authority_are_found(
+def test_doctor_diagnoses_a_wrong_password_and_a_wrong_ca(
     wrong_password: Connection, wrong_ca: Connection, tmp_path: Path
 ) -> None:
     code, found = doctor(wrong_password, tmp_path)
@@ -135,7 +137,7 @@ def test_a_wrong_password_and_a_wrong_authority_are_found(
     assert code == 10
 
 
-def test_client_certificates_and_mechanisms_are_named(tmp_path: Path) -> None:
+def test_doctor_names_the_required_client_certificate_and_sasl_mechanisms(tmp_path: Path) -> None:
     known, unknown = ClientAuthority(tmp_path / "a"), ClientAuthority(tmp_path / "b", "unknown")
     pki = tmp_path / "own" / "pki"
     tls = {
@@ -160,7 +162,7 @@ def test_client_certificates_and_mechanisms_are_named(tmp_path: Path) -> None:
         assert doctor(mutual.with_certificate(known.issue("Duke")), tmp_path)[0] == 0
 
 
-def test_an_address_that_clients_are_sent_to_and_cannot_reach_is_found(tmp_path: Path, capsys) -> None:
+def test_doctor_finds_an_advertised_address_that_is_unreachable(tmp_path: Path, capsys) -> None:
     """The slip that costs people most with Kafka: a first answer, and silence afterwards."""
     port = free_port("127.0.0.1")
     listener = {"name": "plaintext", "bind": "127.0.0.1:0", "protocol": "plaintext"}

@@ -26,7 +26,9 @@ def alice(user: Connection, broker: ShippedBroker, tmp_path: Path) -> Cli:
 
 
 @pytest.mark.nightly
-def test_topics(admin: Cli, alice: Cli, topic: str, secret_topic: str) -> None:
+def test_dry_run_of_topic_commands_changes_nothing(
+    admin: Cli, alice: Cli, topic: str, secret_topic: str
+) -> None:
     alice("produce", topic, "1", "2", "3")
     planned = alice.json("topic", "delete", topic, "--dry-run")
     assert planned == [{"topic": topic, "partitions": 1, "records": 3}]
@@ -46,7 +48,7 @@ def test_topics(admin: Cli, alice: Cli, topic: str, secret_topic: str) -> None:
     assert f"{topic}-new" not in admin("topic", "list").stdout
 
 
-def test_a_right_to_see_is_no_right_to_delete(
+def test_dry_run_of_a_deletion_is_denied_to_a_user_who_may_only_describe(
     admin: Cli, stranger: Connection, broker: ShippedBroker, secret_topic: str, tmp_path: Path
 ) -> None:
     assert stranger.account is not None
@@ -58,7 +60,7 @@ def test_a_right_to_see_is_no_right_to_delete(
     admin.json("acl", "remove", *rule, "--yes")
 
 
-def test_groups(alice: Cli, topic: str) -> None:
+def test_dry_run_of_group_commands_changes_nothing(alice: Cli, topic: str) -> None:
     alice("produce", topic, "1")
     alice("consume", topic, "--group", topic, "--from-beginning", "--exit-at-end")
     assert alice.json("group", "delete", topic, "--dry-run") == [{"group": topic, "offsets": 1}]
@@ -67,7 +69,7 @@ def test_groups(alice: Cli, topic: str) -> None:
 
 
 @pytest.mark.nightly
-def test_rules_users_roles_tokens_and_sessions(
+def test_dry_run_changes_no_acls_users_roles_tokens_or_sessions(
     admin: Cli, alice: Cli, reference: Reference, broker: ShippedBroker
 ) -> None:
     reference.create_user("dry", "Wonder-land 42!")
@@ -103,7 +105,9 @@ def test_rules_users_roles_tokens_and_sessions(
     admin.json("user", "delete", "dry", "--yes")
 
 
-def test_names_are_completed_as_far_as_one_may_see_them(alice: Cli, topic: str, secret_topic: str) -> None:
+def test_shell_completion_offers_only_names_that_the_user_may_see(
+    alice: Cli, topic: str, secret_topic: str
+) -> None:
     alice("produce", topic, "1")
     alice("consume", topic, "--group", f"{topic}-g", "--from-beginning", "--exit-at-end")
     for command in ("topic describe", "produce", "consume other", "group reset-offsets g --topic"):

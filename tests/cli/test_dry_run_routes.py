@@ -65,12 +65,12 @@ def issuer():
 
 
 @pytest.mark.nightly
-def test_a_tenant_and_a_subject(rehearse):
+def test_dry_run_deletes_neither_a_tenant_nor_a_schema_subject(rehearse):
     rehearse("tenant create gone", "tenant delete gone --yes", "tenant list")
     rehearse("schema create s s.avsc", "schema delete s --permanent --yes", "schema list")
 
 
-def test_a_route_without_a_dry_run_does_nothing(broker):
+def test_route_without_dry_run_support_changes_nothing_when_asked_for_a_dry_run(broker):
     with pytest.raises(ClientFailed, match="has no dry run"):
         api_of(broker).dry_run().post("/v1/tenants", {"name": "never"})
     assert "never" not in str(api_of(broker).get("/v1/tenants"))
@@ -97,12 +97,14 @@ def test_a_route_without_a_dry_run_does_nothing(broker):
         ("bridge allow b --topics t", "bridge revoke b --yes", "bridge consents"),
     ],
 )
-def test_the_operators_commands(rehearse, setup, line, look):
+def test_dry_run_of_operator_commands_changes_nothing_and_exits_like_the_real_run(
+    rehearse, setup, line, look
+):
     rehearse(setup, line, look)
 
 
 @pytest.mark.nightly
-def test_a_tenants_commands(broker, rehearse, issuer):
+def test_dry_run_of_tenant_commands_changes_nothing_and_exits_like_the_real_run(broker, rehearse, issuer):
     acme = make_tenant(broker, "acme", ("prod", "dev"))
     prod, dev = acme.account(), acme.account("dev")
     grant = f"rbac create {POLICY}; rbac grant r user:u"
@@ -121,7 +123,7 @@ def test_a_tenants_commands(broker, rehearse, issuer):
 
 
 @pytest.mark.nightly
-def test_modules_transforms_sources_and_credentials(broker, rehearse):
+def test_dry_run_leaves_modules_transforms_sources_and_credentials_unchanged(broker, rehearse):
     api = api_of(broker)
     with admin_of(broker) as admin:
         for name in ("m", "n"):
@@ -144,7 +146,7 @@ def test_modules_transforms_sources_and_credentials(broker, rehearse):
 
 @pytest.mark.nightly
 @pytest.mark.cluster
-def test_every_node_of_a_cluster_answers(tmp_path):
+def test_every_cluster_node_answers_a_dry_run_request(tmp_path):
     with ShippedCluster(tmp_path, extra=EXTRA) as cluster:
         make_tenant(cluster[1], "acme")
         cluster.create_topic(name="t")
@@ -157,7 +159,7 @@ def test_every_node_of_a_cluster_answers(tmp_path):
 
 
 @pytest.mark.nightly
-def test_a_released_broker_refuses_and_deletes_nothing(tmp_path):
+def test_dry_run_against_an_older_broker_is_refused_and_deletes_nothing(tmp_path):
     old = ShippedBroker(tmp_path / "broker")
     old.program = program_of(THIRD_RELEASE, tmp_path)
     with old:

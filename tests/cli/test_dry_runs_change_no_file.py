@@ -161,7 +161,7 @@ WITHOUT_A_TARGET = {
 """These need a cluster, a source or damage to get far, so one healthy broker may refuse them."""
 
 
-def test_a_command_takes_nothing_away_or_has_a_dry_run_with_a_case():
+def test_every_destructive_command_has_a_dry_run_with_a_test_case():
     harmless = {
         f"{noun} {verb}".strip() for noun, verbs in TAKES_NOTHING_AWAY.items() for verb in verbs.split()
     }
@@ -260,6 +260,6 @@ def test_a_dry_run_changes_no_file(stage, command):
 @pytest.mark.parametrize(
     "line", ["user create other --generate", "group reset-offsets g --topic plain --to-earliest --yes"]
 )
-def test_a_real_run_is_noticed(stage, line):
+def test_dry_run_file_check_detects_the_changes_of_a_real_run(stage, line):
     code, changed = stage.changed_by(line)
     assert code == 0 and changed

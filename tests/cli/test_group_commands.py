@@ -85,7 +85,7 @@ def queue(server):
         yield Queue(server, kafka, admin)
 
 
-def test_a_share_group_from_its_settings_to_its_deletion(queue):
+def test_group_commands_manage_a_share_group_from_configuration_to_deletion(queue):
     name, key = queue.name, "share.auto.offset.reset"
     planned = queue.group("alter", "--set", f"{key}=earliest", "--dry-run")
     assert planned == [{"setting": key, "before": "latest", "after": "earliest"}]
@@ -125,7 +125,7 @@ def test_an_unusable_dead_letter_topic_gets_a_warning(queue):
         assert all(word in line for word, line in zip(words, queue.said.splitlines(), strict=True))
 
 
-def test_a_streams_group_needs_no_flag(queue):
+def test_group_commands_recognise_a_streams_group_without_a_flag(queue):
     name = queue.name
     queue.kafka.produced(name, *[b"x"] * 10)
     thread = Thread(queue.kafka, name, part(name))
@@ -141,7 +141,7 @@ def test_a_streams_group_needs_no_flag(queue):
     queue.group("delete", "-y")
 
 
-def test_a_rejected_job_of_a_tenant_comes_back_once_with_its_headers(server):
+def test_redrive_resends_a_tenants_rejected_job_once_with_its_headers(server):
     tenant, headers = make_tenant(server, fresh()), [("trace", b"\xff"), ("trace", None)]
     with Client(tenant.connection()) as kafka, tenant.admin() as admin:
         queue = Queue(server, kafka, admin, tenant.account())
@@ -163,7 +163,7 @@ def test_a_rejected_job_of_a_tenant_comes_back_once_with_its_headers(server):
             assert (job.offset(), job.key(), job.headers()) == (1, b"k", headers)
 
 
-def test_letters_are_not_trusted(queue):
+def test_redrive_does_not_trust_the_origin_claimed_by_a_forged_dead_letter(queue):
     other = queue.kafka.create_topic()
     queue.kafka.produced(other, b"secret")
     queue.kafka.produced(queue.name, b"a", b"b", b"c", b"d")
@@ -194,13 +194,13 @@ def test_letters_are_not_trusted(queue):
 
 
 @pytest.mark.nightly
-def test_a_letter_without_its_headers_stays(queue):
+def test_redrive_stops_at_a_dead_letter_without_headers_until_it_is_skipped(queue):
     queue.kafka.produced(queue.dead, b"no headers")
     assert queue.redrive(code=16) == queue.redrive("--force", code=16) == {"invalid": 1}
     assert (queue.redrive("--skip"), queue.redrive()) == ({"invalid": 1}, {})
 
 
-def test_a_tombstone_counts_also_if_it_comes_during_the_run(queue):
+def test_redrive_respects_a_tombstone_written_during_the_run(queue):
     def write(key, value):
         assert not queue.kafka.produce(
             queue.name, bytes(build_batch([Record(0, now_ms(), key, value, [])]))
@@ -220,7 +220,7 @@ def test_a_tombstone_counts_also_if_it_comes_during_the_run(queue):
 
 @pytest.mark.parametrize("erasure", ["trim", "", "trim after the expiry", "new topic"])
 @pytest.mark.nightly_variants
-def test_a_copy_is_sent_only_if_retention_alone_has_removed_its_record(queue, erasure):
+def test_redrive_sends_a_record_copy_only_if_retention_alone_removed_the_original(queue, erasure):
     name, kafka = queue.name, queue.kafka
     assert send_dead_letters(kafka, name, queue.dead) == 0
     kafka.produced(name, b"job")
@@ -241,7 +241,7 @@ def test_a_copy_is_sent_only_if_retention_alone_has_removed_its_record(queue, er
 
 
 @pytest.mark.nightly
-def test_a_delayed_job_is_sent_back_with_its_time_or_only_by_force(queue):
+def test_redrive_resends_a_delayed_job_with_its_due_time_or_only_with_force(queue):
     name, kafka, headers = queue.name, queue.kafka, [("rivven-not-before-ms", b"9000000000000")]
     assert send_dead_letters(kafka, name, queue.dead) == configure(kafka, name, jobs_enable="true") == 0
     assert not kafka.produce(
@@ -259,7 +259,7 @@ def test_a_delayed_job_is_sent_back_with_its_time_or_only_by_force(queue):
 
 
 @pytest.mark.nightly
-def test_a_run_goes_on_where_the_last_one_stopped(queue, monkeypatch):
+def test_redrive_resumes_where_the_last_run_stopped(queue, monkeypatch):
     monkeypatch.setattr("rivven_client.redrive.LETTERS_AT_ONCE", 2)
     values = [b"a", b"b", b"c", b"d", bytes(range(256)), b"f"]
     queue.kafka.produced(queue.name, *reversed(values))
@@ -279,7 +279,7 @@ def test_a_run_goes_on_where_the_last_one_stopped(queue, monkeypatch):
 @pytest.mark.parametrize(
     ("number", "repeated"), [(signal.SIGINT, 0), (signal.SIGTERM, 0), (signal.SIGKILL, 200)]
 )
-def test_a_signal_loses_nothing(queue, server, tmp_path, number, repeated):
+def test_redrive_interrupted_by_a_signal_loses_nothing(queue, server, tmp_path, number, repeated):
     name, kafka, values = queue.name, queue.kafka, [b"%d" % n for n in range(700)]
     for topic in (name, queue.dead):
         queue.admin.add_partitions(topic, 3)
@@ -299,7 +299,7 @@ def test_a_signal_loses_nothing(queue, server, tmp_path, number, repeated):
         assert set(sent) == set(values) and len(sent) <= 700 + repeated
 
 
-def test_only_committed_records_are_sent(queue):
+def test_redrive_sends_only_committed_records(queue):
     producer = Transactional(queue.kafka)
     assert producer.init() == producer.send(queue.name, b"aborted") == 0
     queue.letters(0)
@@ -310,7 +310,7 @@ def test_only_committed_records_are_sent(queue):
     assert queue.redrive(code=13) == {"gone": 1}
 
 
-def test_rights_and_masks(queue, server):
+def test_redrive_needs_topic_rights_and_refuses_masked_records(queue, server):
     name, card = queue.name, b'{"card":"4111"}'
     queue.kafka.produced(name, card)
     queue.letters(0)
@@ -340,7 +340,7 @@ def test_rights_and_masks(queue, server):
 
 @pytest.mark.cluster
 @pytest.mark.nightly
-def test_any_node_of_a_cluster_serves_them(tmp_path):
+def test_group_commands_work_through_any_cluster_node(tmp_path):
     with ShippedCluster(tmp_path) as cluster:
         cluster.wait_whole()
         with cluster.client(1) as kafka, admin_of(cluster[1]) as admin:

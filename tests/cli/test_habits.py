@@ -29,7 +29,7 @@ def shown(done):
     return json.loads(done.stdout)
 
 
-def test_several_topics_are_created_with_units(rivven, name):
+def test_topic_create_takes_several_topics_and_settings_with_units(rivven, name):
     a, b, c = (f"{name}-{letter}" for letter in "abc")
     assert shown(rivven("topic", "create", b, "-o", "json")) == {"topic": b, "created": True}
     done = rivven("topic", "create", a, b, c, "--config", "retention.ms=7d", "-o", "json", code=14)
@@ -40,13 +40,13 @@ def test_several_topics_are_created_with_units(rivven, name):
     assert settings == {"retention.ms": "604800000", "retention.bytes": "1073741824", "segment.ms": "60000"}
 
 
-def test_a_quota_takes_a_unit(rivven, name):
+def test_quota_command_accepts_a_value_with_a_unit(rivven, name):
     made = shown(rivven("quota", "set", "--user", name, "producer_byte_rate=2MiB", "-o", "json"))
     assert made["values"] == {"producer_byte_rate": 2 << 20}
     rivven("quota", "remove", "--user", name, "producer_byte_rate")
 
 
-def test_the_last_records_are_read_and_the_first_trimmed(rivven, make_topic):
+def test_cli_reads_the_last_records_of_a_topic_and_trims_the_first(rivven, make_topic):
     topic, now = make_topic(2), int(time.time() * 1000)
     lines = [{"value": f"v{n}", "timestamp_ms": now - (5 - n) * 86_400_000} for n in range(5)]
     rivven("produce", topic, "--json", "-p", "0", text="\n".join(map(json.dumps, lines)))
@@ -75,7 +75,7 @@ def test_the_last_records_are_read_and_the_first_trimmed(rivven, make_topic):
     assert last(1) == []
 
 
-def test_a_compacted_topic_is_not_trimmed(rivven, make_topic):
+def test_topic_trim_refuses_a_compacted_topic(rivven, make_topic):
     topic = make_topic(cleanup_policy="compact")
     for how in ("--dry-run", "--yes"):
         rivven("topic", "trim", topic, "--all", how, code=16)
@@ -83,7 +83,7 @@ def test_a_compacted_topic_is_not_trimmed(rivven, make_topic):
 
 @pytest.mark.parametrize("protocol", ["classic", "consumer"])
 @pytest.mark.nightly_variants
-def test_a_deletion_warns_of_a_group_that_is_reading(rivven, user, make_topic, name, protocol):
+def test_topic_delete_warns_of_a_group_that_is_reading_the_topic(rivven, user, make_topic, name, protocol):
     read, unread = make_topic(), make_topic(suffix="-unread")
     consumer = Consumer(user.librdkafka() | {"group.id": name, "group.protocol": protocol})
     try:
@@ -97,7 +97,7 @@ def test_a_deletion_warns_of_a_group_that_is_reading(rivven, user, make_topic, n
         consumer.close()
 
 
-def test_refusals_say_what_to_do(rivven, stranger, make_topic):
+def test_cli_refusals_tell_the_user_what_to_do_next(rivven, stranger, make_topic):
     topic = make_topic(max_message_bytes="2000")
     assert "2000 bytes (max.message.bytes)" in rivven("produce", topic, "x" * 3000, code=16).stderr
     assert (
@@ -108,7 +108,7 @@ def test_refusals_say_what_to_do(rivven, stranger, make_topic):
     assert "mallory" in rivven(*explain, login=stranger).stdout
 
 
-def test_documents_are_produced_as_records(rivven, make_topic):
+def test_produce_turns_json_and_csv_documents_into_records(rivven, make_topic):
     topic = make_topic(1)
     rivven("produce", topic, "--input-format", "json", text=json.dumps([{"id": 1}, {"id": 2}], indent=2))
     refused = rivven("produce", topic, "--input-format", "csv", text="id;n\n3;a\n4\n", code=2)

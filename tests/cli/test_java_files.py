@@ -141,11 +141,11 @@ STORES = {
     "kind",
     [pytest.param(kind, marks=() if kind in ("PEM", "PKCS#12") else pytest.mark.nightly) for kind in STORES],
 )
-def test_a_certificate_logs_in_from_every_store(rivven, kind):
+def test_cli_logs_in_with_a_client_certificate_from_every_java_keystore_type(rivven, kind):
     logs_in(rivven, STORES[kind])
 
 
-def test_pem_may_stand_in_the_file(rivven, stores):
+def test_java_properties_file_may_contain_inline_pem(rivven, stores):
     def joined(name):
         return (stores / name).read_text().strip().replace("\n", " \\\n  ")
 
@@ -161,7 +161,7 @@ def test_pem_may_stand_in_the_file(rivven, stores):
 
 @pytest.mark.parametrize("kind", ["JKS", "PKCS12", "old PKCS12"])
 @pytest.mark.nightly_variants
-def test_the_stores_that_keytool_writes(rivven, stores, tmp_path, kind):
+def test_cli_reads_keystores_written_by_keytool(rivven, stores, tmp_path, kind):
     if shutil.which("keytool") is None:
         pytest.skip("keytool is not installed")
     trust, both = tmp_path / "trust.jks", tmp_path / "both.jks"
@@ -182,7 +182,7 @@ def test_the_stores_that_keytool_writes(rivven, stores, tmp_path, kind):
     )
 
 
-def test_a_password_logs_in_with_the_everyday_lines_in_any_syntax(rivven, broker):
+def test_cli_password_login_works_with_every_java_properties_syntax(rivven, broker):
     escaped = "".join(f"\\u{ord(character):04x}" for character in broker.admin.password)
     lines = (
         f"! Für den Betrieb\r{TRUST}sasl.mechanism SCRAM-SHA-256\r\nsasl.jaas.config : {SCRAM} \\\r"
@@ -193,7 +193,7 @@ def test_a_password_logs_in_with_the_everyday_lines_in_any_syntax(rivven, broker
     logs_in(rivven, lines, listener="sasl_ssl", encoding="latin-1")
 
 
-def test_the_registry_takes_a_certificate_and_the_jwt_of_a_program(rivven, broker, issuer):
+def test_registry_accepts_a_certificate_or_jwt_login_from_a_java_properties_file(rivven, broker, issuer):
     assert rivven(STORES["PEM"], "schema", "list").returncode == 0
     login = {
         "servers": broker.connection().bootstrap,
@@ -204,7 +204,7 @@ def test_the_registry_takes_a_certificate_and_the_jwt_of_a_program(rivven, broke
     assert (admin.subjects(), "idp-ann" in str(admin.whoami())) == ([], True)
 
 
-def test_a_client_of_an_identity_provider_logs_in(rivven, issuer):
+def test_cli_logs_in_with_oauth_client_credentials_from_a_java_properties_file(rivven, issuer):
     lines = (
         f"{TRUST}sasl.mechanism=OAUTHBEARER\nsasl.oauthbearer.token.endpoint.url={issuer.url}/token\n"
         "sasl.login.callback.handler.class="
@@ -221,7 +221,7 @@ def test_a_client_of_an_identity_provider_logs_in(rivven, issuer):
 
 
 @pytest.mark.parametrize("command", [["topic", "list"], ["auth", "token", "list"]])
-def test_a_store_without_the_authority_trusts_nobody(rivven, broker, command):
+def test_truststore_without_the_brokers_ca_fails_verification(rivven, broker, command):
     done = rivven(store("trust", "clients.crt") + password_login(broker), *command, listener="sasl_ssl")
     assert done.returncode == 11, done.stderr
 
@@ -236,7 +236,7 @@ def test_a_store_without_the_authority_trusts_nobody(rivven, broker, command):
         (store("key", "trust.p12", password=PASSWORD), "holds no private key"),
     ],
 )
-def test_a_store_that_does_not_open_is_named(rivven, lines, reason):
+def test_keystore_that_cannot_be_opened_is_named_in_the_error(rivven, lines, reason):
     done = rivven(lines, "topic", "list")
     assert (done.returncode, reason in done.stderr, "canary" in done.stderr) == (3, True, False), done.stderr
 
@@ -250,7 +250,9 @@ def test_a_store_that_does_not_open_is_named(rivven, lines, reason):
         ("ssl.endpoint.identification.algorithm=HTTPS", False),
     ],
 )
-def test_a_server_with_another_name_and_only_tls_1_2(tmp_path, command, lines, connects):
+def test_java_properties_control_host_name_verification_and_the_tls_version(
+    tmp_path, command, lines, connects
+):
     authority = Authority()
     (tmp_path / "ca.pem").write_bytes(authority.pem)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -276,7 +278,9 @@ def test_a_server_with_another_name_and_only_tls_1_2(tmp_path, command, lines, c
         assert outcome.result() == connects
 
 
-def test_a_profile_keeps_the_stores_of_a_file(rivven, broker, tmp_path, monkeypatch):
+def test_profile_created_from_a_java_properties_file_keeps_its_keystores(
+    rivven, broker, tmp_path, monkeypatch
+):
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     source = ["--from", tmp_path / "client.properties"]
     assert rivven(STORES["PKCS#12"], "profile", "create", "java", *source).returncode == 0

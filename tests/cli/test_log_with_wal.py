@@ -71,7 +71,7 @@ def test_the_directory_of_a_killed_broker_is_verified_dumped_and_replayed(tmp_pa
     assert "Nothing is damaged" in log("repair", data).stdout
 
 
-def test_the_hint_of_a_refused_start_leads_to_a_broker_that_serves_the_rest(tmp_path):
+def test_following_the_hint_of_a_refused_start_lets_the_broker_serve_undamaged_data(tmp_path):
     broker = restored(RELEASED, "plain", tmp_path)
     data = broker.data
     damage_frame(data, 3)
@@ -100,7 +100,7 @@ def test_the_hint_of_a_refused_start_leads_to_a_broker_that_serves_the_rest(tmp_
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="it takes root")
-def test_what_root_writes_in_a_repair_belongs_to_the_owner_of_the_data(tmp_path):
+def test_files_written_by_log_repair_as_root_belong_to_the_data_owner(tmp_path):
     data, service = restored(RELEASED, "plain", tmp_path).data, 54321
     damage_frame(data, 3)
     for path in (data, *(before := set(data.rglob("*")))):
@@ -110,7 +110,7 @@ def test_what_root_writes_in_a_repair_belongs_to_the_owner_of_the_data(tmp_path)
     assert {(path.stat().st_uid, path.stat().st_gid) for path in data.rglob("*")} == {(service, service)}
 
 
-def test_relative_paths_find_the_write_ahead_log(tmp_path):
+def test_log_commands_find_the_write_ahead_log_through_relative_paths(tmp_path):
     data = restored(RELEASED, "plain", tmp_path).data
     segment = min(data.glob("partitions/*/*.log"))
     for cwd in (segment.parent, segment.parent.parent, data):
@@ -119,7 +119,7 @@ def test_relative_paths_find_the_write_ahead_log(tmp_path):
         assert len(log("dump", segment.relative_to(cwd), cwd=cwd).stdout.splitlines()) == len(VALUES[0])
 
 
-def test_a_member_is_told_that_its_replicas_are_copied_anew(tmp_path):
+def test_log_repair_on_a_cluster_member_says_that_its_replicas_are_copied_again(tmp_path):
     data = restored(RELEASED, "plain", tmp_path).data
     become_member(OsFiles(), str(data), read_identity(OsFiles(), f"{data}/identity.json"))
     (data / "wal-0").unlink()
@@ -129,7 +129,7 @@ def test_a_member_is_told_that_its_replicas_are_copied_anew(tmp_path):
     assert "only what no other replica has" in log("repair", data, "--dry-run").stderr
 
 
-def test_an_offline_change_of_the_metadata_replays_first(tmp_path):
+def test_offline_metadata_change_replays_the_write_ahead_log_first(tmp_path):
     broker = restored(RELEASED, "plain", tmp_path)
     command = [
         RIVVEN,

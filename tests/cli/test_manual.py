@@ -289,7 +289,7 @@ def type_with_tenants(typist: Typist) -> None:
         typist.types(line, expected, tenant)
 
 
-def test_every_documented_command_is_run_here() -> None:
+def test_every_command_in_the_command_reference_has_a_test_case() -> None:
     run = {command_of(line) for line, _ in LINES + STOPPED} | STARTING | IN_OTHER_STATES
     run |= {command_of(line) for _, line, _ in WITH_TENANTS}
     guides = "".join(page.read_text() for page in DOCS.glob("operate/cluster*.md"))
@@ -320,7 +320,7 @@ def test_every_documented_command_is_run_here() -> None:
 
 
 @pytest.mark.timeout(400)  # Some 150 processes run one after the other.
-def test_the_commands_of_the_manual(tmp_path: Path) -> None:
+def test_commands_in_the_command_reference_run_against_a_real_broker(tmp_path: Path) -> None:
     files = {
         "policies/p.cedar": POLICY,
         "roles.yaml": ROLES,

@@ -43,7 +43,9 @@ def home(tmp_path: Path) -> Home:
     return Home(tmp_path)
 
 
-def test_a_login_piped_once_is_used_from_then_on(home: Home, broker: ShippedBroker) -> None:
+def test_profile_stores_a_piped_password_and_uses_it_for_later_commands(
+    home: Home, broker: ShippedBroker
+) -> None:
     login = broker.connection()
     assert login.account is not None
     create = ["profile", "create", "here", "--bootstrap-server", login.bootstrap, "--ca", login.ca]
@@ -66,7 +68,7 @@ def test_a_login_piped_once_is_used_from_then_on(home: Home, broker: ShippedBrok
 
 
 @pytest.mark.slow
-def test_the_admin_api_is_found_for_a_user_without_rights(home, broker, stranger):
+def test_profile_finds_the_admin_api_for_a_user_without_rights(home, broker, stranger):
     create = ["profile", "create", "here", "--bootstrap-server", stranger.bootstrap, "--ca", stranger.ca]
     create += ["--user", "mallory", "--password-file", "-", "--replace", "-o", "json"]
     refused = home(*create, text="not the password")
@@ -78,14 +80,14 @@ def test_the_admin_api_is_found_for_a_user_without_rights(home, broker, stranger
 
 
 @pytest.mark.slow
-def test_without_tls_the_admin_api_is_looked_for_only_at_the_typed_host(home):
+def test_profile_without_tls_looks_for_the_admin_api_only_at_the_given_host(home):
     with Broker() as plain:
         port = plain.bootstrap_servers.rpartition(":")[2]
         made = home.ok("profile", "create", "p", "--bootstrap-server", f"localhost:{port}", "-o", "json")
     assert json.loads(made)["settings"]["admin.url"].startswith("http://localhost:")
 
 
-def test_a_profile_is_stored_while_its_broker_is_away(home):
+def test_profile_is_stored_although_its_broker_is_unreachable(home):
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         address = f"127.0.0.1:{closed.getsockname()[1]}"
@@ -94,7 +96,7 @@ def test_a_profile_is_stored_while_its_broker_is_away(home):
     assert "linger.ms: '2000'" in (home.directory / "rivven/profiles.yaml").read_text()
 
 
-def test_a_deleted_profile_takes_only_its_own_secrets_along(home):
+def test_deleting_a_profile_removes_only_its_own_secrets(home):
     folder = home.directory / "rivven"
     folder.mkdir()
     for name in ("a.sasl.password", "a.admin.token", "mine.key"):
@@ -113,7 +115,7 @@ def test_a_deleted_profile_takes_only_its_own_secrets_along(home):
     assert json.loads(home.ok("profile", "list", "-o", "json")) == []
 
 
-def test_a_password_is_asked_for_once_and_not_shown(home: Home) -> None:
+def test_profile_create_prompts_once_for_the_password_without_echo(home: Home) -> None:
     ours, theirs = pty.openpty()
     command = [RIVVEN, "profile", "create", "typed", "--bootstrap-server", "localhost:1", "--user", "alice"]
     command.append("--admin-url=")
@@ -134,7 +136,9 @@ def test_a_password_is_asked_for_once_and_not_shown(home: Home) -> None:
     assert (home.directory / "rivven/typed.sasl.password").read_text() == "Canary-41!\n"
 
 
-def test_a_client_file_becomes_a_profile_without_its_secret(home: Home, broker: ShippedBroker) -> None:
+def test_client_properties_file_becomes_a_profile_that_does_not_contain_its_secret(
+    home: Home, broker: ShippedBroker
+) -> None:
     login = broker.connection()
     assert login.account is not None
     source = login.librdkafka_file(home.directory / "client.properties")
@@ -155,7 +159,7 @@ def test_a_client_file_becomes_a_profile_without_its_secret(home: Home, broker: 
     ],
     ids=lambda value: str(value)[:30],
 )
-def test_what_makes_no_profile_is_said_and_nothing_is_written(
+def test_invalid_profile_input_is_explained_and_nothing_is_written(
     home: Home, arguments: list[str], expected: str
 ) -> None:
     done = home("profile", "create", "new", *arguments)
@@ -176,7 +180,9 @@ def test_what_makes_no_profile_is_said_and_nothing_is_written(
     ],
     ids=lambda value: str(value)[:30],
 )
-def test_a_password_is_never_sent_in_plain_unasked(home: Home, arguments: list[str], protocol: str) -> None:
+def test_profile_never_sends_a_password_unencrypted_unless_asked_to(
+    home: Home, arguments: list[str], protocol: str
+) -> None:
     made = home.ok(
         "profile", "create", "new", "--bootstrap-server", "x:1", "--admin-url=", *arguments, "-o", "json"
     )

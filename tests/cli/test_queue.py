@@ -52,7 +52,7 @@ def settings(admin, topic):
     return admin.topic(topic).settings
 
 
-def test_safe_defaults_and_a_second_run(broker, admin):
+def test_queue_create_sets_safe_defaults_and_is_idempotent(broker, admin):
     line = f"queue create {(name := fresh())} --set max.message.bytes=2MiB --set retention.ms=1d"
     assert f"would create topic dead-{name}" in run(broker, f"{line} --dry-run").stdout
     assert not run(broker, line).stderr
@@ -70,7 +70,7 @@ def test_safe_defaults_and_a_second_run(broker, admin):
     assert "exists already" in again.stdout and not again.stderr
 
 
-def test_what_exists_stays_and_its_risks_are_named(broker, admin):
+def test_queue_create_keeps_existing_settings_and_warns_of_their_risks(broker, admin):
     admin.create_topic(name := fresh(), partitions=1, settings={"cleanup.policy": "compact,delete"})
     admin.create_topic(letters := f"dead-old-{name}", settings={"encryption.enabled": "false"})
     admin.alter_group(name, {"share.isolation.level": "read_uncommitted", LETTERS: letters})
@@ -88,14 +88,14 @@ def test_what_exists_stays_and_its_risks_are_named(broker, admin):
 
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("wrong", ["{name} --set retention.ms=soon", "{name} -r 2", "{name}" + "x" * 230])
-def test_a_refusal_makes_nothing(broker, admin, wrong):
+def test_refused_queue_create_creates_nothing(broker, admin, wrong):
     name = fresh().ljust(17, "x")[-17:]
     before = admin.topics()
     run(broker, f"queue create {wrong.format(name=name)} --group {name}", 16)
     assert admin.topics() == before and not admin.group_settings(name).get(LETTERS)
 
 
-def test_the_rights_of_the_manual_and_a_name_that_consumers_have(broker, admin):
+def test_queue_create_works_with_documented_rights_and_refuses_a_consumer_group_name(broker, admin):
     def allow(kind, resource, *operations):
         admin.add_rules(
             *(Rule(f"User:{name}", "*", kind, resource, "literal", each, "allow") for each in operations)
@@ -113,7 +113,7 @@ def test_the_rights_of_the_manual_and_a_name_that_consumers_have(broker, admin):
     assert "is a consumer group" in run(broker, f"queue create {name} --group {readers}", 16).stderr
 
 
-def test_a_tenants_limits_and_quota(broker):
+def test_queue_create_respects_a_tenants_retention_limit_and_topic_quota(broker):
     tenant = make_tenant(broker, "small", quotas={"topics": 3})
     alice = tenant.account()
     assert "jobs drops jobs after 2 days" in run(broker, "queue create jobs", account=alice).stderr
@@ -124,7 +124,7 @@ def test_a_tenants_limits_and_quota(broker):
     assert "half made: it has topic dead-more and the settings of group more" in said
 
 
-def test_apply_and_export(broker):
+def test_queue_can_be_declared_with_apply_and_exported(broker):
     first, second = (make_tenant(broker, name).account() for name in ("first", "second"))
 
     def apply(file, words="", code=0, account=first):
@@ -147,7 +147,7 @@ def test_apply_and_export(broker):
     assert yaml.safe_load(run(broker, "export", account=second).stdout).items() >= file.items()
 
 
-def test_the_manuals_test_passes_again_after_a_reset_and_a_tenant_has_queues():
+def test_documented_queue_test_passes_after_a_fixture_reset_and_tenants_get_queues():
     page = (Path(__file__).parents[2] / "docs/use/work-queue.md").read_text(encoding="utf-8")
     [source] = [each for each in re.findall(r"```python\n(.*?)```", page, re.DOTALL) if "pytest" in each]
     exec(source, names := {})

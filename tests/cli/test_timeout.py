@@ -26,21 +26,21 @@ def rivven(broker, tmp_path):
     return lambda *arguments: execute([RIVVEN, "--command-config", file, *arguments])
 
 
-def test_a_slow_login_has_the_whole_timeout(broker, rivven):
+def test_slow_cli_login_may_use_the_entire_timeout(broker, rivven):
     with broker.slow(3.5, "SaslAuthenticate"):  # SCRAM asks twice.
         done = rivven("--timeout", "40", "topic", "list")
     assert (done.returncode, "t" in done.stdout.split()) == (0, True), done.stderr
 
 
 @pytest.mark.parametrize("command", ["topic list", "consume t", "produce t x"])
-def test_a_login_that_stalls_ends_with_the_timeout(broker, rivven, command):
+def test_stalled_cli_login_fails_at_the_timeout(broker, rivven, command):
     with broker.slow(600, "SaslAuthenticate"):
         done = rivven("--timeout", "0.5", *command.split())
     assert done.returncode == 15, done.stderr
 
 
 @pytest.mark.parametrize("command", ["topic list", "role list"])
-def test_a_server_that_accepts_and_never_answers_is_named(rivven, command):
+def test_cli_timeout_error_names_a_server_that_accepts_but_never_answers(rivven, command):
     with socket.create_server(("127.0.0.1", 0)) as silent:
         address = f"127.0.0.1:{silent.getsockname()[1]}"
         places = ["--bootstrap-server", address, "--admin-url", f"https://{address}"]
@@ -48,7 +48,7 @@ def test_a_server_that_accepts_and_never_answers_is_named(rivven, command):
     assert (done.returncode, f"{address} did not answer in 0.5 s" in done.stderr) == (15, True), done.stderr
 
 
-def test_a_silent_address_does_not_use_up_the_time_of_the_others(broker, rivven):
+def test_unresponsive_bootstrap_address_does_not_use_up_the_timeout_of_the_others(broker, rivven):
     with socket.create_server(("127.0.0.1", 0)) as first, socket.create_server(("127.0.0.1", 0)) as second:
         silent = [f"127.0.0.1:{each.getsockname()[1]}" for each in (first, second)]
         done = rivven("--bootstrap-server", ",".join([*silent, broker.bootstrap_servers]), "topic", "list")

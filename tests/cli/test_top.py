@@ -18,7 +18,9 @@ from tests.shipped.connection import Connection
 SECONDS_MAX = 30.0
 
 
-def test_a_view_as_data(user: Connection, topic: str, tmp_path: Path) -> None:
+def test_top_prints_cluster_statistics_as_machine_readable_data(
+    user: Connection, topic: str, tmp_path: Path
+) -> None:
     producer = Producer(user.librdkafka())
     for _ in range(5):
         producer.produce(topic, b"x")
@@ -45,7 +47,9 @@ def test_a_view_as_data(user: Connection, topic: str, tmp_path: Path) -> None:
     assert "admin.url" in views[-1]["connections_unknown"]
 
 
-def test_a_screen_that_q_ends(broker: ShippedBroker, topic: str, tmp_path: Path) -> None:
+def test_top_shows_an_interactive_screen_until_q_is_pressed(
+    broker: ShippedBroker, topic: str, tmp_path: Path
+) -> None:
     file = broker.connection().librdkafka_file(tmp_path / "client.properties")
     ours, theirs = pty.openpty()
     command = [

@@ -92,7 +92,7 @@ def failures(*calls):
         return [answer.exception() for answer in [threads.submit(call) for call in calls]]
 
 
-def test_a_broker_that_cannot_be_reached_is_named_with_the_cause(broker, nobody):
+def test_sdk_error_names_an_unreachable_broker_and_the_cause(broker, nobody):
     with Broker(tls=True) as encrypted:
         days = [
             ({"servers": nobody, "tls": False}, "Connection refused"),
@@ -118,7 +118,7 @@ def test_a_broker_that_cannot_be_reached_is_named_with_the_cause(broker, nobody)
 
 
 @pytest.mark.nightly
-def test_a_broker_that_advertises_a_wrong_address(tmp_path, nobody):
+def test_sdk_error_names_an_unreachable_advertised_address(tmp_path, nobody):
     listener = {"name": "plaintext", "bind": "127.0.0.1:0", "protocol": "plaintext", "advertised": nobody}
     with ShippedBroker(tmp_path, protocols=("plaintext",), extra={"listeners": [listener]}) as broker:
         login = {
@@ -130,7 +130,7 @@ def test_a_broker_that_advertises_a_wrong_address(tmp_path, nobody):
             assert type(failure) is Unavailable and nobody in failure.reason, failure
 
 
-def test_a_short_delivery_timeout_says_the_same(nobody):
+def test_sdk_names_the_connection_problem_even_with_a_short_delivery_timeout(nobody):
     with pytest.raises(Unavailable, match=f"not sent.*{nobody}.*Connection refused"):
         send({"servers": nobody, "tls": False, "delivery_timeout_s": 1})
 
@@ -145,7 +145,7 @@ def patiently(consumer):
     return until(read)[0]
 
 
-def test_a_restart_is_ridden_out_and_a_long_outage_is_reported(tmp_path):
+def test_sdk_survives_a_broker_restart_and_reports_a_long_outage(tmp_path):
     with ShippedBroker(tmp_path, protocols=("plaintext",)) as broker:
         login = {"servers": broker.connection("plaintext").bootstrap, "tls": False}
         hasty = login | {"unreachable_after_s": 1.5}
@@ -184,7 +184,7 @@ def test_a_restart_is_ridden_out_and_a_long_outage_is_reported(tmp_path):
                 assert [patiently(consumer).value for _ in range(3)] == [b"d", b"e", b"f"]
 
 
-def test_a_pause_after_a_failure_does_not_count_as_waiting(broker):
+def test_idle_time_after_a_failure_does_not_count_toward_the_sdk_outage_timeout(broker):
     with sync.Consumer(
         "t", start="latest", unreachable_after_s=1, **broker.settings_for("rivven")
     ) as consumer:
@@ -197,7 +197,7 @@ def test_a_pause_after_a_failure_does_not_count_as_waiting(broker):
         assert min(asked) >= resumed
 
 
-def test_a_record_that_may_have_left_is_not_called_unsent(broker):
+def test_sdk_does_not_report_a_possibly_sent_record_as_unsent(broker):
     with sync.PipelinedClient(unreachable_after_s=1, **broker.settings_for("rivven")) as client:
         with broker.slow(60, "Produce") as slow:
             client.submit("t", b"x")
@@ -234,19 +234,19 @@ gc.collect()
 """
 
 
-def test_records_that_are_left_at_the_end_are_sent(broker):
+def test_sdk_sends_pending_records_at_program_exit(broker):
     assert run(FORGETFUL, broker.bootstrap_servers).stderr == ""
     assert len(broker.records("left")) == 210
 
 
 @pytest.mark.nightly
-def test_records_that_cannot_be_sent_at_the_end_are_counted(nobody):
+def test_sdk_reports_the_count_of_records_it_cannot_send_at_exit(nobody):
     said = run("login['unreachable_after_s'] = 0.5" + FORGETFUL, nobody).stderr
     counts = re.findall(r"(\d+) records were not acknowledged when the program ended.*refused", said)
     assert sorted(counts) == ["10", "100", "100"], said
 
 
-def test_a_failure_that_the_program_never_asked_for_is_counted_at_the_end(nobody):
+def test_sdk_reports_unchecked_send_failures_at_exit(nobody):
     said = run("sync.PipelinedClient(**login).submit('t', bytes(2_000_000))", nobody).stderr
     assert re.search("1 records were not acknowledged.*too large", said), said
 
@@ -265,7 +265,7 @@ for group in ("by-signal", "by-thread"):
 """
 
 
-def test_a_close_from_a_signal_or_a_thread_ends_the_loop_and_commits(broker):
+def test_closing_a_consumer_from_a_signal_or_thread_ends_its_loop_and_commits(broker):
     with sync.Producer(**broker.settings_for("rivven")) as producer:
         producer.send("stopped", b"x")
     done = run(STOPPED, broker.bootstrap_servers)
@@ -302,7 +302,7 @@ with Broker(topics=["in", "out"]) as broker:
 """
 
 
-def test_a_transaction_gets_past_a_coordinator_that_librdkafka_has_given_up(nobody):
+def test_sdk_transaction_recovers_when_librdkafka_gives_up_on_its_coordinator(nobody):
     """Its own process, since the thread that librdkafka keeps waiting never ends."""
     assert run(STUCK, nobody).stdout == "[b'a', b'b']\n"
 
@@ -332,6 +332,6 @@ producer.send("forked", b"d"), begun.close()
 """
 
 
-def test_a_client_made_before_a_fork_works_or_says_why_not(broker):
+def test_sdk_client_created_before_a_fork_works_or_explains_why_not(broker):
     assert run(FORKING, broker.bootstrap_servers).stdout.split() == ["True"] * 9
     assert sorted(record.value for record in broker.records("forked")) == [b"a", b"b", b"c", b"d"]

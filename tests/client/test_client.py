@@ -59,7 +59,7 @@ def topic(broker, request):
     return name
 
 
-async def test_there_and_back(login, topic):
+async def test_sdk_consumer_reads_what_the_sdk_producer_sent(login, topic):
     async with Producer(**login) as producer:
         sent = [
             producer.send(topic, f"{number}".encode(), key="k", headers={"n": b"1"}) for number in range(1000)
@@ -78,7 +78,7 @@ class Order(BaseModel):
     number: int
 
 
-async def test_formats(login, topic):
+async def test_sdk_round_trips_json_text_and_model_values(login, topic):
     for values, value in ((JSON, {"a": [1, "ü"]}), (TEXT, "grün"), (Model(Order), Order(number=7))):
         async with Producer(values=values, **login) as producer:
             sent = await producer.send(topic, value)
@@ -89,7 +89,7 @@ async def test_formats(login, topic):
             assert (await anext(consumer)).value is None
 
 
-async def test_a_value_that_cannot_be_read_is_handed_out_as_it_is(login, topic):
+async def test_sdk_consumer_raises_bad_value_with_the_raw_record_and_then_continues(login, topic):
     async with Producer(**login) as producer:
         await producer.send(topic, b"{", partition=0)
         await producer.send(topic, b"1", partition=0)
@@ -100,7 +100,7 @@ async def test_a_value_that_cannot_be_read_is_handed_out_as_it_is(login, topic):
         assert (await anext(consumer)).value == 1
 
 
-async def test_a_pipeline(login, topic):
+async def test_pipelined_client_delivers_thousands_of_records_in_order(login, topic):
     async with PipelinedClient(in_flight=100, **login) as client:
         for number in range(5000):
             await client.submit(topic, str(number), partition=0)
@@ -112,7 +112,7 @@ async def test_a_pipeline(login, topic):
         assert [next(consumer).value for _ in range(10_000)] == [str(number) for number in range(10_000)]
 
 
-async def test_a_group_goes_on_after_what_was_processed(login, topic):
+async def test_sdk_group_resumes_after_the_last_processed_record(login, topic):
     async with Producer(**login) as producer:
         await asyncio.gather(*(producer.send(topic, str(number), partition=0) for number in range(100)))
     async with Consumer(topic, group=topic, values=TEXT, **login) as consumer:
@@ -132,7 +132,7 @@ async def test_a_group_goes_on_after_what_was_processed(login, topic):
         assert [record.value for record in batch] == [str(number) for number in range(13, 33)]
 
 
-async def test_pause_seek_and_lag(login, topic):
+async def test_sdk_consumer_can_pause_seek_and_report_its_lag(login, topic):
     before = datetime.now(UTC) - timedelta(seconds=1)
     async with Producer(**login) as producer:
         for number in range(20):
@@ -152,7 +152,7 @@ async def test_pause_seek_and_lag(login, topic):
             await asyncio.wait_for(anext(consumer), 0.5)
 
 
-async def test_hooks_may_use_the_consumer(login, topic):
+async def test_rebalance_hooks_may_call_the_consumer(login, topic):
     seen = []
 
     async def assigned(places):
@@ -171,7 +171,7 @@ async def test_hooks_may_use_the_consumer(login, topic):
     assert seen[-1] == 2
 
 
-async def test_failures_say_what_to_do(login, topic, broker):
+async def test_sdk_errors_tell_the_user_what_to_do(login, topic, broker):
     async with Producer(**login) as producer:
         with pytest.raises(Refused, match="there is no such partition"):
             await producer.send(topic, b"x", partition=9)
@@ -189,7 +189,7 @@ async def test_failures_say_what_to_do(login, topic, broker):
             pass
 
 
-async def test_payloads_that_the_broker_cannot_read(login, topic, private_path):
+async def test_sdk_encrypts_payloads_so_that_the_broker_cannot_read_them(login, topic, private_path):
     keyring = keyring_at(str(private_path / "keyring"))
     keyring.create()
     with Payloads(keyring) as payloads:
@@ -207,7 +207,7 @@ async def test_payloads_that_the_broker_cannot_read(login, topic, private_path):
         assert b"secret" not in next(consumer).value
 
 
-async def test_administration(login, topic, broker):
+async def test_sdk_admin_manages_topics_and_groups(login, topic, broker):
     async with Admin(**login) as admin:
         await admin.create_topic("made", partitions=3, settings={"retention.ms": "1000"})
         assert (await admin.topic("made")).settings == {"retention.ms": "1000"}
@@ -232,7 +232,7 @@ async def test_administration(login, topic, broker):
             admin.group(topic)
 
 
-def test_a_cluster_that_does_not_answer(unused_port_text):
+def test_resilient_client_opens_its_circuit_when_the_cluster_does_not_answer(unused_port_text):
     started = time.monotonic()
     with sync.ResilientClient(
         servers=unused_port_text, tls=False, deadline_s=2, failures_max=2, open_s=3
@@ -255,7 +255,7 @@ def unused_port_text():
 
 
 @pytest.mark.nightly
-async def test_a_new_certificate_is_taken_up(tmp_path):
+async def test_sdk_picks_up_a_renewed_certificate(tmp_path):
     """The producer goes on in order, and the consumer keeps its place, long after the first one has ended."""
     authority = ClientAuthority(tmp_path / "authority")
     pki = tmp_path / "broker" / "pki"

@@ -57,7 +57,7 @@ def run(broker: Broker, tmp_path: Path):
 
 
 @pytest.mark.nightly
-def test_orders_billing_and_invoices(run, broker: Broker) -> None:
+def test_order_billing_and_invoice_examples_process_each_order_once(run, broker: Broker) -> None:
     assert len(run("orders.py", "10")) == 10
     assert run("report.py", "24") == ["tea: 10"]
     billed = run("billing.py", "7") + run("billing.py", "3")
@@ -66,30 +66,30 @@ def test_orders_billing_and_invoices(run, broker: Broker) -> None:
     assert sorted(json.loads(each.value)["order"] for each in broker.records("invoices")) == list(range(10))
 
 
-def test_upload(run, broker: Broker) -> None:
+def test_upload_example_delivers_every_line_in_order(run, broker: Broker) -> None:
     lines = [str(number) for number in range(20_000)]
     assert run("upload.py", "lines", text="\n".join(lines) + "\n") == ["every line is acknowledged"]
     assert [record.value.decode() for record in broker.records("lines")] == lines
 
 
-def test_service(run) -> None:
+def test_service_example_sends_all_records_without_failures(run) -> None:
     assert run("service.py") == [
         "Stats(sent=100, failed=0, unknown=0, unanswered=0, repeats=0, circuit='closed')"
     ]
 
 
-def test_diagnoses(run, broker: Broker, tmp_path: Path) -> None:
+def test_diagnoses_example_stores_only_encrypted_payloads(run, broker: Broker, tmp_path: Path) -> None:
     assert run("diagnoses.py", str(tmp_path / "keyring")) == ["a broken arm"]
     assert b"broken arm" not in broker.records("diagnoses")[0].value
 
 
-def test_mailer(run, broker: Broker) -> None:
+def test_mailer_example_mails_valid_addresses_and_rejects_invalid_ones(run, broker: Broker) -> None:
     create_queue(broker.connection(), "mails")
     lines = run("mailer.py", "ann@example.com", "bob")
     assert "mailed ann@example.com" in lines
     assert sum(line.endswith("is rejected: not an address") for line in lines) == 1
 
 
-def test_none_is_left_out() -> None:
+def test_every_example_program_has_a_test() -> None:
     ours = Path(__file__).read_text(encoding="utf-8")
     assert all(f'"{path.name}"' in ours for path in EXAMPLES.glob("*.py"))

@@ -52,7 +52,7 @@ def login(broker: ShippedBroker, place: dict[str, object]) -> dict[str, object]:
     return {**place, "auth": (account.user, account.password)}
 
 
-async def test_what_kafka_has_no_words_for(login, place) -> None:
+async def test_sdk_admin_manages_roles_and_tokens_through_the_admin_api(login, place) -> None:
     async with Admin(**login) as admin:
         await admin.create_topic("orders")
         await admin.put_user("ann", "pw")
@@ -81,7 +81,7 @@ async def test_what_kafka_has_no_words_for(login, place) -> None:
                 await producer.send("orders", b"x")
 
 
-def test_jwts_are_renewed_before_they_end(login, place, issuer) -> None:
+def test_sdk_renews_jwts_before_they_expire(login, place, issuer) -> None:
     given = []
 
     def jwt() -> tuple[str, float]:
@@ -122,7 +122,9 @@ def test_a_worker_renews_its_jwt_during_a_job(login, place, issuer) -> None:
     assert seen == [0, 1]
 
 
-def test_what_is_said_wrongly_is_named(place, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sdk_names_invalid_login_arguments_in_its_error(
+    place, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     monkeypatch.chdir(tmp_path)
     for login, reason in (
@@ -138,7 +140,9 @@ def test_what_is_said_wrongly_is_named(place, tmp_path: Path, monkeypatch: pytes
         profile_for({})
 
 
-def test_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sdk_reads_connection_settings_from_environment_variables(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.chdir(tmp_path)  # After `make run`, the checkout has a profile in ./data.
     env = {"HOME": str(tmp_path), "XDG_CONFIG_HOME": str(tmp_path), "RIVVEN_SERVERS": "a:1,b:2"}
     assert profile_for({}, env).settings["security.protocol"] == "SSL"
@@ -150,7 +154,9 @@ def test_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("action", [None, "consume"])
-def test_a_producer_that_may_write_nowhere_is_not_allowed_until_it_may(login, place, action) -> None:
+def test_producer_without_write_rights_gets_not_allowed_until_a_right_is_granted(
+    login, place, action
+) -> None:
     name = f"only-{action}"
     with sync.Admin(**login) as admin:
         admin.create_topic(name)
@@ -172,7 +178,7 @@ def test_a_producer_that_may_write_nowhere_is_not_allowed_until_it_may(login, pl
             until(is_taken)
 
 
-def test_no_secret_is_shown(login, caplog: pytest.LogCaptureFixture) -> None:
+def test_sdk_shows_no_password_in_reprs_errors_or_logs(login, caplog: pytest.LogCaptureFixture) -> None:
     secret = "wonder-land-42"
     wrong = {**login, "auth": ("ann", secret)}
     said = {"profile": repr(profile_for(wrong))}  # type: ignore[typeddict-item]
@@ -187,7 +193,7 @@ def test_no_secret_is_shown(login, caplog: pytest.LogCaptureFixture) -> None:
     assert leaks([secret], said) == []
 
 
-async def test_traces_travel_with_records(login) -> None:
+async def test_sdk_propagates_trace_context_in_record_headers(login) -> None:
     exporter = InMemorySpanExporter()
     provider = TracerProvider()
     provider.add_span_processor(SimpleSpanProcessor(exporter))

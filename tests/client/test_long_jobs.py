@@ -93,7 +93,7 @@ def test_a_job_that_outlasts_its_lock_runs_once(broker, caplog):
     until(lambda: not threads.alive())
 
 
-def test_long_jobs_keep_their_slots_and_a_stop_releases_them(broker):
+def test_long_jobs_keep_their_worker_slots_and_stopping_the_worker_releases_them(broker):
     jobs, handler = JobQueue(broker, b"long"), Gated()
     with jobs.working(handler, stop_timeout_s=0):
         until(lambda: handler.runs)
@@ -106,7 +106,7 @@ def test_long_jobs_keep_their_slots_and_a_stop_releases_them(broker):
     assert sorted(handler.runs) == [(b"long", 1), (b"long", 2), (b"quick", 1)]
 
 
-def test_retrying_jobs_hold_up_nothing_and_wait_on_after_a_stop(broker, caplog):
+def test_retrying_jobs_block_no_others_and_keep_waiting_after_the_worker_stops(broker, caplog):
     jobs, runs = JobQueue(broker, *[b"bad"] * 12, b"good"), []
 
     def handle(job):
@@ -123,7 +123,7 @@ def test_retrying_jobs_hold_up_nothing_and_wait_on_after_a_stop(broker, caplog):
     assert runs[13:] == [1]
 
 
-def test_letters_say_why(broker, tmp_path, caplog):
+def test_dead_letters_from_a_worker_state_why_the_job_failed(broker, tmp_path, caplog):
     caplog.set_level("CRITICAL", "rivven_client")  # xdist cannot report a log that has a lone surrogate.
 
     async def handle(job):
@@ -153,7 +153,7 @@ def test_letters_say_why(broker, tmp_path, caplog):
     assert (jobs.letters()[-1]["error"], jobs.letters()[-1].get("cause")) == ("Reject", None)
 
 
-def test_after_an_opt_out_the_worker_goes_on_as_in_any_group(broker):
+def test_worker_keeps_running_as_a_plain_share_consumer_after_jobs_are_disabled(broker):
     def handle(job):
         if job.value == b"bad":
             raise Reject("no")
@@ -182,7 +182,7 @@ asyncio.run(Worker({name!r}, group={name!r}, handler=handle, **{login!r}).run())
 """
 
 
-def test_the_job_of_a_worker_that_is_cut_off_comes_again_and_is_cancelled_there(broker):
+def test_job_of_a_disconnected_worker_is_redelivered_and_cancelled_on_that_worker(broker):
     jobs, runs = JobQueue(broker, b"x", lock_ms=1000), []
     code = PROGRAM.format(name=jobs.name, login=jobs.login)
     with subprocess.Popen([sys.executable, "-c", code], stdout=subprocess.PIPE) as program:
@@ -199,7 +199,7 @@ def test_the_job_of_a_worker_that_is_cut_off_comes_again_and_is_cancelled_there(
     assert runs[0].deliveries > 1
 
 
-def test_quick_jobs_need_no_notes(broker, monkeypatch):
+def test_worker_sends_no_lock_renewal_notes_for_quick_jobs(broker, monkeypatch):
     """Only a stop repeats accepts, and only those of the last fetches."""
     asked, ask = [], NoteLine.ask
     monkeypatch.setattr(NoteLine, "ask", lambda line, texts: asked.append(texts) or ask(line, texts))
@@ -233,7 +233,7 @@ def test_idle_connections_and_restarts_repeat_no_job(tmp_path, caplog):
 
 @pytest.mark.nightly
 @pytest.mark.cluster
-def test_a_job_outlives_its_leader_and_its_coordinator(tmp_path, caplog):
+def test_running_job_survives_the_loss_of_its_leader_and_coordinator(tmp_path, caplog):
     with ShippedCluster(tmp_path, settings=SETTINGS) as cluster:
         own, handler = coordinator(cluster, name := fresh()), Gated()
         leader, third = {1, 2, 3} - {own}
@@ -261,7 +261,7 @@ def test_a_job_outlives_its_leader_and_its_coordinator(tmp_path, caplog):
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("older", ["release", pytest.param("level", marks=pytest.mark.cluster)])
-def test_an_older_broker_makes_a_queue_without_notes(tmp_path, older):
+def test_queue_on_an_older_broker_works_without_worker_notes(tmp_path, older):
     def handle(job):
         if job.value == b"bad":
             raise Reject("no")

@@ -244,7 +244,9 @@ def broker(tmp_path_factory):
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("program", [SyncProgram, AsyncProgram])
 @pytest.mark.nightly_variants
-def test_every_input_has_one_committed_output(broker, program, seed, monkeypatch):
+def test_transactional_copy_under_random_faults_commits_one_output_per_input(
+    broker, program, seed, monkeypatch
+):
     print(f"seed {seed}")
     monkeypatch.setattr(transactions, "TRANSACTION_S_MAX", 0.5)  # So that a pause outlasts a commit.
     world, choices = World(broker, f"{program.__name__}-{seed}", seed), random.Random(seed)

@@ -24,7 +24,9 @@ IMPATIENT = {"socket.timeout.ms": 1500, "socket.connection.setup.timeout.ms": 15
 @pytest.mark.parametrize(
     "seed", [1, pytest.param(2, marks=pytest.mark.nightly), pytest.param(3, marks=pytest.mark.nightly)]
 )
-async def test_every_acknowledged_record_is_there_once(tmp_path, seed) -> None:
+async def test_acknowledged_record_is_stored_once_despite_network_faults_and_broker_kills(
+    tmp_path, seed
+) -> None:
     with BadNetwork(seed) as network:
         listener = {
             "name": "sasl_ssl",

@@ -64,7 +64,7 @@ def write(login, topic, values=range(10), **options):
             client.submit(topic, str(value), partition=0)
 
 
-def test_a_batch_that_fails_comes_again_as_a_whole(broker, login, topic):
+def test_consumer_redelivers_an_entire_batch_whose_processing_failed(broker, login, topic):
     write(login, topic)
     with pytest.raises(ZeroDivisionError), sync.Consumer(topic, group=topic, **login) as consumer:
         next(consumer)
@@ -73,7 +73,7 @@ def test_a_batch_that_fails_comes_again_as_a_whole(broker, login, topic):
     assert broker.lag(topic) == 9
 
 
-def test_the_records_before_a_bad_value_in_a_batch_are_handed_out(login, topic):
+def test_consumer_batch_returns_the_records_before_an_undecodable_value(login, topic):
     write(login, topic, [0, 1, "{", 3])
     seen = []
     with sync.Consumer(topic, values=JSON, **login) as consumer:
@@ -83,7 +83,7 @@ def test_the_records_before_a_bad_value_in_a_batch_are_handed_out(login, topic):
         assert [*seen, next(consumer).value] == [0, 1, 3]
 
 
-def test_pausing_neither_skips_nor_commits_what_was_fetched_ahead(broker, login, topic):
+def test_pausing_a_consumer_neither_skips_nor_commits_prefetched_records(broker, login, topic):
     write(login, topic)
     with sync.Consumer(topic, group=topic, **login) as consumer:
         next(consumer)
@@ -97,7 +97,7 @@ def test_pausing_neither_skips_nor_commits_what_was_fetched_ahead(broker, login,
 
 
 @pytest.mark.parametrize("strategy", ["range", "cooperative-sticky"])
-def test_the_hook_of_an_assignment_may_seek(login, topic, strategy):
+def test_consumer_assignment_hook_may_seek(login, topic, strategy):
     write(login, topic)
     login["settings"] = {"partition.assignment.strategy": strategy}
     consumer = sync.Consumer(topic, group=topic, on_assigned=lambda _: consumer.seek(topic, 0, 7), **login)
@@ -105,7 +105,7 @@ def test_the_hook_of_an_assignment_may_seek(login, topic, strategy):
         assert next(consumer).offset == 7
 
 
-def test_a_start_time_does_not_count_for_a_group_with_offsets(login, topic):
+def test_consumer_start_time_is_ignored_for_a_group_with_committed_offsets(login, topic):
     write(login, topic)
     with sync.Admin(**login) as admin:
         admin.reset_group(topic, topic)
@@ -113,7 +113,7 @@ def test_a_start_time_does_not_count_for_a_group_with_offsets(login, topic):
         assert next(consumer).offset == 0
 
 
-def test_a_rebalance_repeats_and_skips_nothing(broker, login, topic):
+def test_consumer_rebalance_repeats_and_skips_no_record(broker, login, topic):
     write(login, topic, range(3))
     assignments = []
 
@@ -133,7 +133,9 @@ def test_a_rebalance_repeats_and_skips_nothing(broker, login, topic):
 
 @pytest.mark.parametrize("group", [None, "renewing"])
 @pytest.mark.slow_variants
-async def test_place_and_pause_outlive_a_change_of_certificates(login, topic, group, tmp_path, monkeypatch):
+async def test_consumer_position_and_pause_survive_a_certificate_change(
+    login, topic, group, tmp_path, monkeypatch
+):
     monkeypatch.setattr(reading, "LOOK_EVERY_S", 0)
     write(login, topic)
     authority = shutil.copy(login["tls"].ca, tmp_path / "ca.crt")
@@ -149,7 +151,9 @@ async def test_place_and_pause_outlive_a_change_of_certificates(login, topic, gr
         assert (await anext(consumer)).offset == 1
 
 
-def test_a_record_waits_for_a_key_service_that_is_down(login, topic, payloads, monkeypatch):
+def test_consumer_holds_an_encrypted_record_while_the_key_service_is_down(
+    login, topic, payloads, monkeypatch
+):
     def down(*_):
         raise ProviderUnavailable("no answer")
 
@@ -162,7 +166,9 @@ def test_a_record_waits_for_a_key_service_that_is_down(login, topic, payloads, m
         assert [next(consumer).value for _ in range(2)] == [b"0", b"1"]
 
 
-async def test_a_cancelled_wait_hands_out_nothing_unopened(login, topic, payloads, monkeypatch):
+async def test_cancelled_consumer_wait_never_returns_an_undecrypted_record(
+    login, topic, payloads, monkeypatch
+):
     asked, allowed, really_open = threading.Event(), threading.Event(), Payloads.open
 
     def slowly(*arguments):
@@ -200,7 +206,7 @@ async def test_a_consumer_that_cannot_start_leaves_no_thread(login):
         assert not thread.is_alive()
 
 
-async def test_a_failing_hook_does_not_hang_a_pipeline(login, topic):
+async def test_failure_hook_that_raises_does_not_hang_the_pipelined_client(login, topic):
     async with PipelinedClient(on_failure=lambda *_: 1 / 0, **login) as client:
         await client.submit(topic, b"x", partition=9)
         with pytest.raises(ZeroDivisionError):
@@ -209,7 +215,7 @@ async def test_a_failing_hook_does_not_hang_a_pipeline(login, topic):
         await client.submit(topic, b"x")
 
 
-async def test_a_cancelled_close_answers_every_record(login, topic):
+async def test_cancelled_producer_close_resolves_every_pending_record(login, topic):
     producer = Producer(linger_ms=60_000, **login)
     sent = producer.send(topic, b"x")
     with pytest.raises(TimeoutError):
@@ -218,7 +224,7 @@ async def test_a_cancelled_close_answers_every_record(login, topic):
 
 
 @pytest.mark.slow
-def test_administration_forgets_an_outage_that_is_over(broker, login, topic, monkeypatch):
+def test_sdk_admin_works_again_after_an_outage_ends(broker, login, topic, monkeypatch):
     with sync.Admin(**login) as admin:
         admin.topic(topic)
         monkeypatch.setattr(connection, "UNREACHABLE_AFTER_S", 1)
@@ -230,7 +236,7 @@ def test_administration_forgets_an_outage_that_is_over(broker, login, topic, mon
             admin.delete_topic(topic)
 
 
-def test_an_error_among_the_records_is_raised_and_is_no_record(login):
+def test_consumer_raises_an_error_event_instead_of_returning_it_as_a_record(login):
     with (
         pytest.raises(ClientFailed, match="missing"),
         sync.Consumer("missing", group="g", **login) as consumer,
@@ -239,7 +245,7 @@ def test_an_error_among_the_records_is_raised_and_is_no_record(login):
 
 
 @pytest.mark.nightly
-def test_a_broker_that_always_takes_over_a_second_is_waited_for(broker, topic):
+def test_sdk_waits_for_a_broker_that_always_takes_over_a_second_to_answer(broker, topic):
     asking = connection.Connection(Profile("slow", broker.settings_for("confluent")), 60)
     assert topic in asking.call(asking.admin().list_topics).topics
     with broker.slow(1.1, "Metadata"):

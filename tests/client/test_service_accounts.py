@@ -57,14 +57,14 @@ def rivven(broker, tmp_path):
     return run
 
 
-def test_the_audience_and_the_subject_are_checked(broker, cluster):
+def test_service_account_login_checks_the_token_audience_and_subject(broker, cluster):
     assert "names no accepted audience" in refusal(broker, cluster.account("shop", "orders", aud=[CLUSTER]))
     assert "does not begin with system:serviceaccount:" in refusal(
         broker, cluster.account("a", "b", sub="kc-ann")
     )
 
 
-def test_the_command_with_names_that_have_colons(broker, cluster, rivven, tmp_path):
+def test_cli_works_with_service_account_names_that_contain_colons(broker, cluster, rivven, tmp_path):
     own, file = broker.connection(), project(tmp_path / "pod/token", "replaced before its first use")
     rivven(f"profile create pod --bootstrap-server {own.bootstrap} --ca {own.ca} --token-file {file}")
     project(file, cluster.account("shop", "orders"))
@@ -76,7 +76,7 @@ def test_the_command_with_names_that_have_colons(broker, cluster, rivven, tmp_pa
     assert ORDERS in rivven("authz describe", pod=True)
 
 
-def test_a_refused_token_file_is_named_in_the_hint(broker, cluster, rivven, tmp_path):
+def test_refused_service_account_token_file_is_named_in_the_error_hint(broker, cluster, rivven, tmp_path):
     own, file = broker.connection(), project(tmp_path / "pod/token", cluster.account("a", "b", aud=[CLUSTER]))
     rivven(f"profile create pod --bootstrap-server {own.bootstrap} --ca {own.ca} --token-file {file}")
     for command in ("topic list", "authz describe", "doctor"):
@@ -94,7 +94,7 @@ def test_the_benchmarks_log_in_with_a_token_file(broker, cluster, rivven, tmp_pa
 
 
 @pytest.mark.nightly
-def test_a_producer_outlives_its_token(cluster, place, rivven, tmp_path):
+def test_producer_keeps_working_after_its_service_account_token_expires(cluster, place, rivven, tmp_path):
     rivven("topic create events")
     web = "group:system:serviceaccounts:web"
     rivven(f"acl create --principal {web} --resource topic:events --action produce --allow")

@@ -45,7 +45,7 @@ def committed(broker, group):
     return sum(part.offset for part in committed_offsets(broker.connection(), group))
 
 
-async def test_a_backlog_that_outlasts_the_poll_interval(broker, login, name):
+async def test_slow_consumer_works_through_a_backlog_that_outlasts_the_poll_interval(broker, login, name):
     """Both clients at once, since each only waits."""
     options, revoked = {"settings": STRICT, "commit_every_s": 0.2, **login}, []
 
@@ -68,7 +68,7 @@ async def test_a_backlog_that_outlasts_the_poll_interval(broker, login, name):
     assert committed(broker, name) == committed(broker, f"{name}-sync") == RECORDS
 
 
-async def test_an_event_loop_that_is_always_late_gets_records(login, name):
+async def test_consumer_gets_records_on_an_event_loop_that_is_always_late(login, name):
     async def hog():
         while True:
             time.sleep(0.15)  # noqa: ASYNC251 - it stands for work that holds the loop
@@ -82,7 +82,7 @@ async def test_an_event_loop_that_is_always_late_gets_records(login, name):
         hogging.cancel()
 
 
-def test_a_batch_that_takes_too_long_is_reported_and_not_repeated(broker, login, name, caplog):
+def test_consumer_batch_that_takes_too_long_is_reported_and_not_repeated(broker, login, name, caplog):
     with sync.Consumer(name, group=name, settings=STRICT, **login) as consumer:
         batches = consumer.batches(20)
         assert len(next(batches)) == 20
@@ -96,7 +96,7 @@ def test_a_batch_that_takes_too_long_is_reported_and_not_repeated(broker, login,
 
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("strategy", ["range", "cooperative-sticky"])
-async def test_a_close_during_a_rebalance_commits(broker, login, name, strategy):
+async def test_consumer_closed_during_a_rebalance_commits_its_offsets(broker, login, name, strategy):
     settings = {"heartbeat.interval.ms": 100, "partition.assignment.strategy": strategy}
     options = {"group": name, "commit_every_s": 600, "settings": settings, **login}
     async with Consumer(name, **options) as new:
@@ -112,14 +112,14 @@ async def test_a_close_during_a_rebalance_commits(broker, login, name, strategy)
 
 
 @pytest.mark.nightly
-def test_a_member_that_was_thrown_out_commits_at_its_close(broker, login, name):
+def test_consumer_evicted_from_its_group_still_commits_on_close(broker, login, name):
     with sync.Consumer(name, group=name, settings=STRICT, commit_every_s=600, **login) as consumer:
         next(consumer)
         until(lambda: not describe_group(broker.connection(), name).members)
     assert committed(broker, name) == 1
 
 
-def test_a_last_commit_that_fails_is_raised(broker, login, name):
+def test_consumer_close_raises_when_the_final_commit_fails(broker, login, name):
     consumer = sync.Consumer(name, group=name, **login)
     next(consumer)
     with broker.fails("OffsetCommit", "GROUP_AUTHORIZATION_FAILED"), pytest.raises(NotAllowed):

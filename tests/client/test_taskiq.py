@@ -109,7 +109,7 @@ class Order(BaseModel):
     number: int
 
 
-async def test_results_and_progress(site):
+async def test_taskiq_tasks_store_their_results_and_progress(site):
     broker = site.broker()
 
     @broker.task
@@ -129,7 +129,7 @@ async def test_results_and_progress(site):
     assert site.records("dlq.") == []
 
 
-async def test_only_the_last_failure_is_a_result(site):
+async def test_taskiq_stores_only_the_last_failure_of_a_retried_task_as_its_result(site):
     broker, calls = site.broker(), []
 
     @broker.task
@@ -173,7 +173,7 @@ async def test_only_the_last_failure_is_a_result(site):
     assert not [each for each in site.records("dlq.") if b"secret" in dict(each.headers)["rivven.dlq.cause"]]
 
 
-async def test_a_job_is_not_done_while_its_result_is_lost_or_a_middleware_fails(site):
+async def test_taskiq_job_is_not_accepted_while_its_result_is_lost_or_a_middleware_fails(site):
     class Forgetful(taskiq.result_backends.dummy.DummyResultBackend):
         async def set_result(self, task_id, result):
             raise OSError
@@ -191,7 +191,7 @@ async def test_a_job_is_not_done_while_its_result_is_lost_or_a_middleware_fails(
         assert await asyncio.to_thread(site.dead, 2) == ["ResultSetError", "ZeroDivisionError"]
 
 
-async def test_hung_tasks_keep_one_slot_each(site):
+async def test_hung_taskiq_tasks_occupy_one_slot_each(site):
     broker, gate, calls = site.broker(time_limit_s=1, concurrency=3), threading.Event(), []
 
     @broker.task
@@ -211,7 +211,7 @@ async def test_hung_tasks_keep_one_slot_each(site):
 
 
 @pytest.mark.nightly
-async def test_a_task_outlasts_its_lock(site):
+async def test_taskiq_task_may_run_longer_than_its_lock(site):
     site.admin.alter_group(site.name, {"share.record.lock.duration.ms": "6000"})
     broker, calls = site.broker(), []
 
@@ -227,7 +227,7 @@ async def test_a_task_outlasts_its_lock(site):
     assert calls == [1]
 
 
-async def test_the_label_delay(site):
+async def test_taskiq_delay_label_postpones_a_task_and_invalid_delays_are_refused(site):
     broker = site.broker()
     now = broker.register_task(lambda: time.time(), "now")
     async with working(broker):
@@ -241,7 +241,7 @@ async def test_the_label_delay(site):
             assert why in str(raised.value.__cause__)
 
 
-async def test_a_failure_whose_pause_would_outlast_the_retention_is_the_last(site):
+async def test_taskiq_failure_is_final_when_its_retry_pause_would_outlast_the_retention(site):
     broker = site.broker(retry_after_s=10**8)
     async with working(broker):
         sent = await broker.register_task(lambda: 1 / 0, "fails").kiq()
@@ -249,7 +249,7 @@ async def test_a_failure_whose_pause_would_outlast_the_retention_is_the_last(sit
     assert site.dead(1) == ["ZeroDivisionError"]
 
 
-async def test_a_worker_that_retires_finishes_what_it_has_fetched(site):
+async def test_retiring_taskiq_worker_finishes_the_jobs_it_has_fetched(site):
     broker, calls = site.broker(results=None), []
     task = broker.register_task(lambda number: calls.append(number), "note")
     sent = await asyncio.gather(*(task.kiq(number) for number in range(5)))
@@ -262,7 +262,7 @@ async def test_a_worker_that_retires_finishes_what_it_has_fetched(site):
 
 
 @pytest.mark.nightly
-async def test_the_broker_never_sees_sealed_arguments(site, tmp_path):
+async def test_broker_never_sees_the_plaintext_of_encrypted_taskiq_arguments(site, tmp_path):
     (keyring := keyring_at(str(tmp_path / "keys"))).create()
     payloads, calls = Payloads(keyring), []
     with pytest.raises(Refused, match="either payloads or results"):
@@ -273,7 +273,7 @@ async def test_the_broker_never_sees_sealed_arguments(site, tmp_path):
     assert calls == ["a broken arm"] and b"broken arm" not in site.records()[0].value
 
 
-async def test_a_worker_inside_the_application(site):
+async def test_taskiq_worker_can_run_inside_the_application_process(site):
     async with (broker := site.broker()):
         double = broker.register_task(lambda number: 2 * number, "double")
         inside = asyncio.create_task(run_receiver_task(broker))
@@ -286,7 +286,7 @@ async def test_a_worker_inside_the_application(site):
         await asyncio.wait_for(broker.run_until_empty(), 60)  # It would refuse a second worker.
 
 
-async def test_what_is_missing_is_named(site):
+async def test_taskiq_broker_error_names_a_missing_prerequisite(site):
     async def fails(kind, text, broker):
         async with broker:
             with pytest.raises(kind, match=text):
@@ -309,7 +309,7 @@ async def test_what_is_missing_is_named(site):
     assert group.group_contains(NotAllowed, match="group")
 
 
-def test_what_would_lose_jobs_is_refused(monkeypatch):
+def test_taskiq_settings_that_would_lose_jobs_are_refused(monkeypatch):
     for middleware in (taskiq.SimpleRetryMiddleware(), taskiq.SmartRetryMiddleware()):
         for add in (RivvenBroker.add_middlewares, RivvenBroker.with_middlewares):
             with pytest.raises(Refused, match="retries failed tasks by itself"):
@@ -384,7 +384,7 @@ def command(site, folder, *words, **options):
         print(log.read_text())
 
 
-async def test_the_commands_run_a_schedule_and_stop_on_sigterm(site, tmp_path):
+async def test_taskiq_commands_run_a_schedule_and_stop_on_sigterm(site, tmp_path):
     words = ("worker", "program:broker", "--workers", "1")
     async with (broker := site.broker()):
         with command(site, tmp_path, *words, stop_timeout_s=6) as (worker, log):
@@ -407,7 +407,7 @@ async def test_the_commands_run_a_schedule_and_stop_on_sigterm(site, tmp_path):
 
 
 @pytest.mark.nightly
-async def test_a_process_whose_threads_hang_is_replaced_and_can_be_stopped(site, tmp_path):
+async def test_taskiq_process_with_hung_threads_is_replaced_and_can_be_stopped(site, tmp_path):
     words = ("worker", "program:broker", "--workers", "1")
     async with (broker := site.broker()):
         with command(site, tmp_path, *words, concurrency=1, time_limit_s=1) as (worker, log):
@@ -420,7 +420,7 @@ async def test_a_process_whose_threads_hang_is_replaced_and_can_be_stopped(site,
     assert len(site.dead(1)) == 1
 
 
-def test_the_example(tmp_path):
+def test_taskiq_signup_example_passes_its_own_tests(tmp_path):
     run_tests(
         tmp_path, {each.name: each.read_text() for each in (ROOT / "examples/signup").glob("*.py")}, "0"
     )

@@ -123,7 +123,7 @@ PAGE = (ROOT / "docs" / "use/testing.md").read_text(encoding="utf-8")
 
 
 @pytest.mark.nightly
-def test_the_manual(tmp_path: Path) -> None:
+def test_examples_in_the_testing_guide_run_as_written(tmp_path: Path) -> None:
     *tests, script = re.findall(r"^```python\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
     run_tests(tmp_path, {f"test_{number}.py": text for number, text in enumerate(tests)}, "0")
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
@@ -133,7 +133,7 @@ def test_the_manual(tmp_path: Path) -> None:
 @pytest.mark.timeout(240)
 @pytest.mark.parametrize("workers", ["0", "2"])
 @pytest.mark.nightly_variants
-def test_a_project_tests_with_it(tmp_path: Path, workers: str) -> None:
+def test_external_project_runs_its_tests_with_the_broker_fixture(tmp_path: Path, workers: str) -> None:
     run_tests(tmp_path, {"test_shop.py": PROJECT}, workers)
 
 
@@ -150,19 +150,21 @@ def test_later({fixture}):
 
 
 @pytest.mark.parametrize(("fixture", "launchers"), [("rivven_broker_module", 1), ("", 0)])
-def test_imports_begin_once_a_test_with_a_broker_is_collected(tmp_path, fixture, launchers) -> None:
+def test_pytest_plugin_defers_imports_until_a_test_with_a_broker_is_collected(
+    tmp_path, fixture, launchers
+) -> None:
     run_tests(tmp_path, {"test_shop.py": AHEAD.format(fixture=fixture, launchers=launchers)}, "0")
 
 
 @pytest.mark.nightly
-def test_a_project_tests_asynchronously_with_it(tmp_path: Path) -> None:
+def test_external_project_runs_async_tests_with_the_broker_fixture(tmp_path: Path) -> None:
     run_tests(tmp_path, {"test_shop.py": ASYNCHRONOUS}, "0")
 
 
 @pytest.mark.nightly
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("source", ["wheel", "repository"])
-def test_a_project_installs_it_into_an_empty_environment(tmp_path: Path, source: str) -> None:
+def test_broker_fixture_works_when_installed_into_an_empty_environment(tmp_path: Path, source: str) -> None:
     """The fixture and the client's examples, with nothing of the checkout on the path."""
     if source == "repository" and not (ROOT / ".git").exists():
         pytest.skip("this is no clone")
@@ -185,7 +187,7 @@ def test_a_project_installs_it_into_an_empty_environment(tmp_path: Path, source:
     run_tests(project, files, "0", python)
 
 
-def test_a_broker_ends_with_who_started_it_however_that_was(tmp_path: Path) -> None:
+def test_test_broker_exits_with_its_parent_process_however_the_parent_ends(tmp_path: Path) -> None:
     code = (
         "import os, signal; from rivven.testing import Broker\n"
         "print(Broker().start().bootstrap_servers, flush=True)\n"
@@ -205,7 +207,7 @@ def test_a_broker_ends_with_who_started_it_however_that_was(tmp_path: Path) -> N
         socket.create_connection((host, int(port)), 5)
 
 
-def test_an_interrupted_test_still_has_its_broker() -> None:
+def test_test_broker_stays_available_to_an_interrupted_test() -> None:
     code = (
         "import os, signal; from rivven.testing import Broker\n"
         "signal.signal(signal.SIGINT, signal.default_int_handler)\n"  # A background job inherits SIG_IGN.
@@ -220,7 +222,7 @@ def test_an_interrupted_test_still_has_its_broker() -> None:
     assert (done.returncode, done.stdout) == (0, "[]\n"), done.stderr
 
 
-def test_nothing_is_left_in_this_process() -> None:
+def test_stopped_test_broker_leaves_no_resources_in_the_test_process() -> None:
     """In a process of its own, since a client that another test has left may start a thread at any time."""
     program = "from tests.client.test_testing import leave_nothing; leave_nothing()"
     done = subprocess.run(
@@ -253,7 +255,7 @@ def leave_nothing() -> None:
 
 
 @pytest.mark.nightly
-def test_brokers_share_a_launcher_and_nothing_else_and_it_ends_with_the_last() -> None:
+def test_test_brokers_share_only_a_launcher_that_exits_with_the_last_broker() -> None:
     code = """
 import os
 from rivven.testing import Broker
@@ -279,7 +281,7 @@ except ChildProcessError:
     assert done.stdout == "no child is left\n", done.stderr
 
 
-def test_the_process_is_not_for_everybody() -> None:
+def test_running_the_test_broker_module_directly_points_to_rivven_server() -> None:
     done = subprocess.run(
         [sys.executable, "-m", server.__name__, "x"],
         stdin=subprocess.DEVNULL,
@@ -293,11 +295,11 @@ def test_the_process_is_not_for_everybody() -> None:
 
 
 @getattr(pytest.mark, MARK)(topics={"t": 3})
-def test_the_plugin_is_there_once_the_package_is_installed(rivven_broker: Broker) -> None:
+def test_pytest_plugin_is_registered_once_the_package_is_installed(rivven_broker: Broker) -> None:
     assert len(rivven_broker.connection().admin().list_topics().topics["t"].partitions) == 3
 
 
-def test_it_imports_without_pytest_and_without_a_client() -> None:
+def test_testing_module_imports_without_pytest_or_a_kafka_client() -> None:
     code = (
         "import sys; sys.modules['pytest'] = None\n"
         "import rivven.testing, rivven.testing.plugin\n"
@@ -309,7 +311,7 @@ def test_it_imports_without_pytest_and_without_a_client() -> None:
     subprocess.run([sys.executable, "-c", code], check=True, timeout=60)
 
 
-def test_a_user_may_what_it_is_allowed_and_nothing_else() -> None:
+def test_test_broker_user_has_only_the_permissions_it_was_given() -> None:
     from rivven_client import ClientFailed, Connection, FailureKind, Profile
     from rivven_client.producing import RecordWriter
 
@@ -327,7 +329,9 @@ def test_a_user_may_what_it_is_allowed_and_nothing_else() -> None:
         assert len(broker.records("t")) == 1
 
 
-def test_what_is_wrong_is_said_and_nothing_is_left(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_test_broker_with_invalid_arguments_explains_the_error_and_leaves_nothing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     with pytest.raises(BrokerFailed, match=r"broker\.num\.partitions"):
         Broker(settings={"num.partitions": "many"}).start()
@@ -343,7 +347,7 @@ def test_what_is_wrong_is_said_and_nothing_is_left(tmp_path: Path, monkeypatch: 
         broker.records("t")
 
 
-def test_what_a_failed_test_leaves_open_does_not_fail_the_next(_rivven_brokers) -> None:
+def test_clients_left_open_by_a_failed_test_do_not_fail_the_next_test(_rivven_brokers) -> None:
     from rivven_client import sync
 
     options = {"topics": ["left-open"]}

@@ -60,14 +60,14 @@ def until(seen: Callable[[], Any]) -> Any:
 
 
 @pytest.mark.nightly_variants
-def test_an_error_is_met_as_often_as_was_said(broker: Broker) -> None:
+def test_injected_error_occurs_exactly_the_requested_number_of_times(broker: Broker) -> None:
     with broker.fails("Produce", "NOT_LEADER_OR_FOLLOWER", times=3) as fault:
         assert produced(broker) is None
         assert fault.met == 3
     assert len(broker.records("t")) == 1
 
 
-def test_an_error_lasts_until_it_is_taken_back(broker: Broker) -> None:
+def test_injected_error_lasts_until_it_is_removed(broker: Broker) -> None:
     fault = broker.fails("Produce", "TOPIC_AUTHORIZATION_FAILED")
     for _ in range(2):
         assert produced(broker).name() == "TOPIC_AUTHORIZATION_FAILED"
@@ -78,14 +78,14 @@ def test_an_error_lasts_until_it_is_taken_back(broker: Broker) -> None:
     assert len(broker.records("t")) == 1
 
 
-def test_a_producer_without_acknowledgements_is_cut_off(broker: Broker) -> None:
+def test_injected_produce_error_disconnects_a_producer_with_acks_zero(broker: Broker) -> None:
     with broker.fails("Produce", "NOT_LEADER_OR_FOLLOWER", times=1) as fault:
         assert produced(broker, acks=0) is None
         until(lambda: fault.met)
     assert broker.records("t") == []
 
 
-def test_a_fetch_fails_for_its_partitions(broker: Broker) -> None:
+def test_injected_fetch_error_is_reported_for_each_partition(broker: Broker) -> None:
     assert produced(broker) is None
     consumer = Consumer({**broker.settings_for("confluent"), "group.id": "g", "fetch.error.backoff.ms": 10})
     with broker.fails("Fetch", "UNKNOWN_SERVER_ERROR"):
@@ -110,7 +110,7 @@ OF_A_GROUP = {
 
 
 @pytest.mark.nightly_variants
-def test_a_group_gets_over_one_error_of_each_request(broker: Broker) -> None:
+def test_consumer_group_recovers_from_one_injected_error_per_request_type(broker: Broker) -> None:
     assert produced(broker) is None
     faults = {api: broker.fails(api, error, times=1) for api, error in OF_A_GROUP.items()}
     consumer = Consumer(
@@ -125,7 +125,7 @@ def test_a_group_gets_over_one_error_of_each_request(broker: Broker) -> None:
     consumer.close()
 
 
-def test_administration_and_logins_fail_too(broker: Broker) -> None:
+def test_errors_can_be_injected_into_admin_requests_and_logins(broker: Broker) -> None:
     refused: list[KafkaError] = []
     settings = {**broker.settings_for("confluent"), **QUICK, "error_cb": refused.append}
     client = AdminClient(settings)
@@ -139,7 +139,7 @@ def test_administration_and_logins_fail_too(broker: Broker) -> None:
         assert refused[0].code() == KafkaError._AUTHENTICATION
 
 
-def test_kafka_python_meets_errors_too(broker: Broker) -> None:
+def test_kafka_python_sees_injected_errors(broker: Broker) -> None:
     producer = KafkaProducer(**broker.settings_for("kafka-python"), retries=0)
     with broker.fails("Produce", "NOT_LEADER_OR_FOLLOWER"), pytest.raises(NotLeaderForPartitionError):
         producer.send("t", b"x").get(WAIT_S)
@@ -147,7 +147,7 @@ def test_kafka_python_meets_errors_too(broker: Broker) -> None:
     producer.close()
 
 
-def test_kafka_python_consumes_in_a_session_that_has_errors(broker: Broker) -> None:
+def test_kafka_python_consumes_in_a_fetch_session_with_injected_errors(broker: Broker) -> None:
     """Its later requests name no partitions, and those are what an error is about."""
     settings = broker.settings_for("kafka-python")
     consumer = KafkaConsumer(**settings, auto_offset_reset="earliest")
@@ -166,7 +166,9 @@ def test_kafka_python_consumes_in_a_session_that_has_errors(broker: Broker) -> N
 
 
 @pytest.mark.nightly
-def test_java_gets_over_errors(java: JavaPrograms, broker: Broker, tmp_path: Path) -> None:
+def test_java_client_recovers_from_injected_errors(
+    java: JavaPrograms, broker: Broker, tmp_path: Path
+) -> None:
     file = tmp_path / "client.properties"
     file.write_text("".join(f"{key}={value}\n" for key, value in broker.settings_for("java").items()))
     where = ["--topic", "t", "--bootstrap-server", broker.bootstrap_servers, "--command-config", str(file)]
@@ -184,7 +186,7 @@ def test_java_gets_over_errors(java: JavaPrograms, broker: Broker, tmp_path: Pat
 
 
 @pytest.mark.nightly_variants
-def test_answers_are_late(broker: Broker) -> None:
+def test_injected_latency_delays_responses(broker: Broker) -> None:
     with broker.slow(0.05) as fault:
         assert produced(broker) is None
         assert fault.met > 1, "every request is"
@@ -197,7 +199,7 @@ def test_answers_are_late(broker: Broker) -> None:
     assert len(until(lambda: broker.records("t")[1:])) == 1, "a record whose answer is late was written"
 
 
-def test_clients_are_throttled(broker: Broker) -> None:
+def test_injected_throttling_is_reported_to_the_client(broker: Broker) -> None:
     throttled = []
     settings = {**broker.settings_for("confluent"), "throttle_cb": throttled.append}
     producer = Producer(settings)
@@ -208,7 +210,7 @@ def test_clients_are_throttled(broker: Broker) -> None:
 
 
 @pytest.mark.nightly_variants
-def test_connections_are_cut(broker: Broker) -> None:
+def test_injected_disconnect_closes_client_connections(broker: Broker) -> None:
     producer = Producer({**broker.settings_for("confluent"), **QUICK})
     assert written(producer) is None
     assert broker.cut() >= 1
@@ -216,7 +218,7 @@ def test_connections_are_cut(broker: Broker) -> None:
     until(lambda: broker.cut() >= 1)  # librdkafka may be bootstrapping anew, with no connection open.
 
 
-def test_aiokafka_finds_its_way_back(broker: Broker) -> None:
+def test_aiokafka_reconnects_after_an_injected_disconnect(broker: Broker) -> None:
     async def there_and_back() -> list[bytes]:
         settings = broker.settings_for("aiokafka")
         consumer = AIOKafkaConsumer("t", auto_offset_reset="earliest", **settings, retry_backoff_ms=10)
@@ -232,7 +234,7 @@ def test_aiokafka_finds_its_way_back(broker: Broker) -> None:
 
 
 @pytest.mark.nightly_variants
-def test_nobody_can_connect(broker: Broker) -> None:
+def test_injected_outage_blocks_new_and_existing_connections(broker: Broker) -> None:
     producer = Producer({**broker.settings_for("confluent"), **QUICK})
     assert written(producer) is None
     with broker.unreachable():
@@ -247,7 +249,7 @@ def test_nobody_can_connect(broker: Broker) -> None:
 
 
 @pytest.mark.nightly_variants
-def test_the_other_side_says_nothing(broker: Broker) -> None:
+def test_injected_silence_leaves_open_and_new_connections_unanswered(broker: Broker) -> None:
     """Neither on a connection that is open nor on one that comes; afterwards both are gone."""
     settings = {**broker.settings_for("confluent"), **QUICK, "socket.timeout.ms": 60_000}
     producer = Producer(settings)
@@ -263,7 +265,7 @@ def test_the_other_side_says_nothing(broker: Broker) -> None:
     late.close()
 
 
-def test_the_disk_is_full(broker: Broker) -> None:
+def test_injected_full_disk_makes_produce_fail(broker: Broker) -> None:
     assert produced(broker) is None
     with broker.full_disk():
         assert produced(broker, retries=0).code() == KafkaError.KAFKA_STORAGE_ERROR
@@ -272,7 +274,9 @@ def test_the_disk_is_full(broker: Broker) -> None:
 
 
 @pytest.mark.parametrize("protocol", [{"heartbeat.interval.ms": 100}, {"group.protocol": "consumer"}])
-def test_a_group_shares_its_partitions_anew(broker: Broker, protocol: dict[str, object]) -> None:
+def test_injected_rebalance_reassigns_a_groups_partitions(
+    broker: Broker, protocol: dict[str, object]
+) -> None:
     with pytest.raises(ValueError, match="the group 'billing' has no members"):
         broker.rebalance("billing")
     told: list[str] = []
@@ -289,7 +293,7 @@ def test_a_group_shares_its_partitions_anew(broker: Broker, protocol: dict[str, 
     consumer.close()
 
 
-def test_aiokafka_hears_of_a_rebalance(broker: Broker) -> None:
+def test_aiokafka_notices_an_injected_rebalance(broker: Broker) -> None:
     class Told(ConsumerRebalanceListener):
         def __init__(self) -> None:
             self.assigned: asyncio.Queue[Any] = asyncio.Queue()
@@ -314,7 +318,7 @@ def test_aiokafka_hears_of_a_rebalance(broker: Broker) -> None:
     assert len(first) == 1
 
 
-def test_reset_takes_everything_back(broker: Broker) -> None:
+def test_test_broker_reset_removes_all_injected_faults(broker: Broker) -> None:
     fault = broker.fails("Produce", "NOT_LEADER_OR_FOLLOWER")
     broker.slow(60)
     broker.throttled(60)
@@ -327,7 +331,7 @@ def test_reset_takes_everything_back(broker: Broker) -> None:
     assert produced(broker) is None
 
 
-def test_what_there_is_not_is_refused_with_the_nearest(broker: Broker) -> None:
+def test_unknown_fault_name_is_refused_with_the_closest_match(broker: Broker) -> None:
     for wrong, hint in (
         (
             lambda: broker.fails("Prodcue", "NOT_LEADER_OR_FOLLOWER"),
@@ -348,7 +352,7 @@ def test_what_there_is_not_is_refused_with_the_nearest(broker: Broker) -> None:
 
 
 @pytest.mark.slow
-def test_a_certificate_ends() -> None:
+def test_test_broker_can_simulate_an_expiring_certificate() -> None:
     with Broker(topics=["t"], tls=True) as broker:
         reasons: list[str] = []
         settings = {**broker.settings_for("confluent"), **QUICK}
@@ -372,7 +376,7 @@ def test_a_certificate_ends() -> None:
         open_to_all.reset()
 
 
-def test_a_login_ends() -> None:
+def test_test_broker_can_simulate_an_expiring_login() -> None:
     with Broker(topics=["t"], **SECURE) as broker:
         lasting = broker.settings_for("confluent", "ann", expires_in=600)
         assert "pw" not in lasting.values()

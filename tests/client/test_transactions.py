@@ -99,7 +99,7 @@ BAD_SENDS = {
 }
 
 
-async def test_a_send_that_fails_unawaited_aborts_the_block(producer, name, output):
+async def test_failed_unawaited_send_aborts_the_transaction_block(producer, name, output):
     for bad in BAD_SENDS.values():
         with pytest.raises(Refused):
             async with producer.transaction():
@@ -114,7 +114,7 @@ async def test_a_send_that_fails_unawaited_aborts_the_block(producer, name, outp
     assert output() == b"whole"
 
 
-def test_a_failure_that_the_block_swallows_aborts_it(login, name, output):
+def test_send_failure_swallowed_inside_a_transaction_block_still_aborts_it(login, name, output):
     with sync.Producer(transactional_id=name, values=JSON, **login) as producer:
         for value in (object(), "x" * 2_000_000):
             with pytest.raises(Refused), producer.transaction():
@@ -126,7 +126,9 @@ def test_a_failure_that_the_block_swallows_aborts_it(login, name, output):
     assert output() == b"2"
 
 
-async def test_a_send_that_the_broker_refuses_is_what_the_block_raises(broker, producer, name, output):
+async def test_transaction_block_raises_the_error_of_a_send_that_the_broker_refused(
+    broker, producer, name, output
+):
     with broker.fails("Produce", "INVALID_RECORD", 1), pytest.raises(Refused):
         async with producer.transaction():
             producer.send(name, b"half")
@@ -140,7 +142,7 @@ async def test_a_send_that_the_broker_refuses_is_what_the_block_raises(broker, p
 
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("group", [True, False])
-async def test_an_abort_sets_the_consumer_back(login, producer, name, output, group):
+async def test_transaction_abort_rewinds_the_consumer(login, producer, name, output, group):
     failed = set()
     async with Consumer(f"{name}-in", group=name if group else None, **login) as consumer:
         async for record in consumer:
@@ -157,7 +159,9 @@ async def test_an_abort_sets_the_consumer_back(login, producer, name, output, gr
 
 
 @pytest.mark.parametrize(("start", "first"), [("earliest", 0), ("latest", 3)])
-def test_librdkafka_is_told_where_a_new_group_begins(login, name, start, first, monkeypatch):
+def test_transaction_sets_the_start_position_of_a_new_group_in_librdkafka(
+    login, name, start, first, monkeypatch
+):
     """A look-up of its own could be answered after a set-back, and would move the consumer again."""
     found, new_starts = [], BatchReading._new_starts
     monkeypatch.setattr(BatchReading, "_new_starts", lambda *a: found.append(new_starts(*a)) or found[-1])
@@ -168,7 +172,7 @@ def test_librdkafka_is_told_where_a_new_group_begins(login, name, start, first, 
         assert found == [{(f"{name}-in", 0): first}] and next(consumer).offset == first
 
 
-def test_a_set_back_that_librdkafka_forgets_repeats_nothing_committed(blocking, name):
+def test_rewind_that_librdkafka_forgets_repeats_no_committed_record(blocking, name):
     producer, consumer = blocking
     for fails in (False, True):
         with suppress(KeyError), producer.transaction() as transaction:
@@ -183,7 +187,7 @@ def test_a_set_back_that_librdkafka_forgets_repeats_nothing_committed(blocking, 
     assert next(consumer).value == b"a"
 
 
-def test_a_block_that_fails_before_it_names_its_consumer_loses_nothing(blocking, name, output):
+def test_transaction_block_that_fails_before_naming_its_consumer_loses_no_input(blocking, name, output):
     (producer, consumer), failures = blocking, [b"a", b"c"]
     for record in consumer:
         with suppress(KeyError, Unavailable):
@@ -200,7 +204,7 @@ def test_a_block_that_fails_before_it_names_its_consumer_loses_nothing(blocking,
 
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("inside", [True, False])
-async def test_a_block_whose_consumer_lost_partitions_aborts(
+async def test_transaction_block_aborts_when_its_consumer_lost_partitions(
     broker, producer, consumer, name, output, inside
 ):
     async def read_through_a_rebalance():
@@ -218,7 +222,9 @@ async def test_a_block_whose_consumer_lost_partitions_aborts(
     assert output() == b"abc"
 
 
-def test_a_commit_without_an_answer_is_unknown_and_then_settled(broker, blocking, name, output, monkeypatch):
+def test_unanswered_transaction_commit_is_reported_unknown_and_later_settled(
+    broker, blocking, name, output, monkeypatch
+):
     producer, consumer = blocking
     record = next(consumer)
     with broker.slow(3, "EndTxn"), pytest.raises(OutcomeUnknown), producer.transaction() as transaction:
@@ -232,7 +238,7 @@ def test_a_commit_without_an_answer_is_unknown_and_then_settled(broker, blocking
     assert output() == b"ab"
 
 
-async def test_an_unknown_commit_that_was_not_made_brings_its_input_again(
+async def test_transaction_commit_of_unknown_outcome_that_did_not_happen_redelivers_its_input(
     broker, login, producer, consumer, name, output, monkeypatch
 ):
     record = await anext(consumer)
@@ -251,7 +257,9 @@ async def test_an_unknown_commit_that_was_not_made_brings_its_input_again(
 
 
 @pytest.mark.nightly
-async def test_a_cancellation_anywhere_leaves_a_producer_that_works(producer, consumer, name, output):
+async def test_cancelling_a_transaction_at_any_point_leaves_the_producer_usable(
+    producer, consumer, name, output
+):
     """Each try gets one more turn of the event loop, or half as much time again, before it is cancelled."""
     waits = [0.0] * 3 + [0.0002 * 1.5**step for step in range(30)]
     while output() != b"abc":
@@ -274,7 +282,7 @@ async def test_a_cancellation_anywhere_leaves_a_producer_that_works(producer, co
             transaction.consumed(consumer)
 
 
-async def test_a_block_that_never_began_may_be_tried_again(producer, consumer, name, output):
+async def test_transaction_block_that_never_began_may_be_retried(producer, consumer, name, output):
     for _ in range(3):
         record = await anext(consumer)
         for limit_s in (None,) if record.value == b"a" else (0, None):
@@ -285,7 +293,7 @@ async def test_a_block_that_never_began_may_be_tried_again(producer, consumer, n
     assert output() == b"abc"
 
 
-def test_a_block_that_is_repeated_after_an_abort_gets_a_warning(blocking, name, caplog):
+def test_transaction_block_repeated_after_an_abort_gets_a_warning(blocking, name, caplog):
     producer, consumer = blocking
     record = next(consumer)
     for fails in (True, False):
@@ -298,7 +306,7 @@ def test_a_block_that_is_repeated_after_an_abort_gets_a_warning(blocking, name, 
     assert next(consumer).value == b"a"
 
 
-async def test_a_first_block_that_is_cancelled_at_its_beginning(producer, name, output):
+async def test_producer_works_after_its_first_transaction_is_cancelled_at_the_start(producer, name, output):
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(0), producer.transaction():
             producer.send(name, b"too late")
@@ -307,7 +315,9 @@ async def test_a_first_block_that_is_cancelled_at_its_beginning(producer, name, 
     assert output() == b"next"
 
 
-def test_a_coordinator_that_loads_is_no_refusal(broker, blocking, name, output, monkeypatch):
+def test_loading_transaction_coordinator_is_not_treated_as_a_refusal(
+    broker, blocking, name, output, monkeypatch
+):
     producer, _ = blocking
     monkeypatch.setattr(transactions, "TRANSACTION_S_MAX", 0.5)
     with (
@@ -343,7 +353,9 @@ def test_a_fenced_producer_stays_fenced(login, name, output, tmp_path):
     assert output() == b"abcde"
 
 
-def test_a_producer_that_stood_still_does_not_fence_its_successor(login, blocking, name, output, monkeypatch):
+def test_stalled_transactional_producer_does_not_fence_its_successor(
+    login, blocking, name, output, monkeypatch
+):
     (old, consumer), wait = blocking, transactions.wait
 
     def send(value):
@@ -368,7 +380,9 @@ def test_a_producer_that_stood_still_does_not_fence_its_successor(login, blockin
     assert output() == b"ab"
 
 
-async def test_what_is_no_transaction_is_refused_and_harms_none(login, producer, name, output):
+async def test_misuse_of_the_transaction_api_is_refused_and_harms_no_transaction(
+    login, producer, name, output
+):
     with pytest.raises(Refused, match="only inside"):
         await producer.send(name, b"outside")
     async with producer.transaction() as transaction:

@@ -29,7 +29,7 @@ def _topics(login):
             admin.create_topic(name, partitions=1)
 
 
-async def test_what_is_not_committed_is_never_seen(login):
+async def test_uncommitted_sdk_records_are_never_seen_on_rivven_or_kafka(login):
     async with Producer(transactional_id="one", **login) as producer:
         async with producer.transaction():
             await producer.send("to", "committed")
@@ -46,7 +46,7 @@ async def test_what_is_not_committed_is_never_seen(login):
             await asyncio.wait_for(anext(consumer), 1)
 
 
-async def test_what_is_read_and_written_is_committed_together(login):
+async def test_sdk_transaction_commits_consumed_offsets_and_produced_records_together(login):
     """A copier that is interrupted between its records and its places copies each record once."""
     async with Producer(**login) as producer:
         await asyncio.gather(*(producer.send("from", str(number)) for number in range(100)))
@@ -76,7 +76,7 @@ async def test_what_is_read_and_written_is_committed_together(login):
         assert [(await anext(consumer)).value for _ in range(100)] == [str(number) for number in range(100)]
 
 
-def test_without_an_event_loop(login):
+def test_synchronous_sdk_works_on_rivven_and_kafka_without_an_event_loop(login):
     with sync.ResilientClient(**login) as client:
         client.admin.create_topic("plain", partitions=2)
         places = [client.send("plain", str(number), key="one") for number in range(10)]

@@ -145,7 +145,7 @@ def assert_alike(ours, debeziums):
 
 
 @pytest.mark.slow
-def test_the_source_writes_what_debezium_has_written(site):
+def test_postgres_source_writes_the_same_records_as_recorded_from_debezium(site):
     site.change("shop")
     assert_alike(site.records("shop"), golden())
     for record in site.read("shop", "types"):
@@ -153,7 +153,7 @@ def test_the_source_writes_what_debezium_has_written(site):
 
 
 @pytest.mark.nightly
-def test_the_source_beside_debezium_on_one_database(site, tmp_path):
+def test_postgres_source_matches_a_live_debezium_on_the_same_database(site, tmp_path):
     servers = site.broker.connection("plaintext").bootstrap
     with debezium(tmp_path / "debezium", servers, site.config, "theirs"):
         site.change("shop", "theirs")
@@ -175,7 +175,7 @@ def test_the_source_beside_debezium_on_one_database(site, tmp_path):
     assert places("shop") == places("theirs")
 
 
-def test_the_manual_names_each_type_that_differs():
+def test_manual_names_each_column_type_that_differs_from_debezium():
     page = (ROOT / "docs/reference/postgres.md").read_text()
     differences = page.partition("## Differences from Debezium")[2].split("\n## ")[0]
     words = {"positive[]": "domains", "pair": "composite", "int4multirange": "multirange", "box[]": "`box`"}

@@ -19,7 +19,7 @@ EXAMPLE = ROOT / "examples/postgres"
 CLEAR = [b"ann@", b"078-05", b"4111-", b"bob@"]
 
 
-def test_the_example_masks_before_anything_leaves_the_runner(tmp_path):
+def test_postgres_example_masks_values_before_they_leave_the_runner(tmp_path):
     sources = yaml.safe_load((EXAMPLE / "connect.yaml").read_text())["sources"]
     env = {"SHOP_PASSWORD": "change me", "TOKENS": "t" * 32}
     with Postgres(tls=True) as pg, ShippedBroker(tmp_path / "broker") as broker:

@@ -130,7 +130,7 @@ def check(runner):
     return done.returncode, done.stdout + done.stderr
 
 
-def test_the_topic_gives_the_table_after_each_of_three_promotions_under_writes(servers, tmp_path):
+def test_cdc_topic_matches_the_table_after_each_of_three_postgres_failovers_under_writes(servers, tmp_path):
     shop = servers.shop
     shop.sql("insert into orders values (0, '0')")
     standbys = [servers.standby() for _ in range(3)]
@@ -159,7 +159,7 @@ def test_the_topic_gives_the_table_after_each_of_three_promotions_under_writes(s
         assert len(runner.children(shop.name)) == 1
 
 
-def test_what_an_awaited_standby_lacks_is_not_published(servers):
+def test_postgres_source_publishes_no_change_that_an_awaited_standby_lacks(servers):
     shop, standby = servers.shop, servers.standby()
     servers.wait_for(standby)
     with shop.streaming(host=servers.hosts):
@@ -174,7 +174,7 @@ def test_what_an_awaited_standby_lacks_is_not_published(servers):
         assert [key["id"] for key, _ in shop.agrees()] == [1, 3]
 
 
-def test_a_source_that_was_away_for_two_promotions_goes_on_at_one_address(servers):
+def test_postgres_source_resumes_at_one_address_after_missing_two_failovers(servers):
     shop, first, second = servers.shop, servers.standby(), servers.standby()
     servers.wait_for(first, second)
     with shop.streaming():
@@ -193,7 +193,7 @@ def test_a_source_that_was_away_for_two_promotions_goes_on_at_one_address(server
 
 
 @pytest.mark.parametrize("published", ["a change", "a snapshot"])
-def test_a_standby_that_lacks_what_was_published_stops_the_source(servers, published):
+def test_postgres_source_stops_when_the_promoted_standby_lacks_published_changes(servers, published):
     shop, standby = servers.shop, servers.standby()
     shop.sql("create table notes (id int primary key); create publication p for all tables")
     if published == "a snapshot":  # The stream then waits, and only the snapshot gets ahead.
@@ -217,7 +217,7 @@ def test_a_standby_that_lacks_what_was_published_stops_the_source(servers, publi
         shop.agrees()
 
 
-def test_a_slot_that_was_not_synced_stops_the_source_and_so_does_a_new_one(servers):
+def test_postgres_source_stops_on_an_unsynced_or_recreated_slot_after_failover(servers):
     shop, standby = servers.shop, servers.standby(syncs=False)
     servers.wait_for(standby)
     with shop.streaming(host=servers.hosts) as source:
@@ -229,7 +229,7 @@ def test_a_slot_that_was_not_synced_stops_the_source_and_so_does_a_new_one(serve
     assert "is ahead of the stored position" in shop.refusal(host=servers.hosts)
 
 
-def test_an_old_primary_that_is_still_up_is_noticed_and_never_read_again(servers):
+def test_postgres_source_never_reads_again_from_an_old_primary_that_is_still_up(servers):
     shop, old, standby = servers.shop, servers.shop.postgres, servers.standby()
     servers.wait_for(standby)
     with shop.streaming(host=servers.hosts) as source:
@@ -249,7 +249,7 @@ def test_an_old_primary_that_is_still_up_is_noticed_and_never_read_again(servers
     assert f"{old.host} does not descend from that timeline" in shop.refusal(host=servers.hosts)
 
 
-def test_a_frozen_primary_is_left_for_the_promoted_standby(servers, monkeypatch):
+def test_postgres_source_leaves_a_frozen_primary_for_the_promoted_standby(servers, monkeypatch):
     monkeypatch.setattr(database, "ANSWER_S", 3)
     shop, old, standby = servers.shop, servers.shop.postgres, servers.standby()
     servers.wait_for(standby)
@@ -264,7 +264,7 @@ def test_a_frozen_primary_is_left_for_the_promoted_standby(servers, monkeypatch)
             assert len(servers.agree(lambda: source.done() and source.exception())) == 2
 
 
-def test_a_host_that_takes_the_login_and_then_hangs_is_passed_over(servers, monkeypatch):
+def test_postgres_source_skips_a_host_that_hangs_after_login(servers, monkeypatch):
     monkeypatch.setattr(database, "ANSWER_S", 3)
     shop, old, standby = servers.shop, servers.shop.postgres, servers.standby()
     servers.promote(standby)
@@ -275,7 +275,7 @@ def test_a_host_that_takes_the_login_and_then_hangs_is_passed_over(servers, monk
 
 
 @pytest.mark.parametrize("fork", ["the same", "another"])
-def test_a_second_standby_that_was_promoted_to_the_same_timeline_stops_the_source(servers, fork):
+def test_postgres_source_stops_at_a_second_standby_promoted_to_the_same_timeline(servers, fork):
     shop, first, second = servers.shop, servers.standby(), servers.standby()
     with shop.streaming(host=servers.hosts):
         servers.synced(first)
@@ -296,7 +296,7 @@ def test_a_second_standby_that_was_promoted_to_the_same_timeline_stops_the_sourc
     assert line in shop.refusal(host=servers.hosts)
 
 
-def test_the_check_names_each_setting_for_a_user_without_further_rights(servers, tmp_path):
+def test_postgres_failover_check_names_each_setting_for_an_unprivileged_user(servers, tmp_path):
     shop, standby = servers.shop, servers.standby(syncs=False)
     shop.sql("create user reader replication password 'word'; grant select on orders to reader")
     shop.sql("create publication p for table orders")
@@ -326,7 +326,7 @@ def test_the_check_names_each_setting_for_a_user_without_further_rights(servers,
         servers.agree(runner.logged)
 
 
-def test_the_slot_and_position_of_0_4_0_survive_a_failover_after_the_upgrade(servers, tmp_path):
+def test_postgres_slot_and_position_from_0_4_0_survive_a_failover_after_the_upgrade(servers, tmp_path):
     shop, standby = servers.shop, servers.standby()
     servers.wait_for(standby)
     shop.sql("insert into orders values (1)")

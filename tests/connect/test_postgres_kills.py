@@ -113,13 +113,13 @@ def survive(directory, choices, victims, servers=one_broker):
 
 
 @pytest.mark.slow
-def test_each_change_is_there_once_after_a_kill_of_each(tmp_path):
+def test_cdc_change_is_delivered_once_after_runner_broker_and_database_are_each_killed(tmp_path):
     survive(tmp_path, random.Random(5), ["database", "broker", "runners", "runner"])
 
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("seed", SEEDS)
-def test_each_change_is_there_once_after_many_kills(tmp_path, seed):
+def test_cdc_change_is_delivered_exactly_once_after_many_kills(tmp_path, seed):
     choices = random.Random(seed)
     survive(tmp_path, choices, choices.choices(["broker", "database", "runner", "runners"], k=16))
 
@@ -127,7 +127,7 @@ def test_each_change_is_there_once_after_many_kills(tmp_path, seed):
 @pytest.mark.nightly
 @pytest.mark.cluster
 @pytest.mark.timeout(900)
-def test_each_change_is_there_once_after_leaders_and_the_coordinator_are_killed(tmp_path):
+def test_cdc_change_is_delivered_once_after_leaders_and_the_coordinator_are_killed(tmp_path):
     victims = [
         lambda nodes: nodes.leader("orders.public.orders"),
         lambda nodes: nodes.transaction_coordinator("connect.orders"),
@@ -138,7 +138,7 @@ def test_each_change_is_there_once_after_leaders_and_the_coordinator_are_killed(
 
 
 @pytest.mark.nightly
-def test_memory_stays_bounded_in_a_large_snapshot_and_a_huge_transaction(tmp_path):
+def test_postgres_source_memory_stays_bounded_in_a_large_snapshot_and_huge_transaction(tmp_path):
     rows = "insert into orders select n, repeat(md5(n::text), 64) from generate_series(%s, %s) n"
     with Postgres() as postgres, one_broker(tmp_path / "broker") as broker:
         postgres.execute("create table orders (id int primary key, note text)")

@@ -74,7 +74,7 @@ def shop_18(postgres_18, broker):
     return Shop(postgres_18, broker)
 
 
-def test_the_check_changes_nothing(shop):
+def test_postgres_source_check_changes_nothing_in_the_database(shop):
     settings = section(shop.postgres.source_config(shop.name, ["ord*", "none*"]), PostgresSettings)
     with closing(Database(settings)) as database:
         database.ask("set default_transaction_read_only = on")
@@ -84,7 +84,7 @@ def test_the_check_changes_nothing(shop):
 
 
 @pytest.mark.nightly
-def test_a_server_that_cannot_stream_gets_no_publication(broker):
+def test_postgres_source_creates_no_publication_on_a_server_that_cannot_stream(broker):
     with Postgres(wal_level="replica") as postgres:
         shop = Shop(postgres, broker)
         assert "wal_level is not logical" in shop.refusal()
@@ -92,7 +92,7 @@ def test_a_server_that_cannot_stream_gets_no_publication(broker):
 
 
 @pytest.mark.nightly
-def test_generated_columns_of_18_keep_updates_working_and_keys_whole(shop_18):
+def test_postgres_18_generated_columns_keep_updates_working_and_cdc_keys_complete(shop_18):
     shop = shop_18
     shop.sql(f"{USERS}; {ROWS}; {FULL}; alter table orders add twice int generated always as (id * 2) stored")
     with shop.streaming("orders", "users"):
@@ -104,7 +104,7 @@ def test_generated_columns_of_18_keep_updates_working_and_keys_whole(shop_18):
 
 
 @pytest.mark.nightly
-def test_a_virtual_column_or_a_publication_without_generated_columns_is_refused(shop_18):
+def test_postgres_source_refuses_virtual_columns_or_publications_lacking_generated_ones(shop_18):
     shop = shop_18
     shop.sql(
         f"{USERS}; {ROWS}; {FULL}; alter table orders add twice int generated always as (id * 2) virtual"
@@ -120,7 +120,7 @@ def test_a_virtual_column_or_a_publication_without_generated_columns_is_refused(
 
 
 @pytest.mark.nightly
-def test_a_table_that_loses_its_identity_leaves_the_publication_until_it_has_one(shop):
+def test_table_without_a_replica_identity_leaves_the_publication_until_it_has_one(shop):
     shop.sql(ROWS)
     with shop.streaming() as source:
         shop.sql("alter table orders drop constraint orders_pkey")
@@ -131,7 +131,7 @@ def test_a_table_that_loses_its_identity_leaves_the_publication_until_it_has_one
 
 
 @pytest.mark.nightly
-def test_a_generated_key_before_18_needs_another_index(shop):
+def test_generated_key_column_before_postgres_18_needs_another_replica_identity_index(shop):
     shop.sql(USERS)
     if int(shop.sql("show server_version_num")[0][0]) >= 180_000:
         pytest.skip("this PostgreSQL streams generated columns")
@@ -152,7 +152,7 @@ def test_a_generated_key_before_18_needs_another_index(shop):
         "alter table orders drop constraint orders_pkey, add primary key (id)",
     ],
 )
-def test_a_deferrable_key_is_refused(shop, mend):
+def test_postgres_source_refuses_a_deferrable_key(shop, mend):
     shop.sql(f"{ROWS}; {FULL}; alter table orders alter note set not null")
     shop.sql("alter table orders drop constraint orders_pkey, add primary key (id) deferrable")
     assert "is deferrable" in shop.refusal()
@@ -176,7 +176,7 @@ def test_a_deferrable_key_is_refused(shop, mend):
         f"{FULL}; alter table orders add big serial; alter table orders drop id, add primary key (big)",
     ],
 )
-def test_a_migration_while_the_source_is_away(shop, migration):
+def test_cdc_topic_matches_the_table_after_a_migration_while_the_source_was_stopped(shop, migration):
     shop.sql(ROWS)
     shop.stream()
     shop.sql("update orders set note = 'before' where id = 1")
@@ -211,7 +211,7 @@ def test_a_migration_while_the_source_is_away(shop, migration):
         ),
     ],
 )
-def test_a_gap_in_the_publication_is_mended(shop, published, begin, end):
+def test_postgres_source_recovers_from_a_gap_in_the_publication(shop, published, begin, end):
     shop.sql(f"{ROWS}; create schema s; create publication p for {published}")
     shop.stream(publication="p")
     for statement in (begin, "set search_path = public, s; delete from orders where id = 1", end):
@@ -221,7 +221,7 @@ def test_a_gap_in_the_publication_is_mended(shop, published, begin, end):
 
 
 @pytest.mark.nightly
-def test_a_publication_that_lacks_something_is_mended_as_advised(shop):
+def test_incomplete_postgres_publication_works_after_following_the_advice(shop):
     shop.sql(
         f"{ROWS}; create publication p for table orders where (id > 1) "
         "with (publish = 'insert, update, delete')"
@@ -259,7 +259,7 @@ def test_a_publication_that_lacks_something_is_mended_as_advised(shop):
         ],
     ],
 )
-def test_partitions_that_change_without_a_word_in_the_stream(shop, migration):
+def test_cdc_topic_matches_the_table_after_partition_changes_absent_from_the_stream(shop, migration):
     shop.sql(EVENTS)
     shop.stream("events")
     for statement in (*migration, "insert into events values (12)"):
@@ -269,7 +269,7 @@ def test_partitions_that_change_without_a_word_in_the_stream(shop, migration):
 
 
 @pytest.mark.nightly
-def test_maintenance_that_loses_nothing_costs_no_snapshot(shop):
+def test_harmless_postgres_maintenance_triggers_no_new_snapshot(shop):
     shop.sql(f"{EVENTS}; {ROWS}")
     shop.stream("events", "orders")
     for statement in (
@@ -304,7 +304,7 @@ def judged(shop, table, first):
 @pytest.mark.parametrize(
     ("columns", "published"), [("", "table hot"), (", note text", "table hot"), (", note text", "all tables")]
 )
-def test_vacuum_full_of_a_table_without_an_old_row_costs_no_snapshot(shop, columns, published):
+def test_vacuum_full_of_a_table_without_an_old_row_triggers_no_cdc_snapshot(shop, columns, published):
     shop.sql(f"create table hot (id int primary key, n int {columns}); insert into hot values (0)")
     shop.sql(f"create publication p for {published}")
     shop.stream("hot", publication="p")
@@ -323,7 +323,7 @@ def test_vacuum_full_of_a_table_without_an_old_row_costs_no_snapshot(shop, colum
         "alter table hot set unlogged; update hot set n = 7; alter table hot set logged",
     ],
 )
-def test_vacuum_full_hides_no_rewrite(shop, columns, hidden):
+def test_postgres_source_detects_a_table_rewrite_despite_vacuum_full(shop, columns, hidden):
     shop.sql(f"create table hot (id int primary key, n int {columns}); insert into hot values (0)")
     options = {} if "using" in hidden else {"publication": "p"}
     shop.sql("create publication p for all tables")
@@ -335,7 +335,7 @@ def test_vacuum_full_hides_no_rewrite(shop, columns, hidden):
 
 
 @pytest.mark.nightly
-def test_vacuum_full_of_an_unused_partition_costs_no_snapshot_and_hides_no_truncation(shop):
+def test_vacuum_full_of_an_unused_partition_triggers_no_snapshot_and_hides_no_truncation(shop):
     shop.sql(f"{EVENTS}; create table spare partition of events for values from (20) to (30)")
     with shop.streaming("events"):
         assert judged(shop, "events", 2) == "rrcccc"
@@ -378,7 +378,7 @@ RENAME = "alter type state rename value 'new' to 'open'"
         ),
     ],
 )
-def test_a_type_that_makes_rows_read_differently_brings_a_snapshot(shop, kind, value, migration):
+def test_postgres_type_change_that_alters_row_values_triggers_a_new_snapshot(shop, kind, value, migration):
     shop.sql(f"{STATES}; create table tickets (id int primary key, state {kind})")
     shop.sql("insert into tickets values (1, %s)", value)
     shop.stream("tickets")
@@ -391,7 +391,7 @@ def test_a_type_that_makes_rows_read_differently_brings_a_snapshot(shop, kind, v
 
 
 @pytest.mark.nightly
-def test_a_new_label_costs_no_snapshot(shop):
+def test_new_postgres_enum_label_triggers_no_snapshot(shop):
     shop.sql(f"{STATES}; create table tickets (id int primary key, state state)")
     with shop.streaming("tickets"):
         shop.sql("insert into tickets values (0, 'new')")
@@ -407,7 +407,7 @@ def warnings_of(shop, *tables):
         return check_database("shop", settings, Masking([]), database).warnings
 
 
-def test_partitions_that_lack_the_replica_identity_of_their_table_are_named(shop):
+def test_postgres_source_names_partitions_that_lack_their_tables_replica_identity(shop):
     shop.sql(f"{EVENTS}; alter table events replica identity full")
     for lacking in ("public.early, public.late", "public.late"):
         (warning,) = warnings_of(shop, "events")
@@ -416,7 +416,7 @@ def test_partitions_that_lack_the_replica_identity_of_their_table_are_named(shop
     assert not warnings_of(shop, "events")
 
 
-def test_the_source_says_when_it_counts_as_a_synchronous_standby(shop):
+def test_postgres_source_reports_when_it_counts_as_a_synchronous_standby(shop):
     counts = {"*": True, 'any 1 (a,"*")': True, '2 (a, "Rivven-Connect")': True, 'a, "b,*"': False}
     try:
         for names, expected in counts.items():
@@ -427,7 +427,7 @@ def test_the_source_says_when_it_counts_as_a_synchronous_standby(shop):
 
 
 @pytest.mark.nightly
-def test_with_skip_truncates_a_dropped_partition_keeps_its_records(shop):
+def test_dropped_postgres_partition_keeps_its_records_with_skip_truncates(shop):
     shop.sql(EVENTS)
     shop.stream("events", skip_truncates=True)
     shop.sql("drop table early; truncate late")
@@ -439,7 +439,7 @@ def test_with_skip_truncates_a_dropped_partition_keeps_its_records(shop):
 
 
 @pytest.mark.nightly
-def test_unlogged_partitions_and_inheriting_children_are_refused(shop):
+def test_postgres_source_refuses_unlogged_partitions_and_inheriting_child_tables(shop):
     shop.sql(
         f"{EVENTS}; alter table late set unlogged; create table old (primary key (id)) inherits (orders)"
     )
@@ -455,7 +455,7 @@ def test_unlogged_partitions_and_inheriting_children_are_refused(shop):
 
 
 @pytest.mark.nightly
-def test_partitions_that_cannot_be_followed_as_they_are_listed(shop):
+def test_postgres_source_refuses_partition_listings_it_cannot_follow_and_gives_advice(shop):
     shop.sql(f"{EVENTS}; create publication p for table events with (publish_via_partition_root)")
     assert "has public.late within public.events; follow that" in shop.refusal("late", publication="p")
     shop.sql(
@@ -473,7 +473,7 @@ def test_partitions_that_cannot_be_followed_as_they_are_listed(shop):
 
 
 @pytest.mark.nightly
-def test_partitions_with_keys_of_their_own_need_whole_old_rows(shop):
+def test_postgres_partitions_with_their_own_keys_need_replica_identity_full(shop):
     shop.sql(
         """create table logs (id int, note text) partition by list (note);
         create table rest partition of logs (primary key (id)) default; insert into logs values (1, 'a')"""
@@ -484,7 +484,7 @@ def test_partitions_with_keys_of_their_own_need_whole_old_rows(shop):
         shop.agrees("logs")
 
 
-def test_any_name_and_patterns(shop):
+def test_postgres_source_follows_tables_with_unusual_names_and_table_patterns(shop):
     odd = '"Größe %s"."a.b ""c"" {}"'
     shop.sql(
         f'create schema "Größe %s"; create table {odd} (id int primary key); insert into {odd} values (1)'
@@ -497,7 +497,7 @@ def test_any_name_and_patterns(shop):
 
 
 @pytest.mark.nightly
-def test_a_pattern_follows_tables_that_come_and_go(shop):
+def test_postgres_table_pattern_follows_tables_that_are_created_and_dropped(shop):
     shop.sql("create table old (id int primary key)")
     with shop.streaming("*"):
         shop.sql("insert into old values (1); drop table old; create table new (id int primary key)")
@@ -507,7 +507,7 @@ def test_a_pattern_follows_tables_that_come_and_go(shop):
 
 
 @pytest.mark.nightly
-def test_colliding_topics_get_other_names(shop):
+def test_postgres_tables_with_colliding_topic_names_get_different_topics(shop):
     shop.sql(
         'create table "a.b" (id int primary key); create table a_b as table "a.b"; insert into a_b values (1)'
     )
@@ -520,7 +520,7 @@ def test_colliding_topics_get_other_names(shop):
 
 
 @pytest.mark.nightly
-def test_a_snapshot_says_what_it_waits_for(shop):
+def test_blocked_postgres_snapshot_reports_what_it_waits_for(shop):
     shop.sql(EVENTS)
     shop.stream()
     shop.sql("begin; insert into orders values (1); prepare transaction 'forgotten'")
@@ -533,7 +533,7 @@ def test_a_snapshot_says_what_it_waits_for(shop):
 
 
 @pytest.mark.nightly
-def test_a_snapshot_that_nobody_asked_for_gives_way_to_a_migration(shop, monkeypatch):
+def test_automatic_postgres_snapshot_yields_to_a_migration(shop, monkeypatch):
     shop.sql(ROWS)
     shop.stream()
     shop.sql("alter table orders rename id to number")
@@ -549,7 +549,7 @@ def test_a_snapshot_that_nobody_asked_for_gives_way_to_a_migration(shop, monkeyp
 
 
 @pytest.mark.nightly
-def test_a_new_snapshot_does_not_unmask_a_renamed_column(shop):
+def test_new_postgres_snapshot_does_not_unmask_a_renamed_column(shop):
     mask = [{"type": "MaskField", "config": {"fields": ["note"]}}]
     shop.sql(f"{ROWS}; {EVENTS}")
     shop.stream("orders", "events", transforms=mask)
@@ -566,7 +566,7 @@ def written(shop, topic):
 
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("when", ["snapshot", "stream"])
-def test_a_retry_does_not_send_the_rows_again_and_a_bad_row_can_be_passed(shop, when):
+def test_postgres_snapshot_retry_resends_no_rows_and_a_bad_row_can_be_skipped(shop, when):
     topic = f"{shop.name}.public.orders"
     create_topic(shop.connection(), topic, 1, {"max.message.bytes": "50000"}, validate_only=False)
     shop.sql(FULL)
@@ -589,7 +589,7 @@ def test_a_retry_does_not_send_the_rows_again_and_a_bad_row_can_be_passed(shop, 
 
 
 @pytest.mark.nightly
-def test_a_record_that_the_topic_refuses_is_tried_alone(shop):
+def test_postgres_source_retries_alone_a_record_that_the_topic_refuses(shop):
     topic = f"{shop.name}.public.orders"
     create_topic(shop.connection(), topic, 1, {"cleanup.policy": "compact"}, validate_only=False)
     shop.stream()
@@ -604,7 +604,7 @@ def test_a_record_that_the_topic_refuses_is_tried_alone(shop):
 
 
 @pytest.mark.nightly
-def test_the_rights_for_new_snapshots_and_bad_rows(shop):
+def test_postgres_source_needs_extra_topic_rights_for_resnapshots_and_bad_rows(shop):
     account, topic = Account(shop.name, "A long password 4 the runner"), f"{shop.name}.public.orders"
     rights = {f"topic:connect.{shop.name}.position": ["create", "produce", "consume"]}
     rights |= {
@@ -635,7 +635,7 @@ def test_the_rights_for_new_snapshots_and_bad_rows(shop):
 
 @pytest.mark.nightly
 @pytest.mark.parametrize(("encoding", "text"), [("SQL_ASCII", "\ufffd\ufffd"), ("WIN1252", "ö\ufffd")])
-def test_bytes_that_are_no_text_are_replaced_except_in_a_key(postgres, broker, encoding, text):
+def test_postgres_source_replaces_invalid_text_bytes_except_in_a_key(postgres, broker, encoding, text):
     shop = Shop(postgres, broker, f"encoding '{encoding}' template template0")
     odd = f"convert_from('\\xf681', '{encoding}')"
     shop.sql(f'create table "tö" ("nö" text primary key); insert into orders values (1, {odd})')
@@ -654,7 +654,7 @@ def test_bytes_that_are_no_text_are_replaced_except_in_a_key(postgres, broker, e
 
 
 @pytest.mark.nightly
-def test_one_table_is_snapshotted_anew_once_for_each_label(shop):
+def test_postgres_resnapshot_setting_snapshots_a_table_once_per_label(shop):
     shop.sql(f"{ROWS}; {EVENTS}")
     shop.stream("orders", "events")
     shop.sql("drop table orders; create table orders (id int primary key); insert into orders values (2)")
@@ -668,7 +668,7 @@ def test_one_table_is_snapshotted_anew_once_for_each_label(shop):
 
 
 @pytest.mark.nightly
-def test_starting_over_deletes_the_rows_that_went_meanwhile(shop):
+def test_postgres_source_starting_over_emits_deletes_for_rows_removed_meanwhile(shop):
     shop.sql(ROWS)
     shop.stream()
     shop.sql(f"drop publication {shop.slot}; delete from orders where id = 1")
@@ -681,7 +681,9 @@ def test_starting_over_deletes_the_rows_that_went_meanwhile(shop):
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("server", ["postgres", "postgres_18"])
-def test_a_source_of_the_release_goes_on_and_writes_the_same_bytes(request, server, broker, tmp_path):
+def test_postgres_source_of_the_previous_release_resumes_and_writes_the_same_bytes(
+    request, server, broker, tmp_path
+):
     shop = Shop(request.getfixturevalue(server), broker)
     shop.sql(f"{ROWS}; {EVENTS}; alter table orders add twice int generated always as (id * 2) stored")
     config = shop.postgres.source_config(shop.name, ["orders", "events"])

@@ -127,7 +127,7 @@ class Table:
 @pytest.mark.nightly
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("seed", SEEDS)
-def test_the_topics_give_the_tables(broker, tmp_path, seed):
+def test_cdc_topics_match_the_tables_after_random_changes_and_migrations(broker, tmp_path, seed):
     choices, numbers, source = random.Random(seed), itertools.count(1), f"seed{seed}"
     tables = [Table(name, choices, numbers) for name in choices.sample(sorted(NAMES), 3)]
     with ExitStack() as stack:

@@ -47,7 +47,7 @@ def shop(postgres, broker):
     return Shop(postgres, broker)
 
 
-def test_a_snapshot_and_then_the_stream(shop):
+def test_postgres_source_sends_a_snapshot_and_then_streams_changes(shop):
     shop.sql("insert into orders values (1, 'old')")
     with shop.streaming():
         assert shop.sql(
@@ -73,7 +73,7 @@ def test_a_snapshot_and_then_the_stream(shop):
     assert [key and key["id"] for key, _ in records] == [1, 2, 1, 2, 2, 3, 1, 1, None, 4]
 
 
-def test_snapshot_and_stream_agree_whatever_the_database_prefers(postgres, broker):
+def test_postgres_snapshot_and_stream_encode_values_alike_under_any_database_settings(postgres, broker):
     shop = Shop(postgres, broker, "encoding 'LATIN1' template template0")
     odd = {"DateStyle": "German", "TimeZone": "Asia/Kathmandu", "bytea_output": "escape"}
     for name, value in (odd | {"IntervalStyle": "sql_standard", "extra_float_digits": "-10"}).items():
@@ -95,7 +95,7 @@ def test_snapshot_and_stream_agree_whatever_the_database_prefers(postgres, broke
     assert (snapshot, stream) == (row | {"id": 1}, row | {"id": 2})
 
 
-def test_toast_and_columns_that_change_while_the_source_is_away(shop):
+def test_postgres_source_handles_toast_values_and_columns_changed_while_it_was_stopped(shop):
     shop.stream()
     large = os.urandom(20_000).hex()
     shop.sql("insert into orders values (1, %s)", large)
@@ -123,7 +123,7 @@ def test_toast_and_columns_that_change_while_the_source_is_away(shop):
     assert records[4][0] == {"id": 3, "amount": "x"}
 
 
-def test_a_partitioned_table_that_is_listed_later_gets_its_snapshot(shop):
+def test_partitioned_postgres_table_listed_later_gets_its_snapshot(shop):
     shop.sql("create table lines (id int primary key) partition by range (id)")
     shop.sql("create table low partition of lines for values from (0) to (10); insert into lines values (1)")
     shop.stream()
@@ -137,7 +137,7 @@ def test_a_partitioned_table_that_is_listed_later_gets_its_snapshot(shop):
     assert shop.sql("select tablename from pg_publication_tables") == [("lines",)]
 
 
-def test_a_table_without_a_key_is_not_published_until_that_is_harmless(shop):
+def test_postgres_table_without_a_key_is_not_published_until_that_is_harmless(shop):
     shop.sql("create table notes (note text); insert into notes values ('a')")
     assert "ALTER TABLE public.notes REPLICA IDENTITY FULL" in shop.refusal("notes")
     shop.sql("update notes set note = 'b'")
@@ -149,7 +149,7 @@ def test_a_table_without_a_key_is_not_published_until_that_is_harmless(shop):
 
 
 @pytest.mark.nightly
-def test_a_renamed_or_replaced_table_stops_the_source(shop):
+def test_renamed_or_replaced_table_stops_the_postgres_source(shop):
     with shop.streaming() as source:
         shop.sql("alter table orders rename to sales; insert into sales values (1)")
         assert "there is no table public.orders" in line_of(source)
@@ -159,7 +159,7 @@ def test_a_renamed_or_replaced_table_stops_the_source(shop):
         assert brief(shop.read(1, "sales")) == [("r", {"id": 1, "note": None})]
 
 
-def test_a_masked_column_stays_masked_when_it_is_renamed(shop):
+def test_masked_postgres_column_stays_masked_when_it_is_renamed(shop):
     def mask(field):
         return [{"type": "MaskField", "config": {"fields": [field]}}]
 
@@ -171,7 +171,7 @@ def test_a_masked_column_stays_masked_when_it_is_renamed(shop):
         assert brief(shop.read(2)) == [("c", {"id": 1, "note": "****"}), ("c", {"id": 2, "remark": "****"})]
 
 
-def test_a_renamed_column_is_noticed_while_another_table_keeps_its_name(shop):
+def test_postgres_source_notices_a_renamed_column_whose_name_another_table_still_has(shop):
     def mask(*fields):
         return [{"type": "MaskField", "config": {"fields": list(fields)}}]
 
@@ -184,7 +184,7 @@ def test_a_renamed_column_is_noticed_while_another_table_keeps_its_name(shop):
 
 
 @pytest.mark.nightly
-def test_a_masked_column_stays_masked_under_a_name_that_the_catalog_never_showed(shop):
+def test_masked_postgres_column_stays_masked_under_a_name_the_catalog_never_showed(shop):
     mask = [{"type": "MaskField", "config": {"fields": ["note"]}}]
     shop.sql("alter table orders add city text; insert into orders values (1, 'secret', 'Oslo')")
     shop.stream(transforms=mask)
@@ -198,7 +198,7 @@ def test_a_masked_column_stays_masked_under_a_name_that_the_catalog_never_showed
 
 
 @pytest.mark.nightly
-def test_the_reader_of_psycopg2_confirms_a_transaction_that_nobody_has_stored(shop):
+def test_psycopg2_replication_reader_confirms_a_transaction_before_it_is_stored(shop):
     """This is why `ChangeStream` calls libpq. A keepalive comes amid a transaction that began earlier."""
     shop.sql("create publication orders for table orders")
     config = section(shop.postgres.source_config(shop.name, ["orders"]), PostgresSettings)
@@ -239,7 +239,7 @@ def fail_after_commit(monkeypatch, when):
     monkeypatch.setattr(Outbox, "commit", failing)
 
 
-def test_a_huge_transaction_is_split_and_goes_on_in_its_middle(shop, monkeypatch):
+def test_huge_postgres_transaction_is_split_and_resumes_from_its_middle(shop, monkeypatch):
     shop.stream()
     shop.sql("insert into orders select generate_series(1, 450)")
     fail_after_commit(monkeypatch, lambda position: position.changes >= 200)
@@ -249,7 +249,7 @@ def test_a_huge_transaction_is_split_and_goes_on_in_its_middle(shop, monkeypatch
 
 
 @pytest.mark.nightly
-def test_a_snapshot_that_outlasts_a_transaction_needs_chunks(shop, monkeypatch):
+def test_postgres_snapshot_that_outlasts_a_kafka_transaction_needs_chunked_mode(shop, monkeypatch):
     shop.sql("insert into orders select generate_series(1, 250)")
     with monkeypatch.context() as patch:
         send = Outbox.send
@@ -266,7 +266,7 @@ def test_a_snapshot_that_outlasts_a_transaction_needs_chunks(shop, monkeypatch):
 
 
 @pytest.mark.nightly
-def test_a_row_that_is_too_large_stops_the_source_and_is_not_skipped(shop):
+def test_oversized_row_stops_the_postgres_source_and_is_not_skipped(shop):
     topic = f"{shop.name}.public.orders"
     create_topic(shop.connection(), topic, 1, {"max.message.bytes": "10000"}, validate_only=False)
     shop.sql("insert into orders values (0)")
@@ -279,7 +279,7 @@ def test_a_row_that_is_too_large_stops_the_source_and_is_not_skipped(shop):
         assert [len(after["note"]) for _, after in brief(shop.read(2))] == [2_000_000, 0]
 
 
-def test_an_idle_source_lets_go_of_the_log_while_another_database_is_busy(shop, postgres, monkeypatch):
+def test_idle_postgres_source_releases_wal_while_another_database_is_busy(shop, postgres, monkeypatch):
     monkeypatch.setattr(capture, "IDLE_S", 0.1)
     with shop.streaming():
         postgres.execute(f"create table {shop.name} as select generate_series(1, 10000)")
@@ -290,7 +290,7 @@ def test_an_idle_source_lets_go_of_the_log_while_another_database_is_busy(shop, 
 
 
 @pytest.mark.nightly
-def test_the_database_can_shut_down_and_the_source_goes_on(shop, postgres):
+def test_postgres_can_shut_down_and_the_source_resumes_afterwards(shop, postgres):
     with shop.streaming():
         shop.sql("insert into orders values (1)")
         postgres.stop()
@@ -299,7 +299,7 @@ def test_the_database_can_shut_down_and_the_source_goes_on(shop, postgres):
         assert [key["id"] for key, _ in shop.read(2)] == [1, 2]
 
 
-def test_a_slot_that_was_advanced_or_dropped_stops_the_source_until_it_starts_over(shop):
+def test_advanced_or_dropped_slot_stops_the_postgres_source_until_it_starts_over(shop):
     shop.stream()
     shop.sql("insert into orders values (1)")
     shop.sql("select pg_replication_slot_advance(%s, pg_current_wal_flush_lsn())", shop.slot)
@@ -312,7 +312,7 @@ def test_a_slot_that_was_advanced_or_dropped_stops_the_source_until_it_starts_ov
 
 
 @pytest.mark.nightly
-def test_another_database_or_a_foreign_slot_stops_the_source(shop, postgres, broker):
+def test_different_database_or_foreign_slot_stops_the_postgres_source(shop, postgres, broker):
     shop.stream()
     other = Shop(postgres, broker)
     assert "is that of another database" in shop.refusal(database=other.name)
@@ -320,7 +320,7 @@ def test_another_database_or_a_foreign_slot_stops_the_source(shop, postgres, bro
 
 
 @pytest.mark.nightly
-def test_a_publication_that_lacks_changes_stops_the_source(shop):
+def test_publication_that_omits_changes_stops_the_postgres_source(shop):
     shop.sql("create publication theirs for table orders where (id > 5)")
     assert "the publication theirs lacks changes of public.orders" in shop.refusal(publication="theirs")
     shop.sql("alter publication theirs set table orders")
@@ -330,7 +330,7 @@ def test_a_publication_that_lacks_changes_stops_the_source(shop):
 
 
 @pytest.mark.nightly
-def test_a_restored_database_and_an_invalidated_slot_stop_the_source(broker):
+def test_restored_database_or_invalidated_slot_stops_the_postgres_source(broker):
     with Postgres(max_slot_wal_keep_size="1MB") as postgres:
         shop = Shop(postgres, broker)
         shop.stream()
@@ -355,7 +355,9 @@ def test_a_restored_database_and_an_invalidated_slot_stop_the_source(broker):
             assert "the database lacks what the source has read" in shop.refusal()
 
 
-def test_tls_is_verified_and_the_environment_does_not_weaken_it(shop, postgres, tmp_path, monkeypatch):
+def test_postgres_source_verifies_tls_regardless_of_environment_variables(
+    shop, postgres, tmp_path, monkeypatch
+):
     (tmp_path / ".postgresql").mkdir()
     shutil.copy(postgres.pki.ca, tmp_path / ".postgresql/root.crt")
     (passwords := tmp_path / ".pgpass").write_text(f"*:*:*:*:{PASSWORD}\n")
@@ -379,7 +381,7 @@ def test_tls_is_verified_and_the_environment_does_not_weaken_it(shop, postgres, 
 
 
 @pytest.mark.nightly
-def test_a_certificate_for_another_name_is_refused(shop, postgres, tmp_path):
+def test_postgres_source_refuses_a_server_certificate_for_another_host_name(shop, postgres, tmp_path):
     def serve(certificate, key):
         postgres.stop()
         postgres.pki.certificate.write_bytes(certificate)
@@ -400,7 +402,7 @@ def test_a_certificate_for_another_name_is_refused(shop, postgres, tmp_path):
 
 
 @pytest.mark.nightly
-def test_a_client_certificate_and_a_prefix(broker, tmp_path):
+def test_postgres_source_logs_in_with_a_client_certificate_and_uses_its_topic_prefix(broker, tmp_path):
     authority, postgres = Authority("clients"), Postgres(tls=True, ssl_ca_file="../clients.crt")
     (postgres.directory / "clients.crt").write_bytes(authority.pem)
     certificate, key = authority.issue("runner").write(tmp_path, "client")
@@ -414,7 +416,7 @@ def test_a_client_certificate_and_a_prefix(broker, tmp_path):
 
 
 @pytest.mark.nightly
-def test_a_policy_on_rows_stops_the_snapshot(shop):
+def test_row_level_security_policy_stops_the_postgres_snapshot(shop):
     shop.sql(f"create user {shop.name} password %s", PASSWORD)
     assert "give the user REPLICATION" in shop.refusal(user=shop.name)
     shop.sql(f"alter user {shop.name} replication")
@@ -427,7 +429,7 @@ def test_a_policy_on_rows_stops_the_snapshot(shop):
 
 
 @pytest.mark.nightly
-def test_the_rights_that_the_manual_names_are_needed_and_enough(shop):
+def test_documented_rights_of_the_postgres_source_are_necessary_and_sufficient(shop):
     account = Account(shop.name, "A long password 4 the runner")
     own = {f"topic:connect.{shop.name}.position": ["create", "produce", "consume"]}
     own[f"transactional-id:connect.{shop.name}"] = ["produce"]

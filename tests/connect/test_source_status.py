@@ -60,7 +60,7 @@ def user_with(admin, name, permissions):
     return account
 
 
-def test_a_source_shows_what_it_waits_for_its_lag_and_why_it_stops(shop, broker, tmp_path):
+def test_source_status_shows_what_it_waits_for_its_lag_and_why_it_stopped(shop, broker, tmp_path):
     def shown(state, condition=lambda _row: True):
         def found():
             rows = [row for row in admin.sources() if (row["name"], row["state"]) == (shop.name, state)]
@@ -96,7 +96,7 @@ def test_a_source_shows_what_it_waits_for_its_lag_and_why_it_stops(shop, broker,
         assert shop.name not in [row["name"] for row in admin.sources()]
 
 
-def test_a_check_names_what_is_wrong_and_changes_nothing(shop, broker, tmp_path):
+def test_connect_check_reports_problems_and_changes_nothing(shop, broker, tmp_path):
     shop.sql("create table keyless (id int)")
     with admin_of(broker) as admin:
         topics = admin.topics()
@@ -115,13 +115,13 @@ def test_a_check_names_what_is_wrong_and_changes_nothing(shop, broker, tmp_path)
     assert "has no position for it" in check(runner_of(shop, tmp_path, "orders"), 1)
 
 
-def test_a_check_compares_the_pins_of_transforms(broker, tmp_path):
+def test_connect_check_compares_the_pinned_keys_of_transforms(broker, tmp_path):
     assert "the pins are those of this cluster" in check(transform_runner(broker, tmp_path), 0)
     assert "cluster_id is not" in check(transform_runner(broker, tmp_path, cluster_id="other"), 1)
     assert not (tmp_path / "connect-state").exists()
 
 
-def test_reports_need_the_rights_of_the_source_and_are_bounded(broker):
+def test_source_status_reports_need_the_sources_rights_and_are_bounded(broker):
     report = {"runner": "r", "state": "stopped", "reason": "x" * 5000}
     with admin_of(broker) as admin:
         account = user_with(admin, "own", {"transactional-id:connect.own": ["produce"]})
@@ -140,7 +140,7 @@ def test_reports_need_the_rights_of_the_source_and_are_bounded(broker):
 
 
 @pytest.mark.nightly
-def test_a_tenants_source_is_checked_and_shown_in_its_namespace_only(shop, broker, tmp_path):
+def test_tenants_source_connector_is_checked_and_shown_only_in_its_namespace(shop, broker, tmp_path):
     acme = make_tenant(broker, "acme", ("prod", "test"))
     runner = runner_of(shop, tmp_path, "orders", account=acme.account())
     assert "warning" not in check(runner, 0)
@@ -154,7 +154,7 @@ def test_a_tenants_source_is_checked_and_shown_in_its_namespace_only(shop, broke
 
 @pytest.mark.cluster
 @pytest.mark.nightly
-def test_every_node_has_a_report(tmp_path):
+def test_source_status_report_is_available_on_every_node(tmp_path):
     with ShippedCluster(tmp_path, 2) as cluster, admin_of(cluster[1]) as one, admin_of(cluster[2]) as two:
 
         def passed_on():
@@ -168,7 +168,7 @@ def test_every_node_has_a_report(tmp_path):
 
 
 @pytest.mark.nightly
-def test_a_source_runs_against_the_released_broker(postgres, tmp_path):
+def test_source_connector_runs_against_the_previous_broker_release(postgres, tmp_path):
     old = ShippedBroker(tmp_path / "broker", settings={"num.partitions": 1})
     old.program = program_of(THIRD_RELEASE, tmp_path)
     with old:

@@ -116,7 +116,7 @@ def console(browser, broker):
 
 
 @pytest.mark.parametrize("name", PAGES)
-def test_each_page(console, name):
+def test_each_console_page_renders_without_warnings_and_fits_a_narrow_screen(console, name):
     address, *expected = PAGES[name]
     console.go(address)
     console.sees(*expected)
@@ -131,7 +131,7 @@ def test_each_page(console, name):
 
 
 @pytest.mark.parametrize("height", [768, 625, 1000], ids=["full screen", "in a window", "one column"])
-def test_each_menu_entry_is_in_sight_on_a_laptop(console, height):
+def test_each_console_menu_entry_is_visible_on_a_laptop_screen(console, height):
     console.screen(1366, height)
     console.go("topics")
     in_sight = console.run("""[...document.querySelectorAll("aside nav a, .account button")].filter((e) => {
@@ -142,7 +142,7 @@ def test_each_menu_entry_is_in_sight_on_a_laptop(console, height):
     assert in_sight == console.texts("aside nav a, .account button") and "Tenants" in in_sight
 
 
-def test_the_page_of_revocations(console, broker):
+def test_console_revocations_page_lists_a_revocation_with_its_reason_as_text(console, broker):
     web_of(broker).post("/v1/revocations", {"kind": "jwt-id", "value": "stolen-7", "reason": "<b>lost"})
     console.go("overview")
     console.click("Revocations")
@@ -150,7 +150,7 @@ def test_the_page_of_revocations(console, broker):
     assert console.texts("th") == ["Id", "Kind", "Value", "Issuer", "Reason", "Revoked"]
 
 
-def test_the_page_of_sources(console, broker):
+def test_console_sources_page_shows_source_states_with_reasons_as_text(console, broker):
     snapshot = {"snapshot_table": "public.invoices", "snapshot_rows": 420_000, "snapshot_tables_left": 2}
     reports = {
         "billing": {
@@ -182,12 +182,12 @@ def test_the_page_of_sources(console, broker):
         assert not console.run("window.hacked")
 
 
-def test_the_page_of_bridges_says_how_to_create_one(console):
+def test_console_bridges_page_explains_how_to_create_a_bridge(console):
     console.go("bridges")
     console.sees("No bridges to show. Create one with rivven bridge create.")
 
 
-def test_a_login_lands_on_charts_that_the_keyboard_can_read(console, broker):
+def test_console_login_lands_on_charts_that_are_keyboard_accessible(console, broker):
     console.log_out()
     console.run("history.replaceState(null, '', location.pathname)")
     console.press("admin", "Tab", broker.admin.password, "Enter")
@@ -202,7 +202,7 @@ def test_a_login_lands_on_charts_that_the_keyboard_can_read(console, broker):
     assert console.run("document.querySelector('.chart .line').getBBox().width") >= 1
 
 
-def test_quotas_and_transactions_are_managed(console, kafka, broker):
+def test_console_manages_quotas_and_transactions(console, kafka, broker):
     def stored():
         quotas = web_of(broker).get("/v1/quotas").json["items"]
         return [quota["values"] for quota in quotas if quota["entity"] == {"client-id": HOSTILE}]
@@ -248,14 +248,14 @@ def test_quotas_and_transactions_are_managed(console, kafka, broker):
     assert not console.run("window.hacked")
 
 
-def test_the_audit_page_opens_on_changes_and_denials(console):
+def test_console_audit_page_opens_filtered_to_changes_and_denials(console):
     console.go("audit?principal=alice")
     assert set(console.texts("td .badge")) == {"denied"}
     console.enter(event_type="*")
     console.sees("authentication login")
 
 
-def test_dark_and_narrow(console):
+def test_console_supports_a_dark_theme_and_a_narrow_screen(console):
     background = "getComputedStyle(document.body).backgroundColor"
     light = console.run(background)
     console.screen(scheme="dark")
@@ -275,7 +275,7 @@ def test_dark_and_narrow(console):
     console.picture("narrow")
 
 
-def test_the_keyboard_is_enough(console):
+def test_console_can_be_operated_with_the_keyboard_alone(console):
     console.go("topics")
     console.press("/", "dead", "Enter")
     console.loses("clickstream")
@@ -289,7 +289,7 @@ def test_the_keyboard_is_enough(console):
     console.until("document.activeElement.textContent === '6'")
 
 
-def test_the_message_browser(console, kafka):
+def test_console_message_browser_shows_stored_and_live_messages(console, kafka):
     topic = kafka.create_topic()
     values = [b'{"big":9007199254740993,"n":%d}' % n for n in range(60)]
     times = [1_700_000_000_000 + 1000 * n for n in range(60)]
@@ -324,7 +324,7 @@ def test_the_message_browser(console, kafka):
         time.sleep(0.2)
 
 
-def test_hostile_names_and_messages_stay_text(console, kafka, broker):
+def test_console_renders_hostile_names_and_messages_as_plain_text(console, kafka, broker):
     raw, topic = HOSTILE.encode(), kafka.create_topic("__proto__")
     kafka.create_topic("W" * 249)
     record = Record(0, now_ms(), raw, raw + "\u202e".encode(), [(HOSTILE, raw)])
@@ -358,7 +358,7 @@ def test_hostile_names_and_messages_stay_text(console, kafka, broker):
     assert "TrustedHTML" in str(console.errors.pop())
 
 
-def test_a_denial_is_explained_and_fixed(console, broker):
+def test_console_explains_a_denial_and_can_fix_it(console, broker):
     console.go("denials")
     console.click("Why?", row="topic:payments")
     console.sees("may not READ on topic:payments", "No grant overrides a denial")
@@ -379,7 +379,7 @@ def test_a_denial_is_explained_and_fixed(console, broker):
     assert "Add this ACL" not in console.texts("button")
 
 
-def test_a_topic_from_creation_to_deletion(console, kafka):
+def test_console_manages_a_topic_from_creation_to_deletion(console, kafka):
     console.go("topics")
     console.click("New topic")
     console.enter(**{"name": "returns", "partitions": 51, "retention.ms": "3d"})
@@ -412,7 +412,7 @@ def test_a_topic_from_creation_to_deletion(console, kafka):
     assert kafka.describe_topic("returns").error_code
 
 
-def test_a_share_group_is_shown_reset_and_deleted(console, kafka):
+def test_console_shows_resets_and_deletes_a_share_group(console, kafka):
     name = kafka.create_topic("thumbnails")
     assert configure(kafka, name, auto_offset_reset="earliest") == 0
     kafka.produced(name, *[b"job"] * 40)
@@ -440,7 +440,7 @@ def test_a_share_group_is_shown_reset_and_deleted(console, kafka):
     assert (members[0].progress(), kafka.delete_topic(name)) == ((-1, -1), 0)
 
 
-def test_offsets_are_reset_only_without_members(console, kafka, broker):
+def test_console_resets_offsets_only_for_a_group_without_members(console, kafka, broker):
     assert kafka.commit("replay", "orders", 150) == 0
     console.go("group?name=replay")
     console.click("Reset offsets")
@@ -455,7 +455,7 @@ def test_offsets_are_reset_only_without_members(console, kafka, broker):
     assert Visitor(web_of(broker)).ask("PUT", "/group/offsets", **reset).status == 409
 
 
-def test_users_roles_and_sessions_are_managed(console, broker):
+def test_console_manages_users_roles_and_sessions(console, broker):
     console.go("users")
     console.click("New user")
     console.submit("Create", name="dave")
@@ -492,7 +492,7 @@ def test_users_roles_and_sessions_are_managed(console, broker):
 
 
 @pytest.mark.nightly
-def test_tokens_are_managed(console, broker):
+def test_console_manages_api_tokens(console, broker):
     console.go("tokens")
     console.click("New token")
     console.submit("Create", name="nightly", owner="bob", scope="role:readonly")
@@ -507,7 +507,7 @@ def test_tokens_are_managed(console, broker):
 
 
 @pytest.mark.nightly
-def test_a_reader_is_offered_no_change(console, broker):
+def test_console_offers_no_changes_to_a_read_only_user(console, broker):
     console.log_in(Account("bob", PASSWORD))
     for name, (address, *_) in PAGES.items():
         console.go(address)
@@ -527,7 +527,7 @@ def test_a_reader_is_offered_no_change(console, broker):
 
 
 @pytest.mark.nightly
-def test_an_expired_session_leads_to_the_login_and_back(console, broker):
+def test_expired_console_session_leads_to_the_login_and_back_to_the_page(console, broker):
     console.log_out()
     console.go("sessions")
     console.click("Token")
@@ -547,7 +547,7 @@ def test_an_expired_session_leads_to_the_login_and_back(console, broker):
     console.sees("warehouse-1")
 
 
-def test_a_message_is_produced_by_keyboard_and_copied(console, kafka):
+def test_console_produces_a_message_by_keyboard_and_copies_it(console, kafka):
     topic = kafka.create_topic("refunds", partitions=2)
     console.go(f"topic?name={topic}")
     console.press("Tab", "Enter")
@@ -586,7 +586,7 @@ def test_a_message_is_produced_by_keyboard_and_copied(console, kafka):
     assert list(first.headers) == list(second.headers) == [("source", b"console")]
 
 
-def test_an_export_keeps_text_as_text(console, kafka, tmp_path):
+def test_console_export_keeps_text_values_as_text(console, kafka, tmp_path):
     guarded = [
         "=1+1",
         "+1",
@@ -632,7 +632,7 @@ def test_an_export_keeps_text_as_text(console, kafka, tmp_path):
     assert json.loads(exported("JSON lines", "jsonl"))["value"] == plain[-1]
 
 
-def test_lists_are_sorted_and_things_deleted_after_a_question(console, kafka):
+def test_console_sorts_lists_and_deletes_only_after_confirmation(console, kafka):
     topic, group = kafka.create_topic(), f"{HOSTILE} of old"
     kafka.produced(topic, *[b"v"] * 5000)
     assert kafka.commit(group, topic, 1) == 0
@@ -670,7 +670,7 @@ def test_lists_are_sorted_and_things_deleted_after_a_question(console, kafka):
 
 
 @pytest.mark.nightly
-def test_a_refused_producer_is_offered_produce(console, broker, kafka):
+def test_console_offers_to_grant_produce_to_a_denied_producer(console, broker, kafka):
     kafka.create_topic("returns", 1)
     user = user_with(broker, {"topic:other": ["list"]})
     assert rivven_as(broker, user, "produce", "returns", "one").returncode == 12

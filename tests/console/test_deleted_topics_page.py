@@ -15,7 +15,7 @@ pytestmark = [
 ]
 
 
-def test_a_deleted_topic_is_listed_restored_and_purged(tmp_path):
+def test_console_lists_restores_and_purges_a_deleted_topic(tmp_path):
     with ShippedBroker(tmp_path / "broker", settings=GRACE) as broker, Client(broker.connection()) as client:
         for name in "orders", "scratch":
             deleted(client, b"x", name=name)

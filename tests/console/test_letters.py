@@ -102,7 +102,7 @@ def redrive(visitor, name, route="/group/redrive", **options):
     return visitor.do("POST", route, **run_of(name, **options))
 
 
-def test_each_job_is_counted_in_one_state(broker, kafka, admin, visitor):
+def test_queue_statistics_count_each_job_in_exactly_one_state(broker, kafka, admin, visitor):
     name, due_ms = queue(kafka, *[b"job"] * 7), now_ms() + 3_600_000
     assert configure(kafka, name, jobs_enable="true") == 0
     later = Record(0, now_ms(), None, b"job", [("rivven-not-before-ms", b"%d" % due_ms)])
@@ -122,7 +122,7 @@ def test_each_job_is_counted_in_one_state(broker, kafka, admin, visitor):
     assert jobs(admin, name) == {key: counts[key] + (key == "waiting") for key in counts.keys() - {"dead"}}
 
 
-def test_a_tenant_learns_in_its_own_names_why_letters_wait(broker):
+def test_tenant_sees_why_dead_letters_are_pending_with_unprefixed_names(broker):
     tenant = make_tenant(broker, fresh())
     with Client(tenant.connection()) as kafka, tenant.admin() as admin:
         reject_all(kafka, name := queue(kafka, b"a", b"b", target=None))
@@ -138,7 +138,7 @@ def test_a_tenant_learns_in_its_own_names_why_letters_wait(broker):
         assert (redrive(visitor, name)["counts"], jobs(admin, name)) == ({"sent": 2}, {"waiting": 2})
 
 
-def test_the_reason_names_no_topic_that_is_denied(broker, kafka, admin):
+def test_reason_for_pending_dead_letters_names_no_topic_that_the_caller_is_denied(broker, kafka, admin):
     reject_all(kafka, name := queue(kafka, b"a", target=None))
     until(lambda: "unwritten_reason" in jobs(admin, name))
     rights = {f"group:{name}": ["describe"], f"topic:{name}": ["describe"]}
@@ -147,7 +147,7 @@ def test_the_reason_names_no_topic_that_is_denied(broker, kafka, admin):
     assert seen["unwritten"] == 1 and seen["unwritten_reason"] and "dlq." not in json.dumps(seen)
 
 
-def test_the_console_and_the_command_share_a_position(broker, kafka, visitor):
+def test_console_and_redrive_command_share_one_dead_letter_position(broker, kafka, visitor):
     headers = [("trace", b"\xff"), ("trace", None)]
     records = [Record(n, now_ms(), b"k", b"%d" % n * (1 + 20_000 * (n == 1)), headers) for n in range(30)]
     name = rejected(kafka, *records)
@@ -170,7 +170,7 @@ def test_the_console_and_the_command_share_a_position(broker, kafka, visitor):
     assert [each["details"].get("sent") for each in events] == [27, None]
 
 
-def test_doubtful_letters_need_force(broker, kafka, admin, visitor):
+def test_console_redrives_doubtful_dead_letters_only_with_force(broker, kafka, admin, visitor):
     name = rejected(kafka, *(Record(n, now_ms(), None, b"job %d" % n) for n in range(3)))
     assert rivven_as(broker, None, "topic", "trim", name, "--offset", "2", "-y").returncode == 0
     assert "a trim or shredding" in redrive(visitor, name)["stopped"]
@@ -182,7 +182,7 @@ def test_doubtful_letters_need_force(broker, kafka, admin, visitor):
     assert kafka.values(name, 3) == [b"job 0"]
 
 
-def test_a_vanished_or_aborted_job_is_not_sent(kafka, visitor):
+def test_console_does_not_redrive_a_vanished_or_aborted_job(kafka, visitor):
     name = queue(kafka, b"took the offset")
     producer = Transactional(kafka)
     assert producer.init() == producer.send(name, b"aborted") == producer.end(commit=False) == 0
@@ -196,13 +196,13 @@ def test_a_vanished_or_aborted_job_is_not_sent(kafka, visitor):
     assert redrive(visitor, name, force=True, skip=True)["counts"] == {"gone": 2}
 
 
-def test_a_record_that_is_too_large_is_left_to_the_command(kafka, visitor):
+def test_console_leaves_an_oversized_dead_letter_to_the_redrive_command(kafka, visitor):
     name = rejected(kafka, Record(0, now_ms(), None, b"job", [("h", b"")] * 101))
     assert "too large for the console" in redrive(visitor, name, skip=True)["stopped"]
     assert len(visitor.get("/group/letters", group=name)["items"]) == 1
 
 
-def test_rights_and_masks(broker, kafka, admin):
+def test_console_dead_letter_access_respects_rights_and_masks(broker, kafka, admin):
     name, account = failed(kafka, f"card {CARD}"), kafka.create_user()
     own = Visitor(web_of(broker).as_user(account))
 
@@ -237,7 +237,7 @@ def test_rights_and_masks(broker, kafka, admin):
 
 @pytest.mark.interop
 @pytest.mark.skipif(CHROMIUM is None, reason="chromium is not installed")
-def test_letters_are_read_and_sent_back_in_a_browser(broker, kafka, admin, tmp_path):
+def test_dead_letters_are_read_and_redriven_in_a_browser(broker, kafka, admin, tmp_path):
     name = failed(kafka, HOSTILE + "\u202e" + "x" * 900, f"card {CARD}")
     reject_all(kafka, blocked := queue(kafka, b"a", target=None))
     reader = user_with(broker, {f"group:{name}": ["describe"], "topic:*": ["consume"]})

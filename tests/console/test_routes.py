@@ -66,7 +66,7 @@ def audited(broker, **fields):
     return trail.wait_for(broker, lambda event: fields.items() <= event.items())
 
 
-def test_pages_need_no_login_and_have_a_strict_policy(broker):
+def test_console_pages_need_no_login_and_have_a_strict_content_security_policy(broker):
     web = web_of(broker).as_nobody()
     assert web.get("/console").headers["location"] == "/console/"
     policy = web.get("/console/").headers["content-security-policy"]
@@ -75,7 +75,7 @@ def test_pages_need_no_login_and_have_a_strict_policy(broker):
         assert web.get(path).status == 404
 
 
-def test_the_cookie_counts_only_under_console_and_only_with_the_csrf_token(broker, admin, guest):
+def test_session_cookie_is_valid_only_under_console_and_only_with_the_csrf_token(broker, admin, guest):
     attributes = admin.login.headers["set-cookie"].split("; ")[1:]
     assert attributes == ["Path=/console", "HttpOnly", "SameSite=Strict", "Secure"]
     assert admin.web.get("/console/api/v1/users").status == 200
@@ -95,7 +95,7 @@ def test_the_cookie_counts_only_under_console_and_only_with_the_csrf_token(broke
     assert admin.ask("GET", "/v1/users/forged").status == 404
 
 
-def test_a_wrong_password_is_audited_and_opens_no_dialog_of_the_browser(broker):
+def test_wrong_console_password_is_audited_and_opens_no_browser_login_dialog(broker):
     answer = web_of(broker).as_user(Account("admin", "wrong")).post("/console/session", None)
     assert answer.status == 401 and not {"set-cookie", "www-authenticate"} & answer.headers.keys()
     audited(broker, action="login", result="failure", listener="admin")
@@ -111,7 +111,7 @@ def test_a_wrong_password_is_audited_and_opens_no_dialog_of_the_browser(broker):
         ("DELETE", "/console/session", {}),
     ],
 )
-def test_a_session_ends(broker, guest, method, route, body):
+def test_ended_console_session_gets_401_and_is_audited(broker, guest, method, route, body):
     session = guest.get("/me")["session"]
     web = web_of(broker) if route.startswith("/v1") else guest.web
     assert web.ask(method, route.format(user=guest.name, session=session), body).status < 300
@@ -120,7 +120,7 @@ def test_a_session_ends(broker, guest, method, route, body):
 
 
 @pytest.mark.nightly
-def test_the_history_is_there_when_somebody_first_asks(tmp_path):
+def test_console_has_metric_history_before_its_first_request(tmp_path):
     with ShippedBroker(tmp_path).unharmed() as broker, Client(broker.connection()) as client:
         client.produced(client.create_topic(), *[b"x"] * 100)
         steps_later = (now_ms() // STEP_MS + 2) * STEP_MS
@@ -129,14 +129,14 @@ def test_the_history_is_there_when_somebody_first_asks(tmp_path):
     assert rates[0] is None and rates[-1] == 0 and max(filter(None, rates)) >= 100 / 30
 
 
-def test_leaving_a_group_ends_the_session(broker, admin):
+def test_removing_a_user_from_a_group_ends_the_console_session(broker, admin):
     password = admin.do("POST", "/v1/users", name="erin", groups=["staff"])["password"]
     visitor = Visitor(web_of(broker).as_user(Account("erin", password)))
     admin.do("PATCH", "/v1/users/erin", remove_groups=["staff"])
     assert visitor.ask("GET", "/me").status == 401
 
 
-def test_a_token_keeps_its_scope_and_its_revocation_ends_the_session(broker, kafka, admin):
+def test_console_login_by_token_keeps_its_scope_and_ends_with_its_revocation(broker, kafka, admin):
     inside, outside = kafka.create_topic(), kafka.create_topic()
     made = admin.do("POST", "/v1/tokens", name="narrow", scope=[f"topic:{inside}:consume"])
     visitor = Visitor(web_of(broker).with_token(made["token"]))
@@ -147,7 +147,7 @@ def test_a_token_keeps_its_scope_and_its_revocation_ends_the_session(broker, kaf
     assert visitor.ask("GET", "/me").status == 401
 
 
-def test_a_session_of_a_certificate_needs_it_and_ends_with_it(broker, authority):
+def test_console_session_by_certificate_requires_the_certificate_and_ends_with_it(broker, authority):
     files = authority.issue("carol")
     visitor = Visitor(web_of(broker).with_certificate(files))
     assert visitor.get("/me")["principal"] == "user:carol"
@@ -157,7 +157,7 @@ def test_a_session_of_a_certificate_needs_it_and_ends_with_it(broker, authority)
     assert visitor.ask("GET", "/me").status == 401
 
 
-def test_somebody_without_rights_learns_and_changes_nothing(kafka, admin, guest):
+def test_console_user_without_rights_sees_and_changes_nothing(kafka, admin, guest):
     topic, group = kafka.create_topic(), fresh()
     assert kafka.commit(group, topic, 0) == 0
     rule = {
@@ -202,7 +202,7 @@ def test_somebody_without_rights_learns_and_changes_nothing(kafka, admin, guest)
     assert guest.ask("DELETE", f"/sessions/{admin.get('/me')['session']}", node=1).status == 403
 
 
-def test_reading_needs_read_and_is_audited(broker, kafka, guest):
+def test_reading_messages_in_the_console_needs_read_and_is_audited(broker, kafka, guest):
     topic = kafka.create_topic()
     kafka.produced(topic, b"confidential")
     kafka.allow(guest.name, Operation.DESCRIBE, ResourceType.TOPIC, topic)
@@ -217,7 +217,7 @@ def test_reading_needs_read_and_is_audited(broker, kafka, guest):
     assert b"confidential" not in trail.log_of(broker).read_bytes()
 
 
-def test_reading_is_charged_to_the_quota(broker, kafka, guest):
+def test_reading_messages_in_the_console_is_charged_to_the_quota(broker, kafka, guest):
     topic, web = kafka.create_topic(), web_of(broker)
     kafka.produced(topic, bytes(100_000))
     kafka.allow(guest.name, Operation.READ, ResourceType.TOPIC, topic)
@@ -229,7 +229,7 @@ def test_reading_is_charged_to_the_quota(broker, kafka, guest):
     assert throttled.search(web.get("/metrics").text)
 
 
-def test_a_change_is_audited_as_over_kafka(broker, kafka, admin):
+def test_console_change_is_audited_like_the_same_change_over_kafka(broker, kafka, admin):
     ours, theirs = fresh(), kafka.create_topic()
     admin.do("POST", "/topics", name=ours, partitions=1)
     first, second = (
@@ -242,7 +242,7 @@ def test_a_change_is_audited_as_over_kafka(broker, kafka, admin):
     assert first == second and len(first) == 2
 
 
-def test_lists_come_in_pages(kafka, admin):
+def test_console_lists_are_paginated(kafka, admin):
     names = [kafka.create_topic(f"Paged-{number}") for number in range(3)]
     first = admin.get("/topics", text="paged-", limit=2)
     second = admin.get("/topics", text="paged-", limit=2, after=first["next"])
@@ -251,7 +251,7 @@ def test_lists_come_in_pages(kafka, admin):
 
 
 @pytest.mark.parametrize("newest_first", [True, False])
-def test_messages_are_found_once_and_in_the_order_of_time(kafka, admin, newest_first):
+def test_console_search_returns_each_message_once_in_timestamp_order(kafka, admin, newest_first):
     topic, began = kafka.create_topic(partitions=3), now_ms()
     for block, codec in enumerate((NONE, GZIP, SNAPPY, LZ4, ZSTD)):
         for partition in range(3):
@@ -272,7 +272,7 @@ def test_messages_are_found_once_and_in_the_order_of_time(kafka, admin, newest_f
         assert admin.found(topic, newest_first=newest_first, limit=13, **wanted) == expected, wanted
 
 
-def test_only_committed_messages_of_transactions_are_shown(broker, kafka, admin):
+def test_console_shows_only_committed_messages_of_transactions(broker, kafka, admin):
     topic = kafka.create_topic()
     producer = Producer(broker.connection().librdkafka(transactional_id=fresh()))
     producer.init_transactions(60)
@@ -290,7 +290,7 @@ def test_only_committed_messages_of_transactions_are_shown(broker, kafka, admin)
     producer.abort_transaction(60)
 
 
-def test_large_messages_are_cut_and_none_is_missed(kafka, admin):
+def test_console_search_truncates_large_messages_and_misses_none(kafka, admin):
     topic = kafka.create_topic()
     for size in (10, 900_000, 10, 10, 300_000, 300_000, 900_000, 10):
         kafka.produced(topic, b"x" * size)
@@ -301,7 +301,7 @@ def test_large_messages_are_cut_and_none_is_missed(kafka, admin):
     assert b64decode(page["items"][0]["value"]["data"]) == b"x" * 900_000
 
 
-def test_a_search_pauses_after_a_bounded_amount_of_decompression(kafka, admin):
+def test_console_search_pauses_after_a_bounded_amount_of_decompression(kafka, admin):
     topic = kafka.create_topic()
     kafka.produced(topic, b"needle")
     for _ in range(5):
@@ -311,7 +311,7 @@ def test_a_search_pauses_after_a_bounded_amount_of_decompression(kafka, admin):
     assert [item["offset"] for item in last["items"]] == [0]
 
 
-def test_large_partitions_do_not_hide_the_last_one(kafka, admin):
+def test_console_search_reaches_the_last_partition_despite_large_earlier_ones(kafka, admin):
     topic, began = kafka.create_topic(partitions=5), now_ms()
     large = batch(bytes(9 << 20), codec=ZSTD, timestamps=[began])
     for partition in [0, 1, 2, 3] * 2:
@@ -322,7 +322,7 @@ def test_large_partitions_do_not_hide_the_last_one(kafka, admin):
     assert next(pages)["paused_at"] == next(pages)["items"][0]["partition"] == 4
 
 
-def test_lag_and_reset(broker, kafka, admin, guest):
+def test_console_api_shows_group_lag_and_resets_offsets(broker, kafka, admin, guest):
     topic, group, began = kafka.create_topic(), "..", now_ms()
     kafka.produced(topic, *[b"v"] * 10, timestamps=range(began, began + 10))
     assert kafka.commit(group, topic, 4) == 0
@@ -346,7 +346,7 @@ def test_lag_and_reset(broker, kafka, admin, guest):
     audited(broker, event_type="group_change", principal=f"user:{guest.name}", result="success")
 
 
-def test_a_group_of_the_consumer_protocol(broker, kafka, admin, guest):
+def test_console_api_shows_and_resets_a_group_of_the_new_consumer_protocol(broker, kafka, admin, guest):
     topic, group = kafka.create_topic(), fresh()
     reset = {"group": group, "topic": topic, "offsets": {0: 0}}
     kafka.produced(topic, b"a", b"b")
@@ -369,7 +369,7 @@ def test_a_group_of_the_consumer_protocol(broker, kafka, admin, guest):
     assert admin.get("/groups", text=group)["items"][0]["lag"] == 2
 
 
-def test_bad_input_is_refused(kafka, admin):
+def test_console_api_refuses_invalid_input_with_the_right_status(kafka, admin):
     topic = kafka.create_topic()
     search, rule = (
         f"/topics/{topic}/search",
@@ -408,7 +408,7 @@ def test_bad_input_is_refused(kafka, admin):
         assert admin.ask(method, route, **values).status == status, values
 
 
-def test_verification_finds_a_changed_line(broker, admin):
+def test_console_audit_verification_finds_a_changed_line(broker, admin):
     assert admin.get("/audit/verification", node=1)["findings"] == []
     with trail.log_of(broker).open("r+b", buffering=0) as file:
         position = file.read().index(b"user:admin")
@@ -432,19 +432,19 @@ def test_the_development_server_names_the_console_and_imports_it_only_when_opene
         assert "rivven.http.console" in dev.printed()
 
 
-def test_a_network_gets_it_only_on_request():
+def test_console_on_a_non_loopback_address_is_served_only_when_enabled():
     assert AdminConfig().serves_console
     assert not AdminConfig(bind="0.0.0.0:9094").serves_console
     assert AdminConfig(bind="0.0.0.0:9094", console=True).serves_console
 
 
-def test_it_can_be_switched_off(tmp_path):
+def test_console_can_be_switched_off(tmp_path):
     with ShippedBroker(tmp_path, extra={"admin": {"bind": "127.0.0.1:0", "console": False}}) as broker:
         web = web_of(broker)
         assert web.get("/console/").status == web.post("/console/session", None).status == 404
 
 
-def test_without_tls_everybody_is_anonymous(tmp_path):
+def test_console_without_tls_treats_every_visitor_as_anonymous(tmp_path):
     with ShippedBroker(tmp_path, protocols=("plaintext",), extra={"server": {}}) as broker:
         connection = http.client.HTTPConnection(broker.ready["admin"])
         connection.request("POST", "/console/session", headers={"Content-Type": "application/json"})
@@ -457,7 +457,7 @@ def test_without_tls_everybody_is_anonymous(tmp_path):
         assert "Secure" not in cookie
 
 
-def test_a_streams_group_shows_its_members(admin, kafka):
+def test_console_shows_the_members_of_a_streams_group(admin, kafka):
     thread = Thread(kafka, fresh(), part(kafka.create_topic()))
     assert thread.join() == 0
     seen = admin.get("/group", group=thread.group)
@@ -466,7 +466,7 @@ def test_a_streams_group_shows_its_members(admin, kafka):
     assert [row["member"]["id"] for row in admin.get("/group", group=thread.group)["items"]] == [thread.id]
 
 
-def test_a_message_is_produced_with_the_callers_rights_quota_and_trail(broker, kafka, guest):
+def test_console_produces_with_the_callers_rights_quota_and_audit_trail(broker, kafka, guest):
     topic, web = kafka.create_topic(partitions=7, max_message_bytes="200000"), web_of(broker)
     route, index = f"/topics/{topic}/messages", (murmur2("schlüssel".encode()) & 0x7FFF_FFFF) % 7
     message = {
@@ -498,7 +498,7 @@ def test_a_message_is_produced_with_the_callers_rights_quota_and_trail(broker, k
     assert throttled.search(web.get("/metrics").text)
 
 
-def test_messages_and_groups_are_deleted(broker, kafka, admin):
+def test_console_api_deletes_messages_and_groups(broker, kafka, admin):
     topic, group, began = kafka.create_topic(partitions=2), fresh(), now_ms()
     route = f"/topics/{topic}/messages"
     kafka.produced(topic, *[b"v"] * 10, timestamps=range(began, began + 10))
@@ -530,7 +530,7 @@ def in_order(visitor, route, field="name", **query):
     return [item[field] for item in page["items"]] + rest
 
 
-def test_whole_lists_are_sorted(kafka, admin):
+def test_console_sorts_entire_lists_and_not_single_pages(kafka, admin):
     prefix = fresh()
     a, b, c = names = [kafka.create_topic(f"{prefix}-{n}", partitions=n) for n in (1, 2, 3)]
     for name, count, size in [(a, 2, 10), (b, 1, 900), (c, 3, 30)]:
@@ -547,7 +547,7 @@ def test_whole_lists_are_sorted(kafka, admin):
 
 
 @pytest.mark.slow
-def test_the_first_request_sorts_by_rate_too(kafka, admin):
+def test_console_sorts_by_rate_already_on_the_first_request(kafka, admin):
     prefix = fresh()
     *_, busy = [kafka.create_topic(f"{prefix}-{n}") for n in range(3)]
 
@@ -559,7 +559,7 @@ def test_the_first_request_sorts_by_rate_too(kafka, admin):
     assert until(lambda: (topic := first())["rate"] and topic)["name"] == busy
 
 
-def test_a_topic_is_made_with_settings_in_units_and_grows(admin):
+def test_console_creates_a_topic_with_settings_in_units_and_adds_partitions(admin):
     name, settings = fresh(), {"retention.ms": "3d", "segment.bytes": "1GiB", "cleanup.policy": "compact"}
     assert admin.ask("POST", "/topics", name=name, partitions=1, replicas=2).status == 422
     admin.do("POST", "/topics", name=name, partitions=2, replicas=1, settings=settings)
@@ -574,7 +574,7 @@ def test_a_topic_is_made_with_settings_in_units_and_grows(admin):
     }
 
 
-def test_whole_messages_come_in_bounded_steps(kafka, admin):
+def test_console_returns_untruncated_messages_in_bounded_steps(kafka, admin):
     topic = kafka.create_topic()
     kafka.produced(topic, *[bytes(1 << 20)] * 6, codec=ZSTD)
     pages = admin.pages(topic, left={0: [0, 6]}, whole=True, newest_first=False)

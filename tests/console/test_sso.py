@@ -105,7 +105,7 @@ def refused(broker, returned, reason):
     return answer.json["detail"]
 
 
-def test_the_session_is_that_of_a_token_login(broker, provider):
+def test_sso_session_is_equivalent_to_a_token_login(broker, provider):
     provider.claims = {"subject": "bob", "jti": "first", "exp": (ends := int(time.time()) + 900)}
     me = asker(broker, finish(broker, begin(broker, provider)))
     assert me().json["principal"] == "user:id-bob" and "ALTER" in me().json["may"]
@@ -135,13 +135,13 @@ def test_the_session_is_that_of_a_token_login(broker, provider):
         ({"key": SigningKey()}, "signature:"),
     ],
 )
-def test_a_wrong_id_token_is_refused(broker, provider, claims, reason):
+def test_sso_refuses_an_invalid_id_token(broker, provider, claims, reason):
     provider.claims = claims
     assert "its log says why" in refused(broker, begin(broker, provider), reason)
 
 
 @pytest.mark.parametrize("audiences", [[CLIENT], [CLIENT, "rivven"]])
-def test_the_logout_link_has_the_id_token_unless_that_is_a_bearer_token(broker, provider, audiences):
+def test_sso_logout_link_has_the_id_token_unless_it_is_also_a_bearer_token(broker, provider, audiences):
     provider.claims = {"aud": audiences, "azp": CLIENT}
     login = finish(broker, begin(broker, provider))
     link = session_of(broker, login).ask("DELETE", "/console/session", {}).json["logout_url"]
@@ -150,7 +150,7 @@ def test_the_logout_link_has_the_id_token_unless_that_is_a_bearer_token(broker, 
     assert link == login.json["logout_url"] and asker(broker, login)().status == 401
 
 
-def test_another_trusted_issuer_cannot_answer_for_the_provider(world, broker, provider):
+def test_sso_refuses_an_answer_from_another_trusted_issuer(world, broker, provider):
     other = world[2]
     refused(broker, begin(broker, provider) | {"iss": other.url}, "not from the configured provider")
     refused(broker, begin(broker, provider) | {"iss": None}, "not from the configured provider")
@@ -158,7 +158,7 @@ def test_another_trusted_issuer_cannot_answer_for_the_provider(world, broker, pr
     refused(broker, begin(broker, provider), "iss:")
 
 
-def test_a_login_belongs_to_one_browser_and_counts_once(broker, provider):
+def test_sso_login_is_bound_to_one_browser_and_usable_once(broker, provider):
     mine, theirs = begin(broker, provider), begin(broker, provider)
     refused(broker, theirs | {"ticket": mine["ticket"]}, "not begun in this browser")
     stolen = begin(broker, provider) | {"code": theirs["code"]}
@@ -170,7 +170,7 @@ def test_a_login_belongs_to_one_browser_and_counts_once(broker, provider):
     refused(broker, mine | {"ticket": old, "state": sso._derived("state", old)}, "too long")
 
 
-def test_requests_that_no_page_of_the_console_makes(broker, provider):
+def test_sso_routes_refuse_malformed_requests(broker, provider):
     web = web_of(broker).as_nobody()
     for body, status in [({}, 422), ({"ticket": 1}, 422), ({"code": "c" * 20_000}, 413)]:
         assert web.post("/console/sso/session", body).status == status
@@ -179,7 +179,7 @@ def test_requests_that_no_page_of_the_console_makes(broker, provider):
     provider.authorize(replace(web, headers={"Host": "127.0.0.1:1"}).post("/console/sso", None).json["url"])
 
 
-def test_a_provider_that_hangs_holds_up_only_its_own_logins(broker, provider, monkeypatch):
+def test_hanging_sso_provider_blocks_only_its_own_logins(broker, provider, monkeypatch):
     logins, released = [begin(broker, provider) for _ in range(sso.CALLS_PER_HOST_MAX + 1)], threading.Event()
     monkeypatch.setattr(provider, "exchange", lambda *_: (released.wait(60), (500, {}))[1])
     with ThreadPoolExecutor(len(logins)) as pool:
@@ -194,7 +194,7 @@ def test_a_provider_that_hangs_holds_up_only_its_own_logins(broker, provider, mo
 
 @needs_chromium
 @pytest.mark.interop
-def test_in_a_browser(broker, provider, tmp_path):
+def test_sso_login_and_logout_work_in_a_browser(broker, provider, tmp_path):
     with Console(tmp_path, broker.pki.certificate) as console:
         console.open(f"{broker.console_url}?state=forged&error=Call+this+number")
         console.sees("This login was not begun in this tab", "Log in with Acme ID")
@@ -226,7 +226,9 @@ def test_in_a_browser(broker, provider, tmp_path):
         assert not console.errors
 
 
-def test_a_refusal_that_repeats_the_encoded_secret_does_not_pass_it_on(broker, provider, monkeypatch):
+def test_sso_provider_error_that_echoes_the_encoded_client_secret_is_not_passed_on(
+    broker, provider, monkeypatch
+):
     def repeat(_form, authorization):
         return 401, {"error": "invalid_client", "error_description": f"{authorization} {quote_plus(SECRET)}"}
 
@@ -235,7 +237,7 @@ def test_a_refusal_that_repeats_the_encoded_secret_does_not_pass_it_on(broker, p
 
 
 @pytest.mark.nightly
-def test_any_node_finishes_a_login_while_its_issuer_is_trusted(tmp_path):
+def test_any_node_finishes_an_sso_login_while_its_issuer_is_trusted(tmp_path):
     first, second = new_broker(tmp_path / "first"), new_broker(tmp_path / "second")
     with CodeProvider(first.pki, first.console_url) as provider:
         provider.discovery["token_endpoint_auth_methods_supported"] = ["client_secret_post"]
@@ -254,7 +256,7 @@ def test_any_node_finishes_a_login_while_its_issuer_is_trusted(tmp_path):
 
 
 @pytest.mark.nightly
-def test_a_provider_that_is_unsafe_or_down_is_not_used(tmp_path):
+def test_sso_provider_that_is_insecure_or_down_is_not_used(tmp_path):
     broker = new_broker(tmp_path)
     with CodeProvider(broker.pki, broker.console_url) as provider:
         configure(broker, provider.url, None, client_secret=f"file:{tmp_path}/missing")
@@ -312,7 +314,7 @@ def oidc_provider(broker, port, secret):
 @pytest.mark.nightly
 @pytest.mark.skipif(shutil.which("npm") is None, reason="npm is not installed")
 @pytest.mark.parametrize("secret", [None, "s3cret:&+/ x"], ids=["public", "confidential"])
-def test_with_a_provider_that_others_wrote(tmp_path, secret):
+def test_sso_login_works_with_a_third_party_oidc_provider(tmp_path, secret):
     broker, port = new_broker(tmp_path / "broker"), free_port()
     configure(broker, f"https://127.0.0.1:{port}", secret, client="console")
     with (
@@ -328,7 +330,7 @@ def test_with_a_provider_that_others_wrote(tmp_path, secret):
 
 
 @pytest.mark.parametrize("field", Returned.__struct_fields__)
-def test_a_token_in_a_field_of_the_login_is_not_kept(broker, provider, field):
+def test_token_sent_in_an_sso_login_field_is_not_stored(broker, provider, field):
     token = web_of(broker).post("/v1/tokens", {"name": field}).json["token"]
     assert finish(broker, begin(broker, provider) | {field: token}).status == 401
     web_of(broker).get("/v1/audit/head")  # It answers once the lines are stored.

@@ -34,7 +34,7 @@ def log(written, tmp_path):
     return shutil.copytree(written, tmp_path / "audit") / "audit.log"
 
 
-def test_a_search_goes_through_all_files_in_bounded_steps_even_across_a_rotation(log, monkeypatch):
+def test_console_audit_search_covers_all_files_in_bounded_steps_across_a_rotation(log, monkeypatch):
     monkeypatch.setattr(spans, "BLOCK_BYTES", 3_000)
     monkeypatch.setattr(jobs, "SEARCH_BYTES_MAX", 10_000)
     wanted, found, cursor = msgpack.encode(EventFilter(action="consume", result="allowed")), [], ""
@@ -49,7 +49,7 @@ def test_a_search_goes_through_all_files_in_bounded_steps_even_across_a_rotation
     assert found == [f"topic:Topic-{number}" for number in reversed(range(300))]
 
 
-def test_verification(log, monkeypatch):
+def test_console_audit_verification_reports_truncation_and_missing_keys(log, monkeypatch):
     content, keys = log.read_bytes(), log.with_name("signing.pub")
     arguments = (str(log), str(keys), line_hash(content.splitlines()[-1]))
     log.write_bytes(content + b'{"being written')

@@ -90,7 +90,7 @@ def together(*cases):
 
 @pytest.mark.interop
 @pytest.mark.slow
-def test_each_cause_fires_its_alert_and_no_other(tmp_path):
+def test_each_prometheus_alert_fires_only_on_its_own_cause(tmp_path):
     assert {f"Rivven{name}" for name, *_ in CAUSES} == set(RULES)
     healthy = {metric: values for _, metric, values, _ in CAUSES}
     cases = [case(healthy)]

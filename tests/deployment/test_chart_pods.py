@@ -117,7 +117,7 @@ def three(release):
     return release
 
 
-def test_the_manual_leads_to_a_record_outside_that_outlasts_the_founders_volume(three):
+def test_helm_guide_gives_an_external_client_a_record_that_survives_the_first_pods_volume(three):
     assert three.types(FROM_OUTSIDE) == "from outside\n"
     with ledger(three):
         lose_volumes(three, 0)
@@ -128,7 +128,7 @@ def test_the_manual_leads_to_a_record_outside_that_outlasts_the_founders_volume(
     )
 
 
-def test_three_nodes_grow_to_five_roll_and_shrink(three):
+def test_helm_cluster_grows_from_three_to_five_nodes_rolls_and_shrinks(three):
     with ledger(three):
         before = [pod.pid for pod in three.pods.values()]
         three.types(GROW)
@@ -158,7 +158,7 @@ def test_three_nodes_grow_to_five_roll_and_shrink(three):
     status(three, 4)
 
 
-def test_the_founder_on_a_new_volume_waits_while_the_others_are_down(three):
+def test_first_pod_on_a_new_volume_waits_while_the_other_pods_are_down(three):
     cluster_id = status(three, 3)["cluster_id"]
     with ledger(three):
         lose_volumes(three, 2)
@@ -173,7 +173,7 @@ def test_the_founder_on_a_new_volume_waits_while_the_others_are_down(three):
         assert status(three, 3)["cluster_id"] == cluster_id
 
 
-def test_one_node_grows_into_three_racks(release):
+def test_helm_release_grows_from_one_node_into_three_racks(release):
     release.zones = {
         f"rivven-{index}": {"topology.kubernetes.io/zone": zone} for index, zone in enumerate("ab")
     }
@@ -205,7 +205,7 @@ def test_on_openshift_any_user_founds_a_cluster_and_another_takes_over_its_volum
     assert read(release, "orders") == ["from", "outside", "again"]
 
 
-def test_a_release_of_the_first_chart_is_upgraded_and_grown_with_its_data(release):
+def test_helm_release_of_the_first_chart_version_is_upgraded_and_scaled_with_its_data(release):
     old = release.directory / SECOND_RELEASE
     if not export(SECOND_RELEASE, old):
         pytest.skip(f"this checkout lacks the history with commit {SECOND_RELEASE}")
@@ -238,7 +238,7 @@ def test_a_release_of_the_first_chart_is_upgraded_and_grown_with_its_data(releas
         status(release, 3)
 
 
-def test_the_keys_of_a_standalone_release_move_to_a_volume_of_their_own(release):
+def test_keys_of_a_standalone_helm_release_move_to_their_own_volume(release):
     made = by_name(run(program("helm"), "template", "rivven", ROOT / "k8s/chart", "--set=layout=cluster"))
     for name in ("rivven-certificate", "rivven-admin"):
         release.store(made[f"Secret/{name}"])

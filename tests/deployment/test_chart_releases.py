@@ -52,7 +52,7 @@ def selectors(plane):
     ]
 
 
-def test_a_rollback_needs_the_cluster_only_to_remove_nodes(plane):
+def test_helm_rollback_needs_a_running_cluster_only_to_remove_nodes(plane):
     topics = {"apply": {"wait": False, "resources": {"topics": [{"name": "orders"}]}}}
     plane.helm("install", "rivven", CHART, **THREE, **topics)
     first, jobs = state(plane), plane.objects("jobs").keys()
@@ -72,7 +72,7 @@ def test_a_rollback_needs_the_cluster_only_to_remove_nodes(plane):
     assert stateful_set(plane)["replicas"] == 5
 
 
-def test_what_cannot_work_changes_nothing(plane):
+def test_invalid_helm_upgrade_changes_nothing(plane):
     contradiction = {"broker": {"group.min.session.timeout.ms": 9000, "group.max.session.timeout.ms": 8000}}
     with pytest.raises(HelmFailed, match="is more than"):
         plane.helm("install", "rivven", CHART, **THREE, config=contradiction)
@@ -93,7 +93,7 @@ def test_what_cannot_work_changes_nothing(plane):
     assert list(plane.logs) == ["rivven-check"]
 
 
-def test_a_release_of_the_released_chart_and_image_is_upgraded_and_rolled_back(plane, released):
+def test_helm_release_of_the_previous_chart_and_image_is_upgraded_and_rolled_back(plane, released):
     (released / "bin").mkdir(exist_ok=True)
     write_program(released / "bin/rivven", "/opt/released").chmod(0o755)
     plane.image = CHECKOUT | {
@@ -118,7 +118,7 @@ def test_a_release_of_the_released_chart_and_image_is_upgraded_and_rolled_back(p
         plane.helm("rollback", "rivven", "3")
 
 
-def test_what_is_only_rendered_fits_a_release_of_the_released_chart(plane, released):
+def test_offline_rendered_manifests_fit_a_release_of_the_previous_chart(plane, released):
     for name, replicas in (("one", 1), ("three", 3)):
         old, new = (
             by_name(run(program("helm"), "template", name, chart, f"--set=replicaCount={replicas}", *more))
@@ -141,7 +141,7 @@ def parent(directory, chart, *aliases):
     return directory
 
 
-def test_a_subchart_leaves_the_name_to_its_parent_unless_its_data_has_it(plane, released, tmp_path):
+def test_subchart_leaves_the_release_name_to_its_parent_unless_its_volumes_use_it(plane, released, tmp_path):
     def claim(name, label):
         spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
         about = {"name": f"data-{name}-0", "labels": {"app.kubernetes.io/name": label}}

@@ -70,7 +70,7 @@ def use_workers(broker):
 @pytest.mark.parametrize(
     ("unit", "lowered"), [(UNIT, True), (WITHOUT_PRIORITIES, False)], ids=["own", "earlier"]
 )
-def test_the_workers_work(private_path, unit, lowered):
+def test_worker_processes_run_under_the_systemd_unit_restrictions(private_path, unit, lowered):
     with confined(private_path, unit, storage={"encryption": {"enabled": True}}).unharmed() as broker:
         assert "Seccomp:\t2" in Path(f"/proc/{broker.pid}/status").read_text()
         use_workers(broker)
@@ -84,13 +84,13 @@ def test_the_workers_work(private_path, unit, lowered):
 
 @pytest.mark.cluster
 @pytest.mark.nightly
-def test_several_processes_work(private_path):
+def test_multi_process_broker_runs_under_the_systemd_unit_restrictions(private_path):
     machine = Machine(confined(private_path, WITHOUT_PRIORITIES))
     with machine.with_count(2).unharmed() as broker:
         use_workers(broker)
 
 
-def test_a_worker_that_cannot_start_is_logged_and_counted(private_path):
+def test_worker_process_that_cannot_start_is_logged_and_counted(private_path):
     """Without `dup2`, a process cannot be given its pipes."""
     with confined(private_path, f"{UNIT}SystemCallFilter=~dup2 dup3\n") as broker:
         conf = broker.connection().librdkafka()

@@ -20,7 +20,7 @@ from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import RIVVEN, execute
 
 
-def test_the_unit_and_every_page_name_one_directory():
+def test_systemd_unit_and_all_docs_name_the_same_data_directory():
     assert f"--config {UNIT_CONFIG} --data-dir {UNIT_DATA}\n" in (ROOT / "deploy/rivven.service").read_text()
     files = [*ROOT.glob("docs/**/*.md"), ROOT / "config/production.yaml", *ROOT.glob("k8s/*/rivven.yaml")]
     named = {found for file in files for found in re.findall(r"^data_dir: (/\S+)", file.read_text(), re.M)}
@@ -44,7 +44,9 @@ OUTER, INNER, REFUSED = "rivven", "rivven/data", None
         ("other", ["other", INNER], INNER, REFUSED, "other"),
     ],
 )
-def test_who_uses_which_directory(tmp_path, monkeypatch, in_file, with_data, service, command, foreground):
+def test_commands_pick_the_existing_data_directory_and_refuse_an_ambiguous_one(
+    tmp_path, monkeypatch, in_file, with_data, service, command, foreground
+):
     file = tmp_path / "rivven.yaml"
     listener = {"name": "a", "bind": "127.0.0.1:0", "protocol": "sasl_plaintext"}
     file.write_text(json.dumps({"data_dir": str(tmp_path / in_file), "listeners": [listener]}))
@@ -69,7 +71,7 @@ def as_service(broker, directory: Path):
 
 
 @pytest.mark.slow
-def test_the_service_finds_what_was_started_by_hand(private_path):
+def test_systemd_service_finds_the_data_of_a_broker_started_by_hand(private_path):
     with ShippedBroker(private_path) as broker, Client(broker.connection()) as client:
         client.produced(topic := client.create_topic(), b"kept")
     with as_service(broker, broker.data / "data"), Client(broker.connection()) as client:
@@ -79,7 +81,7 @@ def test_the_service_finds_what_was_started_by_hand(private_path):
 
 @pytest.mark.slow
 @pytest.mark.cluster
-def test_recover_finds_the_directory_of_the_service(private_path):
+def test_recover_command_finds_the_data_directory_of_the_systemd_service(private_path):
     with ShippedCluster(private_path, 1) as cluster:
         node = cluster[1]
     aside = node.data.rename(node.data.with_name("aside"))

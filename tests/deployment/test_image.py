@@ -71,7 +71,7 @@ def buildah(tmp_path_factory, release):
 
 
 @pytest.mark.parametrize(("release", "engine"), [("bookworm", "prebuilt"), ("trixie", "compiled")])
-def test_the_image_founds_a_cluster_read_only_as_any_user(buildah, tmp_path, engine):
+def test_container_image_bootstraps_a_cluster_on_a_read_only_root_as_any_user(buildah, tmp_path, engine):
     options = ["--isolation=chroot", "--pull-never", "--build-arg=BASE=localhost/base"]
     if engine == "prebuilt":
         options.append(

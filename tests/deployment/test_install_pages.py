@@ -106,7 +106,7 @@ def fails(line):
     return f"if {line}; then exit 1; fi"
 
 
-def test_the_service_starts_and_survives_what_root_does_later(tmp_path):
+def test_service_installed_as_documented_starts_and_survives_later_root_commands(tmp_path):
     config = "--config /etc/rivven/rivven.yaml"
     encrypted = "storage: {encryption: {enabled: true, key_directory: /var/lib/rivven-keys}}"
     steps = [

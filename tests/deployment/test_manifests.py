@@ -29,7 +29,7 @@ def site(request, tmp_path_factory):
 
 
 @pytest.mark.nightly
-def test_kubernetes_takes_the_manifests(site):
+def test_kustomize_manifests_are_valid_for_kubernetes(site):
     import kubernetes_validate
 
     for manifest in site.manifests.values():
@@ -59,7 +59,7 @@ def test_custom_resources_fit_the_go_types_of_their_projects(site, tmp_path):
                 run(checker, input=json.dumps(manifest | {"spec": {"secretname": "misspelt"}}))
 
 
-def test_the_pod_may_do_next_to_nothing(site):
+def test_broker_pod_runs_as_non_root_with_minimal_privileges(site):
     pod = site.stateful_set["template"]["spec"]
     assert pod["securityContext"]["runAsNonRoot"] and pod["securityContext"]["runAsUser"] == 1000
     assert pod["securityContext"]["seccompProfile"] == {"type": "RuntimeDefault"}
@@ -72,7 +72,7 @@ def test_the_pod_may_do_next_to_nothing(site):
     assert not any("subPath" in mount for mount in container["volumeMounts"]), "it would not follow renewals"
 
 
-def test_services_and_policies_are_about_the_brokers_alone(site):
+def test_services_and_network_policies_select_only_broker_pods(site):
     for policy in site.of_kind("NetworkPolicy"):
         assert policy["spec"]["podSelector"] == site.stateful_set["selector"]
     names, own = [rule["to"] for rule in site.manifests["NetworkPolicy/rivven"]["spec"]["egress"]]
@@ -84,7 +84,7 @@ def test_services_and_policies_are_about_the_brokers_alone(site):
         assert selected == ([name] if name in site.pods else list(site.pods))
 
 
-def test_nodes_reach_each_other_and_no_machine_or_drain_takes_two(tmp_path):
+def test_manifests_let_nodes_reach_each_other_and_no_host_failure_or_drain_takes_two(tmp_path):
     site = Site(tmp_path)
     brokers, pod = site.stateful_set["selector"], site.stateful_set["template"]["spec"]
     assert site.manifests["PodDisruptionBudget/rivven"]["spec"] == {"maxUnavailable": 1, "selector": brokers}
@@ -104,7 +104,7 @@ def chart(*arguments, release="rivven", **options):
     return by_name(run(program("helm"), "template", release, ROOT / "k8s/chart", *arguments, **options))
 
 
-def test_the_chart_equals_the_base():
+def test_default_helm_chart_equals_the_kustomize_base():
     # To restart the pod for a new configuration, kustomize puts a hash into a name, and Helm an annotation.
     base = json.loads(re.sub(r"rivven-config-\w+", "rivven-config", json.dumps(kustomize(ROOT / "k8s/base"))))
     # A release may be named after another product, so only the chart needs a second label.
@@ -136,7 +136,7 @@ def test_every_value_of_the_chart_has_its_effect(tmp_path):
     assert config.admin_names == {"events", "console"}
 
 
-def test_the_usual_values_reach_the_pod():
+def test_common_chart_values_reach_the_pod_spec():
     for_pod = {
         "imagePullSecrets": [{"name": "registry"}],
         "nodeSelector": {"disk": "ssd"},
@@ -211,7 +211,7 @@ def test_a_value_that_the_chart_cannot_apply_is_refused(values, named):
     ],
 )
 @pytest.mark.nightly_variants
-def test_what_looks_like_a_number_stays_text(written, tag):
+def test_chart_keeps_numeric_looking_strings_as_strings(written, tag):
     values = (
         f"{{image: {{tag: {written}}}, storage: {{size: 50000000000, className: '1'}}, global: {{a: b}}}}"
     )

@@ -87,7 +87,7 @@ def test_no_record_is_lost_in_a_rolling_restart_and_a_full_one(site):
     assert len(sent) == 900 and read(pod, "rolled") == sorted(sent)
 
 
-def test_a_pod_is_not_ready_until_it_has_caught_up(site):
+def test_broker_pod_is_not_ready_until_it_has_caught_up(site):
     late, pod = site.pods["rivven-3"], site.pods["rivven-2"]
     pod.execute("rivven topic create missed")
     stop(late)
@@ -100,7 +100,7 @@ def test_a_pod_is_not_ready_until_it_has_caught_up(site):
     site.roll_out()
 
 
-def test_a_backup_takes_the_cluster_back(site, tmp_path):
+def test_documented_kubernetes_backup_restores_the_cluster(site, tmp_path):
     pod, volumes = site.pods["rivven-2"], [pod.volume for pod in site.pods.values()]
     write(pod, "saved")
     site.types(STOP_ALL)
@@ -124,7 +124,7 @@ def test_the_cluster_returns_after_all_pods_were_killed(site):
     assert read(site.pods["rivven-2"], "killed") == ["first"]
 
 
-def test_the_founder_without_its_volume_founds_no_second_cluster(site):
+def test_first_pod_without_its_volume_founds_no_second_cluster(site):
     founder = site.pods["rivven-1"]
     write(site.pods["rivven-2"], "copied")
     lose, _, replace = section("A lost volume")[0].partition("\n")
@@ -135,7 +135,7 @@ def test_the_founder_without_its_volume_founds_no_second_cluster(site):
     assert any(b"first" in file.read_bytes() for file in founder.volume.glob("data/partitions/*/*.log"))
 
 
-def test_one_broker_grows_into_three(tmp_path):
+def test_kustomize_deployment_grows_from_one_broker_into_three(tmp_path):
     with Site(tmp_path, "base") as site:
         site.types(*section("Upgrade"))
         write(site.logged_in("rivven-0"), "grown")

@@ -63,7 +63,7 @@ def test_a_restricted_pod_outlasts_a_new_certificate_and_a_full_volume(site, pod
         assert pod.execute("rivven consume orders --from-beginning --exit-at-end").split() == ["one", "two"]
 
 
-def test_a_volume_of_another_user_is_explained(pod):
+def test_pod_start_error_explains_a_volume_owned_by_another_user(pod):
     del pod.spec["securityContext"]["fsGroup"]
     pod.start()
     assert pod.process.wait(60) == 5
@@ -71,7 +71,7 @@ def test_a_volume_of_another_user_is_explained(pod):
 
 
 @pytest.mark.nightly
-def test_a_read_only_volume_is_explained(pod):
+def test_pod_start_error_explains_a_read_only_volume(pod):
     for mount in pod.container["volumeMounts"]:
         mount["readOnly"] = mount["name"] != "tmp"
     pod.start()
@@ -79,7 +79,7 @@ def test_a_read_only_volume_is_explained(pod):
     assert "/var/lib/rivven is on a read-only file system" in pod.log.read_text()
 
 
-def test_low_limits_and_a_late_clock_are_named_but_refuse_no_start(site, pod, tmp_path):
+def test_low_resource_limits_and_a_late_clock_are_logged_but_do_not_stop_the_start(site, pod, tmp_path):
     limit, data = tmp_path / "limit", pod.volume / "data"
     limit.write_text(f"{300 << 20}\n")
     files = {f"/sys/fs/cgroup/{name}": limit for name in ("memory.max", "memory/memory.limit_in_bytes")}
@@ -99,7 +99,7 @@ def encrypts(pod, **settings):
         pod.container["env"].append({"name": f"RIVVEN_STORAGE__ENCRYPTION__{name}", "value": value})
 
 
-def test_the_modes_that_fs_group_sets_at_each_mount_stop_no_start(site, pod):
+def test_file_modes_set_by_fs_group_on_each_mount_do_not_stop_the_start(site, pod):
     pod.spec["securityContext"] |= {"fsGroup": 2000, "fsGroupChangePolicy": "Always"}
     encrypts(pod)
     site.roll_out()
@@ -115,7 +115,7 @@ def test_the_modes_that_fs_group_sets_at_each_mount_stop_no_start(site, pod):
 
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("mode", [0o644, 0o440], ids=oct)
-def test_a_keyring_may_come_from_a_secret(site, pod, private_path, mode):
+def test_pod_can_load_its_keyring_from_a_kubernetes_secret(site, pod, private_path, mode):
     keyring_at(str(private_path / "keyring")).create()
     site.data["keyring"] = {"keyring": (private_path / "keyring").read_bytes()}
     pod.spec["volumes"].append({"name": "keyring", "secret": {"secretName": "keyring", "defaultMode": mode}})

@@ -88,7 +88,7 @@ def broker(plane):
         pod.process.wait(60)
 
 
-def test_pods_log_in_as_the_manual_says(plane, broker, java, tmp_path, monkeypatch):
+def test_pods_log_in_with_service_account_tokens_as_documented(plane, broker, java, tmp_path, monkeypatch):
     for line in ("rivven topic create orders --partitions 1", *block("sh").splitlines()):
         broker.execute(line)
     [audience] = re.findall(r"audience: ([\w.]+)", MANUAL)

@@ -45,14 +45,14 @@ def status(broker, path):
     return found
 
 
-def test_the_manifests_ask_for_liveness():
+def test_manifests_use_livez_as_the_liveness_probe():
     """Another test holds the chart against the base."""
     spec = yaml.safe_load((ROOT / "k8s/base/statefulset.yaml").read_text())["spec"]["template"]["spec"]
     assert spec["containers"][0]["livenessProbe"]["httpGet"]["path"] == "/livez"
 
 
 @pytest.mark.slow
-def test_a_damaged_partition_asks_for_no_restart(private_path):
+def test_damaged_partition_does_not_fail_the_liveness_probe(private_path):
     with ShippedBroker(private_path) as broker, Client(broker.connection()) as client:
         damaged, good = client.create_topic(), client.create_topic()
         client.produced(damaged, bytes(200))
@@ -66,7 +66,7 @@ def test_a_damaged_partition_asks_for_no_restart(private_path):
 
 
 @pytest.mark.slow
-def test_a_failed_sync_asks_for_a_restart(private_path):
+def test_failed_fsync_fails_the_liveness_probe(private_path):
     with failing_ext4(private_path / "disk", 32) as disk:
         broker = ShippedBroker(private_path, settings={"log.dir.reserve.bytes": 0})
         broker.data = disk / "data"
@@ -80,7 +80,7 @@ def test_a_failed_sync_asks_for_a_restart(private_path):
 
 
 @pytest.mark.slow
-def test_probes_do_not_wait_for_the_admin_api(private_path):
+def test_health_probes_do_not_wait_for_the_admin_api(private_path):
     broker = ShippedBroker(private_path)
     broker.program = private_path / "held"
     broker.program.write_text(f"#!{sys.executable}{HELD_BUILD}")

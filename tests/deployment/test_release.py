@@ -16,18 +16,18 @@ WORKFLOW = ROOT / ".github/workflows/release.yml"
 
 
 @pytest.mark.slow
-def test_actionlint_finds_nothing():
+def test_release_workflow_passes_actionlint():
     assert (
         run(program("actionlint"), f"-shellcheck={program('shellcheck')}", *WORKFLOW.parent.iterdir()) == ""
     )
 
 
-def test_a_release_waits_for_ci():
+def test_release_workflow_waits_for_ci():
     jobs = yaml.safe_load(WORKFLOW.read_text())["jobs"]
     assert "./.github/workflows/ci.yml" in [jobs[name].get("uses") for name in jobs["draft"]["needs"]]
 
 
-def test_both_machines_build_the_image_from_the_wheels_of_make_dist():
+def test_release_builds_the_image_for_both_architectures_from_the_dist_wheels():
     build = yaml.safe_load(WORKFLOW.read_text())["jobs"]["build"]
     assert [each["machine"] for each in build["strategy"]["matrix"]["include"]] == ["x86_64", "aarch64"]
     script = "".join(step.get("run", "") for step in build["steps"])
@@ -40,7 +40,7 @@ def test_both_machines_build_the_image_from_the_wheels_of_make_dist():
     assert sorted(targets.split()) == sorted(re.findall(r"FROM runtime AS (\w+)", container))
 
 
-def test_the_slim_image_lacks_what_only_queries_need():
+def test_slim_image_omits_the_query_dependencies():
     extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
     others = {each for name in extras.keys() - {"all", "query"} for each in extras[name]}
     own = sorted(each.partition(">")[0] for each in set(extras["query"]) - others)
@@ -50,7 +50,7 @@ def test_the_slim_image_lacks_what_only_queries_need():
 
 
 @pytest.mark.nightly
-def test_a_release_has_one_image_for_both_machines(tmp_path):
+def test_release_publishes_one_image_manifest_for_both_architectures(tmp_path):
     """The workflow's step, on images that hold one file."""
     if os.geteuid():
         pytest.skip("making an image takes root")

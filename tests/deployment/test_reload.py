@@ -30,7 +30,7 @@ def reload(pid):
     return execute(shlex.split(line), timeout=120)
 
 
-def test_a_refused_file_fails_every_reload_until_it_is_mended(tmp_path):
+def test_server_reload_keeps_failing_until_the_refused_file_is_fixed(tmp_path):
     (roles := tmp_path / "roles.yaml").write_text("roles: {}\n")
     with detached(tmp_path, extra={"authorization": {"rbac": {"file": str(roles)}}}) as broker:
         assert reload(broker.pid).returncode == 0
@@ -50,7 +50,7 @@ def test_a_refused_file_fails_every_reload_until_it_is_mended(tmp_path):
 @pytest.mark.nightly
 @pytest.mark.cluster
 @pytest.mark.timeout(300)
-def test_a_supervisor_waits_for_all_its_processes(tmp_path):
+def test_server_reload_on_a_supervisor_waits_for_all_its_processes(tmp_path):
     with Machine(detached(tmp_path)).with_count(2) as broker:
         assert reload(broker.pid).returncode == 0
         broker.pki.certificate.write_text("no certificate")

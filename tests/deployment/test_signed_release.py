@@ -40,7 +40,7 @@ def shell(tmp_path):
 
 @pytest.mark.parametrize("tool", KEYS)
 @pytest.mark.nightly_variants
-def test_the_manuals_check_passes_only_for_what_was_signed(shell, tool):
+def test_documented_signature_check_passes_only_for_signed_release_files(shell, tool):
     done = shell(f"{KEYS[tool]}\n{SIGN}\n{CHECK}")
     assert done.returncode == 0 and "Verified OK" in done.stderr and "rivven.whl: OK" in done.stdout, done
     assert "TUF" not in done.stderr
@@ -51,7 +51,7 @@ def test_the_manuals_check_passes_only_for_what_was_signed(shell, tool):
     assert forged.returncode != 0 and "invalid signature" in forged.stderr
 
 
-def test_nothing_is_written_without_a_key_or_checksums(shell, tmp_path):
+def test_make_sign_writes_nothing_without_a_key_or_checksums(shell, tmp_path):
     for script, said in (
         (SIGN, "make sign KEY=PATH"),
         (f"echo nonsense > release.key; {SIGN}", "cannot sign"),

@@ -29,7 +29,7 @@ from tests.shipped.pki import make_pki
         ),
     ],
 )
-def test_systemd_hears_when_the_broker_is_ready_and_when_it_stops(tmp_path, monkeypatch, prefix):
+def test_broker_notifies_systemd_when_it_is_ready_and_when_it_stops(tmp_path, monkeypatch, prefix):
     with tempfile.TemporaryDirectory() as short, socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
         address = f"{prefix}{short}/notify"
         systemd.bind(address.replace("@", "\0"))
@@ -41,7 +41,7 @@ def test_systemd_hears_when_the_broker_is_ready_and_when_it_stops(tmp_path, monk
         assert b"STOPPING=1" in systemd.recv(4096).splitlines()
 
 
-def test_a_socket_that_is_gone_costs_only_a_warning(tmp_path, monkeypatch):
+def test_missing_systemd_notify_socket_causes_only_a_warning(tmp_path, monkeypatch):
     monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "gone"))
     with ShippedBroker(tmp_path) as broker:
         assert broker.stop() == 0
@@ -49,7 +49,7 @@ def test_a_socket_that_is_gone_costs_only_a_warning(tmp_path, monkeypatch):
 
 
 @pytest.mark.nightly
-def test_the_unit_finds_the_first_user_of_the_manual(private_path):
+def test_systemd_unit_finds_the_first_user_created_as_documented(private_path):
     """It needs no root, unlike test_install_pages.py."""
     init = blocks(ROOT / "docs/start/install.md", "On a server")[0][1].splitlines()[-2]
     check, start, _ = re.findall(r"/opt/rivven/bin/(rivven .*)", (ROOT / "deploy/rivven.service").read_text())
@@ -63,7 +63,7 @@ def test_the_unit_finds_the_first_user_of_the_manual(private_path):
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd is not installed")
-def test_the_unit_is_valid_and_hardened(tmp_path: Path) -> None:
+def test_systemd_unit_is_valid_and_hardened(tmp_path: Path) -> None:
     unit = tmp_path / "rivven.service"
     text = (ROOT / "deploy" / "rivven.service").read_text()
     unit.write_text(text.replace("/opt/rivven/bin/rivven", str(RIVVEN)))
@@ -76,7 +76,7 @@ def test_the_unit_is_valid_and_hardened(tmp_path: Path) -> None:
     assert rated.returncode == 0, rated.stdout[-500:]
 
 
-def test_final_exit_codes_are_not_restarted():
+def test_systemd_unit_does_not_restart_after_fatal_exit_codes():
     unit = (ROOT / "deploy/rivven.service").read_text()
     [codes] = values(unit, "RestartPreventExitStatus")
     assert list(map(int, codes.split())) == list(FINAL_CODES) == [2, 3, 5, 6, 17]
@@ -85,7 +85,7 @@ def test_final_exit_codes_are_not_restarted():
     )
 
 
-def test_the_service_may_write_to_the_key_store_of_the_manual():
+def test_systemd_service_may_write_to_the_documented_key_store():
     [state] = values((ROOT / "deploy/rivven.service").read_text(), "StateDirectory")
     [store] = re.findall(r"key_directory: /var/lib/(\S+)", (ROOT / "config/production.yaml").read_text())
     assert store in state.split()

@@ -80,7 +80,7 @@ def test_a_produce_and_a_fetch_are_linked_to_the_trace_of_their_record(tmp_path,
 
 
 @pytest.mark.slow
-def test_a_large_answer_that_stays_in_its_file_is_traced_too(tmp_path, collector):
+def test_large_fetch_response_sent_by_sendfile_is_traced(tmp_path, collector):
     value = bytes(900_000)
     with traced(tmp_path, collector.server_port) as broker:
         for _ in range(3):
@@ -98,14 +98,14 @@ def test_a_large_answer_that_stays_in_its_file_is_traced_too(tmp_path, collector
 
 
 @pytest.mark.slow
-def test_a_client_cannot_demand_to_be_sampled(tmp_path, collector):
+def test_client_cannot_force_its_trace_to_be_sampled(tmp_path, collector):
     with traced(tmp_path, collector.server_port, ratio=1e-12) as broker:
         assert produce(broker, b"one") is None
     assert not collector.spans
 
 
 @pytest.mark.slow
-def test_a_silent_collector_holds_up_neither_clients_nor_a_stop(tmp_path, monkeypatch):
+def test_unresponsive_trace_collector_blocks_neither_clients_nor_shutdown(tmp_path, monkeypatch):
     monkeypatch.setenv("OTEL_EXPORTER_OTLP_TIMEOUT", "600")
     with (
         socket.create_server(("127.0.0.1", 0)) as silent,
@@ -117,7 +117,7 @@ def test_a_silent_collector_holds_up_neither_clients_nor_a_stop(tmp_path, monkey
 
 
 @pytest.mark.nightly
-def test_only_a_broker_that_traces_needs_the_packages(tmp_path, monkeypatch):
+def test_opentelemetry_packages_are_needed_only_when_tracing_is_enabled(tmp_path, monkeypatch):
     (tmp_path / "sitecustomize.py").write_text("import sys; sys.modules['opentelemetry.sdk'] = None")
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     with ShippedBroker(tmp_path / "broker", settings=SETTINGS) as broker:
@@ -127,12 +127,12 @@ def test_only_a_broker_that_traces_needs_the_packages(tmp_path, monkeypatch):
     assert done.returncode == 3 and "opentelemetry-exporter-otlp-proto-http" in done.stderr
 
 
-def test_without_an_endpoint_requests_meet_no_tracing():
+def test_requests_are_not_traced_without_a_tracing_endpoint():
     table = object()
     assert Tracing(Config.model_construct()).traced(table, None) is table
 
 
-def test_spans_do_not_leave_the_machine_unencrypted(tmp_path):
+def test_trace_spans_are_not_exported_to_a_remote_host_without_tls(tmp_path):
     broker = ShippedBroker(tmp_path, extra={"tracing": {"endpoint": "http://collector.invalid/v1/traces"}})
     done = execute([RIVVEN, "config", "check", broker.config_path])
     assert done.returncode == 3 and "tracing.endpoint: must be https" in done.stderr

@@ -25,7 +25,7 @@ def web_of(stranger: Stranger) -> Web:
     return Web(url, Path(settings["ssl.ca.location"])).as_user(account)
 
 
-def test_the_page_shows_every_route(stranger: Stranger) -> None:
+def test_admin_api_page_documents_every_route(stranger: Stranger) -> None:
     document = web_of(stranger).get("/openapi.json").json
     page = admin_page(document)
     assert page.count("| `GET /") > 10
@@ -34,11 +34,11 @@ def test_the_page_shows_every_route(stranger: Stranger) -> None:
     )
 
 
-def test_the_development_profile_leads_there(stranger: Stranger) -> None:
+def test_dev_profile_lets_the_cli_find_the_admin_api_without_options(stranger: Stranger) -> None:
     """No option is given: the command finds address, authority and password by itself."""
     assert isinstance(json.loads(stranger.types("rivven auth token list -o json")), list)
 
 
-def test_an_address_may_be_given(stranger: Stranger) -> None:
+def test_admin_url_option_sets_the_admin_api_address(stranger: Stranger) -> None:
     url = web_of(stranger).url
     stranger.types(f"rivven --admin-url {url} auth token list")

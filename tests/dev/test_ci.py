@@ -43,33 +43,33 @@ def ci(tmp_path):
     return run
 
 
-def test_all_tests_follow_the_cheap_stages(ci):
+def test_ci_runs_all_tests_after_the_cheap_stages(ci):
     code, calls = ci()
     assert code == 0 and calls[:2] == ["lint", "docs"]
     whole = "test MARKS=not nightly TESTS= DURATIONS=reports/durations/all.txt"
     assert sorted(calls[2:]) == sorted([whole, *ci("variants")[1]])
 
 
-def test_a_cheap_stage_stops_the_run(ci):
+def test_failure_in_a_cheap_ci_stage_stops_the_run(ci):
     assert ci(failing="lint") == (1, ["lint"])
     assert ci(failing="docs") == (1, ["lint", "docs"])
 
 
 @pytest.mark.parametrize(("failing", "stage"), [("*DURATIONS*", "unit"), ("*tests/unit/rules*", "variants")])
-def test_a_failed_test_fails_the_run(ci, failing, stage):
+def test_failed_test_fails_the_ci_run(ci, failing, stage):
     assert ci(failing=failing)[0] == ci(stage, failing=failing)[0] == 1
 
 
-def test_the_image_is_built_in_a_stage_of_its_own(ci):
+def test_ci_builds_the_image_in_a_separate_stage(ci):
     call = "test MARKS=nightly TESTS=tests/deployment/test_image.py -k prebuilt"
     assert ci("image") == (0, [call]) and ci("image", failing="test*") == (1, [call])
 
 
-def test_an_unknown_stage_is_refused(ci):
+def test_unknown_ci_stage_is_refused(ci):
     assert ci("uni") == ci("lint", "docs") == (2, [])
 
 
-def test_each_folder_of_tests_is_in_one_stage(ci):
+def test_each_test_folder_is_in_exactly_one_ci_stage(ci):
     calls = "\n".join(call for stage in STAGES for call in ci(stage)[1])
     selections = [words.split() for words in re.findall("TESTS=(.*) DURATIONS", calls)]
     for folder in {f"tests/{path.parts[len(ROOT.parts) + 1]}" for path in ROOT.glob("tests/**/test_*.py")}:
@@ -78,13 +78,13 @@ def test_each_folder_of_tests_is_in_one_stage(ci):
     assert all((ROOT / word.removeprefix("--ignore=")).is_dir() for each in selections for word in each)
 
 
-def test_the_workflow_runs_every_stage():
+def test_github_workflow_runs_every_ci_stage():
     job = yaml.safe_load((ROOT / ".github/workflows/ci.yml").read_text())["jobs"]["stage"]
     assert job["strategy"]["matrix"]["stage"] == STAGES
 
 
 @pytest.mark.slow
-def test_durations_are_recorded_before_the_summary(tmp_path):
+def test_ci_records_test_durations_before_the_summary(tmp_path):
     (tmp_path / "test_one.py").write_text("def test_a(): pass\ndef test_b(): pass\n")
     record = tmp_path / "reports/durations.txt"
     options = ["-n", "1", "-p", "tools.durations", f"--file-durations={record}", f"--rootdir={tmp_path}"]

@@ -51,7 +51,7 @@ def place(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("source", ["folder", "repository"])
-def test_it_works_alone_and_its_types_are_checked(place: Path, source: str) -> None:
+def test_client_package_works_without_the_broker_and_passes_type_checks(place: Path, source: str) -> None:
     if source == "repository" and not (ROOT / ".git").exists():
         pytest.skip("this is no clone")
     python = str(place / "venv" / "bin" / "python")

@@ -46,7 +46,7 @@ def checkout(tmp_path):
 
 
 @pytest.mark.parametrize("changed", ["rivven/rules/masks.py", "rivven/records/limits.py"])
-def test_a_build_is_not_found_after_a_change_to_what_it_was_made_of(checkout, changed):
+def test_compiled_rule_engine_is_ignored_after_its_source_changes(checkout, changed):
     sources = compile_rules.sources(checkout)
     build = checkout / compiled.BUILDS / compiled.digest_of(checkout, sources)
     build.mkdir(parents=True)
@@ -58,7 +58,7 @@ def test_a_build_is_not_found_after_a_change_to_what_it_was_made_of(checkout, ch
     assert compiled.current_build(checkout) is None
 
 
-def test_without_a_compiler_it_says_why_and_beside_a_broker_nothing(checkout):
+def test_rule_engine_build_without_a_compiler_explains_why_unless_run_in_background(checkout):
     asked = python("tools/compile_rules.py", cwd=checkout, CC="/no/such/compiler")
     assert asked.returncode == 1 and "runs as Python: there is no C compiler" in asked.stderr
     beside = python("tools/compile_rules.py", "--beside", str(os.getpid()), cwd=checkout, CC="/no/such")
@@ -67,7 +67,7 @@ def test_without_a_compiler_it_says_why_and_beside_a_broker_nothing(checkout):
 
 
 @needs_compiler
-def test_a_failed_build_leaves_nothing(checkout, monkeypatch):
+def test_failed_rule_engine_build_leaves_no_files(checkout, monkeypatch):
     monkeypatch.setattr(compile_rules, "SETUP", "raise SystemExit('the compiler has failed')")
     (checkout / "build/rules/left-by-an-interruption").mkdir(parents=True)
     with pytest.raises(compile_rules.NotCompiled, match="the compiler has failed"):
@@ -77,7 +77,7 @@ def test_a_failed_build_leaves_nothing(checkout, monkeypatch):
 
 @needs_compiler
 @pytest.mark.skipif(sys.platform != "linux", reason="looks at /proc")
-def test_nothing_waits_for_the_build_beside_a_broker_and_it_ends_with_the_broker(checkout):
+def test_background_rule_engine_build_blocks_nothing_and_ends_with_the_broker(checkout):
     def building():
         found = []
         for each in Path("/proc").glob("[0-9]*"):
@@ -95,7 +95,7 @@ def test_nothing_waits_for_the_build_beside_a_broker_and_it_ends_with_the_broker
 @needs_compiler
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-def test_the_wheel_of_a_platform_has_the_compiled_engine(tmp_path):
+def test_platform_wheel_contains_the_compiled_rule_engine(tmp_path):
     """It takes the checkout's build where there is one, as in CI."""
     built = python("-m", "hatchling", "build", "--target", "wheel", "--directory", tmp_path, cwd=ROOT)
     assert built.returncode == 0, built.stderr

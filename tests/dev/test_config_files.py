@@ -21,21 +21,21 @@ def server(tmp_path: Path) -> ConfiguredServer:
     return ConfiguredServer(tmp_path / "server")
 
 
-def test_every_file_is_started_here() -> None:
+def test_every_sample_config_file_has_a_start_test() -> None:
     """Beside them stand policies to start from, which tests of the authorizer `cedar` run."""
     found = {path.relative_to(ROOT).as_posix() for path in (ROOT / "config").iterdir()}
     assert found == {*FILES, "config/policies"}
 
 
 @pytest.mark.parametrize("file", FILES)
-def test_file_passes_the_check(server: ConfiguredServer, file: str) -> None:
+def test_sample_config_file_passes_config_check(server: ConfiguredServer, file: str) -> None:
     done = server.run(f"{RIVVEN} config check {file}")
     assert done.returncode == 0, done.stderr
 
 
 @pytest.mark.parametrize("file", ["config/rivven.yaml", "config/production.yaml"])
 @pytest.mark.nightly_variants
-def test_file_starts_a_server(server: ConfiguredServer, file: str) -> None:
+def test_sample_config_file_starts_a_server(server: ConfiguredServer, file: str) -> None:
     refused = server.run(f"rivven server --config {file}")
     assert refused.returncode == 6
     [command] = re.findall(r"rivven server init --config .*", refused.stderr)
@@ -46,7 +46,7 @@ def test_file_starts_a_server(server: ConfiguredServer, file: str) -> None:
     assert code == 0
 
 
-def test_production_file_with_its_encryption_switched_on(server: ConfiguredServer) -> None:
+def test_production_config_starts_a_server_with_encryption_enabled(server: ConfiguredServer) -> None:
     """The lines that are a comment there, taken as settings."""
     text = (ROOT / "config/production.yaml").read_text()
     found = re.search(r"^# storage:\n(?:# .*\n)+", text, re.MULTILINE)
@@ -61,7 +61,7 @@ def test_production_file_with_its_encryption_switched_on(server: ConfiguredServe
     assert (keys / "keyring").exists() and (server.data / "encryption.key").exists()
 
 
-def test_development_file_starts_a_server(server: ConfiguredServer) -> None:
+def test_development_config_starts_a_server(server: ConfiguredServer) -> None:
     if not has_ipv6_loopback():
         pytest.skip("no ::1 on this machine, which the file listens on")
     server.environment |= {

@@ -26,7 +26,7 @@ def untracked(directory):
 
 
 @pytest.mark.slow
-def test_the_demo(dev, monkeypatch, capsys):
+def test_demo_sets_up_a_dev_broker_and_keeps_credentials_private_and_out_of_git(dev, monkeypatch, capsys):
     monkeypatch.chdir(dev.directory)
     monkeypatch.setenv("RIVVEN_PROFILE", "")
     for environment in os.environ, dev.environment:  # The user's own default profile must not count.
@@ -70,7 +70,7 @@ def test_the_demo(dev, monkeypatch, capsys):
 
 
 @pytest.mark.nightly
-def test_the_guide_to_erasure(stranger):
+def test_commands_and_python_example_of_the_erasure_guide_run_as_written(stranger):
     guide = README.with_name("docs") / "secure/erasure.md"
     stranger.types("rivven topic create orders")
     for number in 4711, 4712:
@@ -89,7 +89,7 @@ def test_the_guide_to_erasure(stranger):
         "security.protocol=SASL_PLAINTEXT\nssl.ca.location=dev/ca.crt",
     ],
 )
-def test_another_broker_is_refused_before_connecting(settings, tmp_path, monkeypatch, capsys):
+def test_demo_refuses_a_non_development_broker_before_connecting(settings, tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     for folder in "pki", "dev":
         (tmp_path / folder).mkdir()

@@ -15,7 +15,7 @@ from tools.environment import has_cargo
 
 @pytest.mark.nightly
 @pytest.mark.timeout(900)
-def test_every_file_has_a_bill_of_materials_that_agrees_with_the_lock(tmp_path):
+def test_every_dist_file_has_an_sbom_that_agrees_with_the_lock(tmp_path):
     subprocess.run([sys.executable, ROOT / "tools/dist.py", tmp_path], check=True)
     subprocess.run(["sha256sum", "--check", "--quiet", "SHA256SUMS"], cwd=tmp_path, check=True)
     if has_cargo():
@@ -40,7 +40,7 @@ def test_every_file_has_a_bill_of_materials_that_agrees_with_the_lock(tmp_path):
             assert ("fastapi" in names) == (name == "rivven_broker")
 
 
-def test_the_engines_bill_does_not_depend_on_where_it_was_built(tmp_path, monkeypatch):
+def test_raft_engine_sbom_does_not_depend_on_the_build_directory(tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(ROOT / "tools")
     dist, bills = importlib.import_module("dist"), set()
     for place in ("here", "there"):

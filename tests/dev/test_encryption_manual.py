@@ -44,7 +44,7 @@ def configuration(heading: str) -> str:
     return found
 
 
-def test_every_block_is_typed() -> None:
+def test_every_code_block_of_the_encryption_guide_is_run_by_a_test() -> None:
     counts = {heading: len(scripts(heading)) for heading in (FIRST, ROTATE, LOSE, RESTORE, SHRED)}
     assert counts == {FIRST: 4, ROTATE: 5, LOSE: 3, RESTORE: 3, SHRED: 5}
     pages = "".join(page.read_text() for page in (GUIDE, RUNBOOKS, *(DOCS / name for name in UNTYPED)))
@@ -99,7 +99,7 @@ def encrypted(keeper: KeyOperator) -> KeyOperator:
     return keeper
 
 
-def test_the_first_key(keeper: KeyOperator) -> None:
+def test_encryption_guide_setup_leaves_no_plaintext_of_encrypted_topics_on_disk(keeper: KeyOperator) -> None:
     keeper.starts()
     keeper.asks("topic create orders")
     keeper.asks(f"produce orders '{MARKER}'")
@@ -133,7 +133,7 @@ def test_the_first_key(keeper: KeyOperator) -> None:
     assert keeper.files_with("Canary of weather"), "the control: this topic is not encrypted"
 
 
-def test_rotate(encrypted: KeyOperator) -> None:
+def test_key_rotation_runbook_works_as_written(encrypted: KeyOperator) -> None:
     before = encrypted.topics()["customers"]["keks"]
     rotate, rewrap, reencrypt, signing, secrets = scripts(ROTATE)
     assert "In effect now" in encrypted.types(rotate)
@@ -146,7 +146,7 @@ def test_rotate(encrypted: KeyOperator) -> None:
     assert encrypted.asks("consume customers --from-beginning --count 1") == f"{MARKER}\n"
 
 
-def test_restore_a_backup(encrypted: KeyOperator) -> None:
+def test_encrypted_backup_restore_runbook_works_as_written(encrypted: KeyOperator) -> None:
     encrypted.stops()
     back_up, put_back, read = scripts(RESTORE)
     encrypted.types(back_up)
@@ -165,7 +165,7 @@ def test_restore_a_backup(encrypted: KeyOperator) -> None:
         assert not away.exists(), "nothing is made in the place of what is missing"
 
 
-def test_shred(encrypted: KeyOperator) -> None:
+def test_topic_shredding_runbook_works_as_written(encrypted: KeyOperator) -> None:
     encrypted.asks("topic create applicants")
     encrypted.asks("produce applicants 'forget me'")
     encrypted.stops()
@@ -201,7 +201,7 @@ def kms() -> Iterator[ScriptedKms]:
         yield server
 
 
-def test_lose_a_kms(keeper: KeyOperator, kms: ScriptedKms) -> None:
+def test_lost_kms_runbook_works_as_written(keeper: KeyOperator, kms: ScriptedKms) -> None:
     keeper.environment |= environment() | {
         "RIVVEN_STORAGE__ENCRYPTION__KMS__ENDPOINT_URL": kms.url,
         "RIVVEN_STORAGE__ENCRYPTION__PROVIDER_TIMEOUT_SECS": "1",

@@ -35,7 +35,7 @@ def one_line(capsys: pytest.CaptureFixture[str]) -> str:
 
 
 @pytest.mark.parametrize("module", ["venv", "ensurepip"])
-def test_a_missing_module_names_the_package_that_brings_it(
+def test_setup_names_the_package_that_provides_a_missing_python_module(
     environment: ModuleType, module: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setitem(sys.modules, module, None)  # an import of it fails, as on Debian without python3-venv
@@ -45,7 +45,7 @@ def test_a_missing_module_names_the_package_that_brings_it(
     assert "apt-get install python3-venv" in one_line(capsys)
 
 
-def test_an_old_python_is_refused_in_one_line(
+def test_setup_refuses_an_old_python_in_one_line(
     environment: ModuleType, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(sys, "version_info", (3, 9, 2))
@@ -55,7 +55,7 @@ def test_an_old_python_is_refused_in_one_line(
     assert "Python 3.11 or newer is needed, this is 3.9" in one_line(capsys)
 
 
-def test_nothing_is_installed_twice() -> None:
+def test_repeated_setup_installs_nothing_again() -> None:
     """The environment these tests run in is complete: a second set-up has nothing to say."""
     command = [sys.executable, SCRIPT, "dev", sys.prefix]
     subprocess.run(command, check=True, timeout=300, capture_output=True)
@@ -71,7 +71,7 @@ def test_make_help_names_every_target_of_the_readme() -> None:
     assert {first or second for first, second in named} <= listed
 
 
-def test_every_dependency_has_its_reason() -> None:
+def test_every_dependency_has_a_documented_reason() -> None:
     """docs/adr/0001-dependencies.md names each one, and no other."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
     groups = [project["project"]["dependencies"], *project["dependency-groups"].values()]
@@ -119,7 +119,7 @@ def workshop(environment: ModuleType, tmp_path: Path, monkeypatch: pytest.Monkey
     return Workshop(environment, tmp_path, monkeypatch)
 
 
-def test_the_engine_is_built_once_for_each_state_of_its_sources(workshop: Workshop) -> None:
+def test_raft_engine_is_built_once_for_each_state_of_its_sources(workshop: Workshop) -> None:
     assert workshop.calls("run") == workshop.calls("dev") == ""
     assert "maturin build --release --locked" in workshop.calls("optimised")
     assert workshop.calls("optimised") == workshop.calls("test") == ""
@@ -129,7 +129,7 @@ def test_the_engine_is_built_once_for_each_state_of_its_sources(workshop: Worksh
     assert "maturin build" in workshop.calls("test")
 
 
-def test_a_cluster_never_gets_the_engine_that_was_built_for_tests(workshop: Workshop) -> None:
+def test_make_cluster_never_uses_the_raft_engine_built_for_tests(workshop: Workshop) -> None:
     assert "maturin build --locked" in workshop.calls("test")
     assert workshop.calls("test") == ""
     calls = workshop.calls("cluster")
@@ -138,7 +138,7 @@ def test_a_cluster_never_gets_the_engine_that_was_built_for_tests(workshop: Work
 
 
 @pytest.mark.parametrize("cargo", ["exit 127", "echo cargo 1.65.0"])
-def test_without_a_new_cargo_tests_go_on_and_a_cluster_does_not(
+def test_without_a_recent_cargo_tests_still_run_but_make_cluster_fails(
     workshop: Workshop, cargo: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert workshop.calls("test", cargo=cargo) == "cargo --version\n"
@@ -150,7 +150,9 @@ def test_without_a_new_cargo_tests_go_on_and_a_cluster_does_not(
     assert "apt-get install cargo-web" in one_line(capsys)
 
 
-def test_a_package_without_a_wheel_costs_make_run_no_other_package(workshop: Workshop) -> None:
+def test_package_without_a_wheel_does_not_stop_make_run_from_installing_the_others(
+    workshop: Workshop,
+) -> None:
     pip = f"""for word; do case $word in *.lock) lock=$word;; esac; done
         ! grep -q ^cedarpy== $lock && cat $lock >> {workshop.root}/installed"""
     workshop.program("one/bin/python", pip)
@@ -161,7 +163,7 @@ def test_a_package_without_a_wheel_costs_make_run_no_other_package(workshop: Wor
     assert all("--only-binary=:all:" in call for call in (workshop.root / "calls").read_text().splitlines())
 
 
-def test_the_crates_come_from_crates_io_and_nothing_asks_for_the_engine_by_name() -> None:
+def test_crates_come_from_crates_io_and_nothing_installs_the_raft_engine_by_name() -> None:
     crates = tomllib.loads((ROOT / "native/Cargo.lock").read_text())["package"]
     sources = {crate["source"] for crate in crates if crate["name"] != "rivven-raft" and crate["checksum"]}
     assert sources == {"registry+https://github.com/rust-lang/crates.io-index"}
@@ -208,7 +210,7 @@ def runs_its_own_code(project: Path) -> bool:
 
 @pytest.mark.timeout(600)
 @pytest.mark.nightly
-def test_interrupted_copied_and_moved_it_is_made_right(tmp_path: Path) -> None:
+def test_setup_repairs_an_interrupted_copied_or_moved_virtual_environment(tmp_path: Path) -> None:
     first = small_project(tmp_path / "first")
     for lines_before in (1, 2):  # while the environment is made, and while packages are installed
         process = prepare(first)
@@ -237,7 +239,9 @@ def test_interrupted_copied_and_moved_it_is_made_right(tmp_path: Path) -> None:
 
 
 @pytest.mark.nightly
-def test_an_environment_somebody_else_made_is_not_removed(environment: ModuleType, tmp_path: Path) -> None:
+def test_setup_does_not_remove_a_virtual_environment_it_did_not_create(
+    environment: ModuleType, tmp_path: Path
+) -> None:
     (tmp_path / "mine").write_text("work of years")
     made = environment.Environment(str(tmp_path))
     made.make()
@@ -245,7 +249,9 @@ def test_an_environment_somebody_else_made_is_not_removed(environment: ModuleTyp
 
 
 @pytest.mark.nightly
-def test_the_former_distribution_leaves_an_environment(environment: ModuleType, tmp_path: Path) -> None:
+def test_setup_removes_the_former_distribution_from_the_virtual_environment(
+    environment: ModuleType, tmp_path: Path
+) -> None:
     """Both bring the command `rivven`."""
     made = environment.Environment(str(tmp_path / "venv"))
     made.make()

@@ -127,7 +127,7 @@ def without_extras(project, program):
 
 
 @pytest.mark.parametrize("project", EXTRAS)
-def test_all_has_what_every_other_extra_has(project):
+def test_extra_named_all_includes_every_other_extra(project):
     others = dict(EXTRAS[project])
     everything = {(each.name, each.specifier) for each in others.pop("all")}
     assert everything == {(each.name, each.specifier) for wanted in others.values() for each in wanted}
@@ -154,7 +154,9 @@ def test_a_missing_extra_prints_the_line_that_installs_it(project, tmp_path):
 @pytest.mark.parametrize(
     ("installer", "program"), [("uv", "uv pip install --python"), ("pip", "pip3 --python")]
 )
-def test_the_line_does_not_call_a_pip_that_the_environment_lacks(monkeypatch, tmp_path, installer, program):
+def test_install_hint_does_not_use_pip_when_the_environment_lacks_it(
+    monkeypatch, tmp_path, installer, program
+):
     monkeypatch.setitem(sys.modules, "pip", None)
     (tmp_path / "msgspec-1.dist-info").mkdir()
     (tmp_path / "msgspec-1.dist-info/INSTALLER").write_text(installer)
@@ -173,7 +175,7 @@ def test_the_line_does_not_call_a_pip_that_the_environment_lacks(monkeypatch, tm
         ("linux", "x86_64", "3.99", False),
     ],
 )
-def test_uvloop_comes_only_where_it_has_a_wheel(system, machine, python, has_wheel):
+def test_uvloop_is_required_only_on_platforms_that_have_its_wheel(system, machine, python, has_wheel):
     needed = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
     platform = {"sys_platform": system, "platform_machine": machine, "python_version": python}
     for wanted in (map(Requirement, needed), EXTRAS["broker"]["all"]):
@@ -184,13 +186,13 @@ def test_uvloop_comes_only_where_it_has_a_wheel(system, machine, python, has_whe
 @pytest.mark.parametrize(
     ("lock", "wanted"), [("run", ["cedar", "oidc", "registry", "vault"]), ("all", ["all"]), ("dev", ["all"])]
 )
-def test_the_locks_have_their_extras(lock, wanted):
+def test_lock_files_contain_the_packages_of_their_extras(lock, wanted):
     locked = set(re.findall(r"(?m)^(\S+)==", (ROOT / f"requirements/{lock}.lock").read_text()))
     assert {canonicalize_name(each.name) for extra in wanted for each in EXTRAS["broker"][extra]} <= locked
 
 
 @pytest.mark.slow
-def test_a_start_without_the_extra_announces_no_registry(tmp_path):
+def test_broker_without_the_registry_extra_announces_no_registry(tmp_path):
     free = {"bind": "127.0.0.1:0"}
     listeners = [LISTENER | {"protocol": "sasl_ssl"}]
     config = {"listeners": listeners, "admin": free, "metrics": free, "schema_registry": free}

@@ -52,27 +52,29 @@ def port_of(dev: DevBroker, listener: str = "dev") -> int:
 
 
 @pytest.mark.no_fork
-def test_pasted_lines_of_the_command_work(stranger: Stranger) -> None:
+def test_rivven_commands_printed_by_the_dev_server_work_when_pasted(stranger: Stranger) -> None:
     lines = [line for line in pasted(stranger.broker.printed()) if "rivven" in line]
     assert len(lines) == 3
     assert stranger.types("\n".join(lines)).splitlines()[-1] == "first message"
 
 
 @pytest.mark.interop
-def test_pasted_line_of_kcat_works(stranger: Stranger, kcat: str) -> None:
+def test_kcat_command_printed_by_the_dev_server_works_when_pasted(stranger: Stranger, kcat: str) -> None:
     [line] = [line for line in pasted(stranger.broker.printed()) if line.startswith("kcat")]
     assert "broker 1 at" in stranger.types(line)
 
 
 @pytest.mark.interop
 @pytest.mark.nightly
-def test_pasted_line_of_kafkas_tools_works(stranger: Stranger, kafka_scripts: Path) -> None:
+def test_kafka_tools_command_printed_by_the_dev_server_works_when_pasted(
+    stranger: Stranger, kafka_scripts: Path
+) -> None:
     [line] = [line for line in pasted(stranger.broker.printed()) if line.startswith("kafka-topics.sh")]
     stranger.types("rivven topic create seen-by-tools")
     assert "seen-by-tools" in stranger.types(line, path=kafka_scripts).splitlines()
 
 
-def test_pasted_lines_name_another_data_directory(stopped: DevBroker) -> None:
+def test_commands_printed_by_the_dev_server_name_a_custom_data_directory(stopped: DevBroker) -> None:
     stopped.start(["--data-dir", "other"])
     try:
         lines = pasted(stopped.printed())
@@ -85,7 +87,7 @@ def test_pasted_lines_name_another_data_directory(stopped: DevBroker) -> None:
 # -- secrets ---------------------------------------------------------------------------------------------
 
 
-def test_password_is_shown_once_and_stored_in_the_client_files_only(dev: DevBroker) -> None:
+def test_dev_password_is_shown_once_and_stored_only_in_the_client_files(dev: DevBroker) -> None:
     profile = dev.client_settings()
     password = profile["sasl.password"]
     assert dev.printed().count(password) == 1
@@ -106,7 +108,7 @@ def _silent() -> logging.Logger:
     return logger
 
 
-def test_everything_made_is_for_its_owner_only(stranger: Stranger) -> None:
+def test_dev_server_files_are_accessible_only_to_their_owner(stranger: Stranger) -> None:
     dev = stranger.broker
     data = dev.directory / "data"
     for path, status in statuses(data).items():
@@ -124,7 +126,7 @@ def test_everything_made_is_for_its_owner_only(stranger: Stranger) -> None:
     }
 
 
-def test_java_file_names_the_same_login(stranger: Stranger) -> None:
+def test_dev_server_java_properties_file_has_the_same_login(stranger: Stranger) -> None:
     dev = stranger.broker
     text = (dev.directory / "data/dev/client-java.properties").read_text()
     assert "ssl.truststore.type=PEM" in text
@@ -135,7 +137,7 @@ def test_java_file_names_the_same_login(stranger: Stranger) -> None:
 # -- the second start ------------------------------------------------------------------------------------
 
 
-def test_second_start_keeps_data_and_credentials_and_shows_nothing(dev: DevBroker) -> None:
+def test_second_dev_server_start_keeps_data_and_credentials_and_prints_no_password(dev: DevBroker) -> None:
     before = dev.client_settings()
     create(before, "kept")
     producer = Producer(dict(before))
@@ -165,7 +167,7 @@ def first_value(profile: dict[str, str], topic: str) -> bytes | None:
         consumer.close()
 
 
-def test_client_files_follow_the_port(dev: DevBroker) -> None:
+def test_dev_client_files_follow_a_changed_port(dev: DevBroker) -> None:
     assert dev.client_settings()["bootstrap.servers"] == f"localhost:{port_of(dev)}"
     dev.stop()
     old = dev.profile.read_text()
@@ -178,7 +180,7 @@ def test_client_files_follow_the_port(dev: DevBroker) -> None:
 # -- addresses and certificates --------------------------------------------------------------------------
 
 
-def test_both_loopback_addresses_serve_clients(stranger: Stranger) -> None:
+def test_dev_server_serves_clients_on_both_loopback_addresses(stranger: Stranger) -> None:
     dev = stranger.broker
     if not has_ipv6_loopback():
         pytest.skip("no ::1 on this machine")
@@ -209,7 +211,7 @@ def strict_context(dev: DevBroker) -> ssl.SSLContext:
     return context
 
 
-def test_certificate_is_strict_short_lived_and_for_this_machine_only(stranger: Stranger) -> None:
+def test_dev_certificate_is_strict_short_lived_and_only_for_this_machine(stranger: Stranger) -> None:
     dev = stranger.broker
     for name in ("localhost", "127.0.0.1", "::1"):
         version, der = handshake(dev, name, strict_context(dev))
@@ -229,7 +231,7 @@ def test_certificate_is_strict_short_lived_and_for_this_machine_only(stranger: S
     certificate.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier)
 
 
-def test_tls_12_is_accepted_and_11_is_not(stranger: Stranger) -> None:
+def test_dev_server_accepts_tls_1_2_and_refuses_tls_1_1(stranger: Stranger) -> None:
     dev = stranger.broker
     context = strict_context(dev)
     context.maximum_version = ssl.TLSVersion.TLSv1_2
@@ -247,13 +249,13 @@ def test_tls_12_is_accepted_and_11_is_not(stranger: Stranger) -> None:
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_one_signal_drains_and_ends_with_zero(dev: DevBroker, number: signal.Signals) -> None:
+def test_dev_server_drains_on_one_signal_and_exits_with_zero(dev: DevBroker, number: signal.Signals) -> None:
     dev.signal(number)
     assert dev.wait() == 0
     assert "Traceback" not in dev.printed()
 
 
-def test_port_option(tmp_path: Path) -> None:
+def test_dev_server_port_option_changes_the_listener_and_client_settings(tmp_path: Path) -> None:
     """Somebody whose 9092 is taken adds one option; nothing else has to be known."""
     port = free_port()
     broker = DevBroker(tmp_path)

@@ -83,7 +83,7 @@ def drawn() -> list[re.Pattern[str]]:
     return patterns
 
 
-def test_every_file_of_a_real_directory_is_drawn(data: Path) -> None:
+def test_formats_page_lists_every_file_of_a_real_data_directory(data: Path) -> None:
     names = [path.relative_to(data).as_posix() for path in data.rglob("*") if path.is_file()]
     strange = [
         name for name in names if not name.startswith("dev/") and not any(p.fullmatch(name) for p in drawn())
@@ -93,7 +93,7 @@ def test_every_file_of_a_real_directory_is_drawn(data: Path) -> None:
     assert {"identity.json", "lock", "log-checkpoint", "metadata.journal", "scram-decoy.key"} <= set(names)
 
 
-def test_names_magics_and_versions_are_those_of_the_code() -> None:
+def test_formats_page_names_magics_and_versions_match_the_code() -> None:
     table = dict(re.findall(r"^\| `([^`]+)` \| (`\w{4}` \| \d+) \|", PAGE, re.MULTILINE))
     assert table == {
         name: f"`{magic.decode()}` | {version}"
@@ -138,7 +138,7 @@ def test_names_magics_and_versions_are_those_of_the_code() -> None:
     )
 
 
-def test_the_sealed_segment_of_the_page_is_what_the_page_says() -> None:
+def test_sealed_segment_example_on_the_formats_page_matches_its_description() -> None:
     section = PAGE.partition("\n## Sealed segments\n")[2].partition("\n## ")[0]
     segment = bytes.fromhex("".join(re.findall(r"^    ([0-9a-f]{50,64})$", section, re.MULTILINE)))
     [batch] = open_by_the_page(segment, bytes(range(32)))
@@ -162,7 +162,7 @@ def unframed(path: Path, magic: bytes) -> tuple[int, bytes]:
     return flags, content[12 : 12 + length]
 
 
-def test_identity_and_checkpoint(data: Path) -> None:
+def test_identity_and_checkpoint_files_match_the_formats_page(data: Path) -> None:
     identity = json.loads((data / "identity.json").read_text())
     assert set(identity) == {"format", "cluster_id", "node_id", "directory_id"}
     assert identity["format"] == 1 and len(identity["cluster_id"]) == 22
@@ -199,7 +199,7 @@ def batches(path: Path) -> Iterator[tuple[int, tuple[int, ...]]]:
         position = end
 
 
-def test_segments_and_indexes(data: Path) -> None:
+def test_segment_and_index_files_match_the_formats_page(data: Path) -> None:
     folder = busiest(data)
     logs = sorted(folder.glob("*.log"))
     assert len(logs) >= 3
@@ -222,7 +222,7 @@ def test_segments_and_indexes(data: Path) -> None:
     assert list(folder.glob("*.index"))
 
 
-def test_producer_snapshot(data: Path) -> None:
+def test_producer_snapshot_matches_the_formats_page(data: Path) -> None:
     newest = max(busiest(data).glob("*.snapshot"))
     _, payload = unframed(newest, b"RVPS")
     if payload[18] == 0:  # The entry with the last timestamp.
@@ -235,7 +235,7 @@ def test_producer_snapshot(data: Path) -> None:
     assert last[3] + 1 == int(newest.stem)
 
 
-def test_metadata_journal(data: Path) -> None:
+def test_metadata_journal_matches_the_formats_page(data: Path) -> None:
     content = (data / "metadata.journal").read_bytes()
     assert content[:8] == b"RVNJ\x01\0\0\0"
     position, kinds, marks = 8, set(), 0

@@ -67,7 +67,7 @@ def quoted(heading):
     return re.findall(r"^\| `(.+?)`", table, re.MULTILINE)
 
 
-def test_the_defaults_of_topics_are_those_of_the_reference():
+def test_topic_defaults_in_the_guide_match_the_reference():
     reference = (DOCS / "reference/configuration.md").read_text()
     rows = re.findall(r"^\| `([a-z.]+)` \| `(.+?)` \|", TOPICS.read_text(), re.MULTILINE)
     assert rows
@@ -75,12 +75,12 @@ def test_the_defaults_of_topics_are_those_of_the_reference():
         assert re.search(rf"^\| `{name}` \| \w+ \| `{default}` \|", reference, re.MULTILINE), name
 
 
-def test_the_table_has_every_cluster_level():
+def test_documented_table_of_cluster_levels_lists_every_level():
     levels = re.findall(r"^\| (\d+) \|", (DOCS / "operate/cluster.md").read_text(), re.MULTILINE)
     assert set(map(int, levels)) == set(range(LEVELS[0], LEVELS[1] + 1))
 
 
-def test_the_errors_of_a_producer_are_worded_as_librdkafka_words_them():
+def test_documented_producer_errors_match_the_wording_of_librdkafka():
     rows = re.findall(r"^\| `(.+?)` \| `([A-Z_]+)` \|", TROUBLE.read_text(), re.MULTILINE)
     assert [text for text, _ in rows] == quoted("A producer is refused")
     for text, name in rows:
@@ -89,7 +89,7 @@ def test_the_errors_of_a_producer_are_worded_as_librdkafka_words_them():
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-def test_the_first_guides_work_in_a_row_on_one_broker(stranger):
+def test_getting_started_guides_work_in_sequence_on_one_broker(stranger):
     [first_client] = section("start/first-clients.md", "Python: confluent-kafka")
     assert runs(stranger, first_client) == "hello from confluent-kafka\n"
     follow_schemas(stranger)
@@ -219,7 +219,7 @@ def follow_consumer_groups(stranger):
 
 
 @pytest.mark.slow
-def test_the_commands_of_troubleshooting(stranger):
+def test_troubleshooting_page_commands_run_as_written(stranger):
     reader = Reader(stranger, TROUBLE)
     assert "and back: the same" in reader.runs_next()
     assert "DENIED: user:alice produce topic:orders" in reader.runs_next()
@@ -229,7 +229,7 @@ def test_the_commands_of_troubleshooting(stranger):
 
 
 @pytest.mark.nightly
-def test_a_client_that_cannot_connect_says_what_the_page_quotes(stranger):
+def test_connection_errors_match_those_quoted_on_the_troubleshooting_page(stranger):
     good = stranger.profile
     without_login = {name: value for name, value in good.items() if not name.startswith("sasl.")}
     mistakes = [
@@ -246,7 +246,7 @@ def test_a_client_that_cannot_connect_says_what_the_page_quotes(stranger):
 
 
 @pytest.mark.nightly
-def test_a_refused_producer_says_what_the_page_quotes(stranger):
+def test_producer_refusals_match_those_quoted_on_the_troubleshooting_page(stranger):
     stranger.types("rivven topic create strict --set cleanup.policy=compact --set max.message.bytes=200")
     alice = json.loads(stranger.types("rivven user create alice --generate -o json"))
     in_two_hours = int(time.time() + 7200) * 1000

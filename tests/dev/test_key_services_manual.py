@@ -40,7 +40,7 @@ def kms(monkeypatch: pytest.MonkeyPatch) -> Iterator[ScriptedKms]:
         yield server
 
 
-def test_the_kms_policies_are_what_is_used(kms: ScriptedKms) -> None:
+def test_documented_kms_policies_list_exactly_the_actions_used(kms: ScriptedKms) -> None:
     broker, operator = (actions(text) for _, text in blocks(PAGE, KMS) if text.startswith("{"))
     section = {"key_id": kms.ALIAS, "region": REGION, "endpoint_url": kms.url}
     provider = KmsProvider(KmsConfig.model_validate(section))
@@ -55,7 +55,7 @@ def test_the_kms_policies_are_what_is_used(kms: ScriptedKms) -> None:
 
 
 @pytest.mark.parametrize("heading", [KMS, VAULT, "Google Cloud KMS", "An HSM"])
-def test_the_settings_load(heading: str, tmp_path: Path) -> None:
+def test_documented_key_provider_settings_load(heading: str, tmp_path: Path) -> None:
     [settings] = [text for _, text in blocks(PAGE, heading) if text.startswith("storage:")]
     listener = {"name": "a", "bind": "127.0.0.1:0", "protocol": "plaintext"}
     document = yaml.safe_load(settings) | {"data_dir": str(tmp_path / "data"), "listeners": [listener]}
@@ -65,6 +65,6 @@ def test_the_settings_load(heading: str, tmp_path: Path) -> None:
     assert encryption.enabled and encryption.key_source in ("kms", "vault", "pkcs11")
 
 
-def test_the_vault_commands_are_those_the_interop_servers_are_made_with() -> None:
+def test_documented_vault_commands_match_those_that_set_up_the_test_servers() -> None:
     kinds = [text.split()[0] for _, text in blocks(PAGE, VAULT)]
     assert kinds == ["bao", "path", "path", "storage:"]

@@ -43,7 +43,7 @@ def test_make_run_serves_in_the_foreground_and_shows_what_to_type(tmp_path: Path
     ), text
 
 
-def test_make_alone_says_what_can_be_made() -> None:
+def test_make_without_a_target_lists_the_targets() -> None:
     done = subprocess.run(["make"], cwd=ROOT, capture_output=True, text=True, timeout=30, check=False)
     assert done.returncode == 0
     described = dict(line.split(None, 1) for line in done.stdout.splitlines())

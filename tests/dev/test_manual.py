@@ -25,7 +25,7 @@ def command_at(path: list[str]) -> click.Command:
 
 
 @pytest.mark.parametrize(("name", "flags"), documented_commands(), ids=lambda value: str(value)[:30])
-def test_documented_flags_exist(name: str, flags: list[str]) -> None:
+def test_every_documented_cli_flag_exists(name: str, flags: list[str]) -> None:
     known = {option for parameter in command_at(name.split()).params for option in parameter.opts}
     known |= {option for parameter in command_at(name.split()).params for option in parameter.secondary_opts}
     assert set(flags) <= known
@@ -57,7 +57,7 @@ MOVED = (
 )
 
 
-def test_metrics_served_are_those_of_the_page_and_move(stranger: Stranger) -> None:
+def test_served_metrics_match_the_metrics_page_and_change_with_activity(stranger: Stranger) -> None:
     stranger.types("rivven topic create counted; rivven produce counted one")
     stranger.types("rivven consume counted --from-beginning --count 1")
     text = get(stranger, "/metrics")
@@ -70,6 +70,6 @@ def test_metrics_served_are_those_of_the_page_and_move(stranger: Stranger) -> No
         assert sum(map(float, values)) > 0, name
 
 
-def test_health(stranger: Stranger) -> None:
+def test_healthz_and_readyz_report_a_running_broker_as_healthy(stranger: Stranger) -> None:
     assert json.loads(get(stranger, "/healthz"))["healthy"] is True
     get(stranger, "/readyz")

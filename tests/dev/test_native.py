@@ -31,14 +31,14 @@ def build() -> ModuleType:
     not shutil.which("cc") or not Path(sysconfig.get_path("include"), "Python.h").exists(),
     reason="needs a compiler and the headers of Python",
 )
-def test_a_compiler_is_used(build: ModuleType, tmp_path: Path) -> None:
+def test_native_checks_are_built_when_a_c_compiler_is_available(build: ModuleType, tmp_path: Path) -> None:
     target = tmp_path / "native.abi3.so"
     assert build.compile_native(str(ROOT / build.SOURCE), str(target))
     assert loaded("native", target).largest_timestamp(b"", 0, 0, 5, 0, 9, False) == -1
 
 
 @pytest.mark.parametrize("compiler", ["/no/such/compiler", "false", "sleep nothing"])
-def test_without_one_nothing_is_said(
+def test_build_without_c_compiler_is_silent(
     build: ModuleType,
     tmp_path: Path,
     compiler: str,

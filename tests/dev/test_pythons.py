@@ -40,7 +40,7 @@ def outcomes(place: Path, *, python: str | None, make: str) -> tuple[int, dict[s
 @pytest.mark.parametrize(
     "python", [None, "echo 'command not found' >&2; exit 127", "echo 3.1"], ids=["none", "shim", "another"]
 )
-def test_what_is_not_there_is_said(tmp_path: Path, python: str | None) -> None:
+def test_make_pythons_reports_missing_interpreters(tmp_path: Path, python: str | None) -> None:
     code, said = outcomes(tmp_path, python=python, make="exit 1")
     assert code == 0
     assert said[OWN] == "make test runs with it"
@@ -48,7 +48,7 @@ def test_what_is_not_there_is_said(tmp_path: Path, python: str | None) -> None:
 
 
 @pytest.mark.parametrize(("code", "outcome"), [(0, "passed"), (1, "FAILED")], ids=["passed", "failed"])
-def test_each_version_has_an_environment_of_its_own(tmp_path: Path, code: int, outcome: str) -> None:
+def test_make_pythons_gives_each_version_its_own_environment(tmp_path: Path, code: int, outcome: str) -> None:
     make = f'echo "$@" > {tmp_path}/called; exit {code}'
     ended, said = outcomes(tmp_path, python=f"echo {OTHER}", make=make)
     assert (ended, said[OTHER]) == (code, outcome)

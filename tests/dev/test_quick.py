@@ -45,23 +45,23 @@ def selected(files=quick.FILES_MAX):
     return quick.select(quick.changes_since(quick.fork_point(None)), files)
 
 
-def test_without_a_change_nothing_runs(repository):
+def test_make_quick_runs_nothing_without_a_change(repository):
     assert selected() == ([], [])
     assert quick.commands([], [], []) == {}
 
 
-def test_importers_run_and_the_nearest_go_first(repository):
+def test_make_quick_runs_tests_that_import_a_changed_module_nearest_first(repository):
     Path("shop/till.py").write_text(FILES["shop/till.py"].replace("sum", "max"))
     assert selected() == (["tests/test_direct.py", "tests/test_indirect.py"], [])
     assert selected(files=1) == (["tests/test_direct.py"], [])
 
 
-def test_a_word_finds_a_slow_test_that_imports_nothing(repository):
+def test_make_quick_selects_a_slow_test_by_a_shared_word_without_any_import(repository):
     Path("shop/options.py").write_text("OPTION = '--rebate'\n")
     assert selected() == (["tests/test_commands.py"], ["tests/test_commands.py::test_option"])
 
 
-def test_deleted_files_and_commits_that_origin_lacks_count(repository):
+def test_make_quick_considers_deleted_files_and_unpushed_commits(repository):
     quick.git("update-ref", "refs/remotes/origin/main", "HEAD")
     Path("shop/door.py").unlink()
     Path("tests/test_indirect.py").unlink()
@@ -70,14 +70,14 @@ def test_deleted_files_and_commits_that_origin_lacks_count(repository):
     assert selected() == (["tests/test_other.py"], ["tests/test_new.py"])
 
 
-def test_only_the_affected_simulations_run():
+def test_make_quick_runs_only_the_affected_simulations():
     files = {test.partition("::")[0] for test in quick.simulations(["rivven/groups/any.py"])}
     assert "tests/simulation/groups/test_share_simulation.py" in files
     assert "tests/simulation/log/test_damage.py" not in files
     assert quick.simulations(["README.md"]) == []
 
 
-def test_one_failed_check_fails_all_and_shows_its_output(capsys):
+def test_make_quick_fails_and_shows_the_output_when_one_check_fails(capsys):
     seed = [sys.executable, "-c", "import os; print('hidden'); print(os.environ['RIVVEN_SEEDS'])"]
     assert quick.run({"good": seed})
     assert capsys.readouterr().out == "quick: good: 0+1\n"

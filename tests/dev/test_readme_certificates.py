@@ -82,7 +82,7 @@ def strict_handshake(operator: Operator, ca: str, pair: tuple[str, str] | None =
         return connection.version()
 
 
-def test_the_commands(operator: Operator) -> None:
+def test_certificates_from_the_documented_rivven_commands_pass_a_strict_handshake(operator: Operator) -> None:
     printed = operator.types(blocks()[CERTIFICATES])
     assert "dns_names" in printed and "problems" not in printed
     serve(operator, {"cert_path": "pki/localhost.crt", "key_path": "pki/localhost.key"})
@@ -97,7 +97,9 @@ def needs_openssl() -> None:
 
 
 @pytest.mark.usefixtures("needs_openssl")
-def test_openssl(operator: Operator) -> None:
+def test_certificates_from_the_documented_openssl_commands_pass_a_strict_handshake(
+    operator: Operator,
+) -> None:
     operator.types(blocks()[OPENSSL])
     for name in ("ca", "server", "client"):
         [facts] = certificate_facts(operator.directory / f"{name}.crt")
@@ -124,7 +126,7 @@ openssl x509 -req -in server.csr -CA ca.crt -CAkey ca.key -CAcreateserial -out s
 
 
 @pytest.mark.usefixtures("needs_openssl")
-def test_the_usual_recipe_is_refused_by_strict_clients_and_told_by_inspect(operator: Operator) -> None:
+def test_common_openssl_recipe_fails_strict_clients_and_cert_inspect_says_why(operator: Operator) -> None:
     """The control: what the README's recipe repairs."""
     operator.types(THE_USUAL_RECIPE)
     assert "problems" in operator.types("rivven tls inspect server.crt")

@@ -51,7 +51,7 @@ ENCRYPTION = "Encryption at rest"
 SWITCHED_ON, KEYS, SHREDDED = ENCRYPTION, f"{ENCRYPTION}, 2", f"{ENCRYPTION}, 3"
 
 
-def test_every_block_is_run_by_a_test_below() -> None:
+def test_every_readme_code_block_is_run_by_a_test() -> None:
     rights = {USERS, TOKENS, ROLES, AUDIT, ADMIN_API, QUOTAS}
     known = {TARGETS, TWO_READERS, FIXTURE, *PYTHON, KCAT, NODE, JAVA, TOOLS, SERVER, AS_ROOT, *rights}
     known |= {COPIED, RESTORED, CERTIFICATES, OPENSSL, SWITCHED_ON, KEYS, SHREDDED, *IN_A_BUCKET}
@@ -60,7 +60,7 @@ def test_every_block_is_run_by_a_test_below() -> None:
     assert len(fences) == 2 * len(blocks())
 
 
-def test_make_targets_stand_at_the_top() -> None:
+def test_readme_begins_with_make_targets_that_exist() -> None:
     """`make run` is started in test_make.py; `make test` is what runs this."""
     first = next(iter(blocks().items()))
     assert first[0] == TARGETS
@@ -73,43 +73,43 @@ def test_make_targets_stand_at_the_top() -> None:
         assert planned.returncode == 0, planned.stderr
 
 
-def test_the_fixture(stranger: Stranger) -> None:
+def test_readme_pytest_fixture_example_passes(stranger: Stranger) -> None:
     saved = stranger.saves("test_orders.py", blocks()[FIXTURE])
     assert "1 passed" in stranger.types(f"pytest {saved.name}")
 
 
 @pytest.mark.parametrize("heading", PYTHON)
-def test_python(stranger: Stranger, heading: str) -> None:
+def test_readme_python_example_runs_as_written(stranger: Stranger, heading: str) -> None:
     script = stranger.saves("snippet.py", blocks()[heading])
     assert PYTHON[heading] in stranger.types(f"{sys.executable} {script.name}").splitlines()
 
 
 @pytest.mark.interop
-def test_kcat(stranger: Stranger, kcat: str) -> None:
+def test_readme_kcat_example_runs_as_written(stranger: Stranger, kcat: str) -> None:
     assert "hello from kcat" in stranger.types(blocks()[KCAT]).splitlines()
 
 
 @pytest.mark.interop
 @pytest.mark.nightly
-def test_kafkajs(stranger: Stranger, node: NodePrograms) -> None:
+def test_readme_kafkajs_example_runs_as_written(stranger: Stranger, node: NodePrograms) -> None:
     script = stranger.saves("snippet.mjs", blocks()[NODE])
     assert "hello from kafkajs" in node.run_file(script, stranger.directory).splitlines()
 
 
 @pytest.mark.interop
 @pytest.mark.nightly
-def test_java(stranger: Stranger, java: JavaPrograms) -> None:
+def test_readme_java_example_runs_as_written(stranger: Stranger, java: JavaPrograms) -> None:
     source = stranger.saves("Hello.java", blocks()[JAVA])
     assert "hello from Java" in java.run_file(source, stranger.directory).splitlines()
 
 
 @pytest.mark.interop
 @pytest.mark.nightly
-def test_kafka_tools(stranger: Stranger, kafka_scripts: Path) -> None:
+def test_readme_kafka_tools_example_runs_as_written(stranger: Stranger, kafka_scripts: Path) -> None:
     assert "from-tools" in stranger.types(blocks()[TOOLS], path=kafka_scripts).splitlines()
 
 
-def test_who_may_come_what_they_may_do_what_they_did(stranger: Stranger) -> None:
+def test_readme_user_acl_audit_and_quota_examples_run_in_sequence(stranger: Stranger) -> None:
     """One after the other, as a reader goes through them: later blocks speak of what earlier ones made."""
     printed = stranger.types(blocks()[USERS])
     assert re.search(r"orders\b.*", printed)
@@ -135,7 +135,7 @@ def test_who_may_come_what_they_may_do_what_they_did(stranger: Stranger) -> None
     assert "1000000" in stranger.types(blocks()[QUOTAS])
 
 
-def test_the_admin_api(stranger: Stranger) -> None:
+def test_readme_admin_api_example_runs_as_written(stranger: Stranger) -> None:
     if shutil.which("curl") is None:
         pytest.skip("curl is not installed")
     address = f"localhost:{str(stranger.broker.ready['admin']).rpartition(':')[2]}"
@@ -144,7 +144,7 @@ def test_the_admin_api(stranger: Stranger) -> None:
 
 
 @pytest.mark.nightly
-def test_encryption_at_rest(tmp_path: Path) -> None:
+def test_readme_encryption_at_rest_example_runs_as_written(tmp_path: Path) -> None:
     """Switched on for a development server that has a topic in plain, then block by block."""
     assignment, command = blocks()[SWITCHED_ON].strip().split(" ", 1)
     assert command == "make run"
@@ -165,7 +165,7 @@ def test_encryption_at_rest(tmp_path: Path) -> None:
         assert secret.decode() in before.types("rivven consume earlier --from-beginning --exit-at-end")
 
 
-def test_server(tmp_path: Path) -> None:
+def test_readme_production_server_commands_initialise_and_start_a_broker(tmp_path: Path) -> None:
     """The last two commands, with the file that `config sample` prints."""
     lines = blocks()[SERVER].replace("/etc/rivven/rivven.yaml", "config/production.yaml")
     *_, initialise, serve = lines.strip().splitlines()
@@ -179,7 +179,7 @@ def test_server(tmp_path: Path) -> None:
 
 
 @pytest.mark.nightly
-def test_a_backup_put_back(tmp_path: Path) -> None:
+def test_documented_backup_restore_brings_back_only_the_earlier_records(tmp_path: Path) -> None:
     broker = DevBroker(tmp_path)
     with broker:
         somebody = Stranger(broker)

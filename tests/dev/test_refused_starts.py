@@ -38,7 +38,7 @@ def assert_refused(done: subprocess.CompletedProcess[str], code: int, reason: st
     assert done.stdout == ""
 
 
-def test_codes_are_those_of_the_manual() -> None:
+def test_server_exit_codes_match_the_manual() -> None:
     manual = (ROOT / "docs/reference/cli.md").read_text()
     codes = dict(re.findall(r"^\| (\d+) \| (\w+) \|", manual, re.MULTILINE))
     here = {"CONFIG": CONFIG, "ADDRESS": ADDRESS, "DATA_DIRECTORY": DATA_DIRECTORY}
@@ -46,7 +46,7 @@ def test_codes_are_those_of_the_manual() -> None:
     assert {name: int(code) for code, name in codes.items() if name in here} == here
 
 
-def test_taken_port(stranger: Stranger, tmp_path: Path) -> None:
+def test_start_is_refused_when_the_port_is_taken(stranger: Stranger, tmp_path: Path) -> None:
     port = int(stranger.profile["bootstrap.servers"].rpartition(":")[2])
     other = DevBroker(tmp_path / "other", port=port)
     other.directory.mkdir()
@@ -59,11 +59,11 @@ def test_taken_port(stranger: Stranger, tmp_path: Path) -> None:
         assert "password" in other.printed()
 
 
-def test_locked_data_directory(stranger: Stranger) -> None:
+def test_start_is_refused_when_the_data_directory_is_locked(stranger: Stranger) -> None:
     assert_refused(refused(stranger.broker), DATA_DIRECTORY, "data is in use by another process")
 
 
-def test_secret_that_others_can_read(stopped: DevBroker) -> None:
+def test_start_is_refused_when_others_can_read_a_secret_file(stopped: DevBroker) -> None:
     for name in ("server.key", "ca.key", "client.properties"):
         path = stopped.directory / "data/dev" / name
         path.chmod(0o644)
@@ -74,35 +74,35 @@ def test_secret_that_others_can_read(stopped: DevBroker) -> None:
         pass  # the control: it starts, so each was refused for its own mode
 
 
-def test_directory_of_secrets_that_others_can_enter(stopped: DevBroker) -> None:
+def test_start_is_refused_when_others_can_enter_the_secrets_directory(stopped: DevBroker) -> None:
     (stopped.directory / "data/dev").chmod(0o755)
     assert_refused(refused(stopped), DATA_DIRECTORY, "dev is open to other users: chmod 700")
 
 
-def test_data_directory_that_is_a_file(tmp_path: Path) -> None:
+def test_start_is_refused_when_the_data_directory_is_a_file(tmp_path: Path) -> None:
     (tmp_path / "data").write_text("not a directory")
     assert_refused(refused(DevBroker(tmp_path)), DATA_DIRECTORY, "data")
     assert (tmp_path / "data").read_text() == "not a directory"
 
 
 @pytest.mark.skipif(os.geteuid() == 0, reason="root may write everywhere")
-def test_data_directory_that_may_not_be_written(tmp_path: Path) -> None:
+def test_start_is_refused_when_the_data_directory_is_not_writable(tmp_path: Path) -> None:
     (tmp_path / "data").mkdir(mode=0o500)
     assert_refused(refused(DevBroker(tmp_path)), DATA_DIRECTORY, "data")
 
 
-def test_data_directory_of_a_newer_version(stopped: DevBroker) -> None:
+def test_start_is_refused_with_a_data_directory_of_a_newer_version(stopped: DevBroker) -> None:
     identity = stopped.directory / "data/identity.json"
     identity.write_text(json.dumps(json.loads(identity.read_text()) | {"format": 999}))
     assert_refused(refused(stopped), DATA_DIRECTORY, "format 999, newer than")
 
 
-def test_data_directory_of_another_node(stopped: DevBroker) -> None:
+def test_start_is_refused_with_the_data_directory_of_another_node(stopped: DevBroker) -> None:
     stopped.server_environment["RIVVEN_NODE__ID"] = "2"
     assert_refused(refused(stopped), DATA_DIRECTORY, "belongs to node 1, this is node 2")
 
 
-def test_damaged_metadata(stopped: DevBroker) -> None:
+def test_start_is_refused_when_the_metadata_is_damaged(stopped: DevBroker) -> None:
     journal = stopped.directory / "data/metadata.journal"
     content = bytearray(journal.read_bytes())
     content[len(content) // 3] ^= 0xFF
@@ -113,14 +113,14 @@ def test_damaged_metadata(stopped: DevBroker) -> None:
     assert journal.read_bytes() == content, "evidence stays as it was found"
 
 
-def test_no_user(tmp_path: Path) -> None:
+def test_start_is_refused_when_no_user_exists(tmp_path: Path) -> None:
     server = ConfiguredServer(tmp_path / "server")
     done = server.run("rivven server --config config/production.yaml")
     assert_refused(done, NO_CREDENTIALS, "no user|credential|log in")
     assert "rivven server init --config config/production.yaml --admin" in done.stderr
 
 
-def test_unknown_key(tmp_path: Path) -> None:
+def test_start_is_refused_with_an_unknown_config_key(tmp_path: Path) -> None:
     path = tmp_path / "rivven.yaml"
     path.write_text("data_dri: x\nlisteners: [{name: a, bind: '127.0.0.1:0', protocol: sasl_ssl}]\n")
     done = execute([RIVVEN, "server", "--config", path], timeout=30)
@@ -135,7 +135,7 @@ def test_unknown_key(tmp_path: Path) -> None:
         ("RIVVEN_SERVER__TLS__KEY_PATH", r"server\.tls\.key_path: nowhere\.pem: No such file"),
     ],
 )
-def test_missing_certificate(tmp_path: Path, variable: str, reason: str) -> None:
+def test_start_is_refused_when_the_certificate_is_missing(tmp_path: Path, variable: str, reason: str) -> None:
     server = ConfiguredServer(tmp_path / "server")
     server.environment[variable] = "nowhere.pem"
     assert server.run("rivven server init --config config/production.yaml --admin root").returncode == 0

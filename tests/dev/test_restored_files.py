@@ -48,7 +48,7 @@ def put_back(journal: Path, content: bytes) -> None:
     journal.with_name(f"{journal.name}.end").unlink(missing_ok=True)
 
 
-def test_older_metadata_journal_removes_no_partition_and_no_key(tmp_path: Path) -> None:
+def test_starting_with_an_older_metadata_journal_removes_no_partition_and_no_key(tmp_path: Path) -> None:
     broker = ShippedBroker(tmp_path / "broker", extra=encrypted(tmp_path))
     journal = broker.data / "metadata.journal"
     write_topic(broker, "early")
@@ -113,7 +113,7 @@ def test_interrupted_deletion_is_finished_although_compaction_was_due(tmp_path: 
 
 
 @pytest.mark.parametrize("with_topic", [True, False])
-def test_lost_metadata_journal_is_not_replaced_while_no_partition_is_seen(
+def test_lost_metadata_journal_is_not_recreated_even_when_no_partition_is_visible(
     tmp_path: Path, with_topic: bool
 ) -> None:
     broker = ShippedBroker(tmp_path)
@@ -160,7 +160,7 @@ def test_first_start_accepts_a_new_volume_for_the_partitions(tmp_path: Path) -> 
     assert_served(broker, "orders")
 
 
-def test_lost_identity_is_not_replaced_and_can_be_written_as_the_manual_says(tmp_path: Path) -> None:
+def test_lost_identity_file_is_not_recreated_and_can_be_rewritten_as_documented(tmp_path: Path) -> None:
     broker = ShippedBroker(tmp_path)
     write_topic(broker, "orders")
     identity = broker.data / "identity.json"
@@ -176,7 +176,7 @@ def test_lost_identity_is_not_replaced_and_can_be_written_as_the_manual_says(tmp
     assert_served(broker, "orders")
 
 
-def test_lost_secrets_of_the_key_store_are_not_made_anew(tmp_path: Path) -> None:
+def test_lost_key_store_secrets_are_not_regenerated(tmp_path: Path) -> None:
     broker = ShippedBroker(tmp_path / "broker", extra=encrypted(tmp_path))
     write_topic(broker, "orders")
     secrets = tmp_path / "key-store/secrets"
@@ -187,7 +187,7 @@ def test_lost_secrets_of_the_key_store_are_not_made_anew(tmp_path: Path) -> None
 
 
 @pytest.mark.cluster
-def test_identity_from_before_the_founding_founds_no_second_cluster(tmp_path: Path) -> None:
+def test_identity_file_from_before_cluster_creation_does_not_found_a_second_cluster(tmp_path: Path) -> None:
     node = ShippedCluster(tmp_path, size=1)[1]
     identity = node.data / "identity.json"
     older = json.loads(identity.read_text())

@@ -54,7 +54,7 @@ def rivven(*arguments: object, code: int = 0) -> str:
     return done.stdout + done.stderr
 
 
-def test_every_block_of_yaml_is_used_here() -> None:
+def test_every_yaml_block_of_the_security_pages_is_used_by_a_test() -> None:
     others = [text for text in fenced("yaml") if text not in CONFIGURATIONS]
     # test_guides.py applies the two files of rules.
     assert [next(iter(yaml.safe_load(text))) for text in others] == ["rules", "rules", "tests", "users"]
@@ -62,7 +62,7 @@ def test_every_block_of_yaml_is_used_here() -> None:
 
 
 @pytest.mark.parametrize("text", CONFIGURATIONS, ids=lambda text: text.split(":")[0])
-def test_configuration(text: str, tmp_path: Path) -> None:
+def test_config_blocks_of_the_security_pages_pass_config_check(text: str, tmp_path: Path) -> None:
     """Certificates and passwords lie where the block says, below a directory of the test's own."""
     pki = make_pki(tmp_path / "pki")
     for path in re.findall(r"/etc/rivven/[\w./-]+", text):
@@ -86,7 +86,7 @@ def test_configuration(text: str, tmp_path: Path) -> None:
     rivven("config", "check", file)
 
 
-def test_the_users_file(tmp_path: Path) -> None:
+def test_users_file_example_of_the_security_pages_parses(tmp_path: Path) -> None:
     """With real hashes in place of the shortened ones."""
     password = tmp_path / "password"
     password.write_text("Wonder-land 42!\n")
@@ -111,7 +111,7 @@ def test_the_users_file(tmp_path: Path) -> None:
     assert {user.name for user in parse_users(text.encode(), str(users)).values()} == {"orders-app", "batch"}
 
 
-def test_roles_policies_and_their_tests(tmp_path: Path) -> None:
+def test_documented_roles_and_cedar_policies_pass_their_authz_tests(tmp_path: Path) -> None:
     roles, policies = tmp_path / "roles.yaml", tmp_path / "policies"
     roles.write_text(indented("roles:"))
     policies.mkdir()
@@ -132,7 +132,7 @@ def first_script(page: str) -> str:
     ]
 
 
-def test_the_guides_are_typed_at_a_broker(tmp_path: Path) -> None:
+def test_security_guide_commands_run_against_a_real_broker(tmp_path: Path) -> None:
     with DevBroker(tmp_path) as broker:
         stranger = Stranger(broker)
         stranger.types(first_script("users.md").replace("passwd orders-app", "passwd orders-app --generate"))
@@ -184,7 +184,7 @@ def command_of(words: list[str]) -> tuple[click.Command, list[str]]:
     return command, words
 
 
-def test_every_line_to_type_is_a_command_with_options_it_has() -> None:
+def test_security_pages_use_only_existing_commands_and_options() -> None:
     seen = lines()
     assert len(seen) > 60
     for page, line in seen:

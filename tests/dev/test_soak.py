@@ -88,7 +88,7 @@ def site(tmp_path):
     return Site(tmp_path)
 
 
-def test_a_failure_is_kept_with_a_command_that_repeats_it_and_stops_nothing(site):
+def test_soak_failure_is_recorded_with_a_repeat_command_and_stops_no_other_job(site):
     jobs = [job("bad", "echo seed {first}; exit 3", seeds=5, rounds=2, weight=9), job("good")]
     code, results = site.run(jobs)
     assert (code, sorted(results)) == (1, [("bad", "failed"), ("bad", "failed"), ("good", "passed")])
@@ -101,7 +101,7 @@ def test_a_failure_is_kept_with_a_command_that_repeats_it_and_stops_nothing(site
     assert len(list(site.report.parent.glob("*.log"))) == 2
 
 
-def test_changed_areas_go_first_and_then_weight_and_waiting_count(site):
+def test_soak_orders_jobs_by_changed_areas_then_by_weight_and_waiting_time(site):
     jobs = [job("log", areas=["log"]), job("groups", areas=["groups"], weight=2), job("heavy", weight=1_000)]
 
     def order():
@@ -119,7 +119,7 @@ def test_changed_areas_go_first_and_then_weight_and_waiting_count(site):
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux lets a process adopt orphans")
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
-def test_an_interruption_loses_one_job_and_leaves_no_process(site, number):
+def test_interrupted_soak_loses_one_job_and_leaves_no_process(site, number):
     jobs = [job("first", weight=9), job("hangs", HANGS, weight=3), job("last")]
     with site.started(jobs) as runner:
         stray = site.stray()
@@ -134,13 +134,13 @@ def test_an_interruption_loses_one_job_and_leaves_no_process(site, number):
     assert len(site.run(jobs)[1]) == 3, "a run that is complete is not resumed"
 
 
-def test_the_budget_cuts_a_job_and_keeps_a_long_one_from_starting(site):
+def test_soak_budget_cuts_a_running_job_and_keeps_a_long_one_from_starting(site):
     jobs = [job("long", seconds=600, weight=9), job("hangs", "sleep 600")]
     assert site.run(jobs, "--minutes=0.06") == (0, [("hangs", "cut")])
     assert site.run(jobs, "--minutes=1", "long") == (1, [])
 
 
-def test_jobs_run_at_once_and_one_waits_for_those_whose_results_it_reads(site):
+def test_soak_jobs_run_in_parallel_and_wait_for_those_whose_results_they_read(site):
     meet = "touch {}; until test -e {}; do sleep 0.01; done"
     jobs = [
         job("sum", "test -e a -a -e b", after=["a", "b"], weight=9),
@@ -154,5 +154,5 @@ def test_jobs_run_at_once_and_one_waits_for_those_whose_results_it_reads(site):
 
 
 @pytest.mark.parametrize("wrong", ["--minutes=0", "--jobs=0", "unknown"])
-def test_wrong_arguments_are_refused(site, wrong):
+def test_soak_runner_refuses_invalid_arguments(site, wrong):
     assert site.run([job("good")], wrong) == (2, [])

@@ -26,17 +26,17 @@ def files_under(jobs, marks):
 
 
 @pytest.mark.parametrize("marks", ["not slow and not nightly", "slow and not nightly"])
-def test_every_test_of_ci_is_in_one_job(jobs, marks):
+def test_every_ci_test_is_in_exactly_one_soak_job(jobs, marks):
     assert files_under(jobs, marks) == Counter(FILES.keys())
 
 
-def test_every_nightly_test_is_in_a_job(jobs, pytestconfig):
+def test_every_nightly_test_is_in_a_soak_job(jobs, pytestconfig):
     """The marks are those of all tests that this run has collected, selected or not."""
     marked = {path.relative_to(ROOT).as_posix() for path in pytestconfig.nightly_files}
     assert marked - set(files_under(jobs, "nightly")) == set(), "add them to NIGHTLY_BY_FIXTURE"
 
 
-def test_every_file_that_takes_seeds_is_a_series():
+def test_every_test_file_that_takes_seeds_is_a_soak_series():
     texts = {path.relative_to(ROOT).as_posix(): path.read_text() for path in ROOT.glob("tests/**/*.py")}
     taking = {name for name, text in texts.items() if "tests.seeds" in text or "import seeds" in text}
     taking -= {"tests/dev/test_soak_jobs.py"}
@@ -45,7 +45,7 @@ def test_every_file_that_takes_seeds_is_a_series():
         assert "\nSEEDS = seeds(" in texts[name] and soak_jobs.seeded_tests(name), name
 
 
-def test_the_table_names_only_what_is_there(jobs):
+def test_soak_job_table_names_only_existing_tests(jobs):
     assert len({job.name for job in jobs}) == len(jobs)
     named = {*soak_jobs.SETTINGS, *soak_jobs.WHOLE, *soak_jobs.NIGHTLY_PARTS, *soak_jobs.NIGHTLY_BY_FIXTURE}
     assert named | {f"tests/{file}" for file, *_ in soak_jobs.LONG} <= FILES.keys()
@@ -60,7 +60,7 @@ def has_files(area):
     return any(path.is_file() and path.suffix != ".pyc" for path in paths)
 
 
-def test_seeds_are_fixed_unless_others_are_named(monkeypatch):
+def test_simulation_seeds_are_fixed_unless_others_are_given(monkeypatch):
     assert seeds(3) == range(3)
     monkeypatch.setenv("RIVVEN_SEEDS", "4263+2")
     assert seeds(3) == range(4263, 4265)
@@ -71,7 +71,7 @@ def test_seeds_are_fixed_unless_others_are_named(monkeypatch):
 
 
 @pytest.mark.slow
-def test_the_parts_of_a_job_have_its_seeds_between_them(monkeypatch):
+def test_parts_of_a_soak_job_together_cover_all_its_seeds(monkeypatch):
     monkeypatch.setenv("RIVVEN_SEEDS", "7000+3")
     command = [
         sys.executable,

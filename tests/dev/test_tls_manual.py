@@ -94,7 +94,7 @@ def serial_in(path: Path) -> str:
     return f"{certificate.serial_number:x}"
 
 
-def test_the_first_authority(operator: Operator) -> None:
+def test_tls_runbook_for_the_first_ca_yields_working_certificates(operator: Operator) -> None:
     judge, _start = scripts(FIRST)[1].strip().splitlines()
     assert "problem" not in operator.types(judge)
     let_alice_in(operator)
@@ -105,7 +105,7 @@ def test_the_first_authority(operator: Operator) -> None:
     assert "orders" in refused
 
 
-def test_every_block_is_typed() -> None:
+def test_every_code_block_of_the_tls_runbooks_is_run_by_a_test() -> None:
     """One that is added must be typed by a test below."""
     counts = {heading: len(scripts(heading)) for heading in (FIRST, SERVER, AUTHORITY, REVOKE, ENDED)}
     assert counts == {FIRST: 4, SERVER: 2, AUTHORITY: 6, REVOKE: 3, ENDED: 4}
@@ -113,7 +113,7 @@ def test_every_block_is_typed() -> None:
     assert len(fences) == sum(counts.values()) + 2
 
 
-def test_rotate_a_server_certificate(operator: Operator) -> None:
+def test_server_certificate_rotation_runbook_works_as_written(operator: Operator) -> None:
     let_alice_in(operator)
     before = Client(operator)
     issue, look = scripts(SERVER)
@@ -133,7 +133,7 @@ def test_rotate_a_server_certificate(operator: Operator) -> None:
     assert served.lower().lstrip("0") == in_file == serial_in(operator.etc / "tls" / "server.crt")
 
 
-def test_rotate_the_authority(operator: Operator) -> None:
+def test_ca_rotation_runbook_works_as_written(operator: Operator) -> None:
     let_alice_in(operator)
     make, trust_both, issue, look, drop, remedy = scripts(AUTHORITY)
     operator.types(make)
@@ -173,7 +173,7 @@ def works(operator: Operator, settings: str) -> bool:
     return "orders" in operator.types(f"rivven --command-config {settings} topic list")
 
 
-def test_revoke_a_certificate(operator: Operator) -> None:
+def test_certificate_revocation_runbook_works_as_written(operator: Operator) -> None:
     let_alice_in(operator)
     alice, admin = Client(operator), Client(operator, "admin")
     assert alice.works() and admin.works()
@@ -205,7 +205,7 @@ def make_an_ended_certificate(operator: Operator) -> None:
     (place / "server.crt").write_bytes(pki.certificate_pem(made))
 
 
-def test_a_certificate_has_ended(operator: Operator) -> None:
+def test_expired_certificate_runbook_restores_service(operator: Operator) -> None:
     let_alice_in(operator)
     operator.stops()
     make_an_ended_certificate(operator)

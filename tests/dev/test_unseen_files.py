@@ -40,7 +40,7 @@ def test_unreadable_partition_is_offline_while_others_are_served(tmp_path: Path)
 
 
 @pytest.mark.parametrize("name", ["partitions", "audit", "processes"])
-def test_unreadable_folder_refuses_the_start_in_one_line(tmp_path: Path, name: str) -> None:
+def test_unreadable_data_folder_fails_the_start_with_a_one_line_error(tmp_path: Path, name: str) -> None:
     broker = ShippedBroker(tmp_path)
     broker.make_first_credential()
     (broker.data / name).mkdir(exist_ok=True)
@@ -52,7 +52,9 @@ def test_unreadable_folder_refuses_the_start_in_one_line(tmp_path: Path, name: s
 
 
 @pytest.mark.parametrize("fault", ["unreadable", "dangling link"])
-def test_empty_data_directory_is_not_begun_beside_an_unseen_key_store(tmp_path: Path, fault: str) -> None:
+def test_broker_does_not_initialise_an_empty_data_directory_if_the_key_store_is_unreadable(
+    tmp_path: Path, fault: str
+) -> None:
     broker = ShippedBroker(tmp_path / "broker", extra=encrypted(tmp_path))
     broker.make_first_credential()
     broker.data.rename(tmp_path / "unmounted-data")

@@ -62,7 +62,7 @@ def printed_line(installed):
 
 @pytest.mark.nightly
 @pytest.mark.cluster
-def test_an_installed_wheel_prints_its_files_and_the_line_for_the_engine(installed, tmp_path):
+def test_installed_wheel_prints_its_sample_files_and_the_raft_engine_install_command(installed, tmp_path):
     assert installed("rivven", "config", "sample").stdout == (ROOT / "config/production.yaml").read_text()
     assert installed("rivven", "config", "unit").stdout == (ROOT / "deploy/rivven.service").read_text()
     engine = shutil.copy(Environment(sys.prefix).engine_wheel(optimised=False), tmp_path)
@@ -76,12 +76,12 @@ def test_an_installed_wheel_prints_its_files_and_the_line_for_the_engine(install
 @pytest.mark.nightly
 @pytest.mark.cluster
 @pytest.mark.timeout(900)
-def test_a_wheel_alone_builds_the_engine_from_the_source_that_it_carries(installed):
+def test_installed_wheel_builds_the_raft_engine_from_its_bundled_source(installed):
     subprocess.run(printed_line(installed), check=True)
     assert installed("python", "-c", "from rivven_raft import Node, TlsSettings").returncode == 0
 
 
-def test_the_engine_comes_from_where_the_broker_came(wheel, tmp_path):
+def test_raft_engine_is_installed_from_the_same_source_as_the_broker(wheel, tmp_path):
     package = tmp_path / "rivven"
     git = {"url": "https://example.com/rivven.git", "vcs_info": {"vcs": "git", "commit_id": "abc"}}
     assert engine_source(package, git) == "git+https://example.com/rivven.git@abc#subdirectory=native"
@@ -98,12 +98,12 @@ def test_type_checkers_take_the_packages_annotations(wheel: zipfile.ZipFile) -> 
     assert {f"{package}/py.typed" for package in PACKAGES} <= set(wheel.namelist())
 
 
-def test_it_brings_the_pages_of_the_console(wheel: zipfile.ZipFile) -> None:
+def test_wheel_contains_the_console_pages(wheel: zipfile.ZipFile) -> None:
     files = {str(path.relative_to(ROOT)) for path in (ROOT / "rivven/http/console/static").rglob("*.*")}
     assert files and files <= set(wheel.namelist())
 
 
-def test_it_brings_the_command_and_nothing_but_the_packages(wheel: zipfile.ZipFile) -> None:
+def test_wheel_contains_the_rivven_command_and_only_the_project_packages(wheel: zipfile.ZipFile) -> None:
     [points] = [name for name in wheel.namelist() if name.endswith("entry_points.txt")]
     assert wheel.read(points).decode().split() == [
         "[console_scripts]",

@@ -39,12 +39,12 @@ def on_windows(code, directory):
 
 
 @pytest.mark.parametrize("program", ["rivven/__main__.py", "tools/environment.py"])
-def test_the_start_names_wsl_in_one_line(tmp_path, program):
+def test_server_start_on_windows_points_to_wsl_in_one_line(tmp_path, program):
     done = on_windows(f"runpy.run_path({str(ROOT / program)!r}, run_name='__main__')", tmp_path)
     assert done.returncode and done.stdout + done.stderr == f"rivven: {NEEDS_WSL}\n"
 
 
-def test_the_plugin_leaves_other_tests_alone(tmp_path):
+def test_pytest_plugin_on_windows_does_not_affect_other_tests(tmp_path):
     (tmp_path / "test_theirs.py").write_text(TESTS)
     done = on_windows("sys.exit(pytest.main(['-s', '-rs', '-p', 'rivven.testing.plugin']))", tmp_path)
     assert "1 passed, 3 skipped" in done.stdout and NEEDS_WSL in done.stdout, done.stdout + done.stderr

@@ -73,7 +73,7 @@ class Files:
         return self.written[-1] in self.copied()
 
 
-def test_a_file_is_copied_across_a_restart_of_worker_and_broker(manual):
+def test_kafka_connect_copies_a_file_across_a_restart_of_worker_and_broker(manual):
     files = Files(manual.directory)
     files.feed()
     worker = start_worker(manual, "File source and sink")
@@ -92,7 +92,7 @@ def test_a_file_is_copied_across_a_restart_of_worker_and_broker(manual):
 
 
 @also_in_a_namespace
-def test_an_exactly_once_source_is_killed(manual):
+def test_kafka_connect_exactly_once_source_writes_no_duplicates_when_killed(manual):
     files = Files(manual.directory)
     files.feed()
     worker = start_worker(manual, "File source and sink", "Exactly once in Connect")

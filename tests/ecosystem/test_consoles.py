@@ -17,7 +17,7 @@ def answers(manual, name):
     return dict(line.split(": ", 1) for line in (manual.directory / f"{name}.txt").read_text().splitlines())
 
 
-def test_the_answers_are_those_of_kafka(manual, kafka):
+def test_kafka_ui_and_akhq_calls_get_the_same_answers_as_from_apache_kafka(manual, kafka):
     manual.follow("console", "kafka-ui and AKHQ")
     Connection(kafka.bootstrap).java_file(manual.directory / "kafka.properties")
     # This Kafka has no authorizer.

@@ -12,7 +12,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("client", ["aiokafka", "confluent"])
-def test_a_service_answers_every_order(manual, client):
+def test_faststream_service_answers_every_order(manual, client):
     manual.replaced["from on_aiokafka"] = f"from on_{client}"
     manual.follow("billing", "FastStream")
     topics = manual.topics

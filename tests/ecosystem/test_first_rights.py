@@ -68,7 +68,9 @@ def works(tool, pipeline, advised):
         ("spark", "visits", "sessions", None, 2),
     ],
 )
-def test_the_advice_is_enough_and_no_wider_than_the_table(manual, name, source, sink, group, rounds_max):
+def test_denial_advice_gets_each_tool_running_with_no_more_than_the_documented_rights(
+    manual, name, source, sink, group, rounds_max
+):
     pipeline = getattr(pipelines, name)(manual)
 
     user = Account(manual.replaced["USER"], manual.replaced["PASSWORD"])

@@ -49,7 +49,7 @@ def configure(directory):
     (directory / "config.yaml").write_text(yaml.safe_dump(settings))
 
 
-def test_a_job_resumes_from_its_checkpoint(manual):
+def test_flink_job_resumes_from_its_checkpoint(manual):
     manual.follow("flink", "Flink")
     clicks = Clicks(manual.topics)
     clicks.feed()
@@ -68,7 +68,7 @@ def test_a_job_resumes_from_its_checkpoint(manual):
 
 
 @pytest.mark.parametrize("naming", ["INCREMENTING", "POOLING"])
-def test_an_exactly_once_sink_is_killed(manual, naming):
+def test_flink_exactly_once_sink_writes_no_duplicates_when_killed(manual, naming):
     manual.follow("flink", "Flink", "Exactly once in Flink")
     if naming == "POOLING":
         manual.rivven(

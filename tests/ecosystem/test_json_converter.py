@@ -49,7 +49,7 @@ def converted(texts):
     return done.stdout.splitlines()
 
 
-def test_the_converter_reads_masked_keys_and_values(tmp_path):
+def test_connect_json_converter_reads_masked_keys_and_values(tmp_path):
     row = struct(**{name: schema for name, (schema, _) in COLUMNS.items()}) | {"optional": True}
     values = {name: value for name, (_, value) in COLUMNS.items()}
     change = struct(before=row, after=row, op=of("string")) | {"name": "shop.public.staff.Envelope"}

@@ -47,7 +47,7 @@ class Direction:
         return offset and (offset, side.end_offsets(self.topic), retention(side, self.topic))
 
 
-def test_records_settings_and_offsets_move_in_and_out(manual, kafka):
+def test_mirror_maker_copies_records_settings_and_offsets_in_both_directions(manual, kafka):
     manual.replaced["kafka.example.com:9092"] = kafka.bootstrap
     manual.follow("mirror", "MirrorMaker 2")
     here, there = manual.topics, Topics(Connection(kafka.bootstrap))

@@ -85,7 +85,7 @@ def stored(topics, topic):
     )
 
 
-def test_a_java_group_and_a_transactional_producer_move_without_a_gap_or_a_double(
+def test_java_group_and_transactional_producer_migrate_from_kafka_without_gap_or_duplicate(
     manual, source, monkeypatch
 ):
     monkeypatch.chdir(manual.directory)
@@ -126,7 +126,7 @@ def test_a_java_group_and_a_transactional_producer_move_without_a_gap_or_a_doubl
     assert any(value.startswith("kafka") for value in after.said("read"))
 
 
-def test_the_acls_and_quotas_of_kafka_are_applied_here(manual, source, monkeypatch):
+def test_acls_and_quotas_exported_from_apache_kafka_can_be_applied(manual, source, monkeypatch):
     monkeypatch.chdir(manual.directory)
     shutil.copy(source.connection.ca, "kafka-ca.pem")
     words = [
@@ -181,7 +181,7 @@ def stop_of(site):
     return found["partitions"][0]["problem"]
 
 
-def test_what_kafka_has_compacted_arrives_with_its_gaps_also_after_a_restart(manual, source):
+def test_bridge_copies_a_compacted_kafka_topic_with_its_gaps_even_after_a_restart(manual, source):
     settings = {"cleanup.policy": "compact", "segment.ms": "100", "min.cleanable.dirty.ratio": "0"}
     source.create_topic("prices", 1, settings)
 
@@ -202,7 +202,7 @@ def test_what_kafka_has_compacted_arrives_with_its_gaps_also_after_a_restart(man
     assert len(here) < here[-1][1]
 
 
-def test_a_mirror_begins_where_kafka_does_and_stops_for_records_that_were_deleted_unseen(manual, source):
+def test_mirror_starts_at_kafkas_log_start_and_stops_when_uncopied_records_were_deleted(manual, source):
     def delete_before(offset):
         [deleting] = source.admin.delete_records([TopicPartition("clicks", 0, offset)]).values()
         deleting.result()

@@ -11,7 +11,7 @@ from tests.ecosystem.installing import program
 pytestmark = pytest.mark.nightly
 
 
-def test_lines_that_are_logged_during_an_outage_arrive_too(manual):
+def test_rsyslog_delivers_lines_logged_during_a_broker_outage(manual):
     rsyslogd = program("rsyslogd", "rsyslog")
     if not any(Path("/usr/lib").glob("*/rsyslog/omkafka.so")):
         pytest.skip("omkafka is not installed (Debian package rsyslog-kafka)")

@@ -37,7 +37,7 @@ def answers(client):
         return client.get("/subjects").is_success
 
 
-def test_schemas_outlive_the_registry_and_need_a_login(manual):
+def test_apicurio_schemas_survive_a_registry_restart_and_need_a_login(manual):
     address = f"127.0.0.1:{free_port()}"
     manual.replaced |= {
         "listen 8443": f"listen {address}",

@@ -113,7 +113,7 @@ def refusals(site, topic, value):
     return [error.code() for error in site.produce(topic, [value])]
 
 
-def test_the_demo(rivven):
+def test_demo_needs_force_on_a_production_broker_and_masks_cards_for_the_analyst(rivven):
     assert "is not a development broker" in rivven("demo", Exit.REFUSED)
     rivven("demo --force")
     read = "consume demo-orders --from-beginning -n 1 --command-config rivven-demo"
@@ -121,7 +121,7 @@ def test_the_demo(rivven):
     assert "****-****-****-1234" in rivven(f"{read}/analyst.properties")
 
 
-def test_the_fixture_of_pytest(rivven_broker_module):
+def test_pytest_fixture_broker_stores_records_and_refuses_an_unknown_client_name(rivven_broker_module):
     rivven_broker = rivven_broker_module  # The usual fixture would keep its process until the last file.
     with sync.Producer(**rivven_broker.settings_for("rivven")) as producer:
         producer.send("orders", b"two teas")
@@ -130,7 +130,9 @@ def test_the_fixture_of_pytest(rivven_broker_module):
         rivven_broker.settings_for("unknown")
 
 
-def test_the_new_consumer_protocol_and_share_groups(broker, kafka, guest, rivven):
+def test_new_consumer_protocol_and_share_groups_deliver_records_with_all_features_on(
+    broker, kafka, guest, rivven
+):
     kafka.create("news")
     assert not kafka.produce("news", ["tea"])
     with clients.subscribed(broker.connection(), "readers", "news", "consumer") as consumer:
@@ -144,7 +146,7 @@ def test_the_new_consumer_protocol_and_share_groups(broker, kafka, guest, rivven
         assert broker.until(lambda: [message.value() for message in consumer.poll(0.1)]) == [b"tea"]
 
 
-def test_tenants(broker, rivven):
+def test_tenants_are_isolated_and_erasable_with_all_features_on(broker, rivven):
     acme, zeta = (make_tenant(broker, name).account() for name in ("acme", "zeta"))
     for account in acme, zeta:
         Site(broker, account).create("orders")
@@ -168,7 +170,7 @@ def test_tenants(broker, rivven):
     rivven("tenant describe acme", Exit.NOT_FOUND)
 
 
-def test_a_tenants_identity_provider(broker, issuer, rivven):
+def test_tenant_identity_provider_login_works_with_all_features_on(broker, issuer, rivven):
     tenant = make_tenant(broker, "nova", idp_issuers=[exchanging.issuer_body(issuer)])
     rivven("topic create orders", account=tenant.account())
     rivven("rbac create role:shipping stream.publish stream:nova/prod/orders", account=tenant.account())
@@ -184,7 +186,7 @@ def test_a_tenants_identity_provider(broker, issuer, rivven):
 
 
 @pytest.mark.parametrize("ending", samples.TEXTS)
-def test_schemas_and_queries(rivven, ending):
+def test_schema_encoded_records_are_decoded_and_queried_with_all_features_on(rivven, ending):
     topic = f"typed-{ending}"
     write(f"order.{ending}", samples.TEXTS[ending])
     write(
@@ -201,7 +203,7 @@ def test_schemas_and_queries(rivven, ending):
     ]
 
 
-def test_confluents_serializer_and_validation(broker, kafka, rivven):
+def test_validate_rule_accepts_confluent_avro_and_refuses_truncated_records(broker, kafka, rivven):
     kafka.create("purchases")
     write("rules.yaml", {"rules": [{"name": "valid", "topics": ["purchases"], "type": "Validate"}]})
     with confluent_client(broker) as registry:
@@ -214,7 +216,7 @@ def test_confluents_serializer_and_validation(broker, kafka, rivven):
     assert refusals(kafka, "purchases", value[:-2]) == [KafkaError.INVALID_RECORD]
 
 
-def test_masks_hold_for_consumers_and_queries(broker, kafka, guest, rivven):
+def test_masks_apply_to_consumers_and_queries_with_all_features_on(broker, kafka, guest, rivven):
     kafka.create("public-cards")
     assert not kafka.produce("public-cards", [ORDER])
     write("rules.yaml", {"rules": [mask("public-cards")]})
@@ -227,7 +229,7 @@ def test_masks_hold_for_consumers_and_queries(broker, kafka, guest, rivven):
     assert values(Site(broker, guest), "public-cards") == [ORDER]
 
 
-def test_personal_data_is_found_and_kept_out(kafka, rivven):
+def test_pii_is_detected_and_rejected_with_all_features_on(kafka, rivven):
     kafka.create("support")
     card = '{"note":"4111 1111 1111 1111"}'
     assert not kafka.produce("support", [card])
@@ -242,7 +244,7 @@ def test_personal_data_is_found_and_kept_out(kafka, rivven):
     assert refusals(kafka, "support", card) == [KafkaError.INVALID_RECORD]
 
 
-def test_the_work_queue_and_its_dead_letters(broker, kafka, guest, rivven):
+def test_failed_job_is_dead_lettered_and_redriven_with_all_features_on(broker, kafka, guest, rivven):
     kafka.create("jobs")
     kafka.create("dlq.jobs", errors_deadletterqueue_group_enable="true")
     letters = "--set errors.deadletterqueue"
@@ -274,7 +276,7 @@ def test_the_work_queue_and_its_dead_letters(broker, kafka, guest, rivven):
     assert values(kafka, "jobs", 3) == ["bad", "good", "bad"]
 
 
-def test_caches(broker, guest, rivven):
+def test_cache_serves_its_owner_and_denies_a_stranger_with_all_features_on(broker, guest, rivven):
     rivven("cache create logins --ttl 1h")
     with web(broker) as http, web(broker, guest) as stranger:
         assert http.put("/v1/caches/logins/ann", content=b"dark").status_code == 204
@@ -284,7 +286,7 @@ def test_caches(broker, guest, rivven):
         assert http.get("/v1/caches/logins/ann").status_code == 404
 
 
-def test_a_transform(broker, kafka, rivven, tmp_path):
+def test_trusted_transform_filters_records_with_all_features_on(broker, kafka, rivven, tmp_path):
     (tmp_path / "clean.wasm").write_bytes(guests.drop(b"spam"))
     rivven("wasm keygen vendor")
     rivven("wasm sign clean.wasm --key vendor.key --name clean --version 1")
@@ -300,7 +302,7 @@ def test_a_transform(broker, kafka, rivven, tmp_path):
     rivven("transform delete clean --yes")
 
 
-def test_the_postgres_source(broker, rivven, tmp_path):
+def test_postgres_source_delivers_snapshot_and_changes_with_all_features_on(broker, rivven, tmp_path):
     with Postgres() as postgres:
         shop = Shop(postgres, broker)
         shop.sql("insert into orders values (1, 'old')")
@@ -323,7 +325,7 @@ def test_the_postgres_source(broker, rivven, tmp_path):
     assert brief(records) == [("r", {"id": 1, "note": "old"}), ("c", {"id": 2, "note": "new"})]
 
 
-def test_a_bridge(kafka, rivven, tmp_path):
+def test_bridge_mirrors_a_topic_and_is_promoted_with_all_features_on(kafka, rivven, tmp_path):
     other = ShippedBroker(tmp_path / "source", settings=SETTINGS, extra=QUICK_LOGINS)
     other.init()  # Otherwise its administrator would not have the quick login.
     with other.unharmed():
@@ -342,7 +344,7 @@ def test_a_bridge(kafka, rivven, tmp_path):
         rivven("bridge delete west --yes")
 
 
-def test_undo(kafka, rivven):
+def test_deleted_topic_is_restorable_until_purged_with_all_features_on(kafka, rivven):
     kafka.create("sales")
     assert not kafka.produce("sales", ["tea"])
     kafka.admin_call("delete_topics", ["sales"])
@@ -354,7 +356,7 @@ def test_undo(kafka, rivven):
     rivven("topic restore sales", Exit.NOT_FOUND)
 
 
-def test_apply_and_export(rivven):
+def test_apply_export_and_guarded_prune_work_with_all_features_on(rivven):
     write(
         "shop.yaml",
         {
@@ -377,7 +379,7 @@ def test_apply_and_export(rivven):
     assert "--allow-delete topics" in rivven("apply -f shop.yaml --name shop --prune", Exit.REFUSED)
 
 
-def test_erasure(broker, kafka, rivven):
+def test_erasure_order_needs_its_right_and_can_be_cancelled_with_all_features_on(broker, kafka, rivven):
     rivven("topic create members --set erasure.enable=true --set cleanup.policy=compact")
     rivven("produce members tea --key ann")
     assert "topic:members:erase" in rivven("erase members --key ann --yes", Exit.DENIED)
@@ -388,14 +390,14 @@ def test_erasure(broker, kafka, rivven):
     assert values(kafka, "members") == ["tea"]
 
 
-def test_the_console(broker, kafka, guest):
+def test_console_search_finds_records_and_denies_a_guest_with_all_features_on(broker, kafka, guest):
     kafka.create("shown")
     assert not kafka.produce("shown", ["tea"])
     assert Visitor(web_of(broker)).found("shown") == [(0, 0)]
     assert Visitor(web_of(broker).as_user(guest)).ask("POST", "/topics/shown/search").status == 403
 
 
-def test_encrypted_records_return_from_the_bucket(broker, rivven, tmp_path):
+def test_encrypted_records_are_read_back_from_the_bucket_with_all_features_on(broker, rivven, tmp_path):
     connection, rows = broker.connection(), {0: list(enumerate(backups.ORDERS))}
     Site(broker).create("readings", **tiered.TIERED)
     tiered.produce(connection, "readings", backups.ORDERS)

@@ -88,7 +88,7 @@ def mask(broker, name, when="read"):
         admin.add_data_rules([rule])
 
 
-def test_a_mask_that_comes_while_a_job_waits_covers_it(broker, client):
+def test_mask_added_while_a_delayed_job_waits_applies_to_it(broker, client):
     due_ms = set_aside(client, name := make_queue(client))
     mask(broker, name)
     with reader_of(broker, client, name)[1] as reader:
@@ -96,7 +96,7 @@ def test_a_mask_that_comes_while_a_job_waits_covers_it(broker, client):
 
 
 @pytest.mark.parametrize("when", ["read", "write"])
-def test_under_a_mask_a_header_without_a_time_starts_no_job_and_shows_nothing(broker, client, when):
+def test_invalid_delay_header_under_a_mask_starts_no_job_and_reveals_nothing(broker, client, when):
     mask(broker, name := make_queue(client), when)
     put(client, name, (ORDER, CARD), (QUICK, None))
     with reader_of(broker, client, name)[1] as reader:
@@ -106,7 +106,7 @@ def test_under_a_mask_a_header_without_a_time_starts_no_job_and_shows_nothing(br
     assert letter["error"] == "InvalidDelay" and CARD.decode() not in str(letter) + broker.logged()
 
 
-def test_a_denial_that_comes_while_a_job_waits_holds(broker, client):
+def test_access_denied_while_a_delayed_job_waits_prevents_its_delivery(broker, client):
     due_ms = set_aside(client, name := make_queue(client))
     account, reader = reader_of(broker, client, name)
     with reader:
@@ -118,7 +118,7 @@ def test_a_denial_that_comes_while_a_job_waits_holds(broker, client):
     assert take_due(Sharer(client, name), due_ms) == ORDER
 
 
-def test_a_trim_erases_a_waiting_job_and_a_letter_says_so(client):
+def test_trim_removes_a_waiting_job_and_a_dead_letter_reports_it(client):
     set_aside(client, name := make_queue(client))
     assert tiered.delete_records(client, name, 2).error_code == 0
     member = Sharer(client, name)
@@ -128,7 +128,7 @@ def test_a_trim_erases_a_waiting_job_and_a_letter_says_so(client):
 
 
 @pytest.mark.parametrize("renamed", [False, True])
-def test_jobs_wait_through_a_deletion_that_is_undone(broker, client, renamed):
+def test_delayed_jobs_survive_a_topic_deletion_that_is_undone(broker, client, renamed):
     due_ms = set_aside(client, name := make_queue(client))
     with admin_of(broker) as admin:
         admin.delete_topic(name)
@@ -174,7 +174,7 @@ def test_a_tenants_waiting_jobs_fill_only_its_share_of_memory(tmp_path):
 
 
 @pytest.mark.nightly
-def test_a_leap_of_a_single_clock_starts_no_job(tmp_path):
+def test_clock_jump_on_one_node_starts_no_delayed_job(tmp_path):
     clock = WallClock(broker := ShippedBroker(tmp_path, settings=SETTINGS))
     with broker, Client(broker.connection()) as client:
         due_ms = set_aside(client, name := make_queue(client), seconds=6)
@@ -184,7 +184,7 @@ def test_a_leap_of_a_single_clock_starts_no_job(tmp_path):
 
 
 @pytest.mark.nightly
-def test_a_due_job_comes_from_the_bucket_and_waiting_jobs_from_a_backup(tmp_path, seaweed):
+def test_due_job_is_read_from_the_bucket_and_waiting_jobs_are_restored_from_a_backup(tmp_path, seaweed):
     remote = seaweed.settings(backup=True, backup_interval=0.5)
     with ShippedBroker(tmp_path, settings=SETTINGS, extra=backups.backed_up(remote)) as node:
         with Client(node.connection()) as client:

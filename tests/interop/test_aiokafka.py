@@ -34,7 +34,7 @@ async def settled(members: list[AIOKafkaConsumer]) -> None:
 
 
 @pytest.mark.parametrize("codec", CODECS)
-async def test_produce_consume(
+async def test_aiokafka_consumes_the_records_it_produced(
     user: Connection, broker: ShippedBroker, reference: Reference, topic: str, codec: str
 ) -> None:
     sent = samples(corner_cases=True)
@@ -46,7 +46,9 @@ async def test_produce_consume(
 
 
 @pytest.mark.nightly
-async def test_group_members_join_and_leave(user: Connection, make_topic: Callable[..., str]) -> None:
+async def test_aiokafka_group_rebalances_when_members_join_and_leave(
+    user: Connection, make_topic: Callable[..., str]
+) -> None:
     topic = make_topic(PARTITIONS)
     members: list[AIOKafkaConsumer] = []
     for size in SIZES:
@@ -61,7 +63,7 @@ async def test_group_members_join_and_leave(user: Connection, make_topic: Callab
         await member.stop()
 
 
-async def test_commit_is_resumed(user: Connection, topic: str) -> None:
+async def test_aiokafka_resumes_from_its_committed_offset(user: Connection, topic: str) -> None:
     await produce(user, topic, samples(6))
     partition = TopicPartition(topic, 0)
     async with subscriber(user, topic, topic, enable_auto_commit=False) as consumer:
@@ -72,7 +74,7 @@ async def test_commit_is_resumed(user: Connection, topic: str) -> None:
         assert await consume(consumer, 4) == samples(6)[2:]
 
 
-async def test_offsets_by_time(user: Connection, topic: str) -> None:
+async def test_aiokafka_finds_offsets_by_timestamp(user: Connection, topic: str) -> None:
     rows = samples(10)
     await produce(user, topic, rows)
     partition = TopicPartition(topic, 0)
@@ -84,7 +86,9 @@ async def test_offsets_by_time(user: Connection, topic: str) -> None:
 
 
 @pytest.mark.nightly
-async def test_idempotent_produce_across_restart(own_broker: ShippedBroker) -> None:
+async def test_aiokafka_idempotent_producer_writes_each_record_once_across_a_broker_restart(
+    own_broker: ShippedBroker,
+) -> None:
     reference = Reference(own_broker.connection())
     topic = reference.create_topic("steady")
     count, restarted_at = 1000, 300
@@ -103,7 +107,9 @@ async def test_idempotent_produce_across_restart(own_broker: ShippedBroker) -> N
     assert [row.value for row in reference.read(topic)] == [str(index).encode() for index in range(count)]
 
 
-async def test_admin(broker: ShippedBroker, user: Connection, name: str) -> None:
+async def test_aiokafka_admin_client_manages_topics_and_describes_groups_and_cluster(
+    broker: ShippedBroker, user: Connection, name: str
+) -> None:
     admin = AIOKafkaAdminClient(**broker.connection().aiokafka())
     await admin.start()
     try:
@@ -134,20 +140,22 @@ async def test_admin(broker: ShippedBroker, user: Connection, name: str) -> None
         await admin.close()
 
 
-async def test_wrong_password_is_refused(wrong_password: Connection) -> None:
+async def test_aiokafka_with_a_wrong_password_is_refused(wrong_password: Connection) -> None:
     producer = AIOKafkaProducer(**wrong_password.aiokafka())
     with pytest.raises(KafkaError):
         await producer.start()
     await producer.stop()
 
 
-async def test_wrong_ca_is_refused(wrong_ca: Connection) -> None:
+async def test_aiokafka_with_a_wrong_ca_fails_to_connect(wrong_ca: Connection) -> None:
     producer = AIOKafkaProducer(**wrong_ca.aiokafka())
     with pytest.raises(KafkaError):
         await producer.start()
     await producer.stop()
 
 
-async def test_denied_topic(user: Connection, secret_topic: str) -> None:
+async def test_aiokafka_produce_to_a_denied_topic_raises_an_authorization_error(
+    user: Connection, secret_topic: str
+) -> None:
     with pytest.raises(TopicAuthorizationFailedError):
         await produce(user, secret_topic, samples(1))

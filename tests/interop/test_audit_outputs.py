@@ -110,7 +110,9 @@ def wait_for_port(port: int, transport: str) -> None:
     ("daemon", "transport"), [(t, t) for t in ("udp", "tcp", "tls")], indirect=["daemon"]
 )
 @pytest.mark.nightly_variants
-def test_a_real_syslog_daemon_gets_every_line(daemon: Rsyslog, transport: str, tmp_path: Path) -> None:
+def test_real_syslog_daemon_receives_every_audit_line(
+    daemon: Rsyslog, transport: str, tmp_path: Path
+) -> None:
     syslog: dict[str, object] = {
         "type": "syslog",
         "address": f"localhost:{daemon.port}",
@@ -150,7 +152,7 @@ def consumed(connection: Connection, topic: str, count: int) -> list[bytes]:
     return found
 
 
-def test_the_topic_is_read_with_an_ordinary_grant_and_written_by_nobody(tmp_path: Path) -> None:
+def test_audit_topic_is_readable_with_an_ordinary_grant_and_writable_by_nobody(tmp_path: Path) -> None:
     output = [{"type": "file"}, {"type": "topic", "required": True}]
     with ShippedBroker(tmp_path / "own", extra={"audit": {"output": output}}) as broker:
         with Client(broker.connection()) as admin:
@@ -173,7 +175,7 @@ def test_the_topic_is_read_with_an_ordinary_grant_and_written_by_nobody(tmp_path
         assert numbers == list(range(len(numbers))), "no line is missing and none is there twice"
 
 
-def test_another_cluster_gets_every_line(tmp_path: Path) -> None:
+def test_audit_output_to_another_cluster_delivers_every_line(tmp_path: Path) -> None:
     with ShippedBroker(tmp_path / "archive") as archive:
         with Client(archive.connection()) as admin:
             admin.create_topic("security-audit")
@@ -199,7 +201,7 @@ def test_another_cluster_gets_every_line(tmp_path: Path) -> None:
         assert consumed(archive.connection(), "security-audit", len(written)) == written
 
 
-def test_clients_cannot_take_the_name_of_the_topic(broker: ShippedBroker) -> None:
+def test_clients_cannot_create_a_topic_with_the_audit_topics_name(broker: ShippedBroker) -> None:
     with Client(broker.connection()) as admin:
         assert admin.try_create_topic("__rivven_audit").error_code == 17
         assert [e["result"] for e in events(broker) if e["resource"] == "topic:__rivven_audit"][
@@ -208,7 +210,7 @@ def test_clients_cannot_take_the_name_of_the_topic(broker: ShippedBroker) -> Non
 
 
 @pytest.mark.nightly
-def test_librdkafka_sees_why_a_change_was_refused(tmp_path: Path) -> None:
+def test_librdkafka_gets_a_policy_violation_when_a_required_audit_output_is_down(tmp_path: Path) -> None:
     from confluent_kafka.admin import AdminClient, NewTopic
 
     stream = {"type": "stream", "bootstrap_servers": "127.0.0.1:1", "topic": "t", "required": True}

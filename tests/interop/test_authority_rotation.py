@@ -115,7 +115,7 @@ def nobody_failed(loads: dict[str, Load]) -> dict[str, int]:
     return {name: load.acknowledged for name, load in loads.items()}
 
 
-def test_nobody_is_cut_off_who_was_in_time(company: Company, tmp_path: Path) -> None:
+def test_ca_rotation_disconnects_no_client_that_switched_in_time(company: Company, tmp_path: Path) -> None:
     reference = Reference(company.broker.connection("sasl_ssl").with_ca(company.both))
     for name in (*STEADY, "java"):
         reference.allow_prefix(NAME, reference.create_topic(name))

@@ -67,7 +67,7 @@ def in_jars(command):
 
 
 @pytest.mark.parametrize(("noun", "ours"), [("topic", KNOWN), ("group", GROUP_SETTINGS)])
-def test_each_setting_in_the_jars_is_taken_or_refused_by_name(in_jars, noun, ours):
+def test_each_setting_in_the_kafka_jars_is_accepted_or_refused_by_name(in_jars, noun, ours):
     assert {name for name, _, _, internal, _ in in_jars[noun] if internal == "true"} == REFUSED[noun].keys()
     for name, kind, default, internal, _ in in_jars[noun]:
         assert f"| `{name}` |" in MANUAL.read_text()
@@ -78,7 +78,7 @@ def test_each_setting_in_the_jars_is_taken_or_refused_by_name(in_jars, noun, our
             assert (setting.default != kafkas) == (name in OWN_DEFAULTS), name
 
 
-def test_broker_settings_are_dynamic_where_the_jars_say_so(in_jars):
+def test_broker_settings_are_dynamic_where_apache_kafka_makes_them_dynamic(in_jars):
     kafkas = {name: dynamic == "true" for name, *_, dynamic in in_jars["broker"] if name in BROKER_SETTINGS}
     assert kafkas["producer.id.expiration.ms"]
     assert {name: BROKER_SETTINGS[name].mutable for name in kafkas} == kafkas
@@ -104,7 +104,7 @@ def of_rivven(command, tmp_path_factory):
 
 
 @pytest.mark.parametrize("case", [*WAYS, "created", "large", "tombstone"])
-def test_javas_share_consumer_gets_the_same_dead_letters(of_kafka, of_rivven, case):
+def test_java_share_consumer_gets_the_same_dead_letters_as_from_apache_kafka(of_kafka, of_rivven, case):
     assert [f"__dlq.errors.topic={case}"] in of_kafka[case]
     # Both leave out a copy that is too large, but only this broker says so.
     extra = [["rivven.dlq.omitted=refused"]] if case == "large" else []
@@ -112,5 +112,5 @@ def test_javas_share_consumer_gets_the_same_dead_letters(of_kafka, of_rivven, ca
 
 
 @pytest.mark.parametrize("subject", ["renewal", "settings", "refusals", "version"])
-def test_java_gets_the_same_answers(of_kafka, of_rivven, subject):
+def test_java_client_gets_the_same_refusals_as_from_apache_kafka(of_kafka, of_rivven, subject):
     assert of_rivven[subject] == of_kafka[subject] != []

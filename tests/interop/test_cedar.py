@@ -140,7 +140,7 @@ def denied(error: KafkaError | None) -> bool:
     return error is not None and error.code() == KafkaError.TOPIC_AUTHORIZATION_FAILED
 
 
-def test_one_permit_is_enough_for_an_idempotent_producer_and_for_nothing_else(world: World) -> None:
+def test_one_cedar_permit_allows_an_idempotent_producer_and_nothing_else(world: World) -> None:
     assert world.produce("mine") is None
     error = world.produce("theirs")
     assert error is not None
@@ -161,7 +161,7 @@ def test_one_permit_is_enough_for_an_idempotent_producer_and_for_nothing_else(wo
         consumer.close()
 
 
-def test_a_forbid_is_live_within_a_second_and_so_is_its_end(world: World) -> None:
+def test_adding_or_removing_a_cedar_forbid_takes_effect_within_a_second(world: World) -> None:
     producer = Producer(world.settings(message_timeout_ms=5000))
     reports: list[tuple[float, KafkaError | None]] = []
 
@@ -196,7 +196,7 @@ NESTED = f'@id("n")\npermit(principal, action, resource)\nwhen {{ {"(" * 1000}tr
 
 
 @pytest.mark.nightly
-def test_five_thousand_alternatives_are_a_policy_like_another(world: World) -> None:
+def test_cedar_policy_with_five_thousand_alternatives_is_evaluated_normally(world: World) -> None:
     names = " || ".join(f'resource == Topic::"{name}"' for name in (*range(5000), "theirs"))
     since = world.broker.metric("rivven_policy_last_success_timestamp_seconds")
     world.write(f'@id("all") permit(principal, action == Action::"Write", resource) when {{ {names} }};')
@@ -210,7 +210,9 @@ def test_five_thousand_alternatives_are_a_policy_like_another(world: World) -> N
     ["permit(", ONE_PERMIT + ONE_PERMIT, '@id("x") forbid(principal, action, resource);', NESTED],
 )
 @pytest.mark.nightly_variants
-def test_broken_policies_leave_those_from_before_and_show_it(world: World, broken: str) -> None:
+def test_broken_cedar_policies_are_reported_and_the_previous_ones_stay_in_force(
+    world: World, broken: str
+) -> None:
     since = world.broker.metric("rivven_policy_last_success_timestamp_seconds")
     assert since > 0
     failures = world.broker.metric("rivven_policy_reload_failures_total")
@@ -232,7 +234,7 @@ TWO_FORBIDS = """\
 """
 
 
-def test_explain_names_every_forbid_and_the_audit_log_gives_the_same_reason(world: World) -> None:
+def test_explain_names_every_cedar_forbid_and_the_audit_log_gives_the_same_reason(world: World) -> None:
     begun = timestamp(time.time_ns() // 1_000_000)
     world.write(ONE_PERMIT + TWO_FORBIDS)
     world.until("rivven_policies", 4)
@@ -287,7 +289,7 @@ def test_explain_names_every_forbid_and_the_audit_log_gives_the_same_reason(worl
     assert shown["not_listed"] == []
 
 
-def test_policies_in_force_are_listed_for_those_who_may_describe_the_cluster(world: World) -> None:
+def test_active_cedar_policies_are_listed_for_users_who_may_describe_the_cluster(world: World) -> None:
     def listed(account: Account) -> subprocess.CompletedProcess[str]:
         return world.cli("policy", "list", "-o", "json", account=account)
 
@@ -300,7 +302,7 @@ def test_policies_in_force_are_listed_for_those_who_may_describe_the_cluster(wor
     assert listed(WRITER).returncode == 12
 
 
-def test_a_forbid_that_fails_denies(world: World) -> None:
+def test_cedar_forbid_that_fails_to_evaluate_denies_access(world: World) -> None:
     """Cedar itself would skip it, and the permit would stand."""
     overflow = "context.weekday + 9223372036854775807 < 0"
     world.write(ONE_PERMIT + f'@id("sum") forbid(principal, action, resource) when {{ {overflow} }};')
@@ -320,7 +322,7 @@ def test_a_forbid_that_fails_denies(world: World) -> None:
     ],
 )
 @pytest.mark.nightly_variants
-def test_a_start_with_broken_policies_is_refused(
+def test_broker_refuses_to_start_with_broken_cedar_policies(
     tmp_path: Path, policies: dict[str, str], reason: str
 ) -> None:
     world = World(tmp_path)

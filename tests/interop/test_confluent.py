@@ -32,7 +32,7 @@ def settled(members: list[Consumer]) -> list[list[int]]:
 
 
 @pytest.mark.parametrize("codec", CODECS)
-def test_produce_consume(
+def test_confluent_kafka_consumes_the_records_it_produced(
     user: Connection, broker: ShippedBroker, reference: Reference, topic: str, codec: str
 ) -> None:
     sent = samples(corner_cases=True)
@@ -45,13 +45,15 @@ def test_produce_consume(
 
 
 @pytest.mark.parametrize("mechanism", ["SCRAM-SHA-256", "SCRAM-SHA-512"])
-def test_both_mechanisms(user: Connection, topic: str, mechanism: str) -> None:
+def test_confluent_kafka_logs_in_with_both_sasl_mechanisms(
+    user: Connection, topic: str, mechanism: str
+) -> None:
     assert produce(user, topic, samples(1), sasl_mechanism=mechanism) == [0]
 
 
 @pytest.mark.parametrize("assignor", ["range", "roundrobin", "cooperative-sticky"])
 @pytest.mark.nightly_variants
-def test_group_members_join_and_leave(
+def test_confluent_kafka_group_rebalances_when_members_join_and_leave(
     user: Connection, make_topic: Callable[..., str], assignor: str
 ) -> None:
     topic = make_topic(PARTITIONS)
@@ -66,7 +68,9 @@ def test_group_members_join_and_leave(
         member.close()
 
 
-def test_static_member_returns_to_its_partitions(user: Connection, make_topic: Callable[..., str]) -> None:
+def test_static_group_member_gets_its_partitions_back_after_a_restart(
+    user: Connection, make_topic: Callable[..., str]
+) -> None:
     topic = make_topic(PARTITIONS)
     names = ["first", "second"]
     members = [subscriber(user, topic, topic, group_instance_id=name) for name in names]
@@ -78,7 +82,9 @@ def test_static_member_returns_to_its_partitions(user: Connection, make_topic: C
         member.close()
 
 
-def test_commit_survives_with_metadata_and_is_resumed(user: Connection, topic: str) -> None:
+def test_confluent_kafka_commit_keeps_its_metadata_and_consumer_resumes_there(
+    user: Connection, topic: str
+) -> None:
     produce(user, topic, samples(10))
     consumer = subscriber(user, topic, topic, enable_auto_commit=False)
     first = consume(consumer, 4)
@@ -94,7 +100,7 @@ def test_commit_survives_with_metadata_and_is_resumed(user: Connection, topic: s
     consumer.close()
 
 
-def test_offsets_by_time(user: Connection, topic: str) -> None:
+def test_confluent_kafka_finds_offsets_by_timestamp(user: Connection, topic: str) -> None:
     rows = samples(20)
     produce(user, topic, rows, linger_ms=100)  # one batch: the answer is inside it
     consumer = Consumer(user.librdkafka(group_id=topic))
@@ -105,7 +111,9 @@ def test_offsets_by_time(user: Connection, topic: str) -> None:
     assert none.offset == -1  # OFFSET_END: no record is that late
 
 
-def test_read_committed_reads_everything(user: Connection, topic: str) -> None:
+def test_confluent_kafka_read_committed_reads_all_non_transactional_records(
+    user: Connection, topic: str
+) -> None:
     produce(user, topic, samples(5))
     consumer = subscriber(user, topic, topic, isolation_level="read_committed")
     assert consume(consumer, 5) == samples(5)
@@ -113,7 +121,9 @@ def test_read_committed_reads_everything(user: Connection, topic: str) -> None:
 
 
 @pytest.mark.slow
-def test_idempotent_produce_across_restart(own_broker: ShippedBroker) -> None:
+def test_confluent_kafka_idempotent_producer_writes_each_record_once_across_a_restart(
+    own_broker: ShippedBroker,
+) -> None:
     reference = Reference(own_broker.connection())
     topic = reference.create_topic("steady")
     count, restarted_at = 2000, 600
@@ -144,7 +154,7 @@ def test_idempotent_produce_across_restart(own_broker: ShippedBroker) -> None:
     assert [row.value for row in reference.read(topic)] == [str(index).encode() for index in range(count)]
 
 
-def test_wrong_password_is_refused(wrong_password: Connection) -> None:
+def test_confluent_kafka_with_a_wrong_password_is_refused(wrong_password: Connection) -> None:
     seen: list[KafkaError] = []
     producer = Producer(wrong_password.librdkafka() | {"error_cb": seen.append})
     deadline = time.monotonic() + 15
@@ -155,7 +165,7 @@ def test_wrong_password_is_refused(wrong_password: Connection) -> None:
     assert "alice" not in texts  # the answer is the same for users who exist and users who do not
 
 
-def test_wrong_ca_is_refused(wrong_ca: Connection) -> None:
+def test_confluent_kafka_with_a_wrong_ca_fails_to_connect(wrong_ca: Connection) -> None:
     seen: list[KafkaError] = []
     producer = Producer(wrong_ca.librdkafka() | {"error_cb": seen.append})
     deadline = time.monotonic() + 15
@@ -164,13 +174,15 @@ def test_wrong_ca_is_refused(wrong_ca: Connection) -> None:
     assert any(row.code() == KafkaError._SSL for row in seen), seen
 
 
-def test_denied_topic(user: Connection, secret_topic: str) -> None:
+def test_confluent_kafka_gets_an_authorization_error_for_a_denied_topic(
+    user: Connection, secret_topic: str
+) -> None:
     with pytest.raises(KafkaException) as caught:
         produce(user, secret_topic, samples(1))
     assert caught.value.args[0].code() == KafkaError.TOPIC_AUTHORIZATION_FAILED
 
 
-def test_denied_group(user: Connection, topic: str) -> None:
+def test_confluent_kafka_gets_an_authorization_error_for_a_denied_group(user: Connection, topic: str) -> None:
     consumer = subscriber(user, "closed-group", topic)
     with pytest.raises(KafkaException) as caught:
         consume(consumer, 1)
@@ -178,7 +190,7 @@ def test_denied_group(user: Connection, topic: str) -> None:
     assert caught.value.args[0].code() == KafkaError.GROUP_AUTHORIZATION_FAILED
 
 
-def test_topics_are_fetched_by_id(user: Connection, topic: str) -> None:
+def test_confluent_kafka_fetches_topics_by_topic_id(user: Connection, topic: str) -> None:
     """By this client's own account of what it sends."""
     lines: list[str] = []
     log = logging.Logger("librdkafka")

@@ -51,7 +51,7 @@ def code_of(futures: dict[Any, Any]) -> int:
     return int(caught.value.args[0].code())
 
 
-def test_topic_life(reference: Reference, name: str) -> None:
+def test_confluent_admin_creates_grows_describes_and_deletes_a_topic(reference: Reference, name: str) -> None:
     admin = reference.admin
     only(admin.create_topics([NewTopic(name, 2, 1)], validate_only=True))
     assert name not in admin.list_topics(timeout=WAIT).topics
@@ -75,18 +75,18 @@ def test_topic_life(reference: Reference, name: str) -> None:
         ("ok-name", 1, {"preallocate": "true"}, KafkaError.INVALID_CONFIG),
     ],
 )
-def test_refused_topics(
+def test_confluent_admin_gets_an_error_when_creating_an_invalid_topic(
     reference: Reference, topic: str, partitions: int, config: dict[str, str], code: int
 ) -> None:
     assert code_of(reference.admin.create_topics([NewTopic(topic, partitions, 1, config=config)])) == code
 
 
-def test_replication_beyond_the_cluster_is_refused(reference: Reference, name: str) -> None:
+def test_replication_factor_above_the_node_count_is_refused(reference: Reference, name: str) -> None:
     code = code_of(reference.admin.create_topics([NewTopic(name, 1, 3)]))
     assert code == KafkaError.INVALID_REPLICATION_FACTOR
 
 
-def test_topic_config(reference: Reference, topic: str) -> None:
+def test_confluent_admin_alters_and_describes_a_topic_config(reference: Reference, topic: str) -> None:
     admin = reference.admin
     change = ConfigEntry("retention.ms", "7200000", incremental_operation=AlterConfigOpType.SET)
     resource = ConfigResource(ConfigResource.Type.TOPIC, topic, incremental_configs=[change])
@@ -98,7 +98,7 @@ def test_topic_config(reference: Reference, topic: str) -> None:
     assert entries["cleanup.policy"].value == "delete"
 
 
-def test_broker_config(reference: Reference) -> None:
+def test_confluent_admin_describes_a_read_only_broker_config(reference: Reference) -> None:
     [broker] = reference.admin.list_topics(timeout=WAIT).brokers
     entries = only(
         reference.admin.describe_configs([ConfigResource(ConfigResource.Type.BROKER, str(broker))])
@@ -107,7 +107,9 @@ def test_broker_config(reference: Reference) -> None:
     assert entries["auto.create.topics.enable"].is_read_only
 
 
-def test_delete_records_and_list_offsets(reference: Reference, user: Connection, topic: str) -> None:
+def test_confluent_admin_deletes_records_and_lists_offsets(
+    reference: Reference, user: Connection, topic: str
+) -> None:
     rows = samples(10)
     produce(user, topic, rows)
     partition = TopicPartition(topic, 0, 6)
@@ -121,7 +123,9 @@ def test_delete_records_and_list_offsets(reference: Reference, user: Connection,
         assert only(reference.admin.list_offsets({TopicPartition(topic, 0): spec})).offset == offset
 
 
-def test_groups(reference: Reference, user: Connection, topic: str) -> None:
+def test_confluent_admin_describes_alters_and_deletes_a_consumer_group(
+    reference: Reference, user: Connection, topic: str
+) -> None:
     admin = reference.admin
     produce(user, topic, samples(5))
     member = subscriber(user, topic, topic)
@@ -144,7 +148,7 @@ def test_groups(reference: Reference, user: Connection, topic: str) -> None:
     assert topic not in {row.group_id for row in admin.list_consumer_groups().result(WAIT).valid}
 
 
-def test_acls(reference: Reference, topic: str) -> None:
+def test_confluent_admin_creates_describes_and_deletes_an_acl(reference: Reference, topic: str) -> None:
     admin = reference.admin
     binding = reference.allow("bob", AclOperation.READ, ResourceType.TOPIC, topic)
     condition = AclBindingFilter(
@@ -161,7 +165,7 @@ def test_acls(reference: Reference, topic: str) -> None:
     assert admin.describe_acls(condition).result(WAIT) == []
 
 
-def test_deny_wins(broker: ShippedBroker, reference: Reference, topic: str) -> None:
+def test_deny_acl_overrides_an_allow_acl(broker: ShippedBroker, reference: Reference, topic: str) -> None:
     account = reference.create_user("denied", "Some-thing 1!")
     reference.allow("denied", AclOperation.ALL, ResourceType.TOPIC, "*")
     reference.allow(
@@ -185,7 +189,9 @@ def assert_refused(connection: Connection) -> None:
     until(refused, WAIT)
 
 
-def test_users(broker: ShippedBroker, reference: Reference, topic: str) -> None:
+def test_confluent_admin_creates_changes_and_deletes_scram_credentials(
+    broker: ShippedBroker, reference: Reference, topic: str
+) -> None:
     admin = reference.admin
     account = reference.create_user("carol", "First-word 1!")
     described = only(admin.describe_user_scram_credentials(["carol"]))
@@ -205,7 +211,9 @@ def test_users(broker: ShippedBroker, reference: Reference, topic: str) -> None:
     assert_refused(connection.with_password("Second-word 2!"))
 
 
-def test_cluster(broker: ShippedBroker, reference: Reference) -> None:
+def test_confluent_admin_describes_cluster_id_nodes_and_authorized_operations(
+    broker: ShippedBroker, reference: Reference
+) -> None:
     described = reference.admin.describe_cluster(include_authorized_operations=True).result(WAIT)
     assert described.cluster_id == broker.ready["cluster_id"]
     [node] = described.nodes
@@ -213,7 +221,7 @@ def test_cluster(broker: ShippedBroker, reference: Reference) -> None:
     assert AclOperation.CREATE in described.authorized_operations
 
 
-def test_a_stranger_sees_nothing(stranger: Connection, topic: str) -> None:
+def test_user_without_acls_cannot_list_create_or_delete_topics(stranger: Connection, topic: str) -> None:
     admin = AdminClient(stranger.librdkafka())
     assert admin.list_topics(timeout=WAIT).topics == {}
     assert code_of(admin.create_topics([NewTopic("mine", 1, 1)])) in (

@@ -85,7 +85,7 @@ def program(command, values, text=""):
 
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("assignor", ["cooperative-sticky", "range"])
-def test_librdkafka(login, wire, assignor):
+def test_librdkafka_group_migrates_to_the_new_protocol_and_back_while_consuming(login, wire, assignor):
     @contextmanager
     def member(name, values, by_pattern=False, **settings):
         consumer = Consumer(login.librdkafka(group_id=name, auto_offset_reset="earliest", **settings))
@@ -112,7 +112,9 @@ def test_librdkafka(login, wire, assignor):
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("assignor", ["RangeAssignor", "CooperativeStickyAssignor"])
-def test_java(login, wire, java, tmp_path, assignor):
+def test_java_group_migrates_to_the_new_protocol_and_back_while_consuming(
+    login, wire, java, tmp_path, assignor
+):
     properties = str(login.java_file(tmp_path / "client.properties"))
 
     def member(name, values, by_pattern=False, assignor=""):
@@ -124,7 +126,7 @@ def test_java(login, wire, java, tmp_path, assignor):
 
 
 @pytest.mark.nightly
-def test_franz_go(login, wire, tmp_path):
+def test_franz_go_group_migrates_to_the_new_protocol_and_back_while_consuming(login, wire, tmp_path):
     if shutil.which("go") is None:
         pytest.skip("go is not installed")
     subprocess.run(["go", "build", "-o", tmp_path / "consumer", "./consumer"], cwd=CLIENTS / "go", check=True)
@@ -136,7 +138,7 @@ def test_franz_go(login, wire, tmp_path):
     migrate(wire, partial(member, mode="classic"), member)
 
 
-def test_the_sdk_and_the_command(login, wire, tmp_path):
+def test_sdk_and_cli_manage_a_group_that_uses_the_new_consumer_protocol(login, wire, tmp_path):
     name, cli = wire.create_topic(), Cli(login.librdkafka_file(tmp_path / "client.properties"), tmp_path)
     wire.produced(name, b"1", b"2", b"3")
     who = {

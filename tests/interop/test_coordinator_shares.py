@@ -60,7 +60,7 @@ def first_message(client):
     return until(lambda: client.poll(0.1))
 
 
-def test_members(small):
+def test_user_who_exhausts_the_group_member_pool_does_not_block_other_users(small):
     broker, account = small
     with Client(broker.connection(account=account)) as app:
         first = Member(app, "app", "t")
@@ -83,7 +83,7 @@ def test_members(small):
             assert first_message(other).value() == b"record"
 
 
-def test_offsets_and_transactional_ids(small):
+def test_user_who_exhausts_offset_and_transactional_id_pools_does_not_block_other_users(small):
     broker, account = small
     with Client(broker.connection(account=account)) as app:
         assert fill(lambda group, text: app.commit(group, "t", 1, text * 4)) == E.INVALID_COMMIT_OFFSET_SIZE

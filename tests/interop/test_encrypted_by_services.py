@@ -147,7 +147,9 @@ def refused(broker: ShippedBroker) -> str:
     return [line for line in broker.tail().splitlines() if line.startswith("rivven: ")][-1]
 
 
-def test_clients_notice_nothing_and_the_disk_tells_nothing(broker: ShippedBroker, service: Service) -> None:
+def test_encryption_by_a_key_service_is_transparent_and_leaves_no_plaintext_on_disk(
+    broker: ShippedBroker, service: Service
+) -> None:
     broker.change(storage=service.section)
     use = EncryptedUse(broker.start())
     use.create("t", 2, segment_bytes="4000")
@@ -168,7 +170,9 @@ def test_clients_notice_nothing_and_the_disk_tells_nothing(broker: ShippedBroker
 
 @pytest.mark.parametrize(("name", "state"), [("pkcs11", "complete"), ("gcp", "pending")])
 @pytest.mark.nightly
-def test_records_outlast_a_restart_a_rotation_and_a_shredding(broker, tmp_path, name, state):
+def test_records_under_a_key_service_survive_restart_rotation_and_shredding_of_another_topic(
+    broker, tmp_path, name, state
+):
     with contextmanager(FURTHER[name])(tmp_path) as service:
         broker.change(storage=service.section)
         use, keys = EncryptedUse(broker.start()), KeysCommand(broker)
@@ -189,7 +193,7 @@ def test_records_outlast_a_restart_a_rotation_and_a_shredding(broker, tmp_path, 
 
 
 @pytest.mark.nightly
-def test_a_wrong_pin_is_not_tried_again_by_the_next_start(broker, tmp_path, monkeypatch):
+def test_wrong_hsm_pin_is_not_retried_by_the_next_start(broker, tmp_path, monkeypatch):
     token = SoftToken(tmp_path, monkeypatch)
     broker.change(storage=encryption(key_source="pkcs11", pkcs11=token.section()))
     token.pin.write_text("mistyped")
@@ -204,7 +208,7 @@ def test_a_wrong_pin_is_not_tried_again_by_the_next_start(broker, tmp_path, monk
 
 
 @pytest.mark.nightly
-def test_an_outage_at_the_start_is_waited_for(broker: ShippedBroker, service: Service) -> None:
+def test_broker_start_waits_out_a_key_service_outage(broker: ShippedBroker, service: Service) -> None:
     broker.change(storage=service.section)
     use = EncryptedUse(broker.start())
     use.create("t")
@@ -218,7 +222,9 @@ def test_an_outage_at_the_start_is_waited_for(broker: ShippedBroker, service: Se
 
 
 @pytest.mark.nightly
-def test_an_outage_that_lasts_ends_the_start_with_one_line(broker: ShippedBroker, service: Service) -> None:
+def test_lasting_key_service_outage_fails_the_start_with_one_line(
+    broker: ShippedBroker, service: Service
+) -> None:
     broker.change(storage=service.section)
     use = EncryptedUse(broker.start())
     use.create("t")
@@ -235,7 +241,9 @@ def test_an_outage_that_lasts_ends_the_start_with_one_line(broker: ShippedBroker
 
 
 @pytest.mark.nightly
-def test_an_outage_while_it_runs_does_not_reach_open_topics(broker: ShippedBroker, service: Service) -> None:
+def test_key_service_outage_does_not_affect_topics_that_are_already_open(
+    broker: ShippedBroker, service: Service
+) -> None:
     broker.change(storage=service.section)
     use = EncryptedUse(broker.start())
     use.create("t", segment_bytes="2000")
@@ -250,7 +258,9 @@ def test_an_outage_while_it_runs_does_not_reach_open_topics(broker: ShippedBroke
     assert len(use.read("new")) == 5
 
 
-def test_a_key_that_is_not_there_ends_the_start_at_once(broker: ShippedBroker, service: Service) -> None:
+def test_missing_key_in_the_key_service_fails_the_start_at_once(
+    broker: ShippedBroker, service: Service
+) -> None:
     broker.change(storage=service.missing)
     broker.admin = Account("admin", "unused")  # no first credential can be made without keys
     begun = time.monotonic()
@@ -260,7 +270,9 @@ def test_a_key_that_is_not_there_ends_the_start_at_once(broker: ShippedBroker, s
 
 
 @pytest.mark.nightly
-def test_a_topic_is_shredded_as_far_as_the_service_confirms(broker: ShippedBroker, service: Service) -> None:
+def test_shredding_certificate_claims_only_what_the_key_service_confirms(
+    broker: ShippedBroker, service: Service
+) -> None:
     service.rotate()  # a history from before this broker
     broker.change(storage=service.section)
     use = EncryptedUse(broker.start())
@@ -287,7 +299,7 @@ def test_a_topic_is_shredded_as_far_as_the_service_confirms(broker: ShippedBroke
 
 
 @pytest.mark.nightly
-def test_a_topic_may_name_a_key_of_its_own(broker: ShippedBroker, service: Service) -> None:
+def test_topic_can_use_its_own_key_in_the_key_service(broker: ShippedBroker, service: Service) -> None:
     broker.change(storage=service.section)
     use = EncryptedUse(broker.start())
     use.create("own", encryption_key=service.key)
@@ -314,7 +326,7 @@ def denied_vault(server: TransitServer) -> None:
     ("server", "deny"), [(ScriptedKms(), denied_kms), (TransitServer(), denied_vault)], ids=["kms", "vault"]
 )
 @pytest.mark.nightly
-def test_a_denial_closes_what_is_not_open_yet_and_ends_the_next_start(
+def test_key_service_denial_blocks_unopened_topics_and_fails_the_next_start(
     broker: ShippedBroker, tmp_path: Path, server: Any, deny: Callable[[Any], None]
 ) -> None:
     with server:
@@ -341,7 +353,7 @@ def test_a_denial_closes_what_is_not_open_yet_and_ends_the_next_start(
 
 
 @pytest.mark.nightly
-def test_what_a_kms_will_not_do_is_known_before_a_topic_is_shredded(
+def test_kms_restrictions_are_detected_before_a_topic_is_shredded(
     broker: ShippedBroker, tmp_path: Path
 ) -> None:
     with ScriptedKms() as server:

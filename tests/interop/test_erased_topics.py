@@ -46,7 +46,7 @@ def isolation(request):
     return request.param
 
 
-def test_librdkafka(erased, fetch_bytes, isolation):
+def test_librdkafka_reads_across_erasure_gaps(erased, fetch_bytes, isolation):
     settings = erased.connection.librdkafka(
         group_id=fresh("g"),
         isolation_level=isolation,
@@ -66,7 +66,7 @@ def test_librdkafka(erased, fetch_bytes, isolation):
     assert rows == erased.rows(isolation)
 
 
-def test_kafka_python(erased, fetch_bytes, isolation):
+def test_kafka_python_reads_across_erasure_gaps(erased, fetch_bytes, isolation):
     place, rows = kafka.TopicPartition(erased.topic, 0), []
     consumer = kafka.KafkaConsumer(
         **erased.connection.kafka_python(),
@@ -88,7 +88,7 @@ def test_kafka_python(erased, fetch_bytes, isolation):
     assert rows == erased.rows(isolation)
 
 
-async def test_aiokafka(erased, fetch_bytes, isolation):
+async def test_aiokafka_reads_across_erasure_gaps(erased, fetch_bytes, isolation):
     place, rows = aiokafka.TopicPartition(erased.topic, 0), []
     consumer = aiokafka.AIOKafkaConsumer(
         **erased.connection.aiokafka(),
@@ -111,13 +111,13 @@ def printed(command, text=""):
     return done.stdout.splitlines()
 
 
-def test_kcat(erased, fetch_bytes, isolation, kcat, tmp_path):
+def test_kcat_reads_across_erasure_gaps(erased, fetch_bytes, isolation, kcat, tmp_path):
     command = [kcat, "-F", erased.connection.librdkafka_file(tmp_path / "client.properties")]
     command += ["-X", f"isolation.level={isolation}", "-X", f"max.partition.fetch.bytes={fetch_bytes}"]
     assert printed([*command, "-C", "-t", erased.topic, "-o", "beginning", "-e"]) == erased.values(isolation)
 
 
-def test_java(erased, fetch_bytes, isolation, java, tmp_path):
+def test_java_client_reads_across_erasure_gaps(erased, fetch_bytes, isolation, java, tmp_path):
     def java_file(path):
         with erased.connection.java_file(path).open("a") as file:
             file.write(f"isolation.level={isolation}\nmax.partition.fetch.bytes={fetch_bytes}\n")
@@ -128,7 +128,7 @@ def test_java(erased, fetch_bytes, isolation, java, tmp_path):
 
 
 @pytest.mark.parametrize("client", ["kafkajs", "platformatic", "platformatic1"])
-def test_node(erased, fetch_bytes, isolation, node, client):
+def test_nodejs_clients_read_across_erasure_gaps(erased, fetch_bytes, isolation, node, client):
     if client != "kafkajs" and node.version() < PLATFORMATIC_NODE:
         pytest.skip(f"@platformatic/kafka needs Node.js {PLATFORMATIC_NODE}, this is {node.version()}")
     if client != "kafkajs" and isolation == "read_committed":
@@ -148,7 +148,7 @@ def franz_go(tmp_path_factory):
     return program
 
 
-def test_franz_go(erased, fetch_bytes, isolation, franz_go):
+def test_franz_go_reads_across_erasure_gaps(erased, fetch_bytes, isolation, franz_go):
     login, values = erased.connection, erased.values(isolation)
     command = [franz_go, login.bootstrap, login.ca, login.account.user, erased.topic, isolation]
     assert printed([*command, str(fetch_bytes), str(len(values))], login.account.password) == values

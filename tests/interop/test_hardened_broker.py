@@ -172,7 +172,7 @@ def site(tmp_path_factory):
         yield SimpleNamespace(broker=broker, archive=archive, syslog=syslog, here=here)
 
 
-def test_roles_limits_and_encryption_hold(site):
+def test_hardened_config_enforces_roles_limits_and_encryption(site):
     broker = site.broker
     with Client(broker.connection()) as admin:
         for topic in ("events-1", "payments"):
@@ -186,7 +186,7 @@ def test_roles_limits_and_encryption_hold(site):
     assert broker.metric("rivven_pii_findings_total") >= 1
 
 
-def test_protocol_tls_requires_a_login(site):
+def test_listener_with_protocol_tls_requires_a_login(site):
     with (
         pytest.raises((Closed, OSError)),
         Client(replace(site.broker.connection(), account=None)) as stranger,
@@ -194,7 +194,7 @@ def test_protocol_tls_requires_a_login(site):
         stranger.metadata()
 
 
-def test_all_three_outputs_get_the_trail(site):
+def test_all_three_audit_outputs_of_the_hardened_config_get_the_trail(site):
     typed(site.broker, "rivven topic create audited")
     site.broker.until(lambda: "topic:audited" in (site.here / "audit.log").read_text())
     archived = Reference(site.archive.connection("ssl"))
@@ -202,7 +202,7 @@ def test_all_three_outputs_get_the_trail(site):
     assert site.syslog.recv(65_536).startswith(tuple(b"<%d>" % (4 * 8 + severity) for severity in range(8)))
 
 
-def test_tokens(site):
+def test_token_commands_create_list_and_revoke_on_a_hardened_broker(site):
     assert "rvn_" in typed(site.broker, "rivven auth token create --name service-a --ttl 365d")
     assert "service-a" in typed(site.broker, "rivven auth token list")
     ours, terminal = pty.openpty()
@@ -216,7 +216,7 @@ def test_tokens(site):
     assert "service-a" not in typed(site.broker, "rivven auth token list")
 
 
-def test_acls(site):
+def test_acl_commands_create_rules_that_a_hardened_broker_enforces(site):
     for line in (
         "rivven acl create --principal user:producer-app --resource topic:orders --action produce --allow",
         "rivven acl create --principal group:analytics-team --resource topic:events-*"
@@ -232,7 +232,7 @@ def test_acls(site):
 
 
 @pytest.mark.nightly
-def test_certificates_made_with_openssl_name_the_client(tmp_path):
+def test_client_certificates_made_with_openssl_authenticate_the_client_by_name(tmp_path):
     execute(["sh", "-ec", CERTIFICATES], cwd=tmp_path, check=True)
     port = free_port()
     broker = ShippedBroker(tmp_path, extra=yaml.safe_load(filled(MUTUAL_TLS, HERE=tmp_path)))
@@ -252,7 +252,7 @@ def test_certificates_made_with_openssl_name_the_client(tmp_path):
 
 
 @pytest.mark.cluster
-def test_nodes_with_transport_tcp_and_the_secret_in_a_variable(tmp_path):
+def test_cluster_forms_with_transport_tcp_and_its_secret_in_an_environment_variable(tmp_path):
     cluster = ShippedCluster(tmp_path, 2, cluster={"transport": "tcp"})
     del cluster.sections[2]["secret"]
     cluster.change(2)
@@ -277,7 +277,7 @@ def test_nodes_with_transport_tcp_and_the_secret_in_a_variable(tmp_path):
     ],
     ids=["plaintext", "quic"],
 )
-def test_a_refusal_has_its_reason_and_the_line_to_write(tmp_path, section, words):
+def test_refused_security_setting_gets_a_reason_and_the_config_line_to_write(tmp_path, section, words):
     broker = ShippedBroker(tmp_path, extra=yaml.safe_load(section))
     done = execute([RIVVEN, "server", "--config", broker.config_path])
     assert done.returncode == 3 and all(word in done.stderr for word in words), done.stderr

@@ -26,7 +26,7 @@ def properties(tmp_path: Path) -> Path:
 
 
 @pytest.mark.parametrize("codec", CODECS)
-def test_produce_consume(
+def test_java_client_consumes_the_records_it_produced(
     java: JavaPrograms,
     properties: Path,
     user: Connection,
@@ -47,7 +47,7 @@ def test_produce_consume(
 
 @pytest.mark.parametrize("assignor", ["RangeAssignor", "CooperativeStickyAssignor"])
 @pytest.mark.nightly
-def test_group_members_join_and_leave(
+def test_java_group_rebalances_when_members_join_and_leave(
     java: JavaPrograms, properties: Path, user: Connection, make_topic: Callable[..., str], assignor: str
 ) -> None:
     topic = make_topic(PARTITIONS)
@@ -65,7 +65,7 @@ def test_group_members_join_and_leave(
 
 
 @pytest.mark.nightly
-def test_idempotent_produce_across_restart(
+def test_java_idempotent_producer_writes_each_record_once_across_a_broker_restart(
     java: JavaPrograms, properties: Path, own_broker: ShippedBroker
 ) -> None:
     reference = Reference(own_broker.connection())
@@ -79,7 +79,9 @@ def test_idempotent_produce_across_restart(
     assert [row.value for row in reference.read(topic)] == [str(index).encode() for index in range(count)]
 
 
-def test_admin(java: JavaPrograms, properties: Path, broker: ShippedBroker, name: str) -> None:
+def test_java_admin_client_manages_topics_groups_acls_and_users(
+    java: JavaPrograms, properties: Path, broker: ShippedBroker, name: str
+) -> None:
     result = java.run("admin", broker.connection(), properties, topic=name, group=name)
     assert result == {
         "listed": True,
@@ -105,7 +107,7 @@ def test_admin(java: JavaPrograms, properties: Path, broker: ShippedBroker, name
 
 
 @pytest.mark.nightly
-def test_wrong_password_is_refused(
+def test_java_client_with_a_wrong_password_is_refused(
     java: JavaPrograms, properties: Path, wrong_password: Connection, topic: str
 ) -> None:
     result = java.run("fails", wrong_password, properties, topic=topic)
@@ -114,14 +116,18 @@ def test_wrong_password_is_refused(
 
 
 @pytest.mark.nightly
-def test_wrong_ca_is_refused(java: JavaPrograms, properties: Path, wrong_ca: Connection, topic: str) -> None:
+def test_java_client_with_a_wrong_ca_fails_to_connect(
+    java: JavaPrograms, properties: Path, wrong_ca: Connection, topic: str
+) -> None:
     result = java.run("fails", wrong_ca, properties, topic=topic)
     assert result["failed"]
     assert result["error"].startswith("SslAuthenticationException")
 
 
 @pytest.mark.nightly
-def test_denied_topic(java: JavaPrograms, properties: Path, user: Connection, secret_topic: str) -> None:
+def test_java_client_gets_an_authorization_error_for_a_denied_topic(
+    java: JavaPrograms, properties: Path, user: Connection, secret_topic: str
+) -> None:
     result = java.run("fails", user, properties, topic=secret_topic)
     assert result["failed"]
     assert result["error"].startswith("TopicAuthorizationException")

@@ -61,7 +61,7 @@ def consume(consumer: KafkaConsumer, count: int, seconds_max: float = 30.0) -> l
 
 
 @pytest.mark.parametrize("codec", CODECS)
-def test_produce_consume(
+def test_kafka_python_consumes_the_records_it_produced(
     user: Connection, broker: ShippedBroker, reference: Reference, topic: str, codec: str
 ) -> None:
     sent = samples(corner_cases=True, null_header=False)
@@ -95,7 +95,9 @@ class Member(threading.Thread):
         assert not self.is_alive()
 
 
-def test_group_members_join_and_leave(user: Connection, make_topic: Callable[..., str]) -> None:
+def test_kafka_python_group_rebalances_when_members_join_and_leave(
+    user: Connection, make_topic: Callable[..., str]
+) -> None:
     topic = make_topic(PARTITIONS)
     members: list[Member] = []
 
@@ -113,7 +115,9 @@ def test_group_members_join_and_leave(user: Connection, make_topic: Callable[...
         member.leave()
 
 
-def test_idempotent_produce_across_restart(own_broker: ShippedBroker) -> None:
+def test_kafka_python_idempotent_producer_writes_each_record_once_across_a_restart(
+    own_broker: ShippedBroker,
+) -> None:
     reference = Reference(own_broker.connection())
     topic = reference.create_topic("steady")
     count, restarted_at = 1000, 300
@@ -152,7 +156,7 @@ def admin(broker: ShippedBroker) -> Iterator[KafkaAdminClient]:
     client.close()
 
 
-def test_admin_topics_and_configs(admin: KafkaAdminClient, name: str) -> None:
+def test_kafka_python_admin_manages_topics_and_configs(admin: KafkaAdminClient, name: str) -> None:
     admin.create_topics({name: {"num_partitions": 2, "configs": {"retention.ms": "3600000"}}})
     assert name in admin.list_topics()
     admin.create_partitions({name: 3})
@@ -167,7 +171,9 @@ def test_admin_topics_and_configs(admin: KafkaAdminClient, name: str) -> None:
     assert name not in admin.list_topics()
 
 
-def test_admin_offsets_and_groups(admin: KafkaAdminClient, user: Connection, topic: str) -> None:
+def test_kafka_python_admin_manages_offsets_and_groups(
+    admin: KafkaAdminClient, user: Connection, topic: str
+) -> None:
     rows = samples(6)
     produce(user, topic, rows)
     partition = TopicPartition(topic, 0)
@@ -184,7 +190,7 @@ def test_admin_offsets_and_groups(admin: KafkaAdminClient, user: Connection, top
     assert topic not in {row["group_id"] for row in admin.list_groups()}
 
 
-def test_admin_acls(admin: KafkaAdminClient, topic: str) -> None:
+def test_kafka_python_admin_manages_acls(admin: KafkaAdminClient, topic: str) -> None:
     acl = ACL(
         "User:bob",
         "*",
@@ -206,7 +212,9 @@ def test_admin_acls(admin: KafkaAdminClient, topic: str) -> None:
     assert admin.describe_acls(everything)[0] == []
 
 
-def test_admin_cluster_and_log_dirs(admin: KafkaAdminClient, broker: ShippedBroker, topic: str) -> None:
+def test_kafka_python_admin_describes_the_cluster_and_log_dirs(
+    admin: KafkaAdminClient, broker: ShippedBroker, topic: str
+) -> None:
     cluster = admin.describe_cluster()
     assert cluster["cluster_id"] == broker.ready["cluster_id"]
     [answer] = admin.describe_log_dirs([topic])
@@ -214,17 +222,19 @@ def test_admin_cluster_and_log_dirs(admin: KafkaAdminClient, broker: ShippedBrok
     assert set(admin.describe_user_scram_credentials()) >= {"admin"}
 
 
-def test_wrong_password_is_refused(wrong_password: Connection) -> None:
+def test_kafka_python_with_a_wrong_password_is_refused(wrong_password: Connection) -> None:
     with pytest.raises(KafkaError) as caught:
         KafkaAdminClient(**(wrong_password.kafka_python() | QUICK))
     assert "alice" not in str(caught.value)
 
 
-def test_wrong_ca_is_refused(wrong_ca: Connection) -> None:
+def test_kafka_python_with_a_wrong_ca_fails_to_connect(wrong_ca: Connection) -> None:
     with pytest.raises(KafkaError):
         KafkaAdminClient(**(wrong_ca.kafka_python() | QUICK))
 
 
-def test_denied_topic(user: Connection, secret_topic: str) -> None:
+def test_kafka_python_gets_an_authorization_error_for_a_denied_topic(
+    user: Connection, secret_topic: str
+) -> None:
     with pytest.raises(TopicAuthorizationFailedError):
         produce(user, secret_topic, samples(1))

@@ -36,7 +36,7 @@ def run(java: JavaPrograms, broker: ShippedBroker, tmp_path: Path) -> Run:
     return call
 
 
-def test_topics(run: Run, name: str) -> None:
+def test_kafka_topics_tool_creates_alters_describes_and_deletes_a_topic(run: Run, name: str) -> None:
     run(
         "kafka-topics",
         "--create",
@@ -56,7 +56,7 @@ def test_topics(run: Run, name: str) -> None:
     assert name not in run("kafka-topics", "--list").split()
 
 
-def test_log_levels(run: Run, broker: ShippedBroker) -> None:
+def test_kafka_configs_tool_sets_and_resets_broker_log_levels(run: Run, broker: ShippedBroker) -> None:
     entity = ["--entity-type", "broker-loggers", "--entity-name", "1"]
     run("kafka-configs", "--alter", *entity, "--add-config", "rivven.requests=DEBUG,rivven.tls=TRACE:1s")
     assert broker.logs("the log level of rivven.tls has fallen back")
@@ -66,7 +66,7 @@ def test_log_levels(run: Run, broker: ShippedBroker) -> None:
     assert "rivven.requests=INFO" in run("kafka-configs", "--describe", *entity)
 
 
-def test_configs_and_users(run: Run, topic: str) -> None:
+def test_kafka_configs_tool_alters_topic_configs_and_scram_users(run: Run, topic: str) -> None:
     entity = ["--entity-type", "topics", "--entity-name", topic]
     run("kafka-configs", "--alter", *entity, "--add-config", "retention.ms=7200000")
     assert "retention.ms=7200000" in run("kafka-configs", "--describe", *entity)
@@ -77,7 +77,7 @@ def test_configs_and_users(run: Run, topic: str) -> None:
     run("kafka-configs", "--alter", *user, "--delete-config", "SCRAM-SHA-512")
 
 
-def test_quotas(run: Run, topic: str) -> None:
+def test_kafka_configs_tool_sets_and_describes_quotas(run: Run, topic: str) -> None:
     user = ["--entity-type", "users", "--entity-name", f"tool-{topic}"]
     run("kafka-configs", "--alter", *user, "--add-config", "producer_byte_rate=1048576,request_percentage=50")
     described = run("kafka-configs", "--describe", *user)
@@ -94,7 +94,7 @@ def test_quotas(run: Run, topic: str) -> None:
     assert "connection_creation_rate=10.0" in run("kafka-configs", "--describe", *address)
 
 
-def test_acls(run: Run, topic: str) -> None:
+def test_kafka_acls_tool_manages_acls(run: Run, topic: str) -> None:
     what = ["--allow-principal", "User:bob", "--operation", "Read", "--topic", topic]
     run("kafka-acls", "--add", *what)
     assert "principal=User:bob" in run("kafka-acls", "--list", "--topic", topic)
@@ -102,7 +102,7 @@ def test_acls(run: Run, topic: str) -> None:
     assert "principal=User:bob" not in run("kafka-acls", "--list", "--topic", topic)
 
 
-def test_console_producer_and_consumer_and_groups(run: Run, topic: str) -> None:
+def test_kafka_console_tools_produce_consume_and_show_the_group(run: Run, topic: str) -> None:
     run("kafka-console-producer", "--topic", topic, text="one\ntwo\nthree\n")
     got = run(
         "kafka-console-consumer",
@@ -136,7 +136,7 @@ def test_console_producer_and_consumer_and_groups(run: Run, topic: str) -> None:
     assert topic not in run("kafka-consumer-groups", "--list").split()
 
 
-def test_offsets_and_records(run: Run, topic: str, tmp_path: Path) -> None:
+def test_kafka_tools_get_offsets_and_delete_records(run: Run, topic: str, tmp_path: Path) -> None:
     run("kafka-console-producer", "--topic", topic, text="one\ntwo\nthree\n")
     assert f"{topic}:0:3" in run("kafka-get-offsets", "--topic", topic)
     file = tmp_path / "delete.json"
@@ -146,7 +146,9 @@ def test_offsets_and_records(run: Run, topic: str, tmp_path: Path) -> None:
     assert not run("kafka-get-offsets", "--topic", topic, "--time", "earliest-pending-upload").strip()
 
 
-def test_cluster_tools(run: Run, broker: ShippedBroker, topic: str) -> None:
+def test_kafka_cluster_reassignment_and_election_tools_run_against_the_broker(
+    run: Run, broker: ShippedBroker, topic: str
+) -> None:
     assert broker.ready["cluster_id"] in run("kafka-cluster", "cluster-id")
     assert "Produce(0): 0 to 13" in run("kafka-broker-api-versions")
     assert not run("kafka-client-metrics", "--list").strip()
@@ -156,7 +158,7 @@ def test_cluster_tools(run: Run, broker: ShippedBroker, topic: str) -> None:
     run("kafka-leader-election", "--election-type", "preferred", "--topic", topic, "--partition", "0")
 
 
-def test_producer_performance(run: Run, topic: str) -> None:
+def test_kafka_producer_perf_test_sends_all_its_records(run: Run, topic: str) -> None:
     output = run(
         "kafka-producer-perf-test",
         "--topic",

@@ -49,7 +49,7 @@ def read(run: Kcat, connection: Connection, topic: str) -> list[dict[str, Any]]:
 
 
 @pytest.mark.parametrize("codec", CODECS)
-def test_produce_consume(
+def test_kcat_consumes_the_records_it_produced(
     run: Kcat, user: Connection, broker: ShippedBroker, reference: Reference, topic: str, codec: str
 ) -> None:
     lines = [f"key-{index}:value {index} " + "again and again " * 20 for index in range(50)]
@@ -61,20 +61,24 @@ def test_produce_consume(
     assert codecs_on_disk(broker.data, reference.topic_id(topic)) == {codec}
 
 
-def test_metadata(run: Kcat, user: Connection, topic: str, secret_topic: str) -> None:
+def test_kcat_metadata_lists_only_authorized_topics(
+    run: Kcat, user: Connection, topic: str, secret_topic: str
+) -> None:
     listed = json.loads(succeed(run(user, "-L", "-J")))
     names = {row["topic"] for row in listed["topics"]}
     assert topic in names
     assert secret_topic not in names
 
 
-def test_offset_by_time(run: Kcat, user: Connection, topic: str) -> None:
+def test_kcat_finds_an_offset_by_timestamp(run: Kcat, user: Connection, topic: str) -> None:
     succeed(run(user, "-P", "-t", topic, "-p", "0", text="a\nb\nc\n"))
     first = read(run, user, topic)[0]["ts"]
     assert f"{topic} [0] offset 0" in succeed(run(user, "-Q", "-t", f"{topic}:0:{first}"))
 
 
-def test_group(run: Kcat, user: Connection, topic: str) -> None:
+def test_kcat_group_consumer_resumes_from_its_committed_offset(
+    run: Kcat, user: Connection, topic: str
+) -> None:
     succeed(run(user, "-P", "-t", topic, "-p", "0", text="a\nb\nc\n"))
     settings = ["-X", "auto.offset.reset=earliest", "-X", "fetch.wait.max.ms=20"]
     assert succeed(run(user, "-G", topic, "-e", *settings, topic)).split() == ["a", "b", "c"]
@@ -82,26 +86,30 @@ def test_group(run: Kcat, user: Connection, topic: str) -> None:
     assert succeed(run(user, "-G", topic, "-e", *settings, topic)).split() == ["d"]
 
 
-def test_idempotent_producer(run: Kcat, user: Connection, topic: str) -> None:
+def test_kcat_idempotent_producer_writes_each_record_once_in_order(
+    run: Kcat, user: Connection, topic: str
+) -> None:
     text = "".join(f"{index}\n" for index in range(500))
     succeed(run(user, "-P", "-t", topic, "-p", "0", "-X", "enable.idempotence=true", text=text))
     assert [row["payload"] for row in read(run, user, topic)] == text.split()
 
 
-def test_wrong_password_is_refused(run: Kcat, wrong_password: Connection, topic: str) -> None:
+def test_kcat_with_a_wrong_password_is_refused(run: Kcat, wrong_password: Connection, topic: str) -> None:
     # A producer ends at the refusal. A listing would wait for its time-out.
     done = run(wrong_password, "-P", "-t", topic, "-p", "0", "-d", "security", text="x\n")
     assert done.returncode != 0
     assert "authentication" in done.stderr.lower()
 
 
-def test_wrong_ca_is_refused(run: Kcat, wrong_ca: Connection, topic: str) -> None:
+def test_kcat_with_a_wrong_ca_fails_to_connect(run: Kcat, wrong_ca: Connection, topic: str) -> None:
     done = run(wrong_ca, "-P", "-t", topic, "-p", "0", text="x\n")
     assert done.returncode != 0
     assert "certificate verify failed" in done.stderr.lower()
 
 
-def test_denied_topic(run: Kcat, user: Connection, secret_topic: str) -> None:
+def test_kcat_gets_an_authorization_error_for_a_denied_topic(
+    run: Kcat, user: Connection, secret_topic: str
+) -> None:
     done = run(user, "-P", "-t", secret_topic, "-p", "0", "-X", "message.timeout.ms=5000", text="x\n")
     assert done.returncode != 0
     assert "authorization failed" in done.stderr.lower()

@@ -88,7 +88,7 @@ def join(kcat: str, user: Connection, tmp_path: Path) -> Iterator[Callable[[str]
         member.kill()
 
 
-def test_group_members_join_and_leave(
+def test_kcat_group_rebalances_when_members_join_and_leave(
     join: Callable[[str], Member], user: Connection, make_topic: Callable[..., str]
 ) -> None:
     topic = make_topic(PARTITIONS)
@@ -119,7 +119,9 @@ def test_group_members_join_and_leave(
         until(lambda: all_values() == expected, END_SECONDS_MAX)
 
 
-def test_idempotent_produce_across_restart(kcat: str, own_broker: ShippedBroker, tmp_path: Path) -> None:
+def test_kcat_idempotent_producer_writes_each_record_once_across_a_broker_restart(
+    kcat: str, own_broker: ShippedBroker, tmp_path: Path
+) -> None:
     """Lines go on coming while the broker restarts: each is there once, in order."""
     reference = Reference(own_broker.connection())
     topic = reference.create_topic("steady")

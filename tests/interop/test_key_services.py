@@ -64,7 +64,7 @@ class TestMoto(Conformance):
             )
             provider.close()
 
-    def test_rotation_keeps_the_old_key_and_wraps_with_the_new_one(self, subject: Subject) -> None:
+    def test_kek_rotation_keeps_the_old_key_and_wraps_with_the_new_one(self, subject: Subject) -> None:
         """Without the last step: moto denies access where the service says IncorrectKeyException."""
         provider = subject.provider
         old_id, old = provider.current_id(""), provider.wrap("", PLAIN, CONTEXT)
@@ -74,7 +74,7 @@ class TestMoto(Conformance):
         assert provider.unwrap(old, CONTEXT) == provider.unwrap(new, CONTEXT) == PLAIN
         subject.refused(KeyRefused, lambda: provider.unwrap(old._replace(key_id=made), CONTEXT))
 
-    def test_a_destroyed_key_opens_nothing_and_the_others_do(self, subject: Subject) -> None:
+    def test_destroyed_kek_unwraps_nothing_while_other_keks_still_work(self, subject: Subject) -> None:
         """moto still decrypts with a key that waits for its deletion."""
         provider = subject.provider
         old = provider.current_id("")
@@ -126,7 +126,7 @@ class TestOpenBao(Conformance):
         with Relay(bao.url) as relay:
             yield Subject(connect(relay.url, token), relay.outage, f"{KEY}:v77", (token,))
 
-    def test_an_unknown_key_is_gone(self, subject: Subject) -> None:
+    def test_key_provider_reports_an_unknown_key_as_gone(self, subject: Subject) -> None:
         """The operator's policy is for one key: to others it says no before it looks whether they exist."""
         provider = subject.provider
         wrapped = provider.wrap("", PLAIN, CONTEXT)._replace(key_id=subject.unknown_id)
@@ -136,7 +136,7 @@ class TestOpenBao(Conformance):
         subject.refused(KeyRefused, lambda: provider.wrap(subject.unknown_name, PLAIN, CONTEXT))
 
 
-def test_a_root_token_is_told_that_a_key_does_not_exist_and_makes_none(
+def test_openbao_root_token_gets_a_missing_key_error_and_creates_no_key(
     bao: OpenBao, connect: Connect
 ) -> None:
     provider = connect(bao.url, bao.root_token)
@@ -146,7 +146,7 @@ def test_a_root_token_is_told_that_a_key_does_not_exist_and_makes_none(
         provider.current_id("mistyped")
 
 
-def test_the_brokers_policy_is_enough_for_the_broker_and_for_nothing_else(
+def test_openbao_policy_for_the_broker_allows_only_what_the_broker_needs(
     bao: OpenBao, connect: Connect
 ) -> None:
     bao.renew_key(KEY)
@@ -163,7 +163,9 @@ def test_the_brokers_policy_is_enough_for_the_broker_and_for_nothing_else(
 
 
 @pytest.mark.parametrize("options", [{"type": "rsa-2048"}, {"derived": True}, {"type": "ed25519"}])
-def test_keys_of_other_types_are_refused(bao: OpenBao, connect: Connect, options: dict[str, object]) -> None:
+def test_key_provider_refuses_keys_of_unsupported_types(
+    bao: OpenBao, connect: Connect, options: dict[str, object]
+) -> None:
     bao.make_key("other-type", **options)
     try:
         with pytest.raises(KeyRefused, match="binds no associated data"):
@@ -173,7 +175,9 @@ def test_keys_of_other_types_are_refused(bao: OpenBao, connect: Connect, options
 
 
 @pytest.mark.parametrize("kind", ["aes128-gcm96", "aes256-gcm96", "chacha20-poly1305", "xchacha20-poly1305"])
-def test_every_type_that_binds_a_context_works(bao: OpenBao, connect: Connect, kind: str) -> None:
+def test_key_provider_works_with_every_key_type_that_binds_a_context(
+    bao: OpenBao, connect: Connect, kind: str
+) -> None:
     bao.make_key("some-type", type=kind)
     try:
         provider = connect(bao.url, bao.root_token)
@@ -185,7 +189,7 @@ def test_every_type_that_binds_a_context_works(bao: OpenBao, connect: Connect, k
         bao.delete_key("some-type")
 
 
-def test_a_revoked_token_is_refused(bao: OpenBao, connect: Connect) -> None:
+def test_revoked_openbao_token_is_refused(bao: OpenBao, connect: Connect) -> None:
     token = bao.token()
     provider = connect(bao.url, token)
     provider.current_id("")
@@ -194,7 +198,7 @@ def test_a_revoked_token_is_refused(bao: OpenBao, connect: Connect) -> None:
         provider.current_id("")
 
 
-def test_an_approle_logs_in_and_again_after_its_token_was_revoked(
+def test_openbao_approle_logs_in_again_after_its_token_is_revoked(
     bao: OpenBao, connect: Connect, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     role_id, secret_id = bao.approle()
@@ -209,7 +213,9 @@ def test_an_approle_logs_in_and_again_after_its_token_was_revoked(
         other.current_id("")
 
 
-def test_a_pod_logs_in_with_its_service_account(bao: OpenBao, connect: Connect, tmp_path: Path) -> None:
+def test_pod_logs_in_to_openbao_with_its_service_account(
+    bao: OpenBao, connect: Connect, tmp_path: Path
+) -> None:
     jwt = tmp_path / "token"
     jwt.write_text(service_account_jwt())
     with TokenReviewer() as reviewer:
@@ -224,7 +230,7 @@ def test_a_pod_logs_in_with_its_service_account(bao: OpenBao, connect: Connect, 
 
 
 @pytest.mark.nightly
-def test_a_token_is_renewed_past_its_lease(bao: OpenBao, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_openbao_token_is_renewed_past_its_lease(bao: OpenBao, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TEST_TOKEN", bao.token(ttl="5s"))
     section = {"address": bao.url, "auth": {"token": "env:TEST_TOKEN"}}
     session = VaultSession(VaultConfig.model_validate(section))

@@ -67,7 +67,7 @@ def fetch_bytes(request):
 
 
 @pytest.mark.parametrize("isolation", ["read_committed", "read_uncommitted"])
-def test_librdkafka(masked, fetch_bytes, isolation):
+def test_librdkafka_reads_a_masked_topic_to_the_end(masked, fetch_bytes, isolation):
     settings = masked.connection.librdkafka(
         group_id=fresh("g"),
         isolation_level=isolation,
@@ -89,7 +89,7 @@ def test_librdkafka(masked, fetch_bytes, isolation):
     assert values == (masked.committed if isolation == "read_committed" else masked.all)
 
 
-def test_kafka_python(masked, fetch_bytes):
+def test_kafka_python_reads_a_masked_topic_to_the_end(masked, fetch_bytes):
     place, values = kafka.TopicPartition(masked.topic, 0), []
     consumer = kafka.KafkaConsumer(
         **masked.connection.kafka_python(),
@@ -110,7 +110,7 @@ def test_kafka_python(masked, fetch_bytes):
     assert values == masked.committed
 
 
-async def test_aiokafka(masked, fetch_bytes):
+async def test_aiokafka_reads_a_masked_topic_to_the_end(masked, fetch_bytes):
     place, values = aiokafka.TopicPartition(masked.topic, 0), []
     consumer = aiokafka.AIOKafkaConsumer(
         **masked.connection.aiokafka(),
@@ -126,7 +126,7 @@ async def test_aiokafka(masked, fetch_bytes):
 
 
 @pytest.mark.nightly
-def test_java(masked, java, tmp_path):
+def test_java_client_reads_a_masked_topic_to_the_end(masked, java, tmp_path):
     def java_file(path):
         with masked.connection.java_file(path).open("a") as file:
             file.write("isolation.level=read_committed\nmax.partition.fetch.bytes=1\n")

@@ -52,7 +52,7 @@ def duke(mtls: ShippedBroker, authority: ClientAuthority) -> Connection:
     return mtls.connection("ssl").with_certificate(authority.issue("Duke"))
 
 
-def test_librdkafka(duke: Connection, reference: Reference) -> None:
+def test_librdkafka_authenticates_with_a_client_certificate(duke: Connection, reference: Reference) -> None:
     topic = reference.create_topic("open-librdkafka", 1, {})
     answers: list[object] = []
     producer = Producer(duke.librdkafka(acks="all"))
@@ -61,13 +61,15 @@ def test_librdkafka(duke: Connection, reference: Reference) -> None:
     assert answers == [None]
 
 
-async def test_aiokafka(duke: Connection, reference: Reference) -> None:
+async def test_aiokafka_authenticates_with_a_client_certificate(
+    duke: Connection, reference: Reference
+) -> None:
     topic = reference.create_topic("open-aiokafka", 1, {})
     async with AIOKafkaProducer(**duke.aiokafka(), acks="all") as producer:
         assert (await producer.send_and_wait(topic, b"x")).offset == 0
 
 
-def test_kafka_python(duke: Connection, reference: Reference) -> None:
+def test_kafka_python_authenticates_with_a_client_certificate(duke: Connection, reference: Reference) -> None:
     topic = reference.create_topic("open-kafka-python", 1, {})
     producer = KafkaProducer(**duke.kafka_python(), acks="all")
     try:
@@ -77,7 +79,9 @@ def test_kafka_python(duke: Connection, reference: Reference) -> None:
 
 
 @pytest.mark.nightly
-def test_java(java: JavaPrograms, duke: Connection, reference: Reference, tmp_path: Path) -> None:
+def test_java_client_authenticates_with_a_client_certificate(
+    java: JavaPrograms, duke: Connection, reference: Reference, tmp_path: Path
+) -> None:
     topic = reference.create_topic("open-java", 1, {})
     records = [row.to_json() for row in samples()]
     produced = java.run(
@@ -87,7 +91,7 @@ def test_java(java: JavaPrograms, duke: Connection, reference: Reference, tmp_pa
 
 
 @pytest.mark.nightly
-def test_a_foreign_certificate_is_refused(mtls: ShippedBroker, tmp_path: Path) -> None:
+def test_client_certificate_from_an_untrusted_ca_is_refused(mtls: ShippedBroker, tmp_path: Path) -> None:
     foreign = ClientAuthority(tmp_path / "foreign", "foreign").issue("Duke")
     client = AdminClient(mtls.connection("ssl").with_certificate(foreign).librdkafka())
     with pytest.raises(KafkaException):
@@ -95,7 +99,7 @@ def test_a_foreign_certificate_is_refused(mtls: ShippedBroker, tmp_path: Path) -
 
 
 @pytest.mark.nightly
-def test_librdkafka_works_under_sasl_until_its_certificate_ends(
+def test_librdkafka_sasl_session_works_until_its_client_certificate_expires(
     mtls: ShippedBroker, authority: ClientAuthority, reference: Reference
 ) -> None:
     """It logs in anew when it is told to; what a new login cannot renew must not make it try, and fail."""

@@ -31,7 +31,7 @@ def _node_is_new_enough(node: NodePrograms, request: pytest.FixtureRequest) -> N
 
 @pytest.mark.parametrize("client", ["kafkajs", "platformatic", "platformatic1"])
 @pytest.mark.parametrize("codec", CODECS)
-def test_produce_consume(
+def test_nodejs_clients_consume_the_records_they_produced(
     node: NodePrograms,
     user: Connection,
     broker: ShippedBroker,
@@ -51,7 +51,7 @@ def test_produce_consume(
 
 @each_client
 @pytest.mark.parametrize("mechanism", ["SCRAM-SHA-256", "SCRAM-SHA-512"])
-def test_both_mechanisms(
+def test_nodejs_clients_log_in_with_both_sasl_mechanisms(
     node: NodePrograms, broker: ShippedBroker, topic: str, client: str, mechanism: str
 ) -> None:
     connection = replace(broker.connection(), mechanism=mechanism)
@@ -61,7 +61,7 @@ def test_both_mechanisms(
 
 
 @each_client
-def test_group_members_join_and_leave(
+def test_nodejs_group_rebalances_when_members_join_and_leave(
     node: NodePrograms, user: Connection, make_topic: Callable[..., str], client: str
 ) -> None:
     topic = make_topic(PARTITIONS)
@@ -72,7 +72,7 @@ def test_group_members_join_and_leave(
 
 
 @each_client
-def test_idempotent_produce_across_restart(
+def test_nodejs_idempotent_producer_writes_each_record_once_across_a_broker_restart(
     node: NodePrograms, own_broker: ShippedBroker, client: str
 ) -> None:
     reference = Reference(own_broker.connection())
@@ -87,7 +87,9 @@ def test_idempotent_produce_across_restart(
 
 
 @each_client
-def test_admin(node: NodePrograms, broker: ShippedBroker, name: str, client: str) -> None:
+def test_nodejs_admin_client_manages_topics_groups_and_acls(
+    node: NodePrograms, broker: ShippedBroker, name: str, client: str
+) -> None:
     result = node.run(client, "admin", broker.connection(), topic=name, group=name)
     expected = {
         "created": True,
@@ -112,7 +114,7 @@ def test_admin(node: NodePrograms, broker: ShippedBroker, name: str, client: str
 
 
 @each_client
-def test_wrong_password_is_refused(
+def test_nodejs_client_with_a_wrong_password_is_refused(
     node: NodePrograms, wrong_password: Connection, topic: str, client: str
 ) -> None:
     result = node.run(client, "fails", wrong_password, topic=topic)
@@ -121,14 +123,18 @@ def test_wrong_password_is_refused(
 
 
 @each_client
-def test_wrong_ca_is_refused(node: NodePrograms, wrong_ca: Connection, topic: str, client: str) -> None:
+def test_nodejs_client_with_a_wrong_ca_fails_to_connect(
+    node: NodePrograms, wrong_ca: Connection, topic: str, client: str
+) -> None:
     result = node.run(client, "fails", wrong_ca, topic=topic)
     assert result["failed"]
     assert any(word in result["error"].lower() for word in ("certificate", "signature", "self-signed"))
 
 
 @each_client
-def test_denied_topic(node: NodePrograms, user: Connection, secret_topic: str, client: str) -> None:
+def test_nodejs_client_gets_an_authorization_error_for_a_denied_topic(
+    node: NodePrograms, user: Connection, secret_topic: str, client: str
+) -> None:
     result = node.run(client, "fails", user, topic=secret_topic)
     assert result["failed"]
     assert "authoriz" in result["error"].lower()

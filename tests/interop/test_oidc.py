@@ -107,7 +107,7 @@ def first_error(conf: dict[str, Any], seconds_max: float = 20.0) -> KafkaError:
     return next(item for item in seen if item.code() == KafkaError._AUTHENTICATION)
 
 
-def test_librdkafka_with_its_own_oidc(
+def test_librdkafka_logs_in_with_a_keycloak_token_from_its_builtin_oidc(
     keycloak: Keycloak, bearer: Connection, trusting: ShippedBroker
 ) -> None:
     conf = librdkafka(bearer) | built_in(keycloak)
@@ -123,7 +123,9 @@ def test_librdkafka_with_its_own_oidc(
     trusting.logs(f"authenticated User:{PRINCIPAL}")
 
 
-def test_librdkafka_with_a_callback(keycloak: Keycloak, bearer: Connection) -> None:
+def test_librdkafka_logs_in_with_a_keycloak_token_from_a_callback(
+    keycloak: Keycloak, bearer: Connection
+) -> None:
     def fetch(_config: str) -> tuple[str, float]:
         return keycloak.service_token(), time.time() + 300
 
@@ -131,7 +133,7 @@ def test_librdkafka_with_a_callback(keycloak: Keycloak, bearer: Connection) -> N
     assert isinstance(offset, int), offset
 
 
-def test_a_token_for_somebody_else_is_refused(
+def test_oidc_token_for_another_audience_is_refused(
     keycloak: Keycloak, bearer: Connection, trusting: ShippedBroker
 ) -> None:
     error = first_error(librdkafka(bearer) | built_in(keycloak, OTHER_SERVICE))
@@ -139,7 +141,9 @@ def test_a_token_for_somebody_else_is_refused(
     trusting.logs("aud: 'account' names no accepted audience")
 
 
-def test_a_changed_token_is_refused(keycloak: Keycloak, bearer: Connection, trusting: ShippedBroker) -> None:
+def test_tampered_oidc_token_is_refused(
+    keycloak: Keycloak, bearer: Connection, trusting: ShippedBroker
+) -> None:
     head, body, signature = keycloak.service_token().split(".")
     bad = ".".join(
         [head, body, signature[:-8] + ("AAAAAAAA" if signature[-8:] != "AAAAAAAA" else "BBBBBBBB")]
@@ -148,7 +152,7 @@ def test_a_changed_token_is_refused(keycloak: Keycloak, bearer: Connection, trus
     trusting.logs("signature: not made by the key")
 
 
-def test_a_person_gets_in_under_the_claim_that_names_persons_and_may_nothing(
+def test_oidc_login_of_a_person_uses_the_username_claim_and_grants_no_rights(
     keycloak: Keycloak, bearer: Connection, trusting: ShippedBroker
 ) -> None:
     token = keycloak.person_token()
@@ -176,7 +180,7 @@ def aiokafka(connection: Connection, fetch: Callable[[], str]) -> dict[str, Any]
     return conf | {"sasl_mechanism": "OAUTHBEARER", "sasl_oauth_token_provider": Tokens(fetch)}
 
 
-async def test_aiokafka(keycloak: Keycloak, bearer: Connection) -> None:
+async def test_aiokafka_logs_in_with_an_oidc_token(keycloak: Keycloak, bearer: Connection) -> None:
     conf = aiokafka(bearer, keycloak.service_token)
     async with AIOKafkaProducer(**conf, acks="all") as producer:
         sent = await producer.send_and_wait(TOPIC, b"by aiokafka")
@@ -188,7 +192,7 @@ async def test_aiokafka(keycloak: Keycloak, bearer: Connection) -> None:
                 pass
 
 
-async def test_aiokafka_with_a_bad_token(bearer: Connection) -> None:
+async def test_aiokafka_with_an_invalid_oidc_token_is_refused(bearer: Connection) -> None:
     producer = AIOKafkaProducer(**aiokafka(bearer, lambda: "bad"), request_timeout_ms=5000)
     with pytest.raises(Exception, match=r"(?i)connect|auth|bootstrap"):
         await producer.start()
@@ -209,13 +213,13 @@ def kafka_python(connection: Connection, fetch: Callable[[], str]) -> dict[str, 
     return conf | {"sasl_mechanism": "OAUTHBEARER", "sasl_oauth_token_provider": Given()}
 
 
-def test_kafka_python(keycloak: Keycloak, bearer: Connection) -> None:
+def test_kafka_python_logs_in_with_an_oidc_token(keycloak: Keycloak, bearer: Connection) -> None:
     producer = KafkaProducer(**kafka_python(bearer, keycloak.service_token), acks="all")
     assert producer.send(TOPIC, b"by kafka-python").get(30).offset >= 0
     producer.close()
 
 
-def test_kafka_python_with_a_bad_token(bearer: Connection) -> None:
+def test_kafka_python_with_an_invalid_oidc_token_is_refused(bearer: Connection) -> None:
     with (
         pytest.raises(KafkaPythonError),
         contextlib.closing(
@@ -225,7 +229,7 @@ def test_kafka_python_with_a_bad_token(bearer: Connection) -> None:
         producer.send(TOPIC, b"no").get(10)
 
 
-def test_java(
+def test_java_client_logs_in_with_an_oidc_token(
     keycloak: Keycloak,
     bearer: Connection,
     java: JavaPrograms,
@@ -274,7 +278,9 @@ class JavaBearer:
         return path
 
 
-def test_a_rotated_key_is_no_outage(keycloak: Keycloak, bearer: Connection) -> None:
+def test_oidc_logins_keep_working_after_the_provider_rotates_its_key(
+    keycloak: Keycloak, bearer: Connection
+) -> None:
     before = keycloak.service_token()
     keycloak.rotate_keys()
     after = keycloak.service_token()

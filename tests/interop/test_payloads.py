@@ -113,7 +113,9 @@ def everything_in(directory: Path) -> dict[str, bytes]:
     return {str(path): content for path, content in contents(directory)}
 
 
-def test_the_broker_never_has_the_text(broker: tuple[Broker, Path], service: Connect) -> None:
+def test_broker_never_sees_the_plaintext_of_client_encrypted_payloads(
+    broker: tuple[Broker, Path], service: Connect
+) -> None:
     running, directory = broker
     running.reset()
     producer = Producer(running.settings_for("confluent"))
@@ -145,7 +147,9 @@ def test_the_broker_never_has_the_text(broker: tuple[Broker, Path], service: Con
     assert leaks([MARKER], everything_in(directory))
 
 
-def test_coroutines_wait_on_a_thread_as_the_manual_says(broker: tuple[Broker, Path], tmp_path: Path) -> None:
+def test_documented_async_payload_encryption_waits_for_the_key_service_on_a_thread(
+    broker: tuple[Broker, Path], tmp_path: Path
+) -> None:
     running, _ = broker
     running.reset()
     keyring_at(tmp_path / "keys" / "keyring").create()
@@ -165,7 +169,7 @@ def test_coroutines_wait_on_a_thread_as_the_manual_says(broker: tuple[Broker, Pa
     assert opened == b"one order" and b"one order" not in sent
 
 
-def test_an_outage_of_the_service_stops_nothing_that_has_its_keys(tmp_path: Path) -> None:
+def test_payload_encryption_with_cached_keys_survives_a_key_service_outage(tmp_path: Path) -> None:
     with MotoServer(tmp_path) as moto, Relay(moto.url) as relay:
         key = moto.client().create_key()["KeyMetadata"]["Arn"]
         settings = kms_settings(tmp_path, relay.url, key)

@@ -86,7 +86,7 @@ def refused(request: pytest.FixtureRequest, broker: ShippedBroker, reference: Re
     return broker.connection(account=account).with_mechanism("PLAIN")
 
 
-def test_confluent_client(user: Connection, topic: str) -> None:
+def test_confluent_kafka_produces_and_consumes_with_sasl_plain(user: Connection, topic: str) -> None:
     sent = samples(COUNT)
     assert confluent.produce(user, topic, sent) == list(range(COUNT))
     consumer = confluent.subscriber(user, topic, topic)
@@ -94,7 +94,7 @@ def test_confluent_client(user: Connection, topic: str) -> None:
     consumer.close()
 
 
-async def test_aiokafka_client(user: Connection, topic: str) -> None:
+async def test_aiokafka_produces_and_consumes_with_sasl_plain(user: Connection, topic: str) -> None:
     sent = samples(COUNT)
     assert await aio.produce(user, topic, sent) == list(range(COUNT))
     consumer = aio.subscriber(user, topic, topic)
@@ -105,21 +105,25 @@ async def test_aiokafka_client(user: Connection, topic: str) -> None:
         await consumer.stop()
 
 
-def test_kafka_python_client(user: Connection, reference: Reference, topic: str) -> None:
+def test_kafka_python_produces_and_consumes_with_sasl_plain(
+    user: Connection, reference: Reference, topic: str
+) -> None:
     sent = samples(COUNT)
     assert pure.produce(user, topic, sent) == list(range(COUNT))
     assert reference.read(topic) == sent
 
 
 @pytest.mark.nightly
-def test_java(java: JavaPrograms, tmp_path: Path, user: Connection, topic: str) -> None:
+def test_java_client_logs_in_with_sasl_plain(
+    java: JavaPrograms, tmp_path: Path, user: Connection, topic: str
+) -> None:
     sent = [row.to_json() for row in samples(COUNT)]
     properties = tmp_path / "client.properties"
     produced = java.run("produce", user, properties, topic=topic, codec="none", records=sent)
     assert produced == {"offsets": list(range(COUNT))}
 
 
-def test_confluent_is_refused(refused: Connection) -> None:
+def test_confluent_kafka_with_wrong_sasl_plain_credentials_is_refused(refused: Connection) -> None:
     seen: list[KafkaError] = []
     producer = Producer(refused.librdkafka() | {"error_cb": seen.append})
     deadline = time.monotonic() + 15
@@ -128,7 +132,7 @@ def test_confluent_is_refused(refused: Connection) -> None:
     assert any(row.code() == KafkaError._AUTHENTICATION for row in seen), seen
 
 
-async def test_aiokafka_is_refused(refused: Connection) -> None:
+async def test_aiokafka_with_wrong_sasl_plain_credentials_is_refused(refused: Connection) -> None:
     producer = AIOKafkaProducer(**refused.aiokafka())
     with pytest.raises(AiokafkaError):
         await producer.start()
@@ -136,13 +140,15 @@ async def test_aiokafka_is_refused(refused: Connection) -> None:
 
 
 @pytest.mark.nightly
-def test_kafka_python_is_refused(refused: Connection) -> None:
+def test_kafka_python_with_wrong_sasl_plain_credentials_is_refused(refused: Connection) -> None:
     with pytest.raises(KafkaPythonError) as caught:
         KafkaAdminClient(**(refused.kafka_python() | pure.QUICK))
     assert WRONG not in str(caught.value)
 
 
 @pytest.mark.nightly
-def test_java_is_refused(java: JavaPrograms, tmp_path: Path, refused: Connection) -> None:
+def test_java_client_with_wrong_sasl_plain_credentials_is_refused(
+    java: JavaPrograms, tmp_path: Path, refused: Connection
+) -> None:
     result = java.run("fails", refused, tmp_path / "client.properties", topic="open-none")
     assert result["error"].startswith("SaslAuthenticationException")

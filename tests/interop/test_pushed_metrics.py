@@ -112,7 +112,7 @@ def counted(broker, result):
     return sum(float(line.split()[1]) for line in lines if f'pushes_total{{result="{result}"}}' in line)
 
 
-def test_librdkafka_pushes_and_follows_a_changed_subscription(server, wire, collector):
+def test_librdkafka_pushes_client_metrics_and_follows_a_changed_subscription(server, wire, collector):
     user, prefix = wire.create_user(), "org.apache.kafka.producer.connection.creation."
     match = "client_id=till-.*, client_software_name=confluent-kafka-python"
     assert subscribe(wire, "tills", metrics=prefix, interval_ms=100, match=match) == 0
@@ -126,7 +126,9 @@ def test_librdkafka_pushes_and_follows_a_changed_subscription(server, wire, coll
 @pytest.mark.slow
 @pytest.mark.timeout(400)
 @pytest.mark.nightly
-def test_java_pushes_what_kafkas_tool_subscribes_to(java, server, wire, collector, tmp_path):
+def test_java_client_pushes_the_metrics_subscribed_with_the_kafka_tool(
+    java, server, wire, collector, tmp_path
+):
     file = server.connection().java_file(tmp_path / "admin.properties")
     where = "--bootstrap-server", server.connection().bootstrap, "--command-config", str(file)
 
@@ -149,7 +151,7 @@ def test_java_pushes_what_kafkas_tool_subscribes_to(java, server, wire, collecto
     assert listed(wire) == []
 
 
-def test_a_client_cannot_pass_for_another(server, wire, collector):
+def test_client_pushing_metrics_cannot_impersonate_another_client(server, wire, collector):
     assert subscribe(wire, "all", metrics="*") == 0
     user, stolen = wire.create_user(), get(wire).client_instance_id
     forged = dict.fromkeys(["principal", "Client.Instance-Id", "service_instance_id"], "forged")
@@ -164,7 +166,7 @@ def test_a_client_cannot_pass_for_another(server, wire, collector):
     assert [(attributes(point), point.as_int) for point in points] == [({"own": "1"}, 7)] * 20
 
 
-def test_the_apis_are_offered_and_need_a_login(server, wire):
+def test_client_telemetry_apis_are_advertised_and_need_a_login(server, wire):
     assert {each.api_key for each in wire.call(18, 0, m.ApiVersionsRequest()).api_keys} == set(API_RANGES)
     for key in TELEMETRY_APIS:
         with Client(server.connection(), login=False) as stranger:
@@ -172,7 +174,7 @@ def test_the_apis_are_offered_and_need_a_login(server, wire):
             assert stranger.is_closed()
 
 
-def test_matching_subscriptions_are_joined(wire):
+def test_matching_client_metrics_subscriptions_are_merged(wire):
     place = rf"client_source_address=127\.0\.0\.1,client_source_port={wire.sock.getsockname()[1]}"
     assert subscribe(wire, "a", metrics="a,b", interval_ms=2000, match=place) == 0
     assert subscribe(wire, "b", metrics="b,c", interval_ms=1000, match="") == 0
@@ -184,7 +186,7 @@ def test_matching_subscriptions_are_joined(wire):
     assert (got.requested_metrics, got.push_interval_ms) == (["a", "b", "c"], 1000)
 
 
-def test_the_errors_of_an_instance(server, wire):
+def test_invalid_client_telemetry_requests_get_their_kafka_error_codes(server, wire):
     assert subscribe(wire, "all", metrics="a", interval_ms=HOUR) == 0
     old = get(wire)
     assert get(wire).error_code == E.THROTTLING_QUOTA_EXCEEDED
@@ -200,7 +202,7 @@ def test_the_errors_of_an_instance(server, wire):
 
 
 @pytest.mark.parametrize("codec", [NONE, GZIP, LZ4, ZSTD])
-def test_a_push_is_inflated_up_to_its_limit(server, wire, collector, codec):
+def test_client_metrics_push_is_decompressed_only_up_to_its_limit(server, wire, collector, codec):
     assert subscribe(wire, "all", metrics="*") == 0
     login = server.connection()
     assert push_once(login, compress(codec, bytes(PUSH_BYTES_MAX + 1)), codec) == E.TELEMETRY_TOO_LARGE
@@ -209,7 +211,7 @@ def test_a_push_is_inflated_up_to_its_limit(server, wire, collector, codec):
     until(lambda: received(collector, codec=str(codec)))
 
 
-def test_what_is_unwanted_invalid_or_refused_holds_up_no_later_push(server, wire, collector, monkeypatch):
+def test_unwanted_invalid_or_refused_metrics_push_blocks_no_later_push(server, wire, collector, monkeypatch):
     login = server.connection()
     assert push_once(login, payload(lost="1")) == subscribe(wire, "all", metrics="*") == 0
     for invalid in (b"\xff", b"".join(payload(lost="1", n=str(n)) for n in range(RESOURCES_MAX + 1))):
@@ -223,12 +225,12 @@ def test_what_is_unwanted_invalid_or_refused_holds_up_no_later_push(server, wire
     assert until(lambda: received(collector, lost="0")) and not received(collector, lost="1")
 
 
-def test_a_collector_of_an_unknown_authority_gets_nothing(collector):
+def test_metrics_collector_with_an_untrusted_certificate_gets_nothing(collector):
     with pytest.raises(ssl.SSLCertVerificationError):
         export_metrics(collector.url, None, "Bearer b", [({}, payload())])
 
 
-def test_subscriptions_are_checked_authorised_and_audited(server, wire):
+def test_client_metrics_subscriptions_are_validated_authorized_and_audited(server, wire):
     for match in ("client_id", "colour=red", "client_id=(", r"client_id=(a)\1"):
         assert subscribe(wire, "s", match=match) == E.INVALID_CONFIG
     for wrong in ({"interval_ms": 99}, {"interval_ms": HOUR + 1}, {"colour": 1}, {"metrics": "m" * 4097}):
@@ -246,7 +248,7 @@ def test_subscriptions_are_checked_authorised_and_audited(server, wire):
 
 
 @pytest.mark.nightly
-def test_a_silent_collector_holds_up_neither_clients_nor_a_stop(tmp_path):
+def test_unresponsive_metrics_collector_blocks_neither_clients_nor_shutdown(tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as silent:
         extra = yaml.safe_load(
             section("Metrics of clients", "monitoring.md")[0].replace("4318", str(silent.getsockname()[1]))
@@ -269,7 +271,7 @@ def test_a_silent_collector_holds_up_neither_clients_nor_a_stop(tmp_path):
     ("key", "value"),
     [("endpoint", "http://collector.invalid"), ("ca_path", "missing"), ("authorization", "file:missing")],
 )
-def test_a_wrong_configuration_is_named(tmp_path, key, value):
+def test_invalid_client_metrics_configuration_is_named_in_the_error(tmp_path, key, value):
     broker = ShippedBroker(
         tmp_path, extra={"client_metrics": {"endpoint": "https://127.0.0.1:0", key: value}}
     )

@@ -34,7 +34,9 @@ def brief(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ShippedBroker]:
 
 
 @pytest.mark.nightly
-async def test_aiokafka_which_cannot_loses_nothing_and_doubles_nothing(brief: ShippedBroker) -> None:
+async def test_aiokafka_without_reauthentication_loses_and_duplicates_nothing_on_session_expiry(
+    brief: ShippedBroker,
+) -> None:
     """Its idempotent producer lives through a new connection every two seconds."""
     reference = Reference(brief.connection())
     topic = await asyncio.to_thread(reference.create_topic, "aiokafka", 1, {})
@@ -58,7 +60,7 @@ async def test_aiokafka_which_cannot_loses_nothing_and_doubles_nothing(brief: Sh
 
 
 @pytest.mark.nightly
-def test_librdkafka_renews_on_the_live_connection(tmp_path: Path) -> None:
+def test_librdkafka_reauthenticates_on_the_open_connection(tmp_path: Path) -> None:
     """It does so after nine tenths of the time: the last tenth must outlast the pauses of a busy machine."""
     settings = {"connections.max.reauth.ms": 4 * LIFETIME_MS}
     with ShippedBroker(tmp_path, settings=settings) as broker:

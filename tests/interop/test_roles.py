@@ -163,7 +163,7 @@ def test_an_idempotent_producer_needs_the_role_producer_only(world: World) -> No
     assert world.produce(account, "orders-1") is not None
 
 
-def test_a_role_of_ones_own(world: World) -> None:
+def test_custom_role_grants_its_permissions_until_it_is_deleted(world: World) -> None:
     account = world.user("shipper")
     world.cli("role", "create", "shipping", "--permission", "topic:orders-*:produce,describe")
     world.cli("role", "grant", "shipping", "user:shipper")
@@ -180,7 +180,7 @@ def test_a_role_of_ones_own(world: World) -> None:
     assert "shipping" not in world.cli("role", "list")
 
 
-def test_roles_are_refused_where_they_must_be(world: World) -> None:
+def test_role_commands_refuse_unauthorized_users_and_invalid_changes(world: World) -> None:
     account = world.user("nobody")
     assert "not allowed" in world.cli("role", "list", account=account, status=12)
     assert "not allowed" in world.cli("role", "grant", "admin", "user:nobody", account=account, status=12)
@@ -213,7 +213,7 @@ def test_a_changed_roles_file_is_live_within_a_second(world: World) -> None:
     assert world.produce(account, "orders-1") is not None
 
 
-def test_rules_for_groups_and_roles(world: World) -> None:
+def test_acls_for_groups_and_roles_apply_to_their_members(world: World) -> None:
     account = world.user("grouped")
     world.write("bindings: {readonly: {users: [grouped]}}\n")
     world.cli(
@@ -264,7 +264,9 @@ def test_explain_tells_a_transactional_producer_what_it_lacks(world: World) -> N
         assert Transactional(client, "bills").init() == 0
 
 
-def test_offered_commands_pass_a_shell_and_grant_only_what_was_asked(world: World) -> None:
+def test_commands_suggested_by_authz_explain_are_shell_safe_and_grant_only_what_was_asked(
+    world: World,
+) -> None:
     def explained(action: str, resource: str, *more: str) -> str:
         return world.cli(
             "authz", "explain", "--principal", "user:o'x", "--action", action, "--resource", resource, *more
@@ -289,7 +291,7 @@ def test_offered_commands_pass_a_shell_and_grant_only_what_was_asked(world: Worl
 
 
 @pytest.mark.nightly
-def test_explain_names_rules_remedies_and_denials(world: World) -> None:
+def test_authz_explain_names_matching_rules_remedies_and_denials(world: World) -> None:
     account = world.user("asker")
     question = ("authz", "explain", "--action", "produce", "--resource", "topic:orders-1", "-o", "json")
     own = json.loads(world.cli(*question, account=account))
@@ -322,7 +324,7 @@ def test_explain_names_rules_remedies_and_denials(world: World) -> None:
     assert "ALLOW WRITE on TOPIC 'orders-1' for User:asker" in shown
 
 
-def test_who_can_and_show(world: World) -> None:
+def test_authz_commands_show_who_holds_a_permission_and_why(world: World) -> None:
     world.user("reader")
     world.cli("role", "grant", "consumer", "user:reader", "group:analysts")
     holders = json.loads(world.cli("authz", "who-can", "consume", "topic:invoices", "-o", "json"))
@@ -360,7 +362,7 @@ def test_a_roles_file_that_cannot_be_used_stops_the_start(tmp_path: Path) -> Non
         world.open()
 
 
-def test_a_grant_of_an_acl_written_by_a_stock_client(world: World) -> None:
+def test_create_acls_accepts_group_and_role_principals_and_refuses_unmatchable_ones(world: World) -> None:
     """APIs 29-31 take rules for groups and roles, and refuse principals that could never match."""
 
     def binding(principal: str) -> AclBinding:

@@ -56,7 +56,7 @@ def rivven(broker, capsys, tmp_path):
 
 
 @pytest.mark.parametrize(("principal", "resource"), SLIPS)
-def test_every_route_refuses_it(broker, rivven, principal, resource):
+def test_acl_that_can_never_match_is_refused_on_every_management_route(broker, rivven, principal, resource):
     acl = {"principal": principal, "resource": resource, "permission": "deny"}
     role = {"name": "r", "permissions": [f"{resource}:consume"], "members": [principal]}
     words = ["--principal", principal, "--resource", resource, "--action", "consume", "--deny"]
@@ -73,7 +73,7 @@ def test_every_route_refuses_it(broker, rivven, principal, resource):
         assert not [rule for rule in admin.rules() if "eve" in rule.principal]
 
 
-def test_roles_scopes_and_tenants(broker):
+def test_unmatchable_rule_is_refused_in_roles_token_scopes_and_tenant_policies(broker):
     root, tenant = api_of(broker), make_tenant(broker, "acme").api()
     role = {"name": "r", "permissions": [{"resource": "topic:a,b", "actions": ["consume"]}]}
     policy = {"subject": "role:r", "action": "stream.subscribe", "object": "group:acme/prod/ g"}
@@ -89,17 +89,17 @@ def test_roles_scopes_and_tenants(broker):
             api.post(route, body)
 
 
-def test_a_file_of_strimzi_is_refused_with_the_line_of_the_acl(rivven):
+def test_strimzi_file_with_an_unmatchable_acl_is_refused_with_its_line_number(rivven):
     code, _, said = rivven("apply", file=STRIMZI)
     assert code == 16 and NEVER in said and "line 9" in said
 
 
-def test_the_brokers_files_are_reported(broker, rivven):
+def test_unmatchable_rules_in_the_brokers_config_files_are_reported(broker, rivven):
     assert broker.logs(f"roles.yaml:4: it {NEVER}") and broker.logs(f"super_users: it {NEVER}")
     assert f"role filed on topic: x: it {NEVER}" in rivven("doctor")[1]
 
 
-def test_a_stored_one_is_named_and_blocks_nothing(broker, rivven):
+def test_stored_acl_that_never_matches_is_reported_and_blocks_nothing(broker, rivven):
     rule = Rule("User: old", "*", "topic", "t", "literal", "read", "deny")
     with admin_of(broker) as admin:
         create_rules(admin.connection, [rule], doubtful=True)
@@ -116,7 +116,7 @@ def test_a_stored_one_is_named_and_blocks_nothing(broker, rivven):
         assert rule not in admin.rules()
 
 
-def test_apply_warns_of_a_mask_without_its_topic(rivven):
+def test_apply_warns_of_a_mask_whose_topic_does_not_exist(rivven):
     rivven("topic", "create", "there")
     file = """topics: [{name: salaries}]
 rules:
@@ -128,7 +128,7 @@ rules:
         assert code == 0 and "line 3" in warning and "salarys" in warning and "mean salaries?" in warning
 
 
-def test_a_disabled_user_is_said_to_be(broker, rivven):
+def test_authz_explain_and_console_report_that_a_user_is_disabled(broker, rivven):
     rivven("topic", "create", "seen")
     rivven("user", "create", "gone", "--generate")
     rivven("role", "grant", "consumer", "user:gone")

@@ -166,7 +166,7 @@ class WrittenConnection(Connection):
         return path
 
 
-def test_every_way_in_has_a_block_for_every_client_that_can() -> None:
+def test_client_reference_has_a_config_block_for_every_supported_login_and_client() -> None:
     """The table at the head of the section is what the blocks below it say."""
     table = DOCUMENT.read_text().partition("\n### ")[0]
     header, _, *rows = [
@@ -196,7 +196,7 @@ def test_every_way_in_has_a_block_for_every_client_that_can() -> None:
     ("block", "client"), CASES, ids=lambda value: value if isinstance(value, str) else value.section
 )
 @pytest.mark.nightly
-def test_block(
+def test_documented_client_config_block_logs_in_and_produces_a_record(
     block: Block,
     client: str,
     place: Path,

@@ -110,14 +110,14 @@ def test_librdkafka_gets_cached_pages_by_sendfile_and_others_by_reads(broker, ad
     assert consumed(broker.connection(), topic, len(VALUES)) == VALUES
 
 
-def test_a_small_answer_is_read_at_once(broker, admin, topic):
+def test_small_fetch_response_is_read_at_once_instead_of_using_sendfile(broker, admin, topic):
     before = of_the_loop(broker, "wchar")
     records = admin.fetch(topic, 0, partition_max_bytes=1 << 20).records
     assert [record.value for record in read_all(records)] == VALUES[:3]
     assert of_the_loop(broker, "wchar") - before < len(VALUES[0])
 
 
-def test_the_loop_reads_no_page_that_was_evicted_during_an_answer(broker, admin, topic, connection):
+def test_event_loop_reads_no_page_evicted_during_a_sendfile_response(broker, admin, topic, connection):
     paths = list(folder_of(broker, admin, topic).glob("*.log"))
     with stalled(connection, topic) as values:
         admin.metadata()  # The loop has filled the socket, so no page goes between a check and its send.
@@ -129,7 +129,9 @@ def test_the_loop_reads_no_page_that_was_evicted_during_an_answer(broker, admin,
     assert connection.ca or of_the_loop(broker, "read_bytes") - before < len(VALUES[0])
 
 
-def test_an_answer_outlives_its_topic_and_a_stalled_one_keeps_no_file_open(broker, admin, topic, connection):
+def test_sendfile_response_survives_topic_deletion_and_keeps_no_file_open_when_stalled(
+    broker, admin, topic, connection
+):
     folder = folder_of(broker, admin, topic)
     with stalled(connection, topic):
         pass  # This consumer leaves in the middle of its answer.
@@ -141,7 +143,7 @@ def test_an_answer_outlives_its_topic_and_a_stalled_one_keeps_no_file_open(broke
         assert late() == VALUES
 
 
-def test_an_answer_outlives_the_segments_that_retention_removes(broker, admin, topic, connection):
+def test_sendfile_response_survives_retention_deleting_its_segments(broker, admin, topic, connection):
     oldest = min(folder_of(broker, admin, topic).glob("*.log"))
     place = m.DeleteRecordsRequest.DeleteRecordsPartition(partition_index=0, offset=len(VALUES))
     topics = [m.DeleteRecordsRequest.DeleteRecordsTopic(name=topic, partitions=[place])]
@@ -151,7 +153,7 @@ def test_an_answer_outlives_the_segments_that_retention_removes(broker, admin, t
         assert values() == VALUES
 
 
-def test_aborted_records_stay_hidden(broker, admin):
+def test_aborted_records_stay_hidden_in_sendfile_responses(broker, admin):
     topic, producer = admin.create_topic(), Transactional(admin)
     assert producer.init() == 0
     for value, commit in ((VALUES[0], False), (VALUES[1], True)):
@@ -159,7 +161,7 @@ def test_aborted_records_stay_hidden(broker, admin):
     assert consumed(broker.connection(PLAIN), topic, 1) == [VALUES[1]]
 
 
-def test_masks_hold_for_large_batches(broker, admin):
+def test_masks_apply_to_batches_large_enough_for_sendfile(broker, admin):
     with admin_of(broker) as operator:
         operator.apply_data_rules([CARDS])
         account, topic = make_reader(admin, operator), admin.create_topic(fresh("masked"))

@@ -77,7 +77,7 @@ def replayed(broker: ShippedBroker, tried: Path, option: str = "--policies") -> 
     return done.returncode, json.loads(done.stdout)
 
 
-def test_answers_stay_and_differences_are_counted_logged_and_audited(broker: ShippedBroker) -> None:
+def test_shadow_policy_changes_no_decision_and_its_differences_are_reported(broker: ShippedBroker) -> None:
     assert produce(broker, "mine") is None
     assert produce(broker, "theirs") is None, "the candidate has no say"
     error = produce(broker, "new")
@@ -98,7 +98,7 @@ def test_answers_stay_and_differences_are_counted_logged_and_audited(broker: Shi
     assert "ALLOW" in denied["details"]["in_force"]
 
 
-def test_recorded_decisions_change_where_the_candidate_differs(
+def test_replayed_authorization_decisions_change_where_the_candidate_policy_differs(
     broker: ShippedBroker, policies: Path, tmp_path: Path
 ) -> None:
     assert produce(broker, "theirs") is None
@@ -119,7 +119,7 @@ def test_recorded_decisions_change_where_the_candidate_differs(
     assert (code, found["changes"], found["cannot_tell"]) == (0, 0, 0)
 
 
-def test_recorded_decisions_stay_under_the_rules_that_made_them(
+def test_replayed_authorization_decisions_are_unchanged_under_the_original_rules(
     broker: ShippedBroker, tmp_path: Path
 ) -> None:
     """What `rivven acl list` prints is the rules in force; without one of them the log tells what changes."""
@@ -142,7 +142,7 @@ def test_recorded_decisions_stay_under_the_rules_that_made_them(
     assert code == 1
 
 
-def test_roles_and_super_users_of_the_candidate_are_its_own(tmp_path: Path) -> None:
+def test_shadow_policy_uses_its_own_roles_and_super_users(tmp_path: Path) -> None:
     roles = tmp_path / "rbac.yaml"
     roles.write_text("bindings:\n  producer: {users: [writer]}\n")
     authorization = {
@@ -155,7 +155,7 @@ def test_roles_and_super_users_of_the_candidate_are_its_own(tmp_path: Path) -> N
         assert_logs(broker, "no rbac rule allows it")
 
 
-def test_access_rules_are_tried_as_the_command_lists_them(tmp_path: Path) -> None:
+def test_shadow_policy_evaluates_acls_in_the_format_that_the_cli_lists(tmp_path: Path) -> None:
     """List the rules, edit the list, see who would lose what; the rules in force stay."""
     rules = tmp_path / "acl.json"
     rules.write_text("[]")
@@ -196,7 +196,7 @@ def test_access_rules_are_tried_as_the_command_lists_them(tmp_path: Path) -> Non
         assert (kept["resource"], kept["pattern"]) == ("orders-", "prefixed")
 
 
-def test_access_rules_that_cannot_be_tried_stop_the_start(tmp_path: Path) -> None:
+def test_invalid_shadow_acls_stop_the_broker_from_starting(tmp_path: Path) -> None:
     rules = tmp_path / "acl.json"
     rules.write_text('[{"principal": "User:x"}]')
     broker = ShippedBroker(

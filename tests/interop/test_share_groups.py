@@ -45,7 +45,9 @@ def name(wire):
 
 
 @pytest.mark.nightly
-def test_java(java, login, wire, name, tmp_path):
+def test_java_share_consumer_gets_redeliveries_according_to_its_acknowledgements(
+    java, login, wire, name, tmp_path
+):
     wire.produced(name, b"RENEW")
     expected, file = DELIVERIES + Counter(RENEW1=2), login.java_file(tmp_path / "share.properties")
     file.write_text(f"{file.read_text()}\ngroup.id={name}\ndeliveries={expected.total()}\n")
@@ -53,7 +55,7 @@ def test_java(java, login, wire, name, tmp_path):
     assert (listed(wire, name), Sharer(wire, name).progress()) == (("share", "Empty"), (6, 0))
 
 
-def test_librdkafka(login, wire, name):
+def test_librdkafka_share_consumer_gets_redeliveries_according_to_its_acknowledgements(login, wire, name):
     settings, seen = {"group.id": name, "share.acknowledgement.mode": "explicit"}, Counter()
     with ShareConsumer(login.librdkafka() | settings) as consumer:
         consumer.subscribe([name])
@@ -111,7 +113,7 @@ def test_java_gets_delayed_jobs_when_they_are_due(java, login, wire, tmp_path):
 
 
 @pytest.mark.nightly
-def test_kafka_share_groups(java, login, wire, name, tmp_path):
+def test_kafka_share_groups_tool_describes_resets_and_deletes_a_group(java, login, wire, name, tmp_path):
     def run(arguments):
         file = login.java_file(tmp_path / "command.properties")
         where = "--bootstrap-server", login.bootstrap, "--command-config", str(file)

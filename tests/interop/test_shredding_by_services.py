@@ -36,7 +36,7 @@ def rewritten(keys: KeysCommand) -> list[str]:
     return [item["topic"] for item in keys.web.get("/v1/keys/reencryption").json["items"] if item["finished"]]
 
 
-def test_a_denied_destruction_is_in_nobodys_way_and_ends_with_the_denial(
+def test_denied_key_destruction_blocks_nothing_and_completes_once_it_is_allowed(
     broker: ShippedBroker, tmp_path: Path
 ) -> None:
     with ScriptedKms() as server:
@@ -80,7 +80,7 @@ class ForgetfulKms(ScriptedKms):
         return super()._update_alias(key, body)
 
 
-def test_a_living_key_that_is_not_found_is_never_certified_as_destroyed(
+def test_existing_key_that_the_service_does_not_find_is_never_certified_as_destroyed(
     broker: ShippedBroker, tmp_path: Path
 ) -> None:
     with ForgetfulKms() as server:
@@ -100,7 +100,7 @@ def test_a_living_key_that_is_not_found_is_never_certified_as_destroyed(
         assert [certificate["state"] for certificate in certificates(keys)] == ["pending"]
 
 
-def test_a_pending_certificate_is_completed_once_the_keys_are_gone(
+def test_pending_shredding_certificate_is_completed_once_the_keys_are_destroyed(
     broker: ShippedBroker, tmp_path: Path
 ) -> None:
     """moto destroys no keys: it is made to forget them all. The broker looks at its start, and when it is

@@ -57,7 +57,7 @@ def stored(broker: ShippedBroker, topic: str) -> list[bytes]:
     return found
 
 
-def test_librdkafkas_idempotent_producer_loses_and_doubles_nothing(broker: ShippedBroker) -> None:
+def test_throttled_librdkafka_idempotent_producer_loses_and_duplicates_nothing(broker: ShippedBroker) -> None:
     connection, _, topic = limited_user(broker, producer_byte_rate=RATE)
     told: list[float] = []
     producer = Producer(
@@ -82,7 +82,9 @@ def test_librdkafkas_idempotent_producer_loses_and_doubles_nothing(broker: Shipp
 
 
 @pytest.mark.nightly
-async def test_aiokafkas_idempotent_producer_loses_and_doubles_nothing(broker: ShippedBroker) -> None:
+async def test_throttled_aiokafka_idempotent_producer_loses_and_duplicates_nothing(
+    broker: ShippedBroker,
+) -> None:
     connection, _, topic = limited_user(broker, producer_byte_rate=RATE)
     started = time.monotonic()
     async with AIOKafkaProducer(

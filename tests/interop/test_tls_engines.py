@@ -130,7 +130,7 @@ LATER = [pytest.mark.nightly, pytest.mark.timeout(480)]  # The first use downloa
     "client", ["librdkafka", *(pytest.param(name, marks=LATER) for name in ("java", "go", "node"))]
 )
 @pytest.mark.nightly_variants
-def test_a_client_stays_through_a_swap_and_a_new_one_comes(
+def test_tls_certificate_swap_keeps_open_clients_and_accepts_new_ones(
     request, broker, engine, authority, name, tmp_path, client, listener
 ):
     start = request.getfixturevalue(f"of_{client}")

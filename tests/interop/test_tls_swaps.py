@@ -81,7 +81,9 @@ def swapped(tmp_path: Path) -> Iterator[Swapped]:
         yield made
 
 
-def test_nobody_notices(swapped: Swapped, tmp_path: Path) -> None:
+def test_repeated_server_certificate_swaps_do_not_disturb_producing_clients(
+    swapped: Swapped, tmp_path: Path
+) -> None:
     reference = Reference(swapped.connection("probe"))
     for name in LISTENERS:
         reference.create_topic(name)

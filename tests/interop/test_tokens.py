@@ -216,7 +216,7 @@ way = pytest.mark.parametrize("way", WAYS, ids=lambda item: item.__name__)
 
 
 @way
-def test_a_token_works_as_its_owner(
+def test_api_token_login_has_the_rights_of_its_owner(
     owner: Tokens, broker: ShippedBroker, reference: Reference, topic: str, secret_topic: str, way: Any
 ) -> None:
     made = owner.make()
@@ -237,7 +237,7 @@ def test_a_token_works_as_its_owner(
     ],
     ids=lambda item: item.__name__,
 )
-def test_what_does_not_hold_is_refused(
+def test_invalid_expired_revoked_or_out_of_scope_api_token_is_refused(
     owner: Tokens, broker: ShippedBroker, reference: Reference, make_topic: Callable[..., str], way: Any
 ) -> None:
     """Wrong, mistyped, expired, revoked, of another cluster, from elsewhere; and narrowed by its scope."""
@@ -265,7 +265,9 @@ def test_what_does_not_hold_is_refused(
     assert reference.read(other) == []
 
 
-def test_the_user_name_of_plain_is_never_believed(owner: Tokens, broker: ShippedBroker, topic: str) -> None:
+def test_sasl_plain_user_name_is_ignored_when_the_password_is_an_api_token(
+    owner: Tokens, broker: ShippedBroker, topic: str
+) -> None:
     made = owner.make()
     for name in ("admin", made["info"]["id"], "nobody-at-all"):
         confluent(as_plain(broker.connection(), made["token"], name), topic, b"still the owner")
@@ -320,7 +322,9 @@ def test_a_rotated_tokens_old_secret_works_until_the_overlap_ends(
         confluent_plain(broker.connection(), new["token"], topic, b"gone")
 
 
-def test_the_admin_api_takes_tokens_that_manage_none(owner: Tokens, broker: ShippedBroker) -> None:
+def test_admin_api_accepts_api_tokens_but_does_not_let_them_manage_tokens(
+    owner: Tokens, broker: ShippedBroker
+) -> None:
     made = owner.make()
     by_token = Tokens(broker, token=made["token"])
     assert by_token.api.get("/v1/whoami")["principal"] == f"User:{OWNER.user}"
@@ -331,7 +335,7 @@ def test_the_admin_api_takes_tokens_that_manage_none(owner: Tokens, broker: Ship
     assert "not managed with a token" in caught.value.reason
 
 
-def test_tokens_of_others_take_permissions(
+def test_managing_api_tokens_of_other_users_needs_permissions(
     owner: Tokens, broker: ShippedBroker, reference: Reference
 ) -> None:
     admins = Tokens(broker)
@@ -344,7 +348,7 @@ def test_tokens_of_others_take_permissions(
     owner.revoke(for_owner["info"]["id"])
 
 
-def test_the_command_line(
+def test_token_commands_create_list_rotate_and_revoke_api_tokens(
     owner: Tokens, broker: ShippedBroker, reference: Reference, topic: str, tmp_path: Path
 ) -> None:
     """create, list, rotate and revoke as a person types them."""
@@ -460,7 +464,7 @@ class JavaBearer:
 
 
 @pytest.mark.nightly
-def test_kafkas_own_tool_manages_the_same_tokens(
+def test_kafka_delegation_token_tool_manages_the_brokers_api_tokens(
     java: JavaPrograms, owner: Tokens, broker: ShippedBroker, topic: str, tmp_path: Path
 ) -> None:
     connection = broker.connection(account=OWNER)

@@ -47,7 +47,7 @@ def outcome(wire, topic):
     return b" ".join(committed_values(wire, topic)), stable_offset(wire, topic, topic)
 
 
-def test_confluent_kafka(login, wire, topic):
+def test_confluent_kafka_commits_transactions_and_its_zombie_producer_is_fenced(login, wire, topic):
     def begin(producer, value):
         producer.begin_transaction()
         producer.produce(topic, value)
@@ -73,7 +73,7 @@ def test_confluent_kafka(login, wire, topic):
     assert outcome(wire, topic) == (b"first second", 7)
 
 
-async def test_aiokafka(login, wire, topic):
+async def test_aiokafka_commits_transactions_and_its_zombie_producer_is_fenced(login, wire, topic):
     async def begin(producer, value):
         await producer.begin_transaction()
         await producer.send_and_wait(topic, value)
@@ -96,7 +96,7 @@ async def test_aiokafka(login, wire, topic):
     assert outcome(wire, topic) == (b"first second", 7)
 
 
-def test_kafka_python(login, wire, topic):
+def test_kafka_python_commits_transactions_and_its_zombie_producer_is_fenced(login, wire, topic):
     def begin(producer, value):
         producer.begin_transaction()
         producer.send(topic, value).get(60)
@@ -121,7 +121,7 @@ def test_kafka_python(login, wire, topic):
 
 
 @pytest.mark.slow
-def test_java_uses_the_second_protocol(java, login, wire, topic, tmp_path):
+def test_java_client_uses_transaction_protocol_v2(java, login, wire, topic, tmp_path):
     result = java.run("transaction", login, tmp_path / "client.properties", topic=topic)
     assert result["error"].startswith("ProducerFencedException")
     assert outcome(wire, topic) == (b"first second", 7)
@@ -132,7 +132,9 @@ def test_java_uses_the_second_protocol(java, login, wire, topic, tmp_path):
 @pytest.mark.parametrize(
     ("client", "error"), [("kafkajs", "INVALID_PRODUCER_EPOCH"), ("platformatic", "PRODUCER_FENCED")]
 )
-def test_node(node, login, wire, topic, client, error):
+def test_nodejs_clients_commit_transactions_and_a_zombie_producer_is_fenced(
+    node, login, wire, topic, client, error
+):
     assert error in node.run(client, "transaction", login, topic=topic)["error"]
     assert outcome(wire, topic) == (b"first second", -1)
 
@@ -171,7 +173,7 @@ def test_kafkas_tool_finds_and_aborts_a_transaction_that_its_coordinator_has_los
 
 @pytest.mark.nightly
 @pytest.mark.timeout(300)
-def test_kafkas_transactions_tool(java, login, wire, topic, tmp_path):
+def test_kafka_transactions_tool_inspects_an_open_transaction(java, login, wire, topic, tmp_path):
     tool = partial(kafka_tool, java, login, tmp_path)
     producer, partition = Transactional(wire), f"--topic {topic} --partition 0"
     assert producer.init() == producer.send(topic, b"open") == 0
@@ -193,7 +195,7 @@ def test_kafkas_transactions_tool(java, login, wire, topic, tmp_path):
 
 @pytest.mark.nightly
 @pytest.mark.timeout(600)
-def test_franz_go(login, wire, topic):
+def test_franz_go_commits_transactions_and_its_zombie_producer_is_fenced(login, wire, topic):
     if shutil.which("go") is None:
         pytest.skip("go is not installed")
     command = ["go", "run", ".", login.bootstrap, login.ca, login.account.user, topic]
@@ -205,7 +207,9 @@ def test_franz_go(login, wire, topic):
 
 
 @pytest.mark.slow
-def test_our_own_command(encrypted, login, wire, topic, tmp_path):
+def test_transaction_commands_list_describe_and_abort_an_open_transaction(
+    encrypted, login, wire, topic, tmp_path
+):
     producer, user = Transactional(wire, f"a/b {topic}"), wire.create_user()
     name = producer.name
     assert producer.init() == producer.send(topic, b"open") == 0
@@ -237,7 +241,9 @@ def test_our_own_command(encrypted, login, wire, topic, tmp_path):
 
 
 @pytest.mark.slow
-def test_an_operator_deletes_ids(encrypted, login, wire, topic, tmp_path):
+def test_operator_deletes_idle_transactional_ids_and_the_deletion_is_audited(
+    encrypted, login, wire, topic, tmp_path
+):
     busy, *idle = (Transactional(wire, f"{topic}/{number}") for number in range(5))
     assert {each.init() for each in (busy, *idle)} == {busy.send(topic, b"open")} == {0}
     user = wire.create_user()

@@ -37,31 +37,31 @@ from tests.architecture.wording import avoided, long_sentences
 PAGES = (results.README, results.RESULTS)
 
 
-def test_a_verdict_needs_nine_of_ten_pairs() -> None:
+def test_benchmark_verdict_needs_nine_of_ten_pairs_to_agree() -> None:
     assert verdict([1.1] * 9 + [0.5]) == "slower"
     assert verdict([0.9] * 9 + [2.0]) == "faster"
     assert verdict([1.1] * 8 + [0.9] * 2) == verdict([1.01] * 10) == "within the spread"
 
 
-def test_rows_are_selected_by_whole_words() -> None:
+def test_benchmark_rows_are_selected_by_whole_words() -> None:
     assert [load.name for load in select(["connections-50"])] == ["connections-50"]
     with pytest.raises(ValueError, match="parked-1000"):
         select(["fetch", "park"])
 
 
-def test_the_quick_comparison_has_each_kind_of_load_and_every_live_target() -> None:
+def test_quick_benchmark_covers_each_kind_of_load_and_every_live_target() -> None:
     quick = select(ROWS)
     kinds = [{load.title.split(",")[0] for load in loads if not load.traffic} for loads in (quick, LOADS)]
     assert kinds[0] == kinds[1]
     assert all(load in quick for load in LOADS if load.traffic and load.targets)
 
 
-def test_less_time_and_more_speed_meet_a_target() -> None:
+def test_benchmark_target_is_met_by_a_lower_cost_or_a_higher_rate() -> None:
     assert Target("cost", 0.5).met(0.25) and not Target("cost", 0.5).met(0.75)
     assert Target("rate", 0.5).met(0.75) and not Target("rate", 0.5).met(0.25)
 
 
-def test_a_profile_names_the_functions_where_time_divides() -> None:
+def test_benchmark_profile_names_the_functions_where_time_divides() -> None:
     loop = ("main", "Runner.run (runners.py)")
     stacks = Counter({(*loop, "serve", "append", "write"): 2, (*loop, "serve", "append"): 4, loop: 4})
     with_callees, alone = busiest(stacks)
@@ -91,7 +91,7 @@ def assert_pages_show_the_results(root: Path) -> None:
     assert figures.strip() and set(figures.splitlines()) <= measured
 
 
-def test_the_pages_show_only_what_was_measured() -> None:
+def test_benchmark_pages_show_only_what_was_measured() -> None:
     assert_pages_show_the_results(ROOT)
     assert all(f"`{name}`" in (ROOT / "docs/internals/benchmarks.md").read_text() for name in NAMES)
 
@@ -114,7 +114,7 @@ def whole_run() -> Report:
     return report
 
 
-def test_the_headline_is_beside_a_kafka_without_syncs_and_shows_where_we_lose(root: Path) -> None:
+def test_benchmark_headline_compares_with_kafka_without_fsync_and_shows_losses(root: Path) -> None:
     page = written(whole_run(), root)
     assert_pages_show_the_results(root)
     readme = (root / results.README).read_text()
@@ -131,7 +131,7 @@ def test_the_headline_is_beside_a_kafka_without_syncs_and_shows_where_we_lose(ro
     assert {"200", "20,000", "Kafka, no sync: p50", "Rivven, synced: p99"} <= set(drawn.itertext())
 
 
-def test_a_missed_target_is_marked_and_has_its_profile(root: Path) -> None:
+def test_missed_benchmark_target_is_marked_and_has_its_profile(root: Path) -> None:
     report = whole_run()
     for sample in report.comparisons[NARROW].samples[RIVVEN]:
         sample.broker = 0.5
@@ -145,7 +145,7 @@ def test_a_missed_target_is_marked_and_has_its_profile(root: Path) -> None:
     assert "- **live:**" in page
 
 
-def test_the_cloud_rows_are_marked_as_a_model_and_judged(root: Path) -> None:
+def test_benchmark_cloud_rows_are_marked_as_modelled_and_get_a_verdict(root: Path) -> None:
     report = whole_run()
     for load in cloud.ROWS:
         cloud.add_rows(report, load.title, [[cloud.CloudTurn(5, 10, 9, 1), cloud.CloudTurn(6, 30, 800, 2.5)]])
@@ -158,13 +158,13 @@ def test_the_cloud_rows_are_marked_as_a_model_and_judged(root: Path) -> None:
     assert not avoided(readme + page) and not long_sentences(page)
 
 
-def test_the_cloud_rows_are_skipped_without_counters(tmp_path: Path, monkeypatch) -> None:
+def test_benchmark_cloud_rows_are_skipped_without_counters(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr(cloud, "counters_of", lambda directory: directory / "none")
     cloud.measure(report := Report("make bench"), tmp_path, LOADS, 1, 1)
     assert not report.rows and "no counters" in report.notes[0]
 
 
-def test_all_writes_share_the_budget_of_the_modelled_volume() -> None:
+def test_all_benchmark_writes_share_the_budget_of_the_modelled_volume() -> None:
     now, writes, waits = [0.0], [], []
     volume = CloudVolume(lambda: sum(writes), lambda: now[0], waits.append)
     sync, start = volume.waiting(writes.append), volume.starting(writes.append)
@@ -176,7 +176,7 @@ def test_all_writes_share_the_budget_of_the_modelled_volume() -> None:
     assert waits == pytest.approx([0.011, 0.012, 0.101])
 
 
-def test_saved_results_give_the_same_pages_and_take_a_later_figure(root: Path) -> None:
+def test_saved_benchmark_results_give_the_same_pages_and_accept_a_later_figure(root: Path) -> None:
     page = written(whole_run(), root)
     saved = results.read(root)
     assert written(saved, root) == page
@@ -185,7 +185,7 @@ def test_saved_results_give_the_same_pages_and_take_a_later_figure(root: Path) -
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
-def test_a_scenario_that_fails_or_hangs_loses_nothing_and_is_marked(root: Path) -> None:
+def test_failing_or_hanging_benchmark_scenario_is_marked_and_loses_no_results(root: Path) -> None:
     def scenario(name: str) -> None:
         if name == "hangs":
             signal.pause()
@@ -202,7 +202,7 @@ def test_a_scenario_that_fails_or_hangs_loses_nothing_and_is_marked(root: Path) 
     assert_pages_show_the_results(root)
 
 
-def test_results_show_the_worst_of_a_long_list(root: Path) -> None:
+def test_benchmark_results_show_the_worst_entries_of_a_long_list(root: Path) -> None:
     report = Report("make bench")
     for value in range(9):
         report.add("turns", "Rivven", f"case {value}", value, "ms", "<= 5")
@@ -210,7 +210,7 @@ def test_results_show_the_worst_of_a_long_list(root: Path) -> None:
     assert "case 8" in text and "case 5" not in text and "of which 3 missed" in text
 
 
-def test_results_are_of_one_run_with_one_figure_in_a_cell(root: Path) -> None:
+def test_benchmark_results_come_from_one_run_with_one_figure_per_cell(root: Path) -> None:
     for group in ("earlier", "start"):
         report = Report("make bench")
         report.add(group, "Rivven", "idle", 70, "MB", "< 80")
@@ -225,6 +225,6 @@ def test_results_are_of_one_run_with_one_figure_in_a_cell(root: Path) -> None:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
-def test_child_processes_count_for_their_parent() -> None:
+def test_benchmark_counts_child_processes_toward_their_parent() -> None:
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child:
         assert child.pid in measures.family(os.getpid())

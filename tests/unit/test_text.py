@@ -28,7 +28,7 @@ NAMES = [
 
 
 @pytest.mark.parametrize("name", NAMES, ids=ascii)
-def test_programs_get_the_very_text_and_terminals_no_orders(name: str) -> None:
+def test_output_gives_programs_the_exact_text_and_terminals_no_control_codes(name: str) -> None:
     facts = {name: [name, {"inner": name}]}
     for text, read in ((json_text(facts, 2), json.loads), (yaml_text(facts), yaml.safe_load)):
         assert read(text) == facts
@@ -38,16 +38,16 @@ def test_programs_get_the_very_text_and_terminals_no_orders(name: str) -> None:
 
 
 @given(st.text(st.characters(exclude_categories=[])))
-def test_any_text_comes_back(text: str) -> None:
+def test_any_text_round_trips_through_the_output_formats(text: str) -> None:
     assert json.loads(json_text([text])) == [text] == yaml.safe_load(yaml_text([text]))
 
 
 @pytest.mark.parametrize("text", ["no", "y", "089", "0o17", "1e3", "-.5", "2026-01-31", "null", "~", "1_0"])
-def test_yaml_quotes_what_some_reader_takes_for_something_else(text: str) -> None:
+def test_yaml_output_quotes_strings_that_some_parser_would_read_as_another_type(text: str) -> None:
     assert yaml_text({"user": text}) == f"user: '{text}'\n"
 
 
-def test_a_part_of_a_line_cannot_pass_for_two() -> None:
+def test_escaped_output_field_cannot_pass_for_two_fields() -> None:
     assert cell("x   principal=user:admin") == "x \\x20 principal=user:admin"
 
 
@@ -55,7 +55,7 @@ def rows(*lines: str) -> list[list[str]]:
     return list(csv.reader("".join(f"{line}\n" for line in lines).splitlines(keepends=True)))
 
 
-def test_a_line_break_is_no_row_of_its_own() -> None:
+def test_line_break_in_a_value_does_not_create_an_output_row() -> None:
     names = ["group\n=1+41", "a\rb", "a\r\nb", 'say "x", y']
     assert rows(csv_line(names), csv_line(["next"])) == [names, ["next"]]
 
@@ -63,13 +63,13 @@ def test_a_line_break_is_no_row_of_its_own() -> None:
 @pytest.mark.parametrize(
     "formula", ["=1+41", "+1", "-1", "@SUM(A1)", "\t=1", "\r=1", "\n=1", "  =1", "\uff1d1+41"]
 )
-def test_no_cell_is_calculated_and_an_apostrophe_less_is_the_text(formula: str) -> None:
+def test_csv_cells_that_look_like_formulas_get_a_removable_leading_apostrophe(formula: str) -> None:
     assert rows(csv_line(["a", formula, f"'{formula}"])) == [["a", f"'{formula}", f"''{formula}"]]
 
 
-def test_no_formula_follows_a_semicolon_in_the_trail() -> None:
+def test_audit_csv_never_has_a_formula_after_a_semicolon() -> None:
     assert audit_csv_line(["x;=1+41", "a; b"]) == "x\\u003b=1+41,a; b"
 
 
-def test_a_spreadsheet_shows_what_does_not_print() -> None:
+def test_csv_output_escapes_non_printing_characters() -> None:
     assert csv_line(["\u202eabc\x1b[2J", "\u200b=1+41"]) == "\\u202eabc\\x1b[2J,\\u200b=1+41"

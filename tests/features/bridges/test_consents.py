@@ -124,7 +124,7 @@ def avro(schema_id, *texts):
     return struct.pack(">bi", 0, schema_id) + b"".join(bytes([2 * len(t)]) + t.encode() for t in texts)
 
 
-def test_a_consent_reads_its_topics_and_offsets_and_does_nothing_else(source):
+def test_bridge_consent_allows_reading_its_topics_and_offsets_and_nothing_else(source):
     own = source.connection()
     topic, other = new_topic(own, b"one"), new_topic(own, b"secret")
     with Client(own) as client:
@@ -156,7 +156,7 @@ def test_a_consent_reads_its_topics_and_offsets_and_does_nothing_else(source):
     assert web_of(source).with_token(consent["token"]).get("/v1/tokens").status == 401
 
 
-def test_a_bridge_needs_a_consent_for_its_region_and_ends_with_it(source, target):
+def test_bridge_needs_a_consent_for_its_region_and_stops_when_the_consent_ends(source, target):
     topic = new_topic(source.connection(), b"one", b"two")
     with pytest.raises(ClientFailed, match="needs this cluster's consent"):
         target.sdk.create_bridge("password", properties(source, source.admin), topics=[topic])
@@ -185,7 +185,7 @@ def test_a_bridge_needs_a_consent_for_its_region_and_ends_with_it(source, target
     target.sdk.delete_bridge("west")
 
 
-def test_masks_and_schemas_come_before_the_records_and_stay(source, target):
+def test_bridge_copies_masks_and_schemas_before_records_and_keeps_them(source, target):
     acme, mirror = make_tenant(source, "acme"), make_tenant(target, "acme")
     here, there, topic = acme.connection(), mirror.connection(), "orders"
     with (
@@ -250,7 +250,7 @@ def test_masks_and_schemas_come_before_the_records_and_stay(source, target):
         assert consume(reader, topic, 1) == [avro(schema, "****", "****")]
 
 
-def test_a_mirror_keeps_its_masks_when_the_sources_topic_is_made_anew_without_any(source, target):
+def test_mirror_keeps_its_masks_when_the_source_topic_is_recreated_without_masks(source, target):
     source, target = target, source  # This one limits no regions, so a topic without rules has no terms.
     topic = new_topic(source.connection(), json.dumps({"card": CARD}).encode())
     put_rules(source.sdk, mask(topic, "cards", "card"))
@@ -312,7 +312,7 @@ def test_every_way_to_read_a_mirror_is_masked_also_after_its_bridge_is_deleted(s
 
 
 @pytest.mark.nightly
-def test_terms_that_fill_several_answers_all_arrive(source, target):
+def test_bridge_terms_that_span_several_responses_arrive_completely(source, target):
     big, mirror = make_tenant(source, "big"), make_tenant(target, "big")
     with big.admin() as giver, RegistryHttp(source, big.account()) as registry:
         assert registry.register("shared", record({"name": "a", "type": "string", "doc": "x" * 450_000})) == 1
@@ -327,7 +327,7 @@ def test_terms_that_fill_several_answers_all_arrive(source, target):
 
 
 @pytest.mark.nightly
-def test_no_answer_or_line_holds_the_credentials(source, target):
+def test_bridge_credentials_appear_in_no_api_response_or_log_line(source, target):
     consent = source.sdk.allow_bridge("quiet", topics=["*"], region=WEST)
     given, secret, said = properties(source, login(consent)), consent["kafka_password"], []
     given["ssl.ca.pem"] = source.pki.ca.read_text()
@@ -378,7 +378,7 @@ def test_the_console_shows_a_bridge_and_edits_regions(source, target, tmp_path):
 
 
 @pytest.mark.nightly
-def test_a_tenants_regions_hold_through_a_chain_and_cut_consents_when_they_narrow(source, target, tmp_path):
+def test_tenant_regions_apply_along_a_bridge_chain_and_narrowing_them_ends_consents(source, target, tmp_path):
     zeta = make_tenant(source, "zeta", regions=[CENTRAL, WEST])
     topic = new_topic(zeta.connection(), b"one")
     with zeta.admin() as giver, broker_in(FAR, tmp_path) as far:
@@ -413,7 +413,7 @@ def test_a_target_that_narrows_its_regions_pauses_the_bridge(source, target):
     refusal(target, "bridge:nova", "the data of tenant nova")
 
 
-def test_the_source_audits_bytes_and_offsets_and_a_consent_follows_its_givers_rights(tmp_path):
+def test_bridge_source_audits_bytes_and_offsets_and_consent_follows_the_grantors_rights(tmp_path):
     with ShippedBroker(tmp_path) as broker:
         topic = new_topic(broker.connection(), b"one", b"two")
         rights = {"cluster": ["alter"], f"topic:{topic}": ["consume"]}
@@ -431,7 +431,7 @@ def test_the_source_audits_bytes_and_offsets_and_a_consent_follows_its_givers_ri
     assert event["details"] == {"consent": "all", "region": None, "bytes": size, "offsets": ["0:0-2"]}
 
 
-def test_no_record_crosses_under_terms_that_are_not_the_current_ones(source, monkeypatch):
+def test_bridge_copies_no_record_under_outdated_consent_terms(source, monkeypatch):
     topic = new_topic(source.connection(), json.dumps({"card": CARD}).encode())
     consent = source.sdk.allow_bridge("stamped", topics=[topic], region=WEST, unmask=["cards"])
     with Client(source.connection()) as owner, Client(source.connection(account=login(consent))) as bridge:
@@ -461,7 +461,7 @@ def test_no_record_crosses_under_terms_that_are_not_the_current_ones(source, mon
 
 
 @pytest.mark.nightly
-def test_the_manuals_commands_give_and_end_a_consent(source, target, tmp_path):
+def test_documented_commands_grant_and_revoke_a_bridge_consent(source, target, tmp_path):
     page = ROOT / "docs/operate/bridges.md"
 
     def types(script):
@@ -487,7 +487,7 @@ def test_the_manuals_commands_give_and_end_a_consent(source, target, tmp_path):
 
 
 @pytest.mark.nightly
-def test_a_released_version_is_refused_as_a_source(target, tmp_path):
+def test_bridge_refuses_a_source_broker_of_an_older_release(target, tmp_path):
     old = ShippedBroker(tmp_path / "old", settings=FOR_EARLIER_COMMITS)
     old.program = program_of(SECOND_RELEASE, tmp_path)
     made = execute(
@@ -502,7 +502,7 @@ def test_a_released_version_is_refused_as_a_source(target, tmp_path):
 
 @pytest.mark.nightly
 @pytest.mark.cluster
-def test_a_cluster_consents_and_inherits_through_any_node(source, tmp_path):
+def test_bridge_consent_and_mask_inheritance_work_through_any_cluster_node(source, tmp_path):
     with ShippedCluster(tmp_path, cluster={"region": WEST}) as cluster:
         follower = cluster[next(key for key in cluster.running if key != cluster.quorum().leader_id)]
         with (
@@ -535,7 +535,7 @@ def test_a_cluster_consents_and_inherits_through_any_node(source, tmp_path):
 
 @pytest.mark.nightly
 @pytest.mark.cluster
-def test_a_node_without_a_quorum_tells_no_terms_because_they_may_be_old(tmp_path):
+def test_source_node_without_quorum_refuses_to_serve_possibly_stale_bridge_terms(tmp_path):
     with ShippedCluster(tmp_path) as cluster, admin_of(cluster[1]) as admin:
         topic = cluster.create_topic()
         account = login(admin.allow_bridge("stale", topics=[topic]))
@@ -555,7 +555,7 @@ def test_a_node_without_a_quorum_tells_no_terms_because_they_may_be_old(tmp_path
 
 
 @pytest.mark.nightly
-def test_only_the_tenants_administrator_consents_and_the_token_is_not_exchanged(source):
+def test_only_tenant_admin_grants_bridge_consent_and_its_token_cannot_be_exchanged(source):
     beta = make_tenant(source, "beta")
     with beta.admin() as admin:
         password = admin.api.post("/v1/users", {"name": "nina"})["password"]

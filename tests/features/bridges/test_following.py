@@ -43,7 +43,7 @@ def setting(site, topic, name):
     return site.admin_call("describe_configs", [ConfigResource("topic", topic)])[0][name].value
 
 
-def test_the_manual_moves_a_group_without_a_gap(source, target, tmp_path):
+def test_documented_bridge_migration_moves_a_consumer_group_without_a_gap(source, target, tmp_path):
     source.create("orders", 2, max_message_bytes=54_321)
     source.create("orders-local")
     target.create("orders-local")
@@ -107,7 +107,7 @@ def test_the_manual_moves_a_group_without_a_gap(source, target, tmp_path):
             assert file.stat().st_size > 1 << 22 or secret.encode() not in file.read_bytes(), file
 
 
-def test_create_says_what_is_wrong(source, target, tmp_path):
+def test_bridge_create_with_invalid_input_explains_the_error(source, target, tmp_path):
     source.create("guarded")
     login = source.allow("for-guarded", ["guarded"])
 
@@ -139,7 +139,7 @@ def test_create_says_what_is_wrong(source, target, tmp_path):
 
 
 @pytest.mark.nightly
-def test_a_consent_covers_the_offsets_of_its_topics_unless_it_names_no_group(source, target, tmp_path):
+def test_bridge_consent_covers_group_offsets_of_its_topics_unless_it_names_no_group(source, target, tmp_path):
     for topic in ("plain", "unrelated"):
         source.create(topic)
         fill(source, topic, 0, 3)
@@ -157,7 +157,7 @@ def test_a_consent_covers_the_offsets_of_its_topics_unless_it_names_no_group(sou
 
 
 @pytest.mark.nightly
-def test_later_topics_partitions_and_settings_follow_and_nothing_is_deleted(source, target):
+def test_bridge_copies_later_topics_partitions_and_settings_but_no_deletions(source, target):
     target.bridge("later", source, ["later-*"])
     for topic in ("later-grown", "later-deleted", "later-anew"):
         source.create(topic)
@@ -196,7 +196,7 @@ def test_later_topics_partitions_and_settings_follow_and_nothing_is_deleted(sour
 
 
 @pytest.mark.nightly
-def test_offsets_are_capped_and_spare_members_and_progress_made_here(source, target):
+def test_bridge_caps_copied_offsets_and_spares_active_groups_and_local_progress(source, target):
     source.create("progress")
     fill(source, "progress", 0, 10)
     target.bridge("progress", source, ["progress"], ["p-*"])
@@ -226,7 +226,7 @@ def test_offsets_are_capped_and_spare_members_and_progress_made_here(source, tar
 
 
 @pytest.mark.nightly
-def test_promote_refuses_while_the_source_moves(source, target):
+def test_bridge_promote_is_refused_while_the_source_still_changes(source, target):
     source.create("moving", 2)
     target.bridge("moving", source, ["moving"])
     producer, stop = Producer(source.settings()), threading.Event()
@@ -251,7 +251,7 @@ def test_promote_refuses_while_the_source_moves(source, target):
 
 
 @pytest.mark.nightly
-def test_a_pause_new_credentials_and_a_rotation_outlast_a_restart_and_force_needs_no_source(tmp_path):
+def test_bridge_pause_and_credentials_survive_restart_and_forced_promote_needs_no_source(tmp_path):
     with ShippedBroker(tmp_path / "source") as first, ShippedBroker(tmp_path / "target") as second:
         source, target = Site(first), Site(second)
         source.create("events")
@@ -284,7 +284,7 @@ def test_a_pause_new_credentials_and_a_rotation_outlast_a_restart_and_force_need
 
 
 @pytest.mark.nightly
-def test_a_chain_and_the_way_back(source, target, tmp_path):
+def test_bridges_can_be_chained_and_reversed_with_records_and_offsets_intact(source, target, tmp_path):
     with ShippedBroker(tmp_path) as broker:
         third = Site(broker, make_tenant(broker, "acme").account())
         source.create("chained")
@@ -307,7 +307,7 @@ def test_a_chain_and_the_way_back(source, target, tmp_path):
 
 
 @pytest.mark.nightly
-def test_apply_takes_the_document(tmp_path):
+def test_apply_creates_a_bridge_from_a_file_and_prunes_it_only_with_allow_delete(tmp_path):
     west, central = ({"cluster": {"region": region}} for region in ("us-west-2", "eu-central-1"))
     with (
         ShippedBroker(tmp_path / "us", extra=west) as us,

@@ -62,7 +62,7 @@ def compact_away(site, topic, offset):
 
 
 @pytest.mark.nightly
-def test_only_purged_records_and_accepted_gaps_are_passed_and_promote_names_the_rest(
+def test_bridge_skips_only_purged_records_and_accepted_gaps_and_promote_reports_others(
     source, target, tmp_path
 ):
     purged, unread = "orders-app-by-key-repartition", "orders-app-unread-repartition"
@@ -121,7 +121,7 @@ def test_only_purged_records_and_accepted_gaps_are_passed_and_promote_names_the_
     target.rivven("bridge", "delete", "from-central", "--yes")
 
 
-def test_the_acls_and_quotas_of_a_source_become_a_file(source, target, tmp_path):
+def test_bridge_export_writes_the_source_acls_and_quotas_to_a_file(source, target, tmp_path):
     access = {
         "acls": [
             {"principal": "User:ann", "resource": "topic:a*", "actions": ["READ", "DESCRIBE_CONFIGS"]},
@@ -149,7 +149,7 @@ def test_the_acls_and_quotas_of_a_source_become_a_file(source, target, tmp_path)
 
 
 @pytest.mark.nightly
-def test_a_topic_that_is_gone_at_the_source_can_stay_as_it_is(source, target):
+def test_mirror_of_a_topic_deleted_at_the_source_can_be_kept_and_promoted(source, target):
     source.create("gone")
     fill(source, "gone", 0, 3)
     target.bridge("gone", source, ["gone"])
@@ -165,7 +165,7 @@ def test_a_topic_that_is_gone_at_the_source_can_stay_as_it_is(source, target):
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("regrown", [("new", "hot"), ("hot", "hot"), ()])
-def test_a_source_that_was_put_back_is_noticed_after_a_restart_and_can_be_accepted(tmp_path, regrown):
+def test_bridge_detects_a_rolled_back_source_after_restart_and_operator_can_accept_it(tmp_path, regrown):
     with fixed_source(tmp_path / "source") as first, ShippedBroker(tmp_path / "target") as second:
         source, target = Site(first), Site(second)
         source.create("table", **EAGER)
@@ -194,7 +194,7 @@ def test_a_source_that_was_put_back_is_noticed_after_a_restart_and_can_be_accept
 
 
 @pytest.mark.nightly
-def test_a_compacted_mirror_that_was_idle_goes_on_after_a_restart(source, tmp_path):
+def test_idle_compacted_mirror_resumes_copying_after_a_restart(source, tmp_path):
     kept_ms = 60_000
     with ShippedBroker(tmp_path) as broker:
         target = Site(broker)

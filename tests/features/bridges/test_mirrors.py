@@ -44,7 +44,7 @@ def noise(count, size):
     return [random.Random(number).randbytes(size // 2).hex() for number in range(count)]
 
 
-def test_only_the_bridge_changes_a_mirror(source, target):
+def test_mirror_topic_refuses_changes_from_anyone_but_its_bridge(source, target):
     source.create("closed")
     large = noise(40, 10_000)  # Such batches are checked off the loop.
     assert not source.produce("closed", large, compression_type="zstd", linger_ms=100)
@@ -79,7 +79,7 @@ def test_only_the_bridge_changes_a_mirror(source, target):
 
 
 @pytest.mark.nightly
-def test_the_next_bridge_of_a_chain_learns_only_the_true_start(source, target):
+def test_next_bridge_in_a_chain_sees_only_the_true_start_offset_of_a_mirror(source, target):
     source.create("late")
     assert not source.produce("late", "abcdefgh")
     admin = AdminClient(source.settings())
@@ -93,7 +93,7 @@ def test_the_next_bridge_of_a_chain_learns_only_the_true_start(source, target):
 
 
 @pytest.mark.nightly
-def test_a_storage_quota_holds_a_mirror_up_and_loses_nothing(source, target):
+def test_storage_quota_pauses_a_mirror_without_losing_records(source, target):
     namespace = Site(
         target.served, make_tenant(target.served, "small", {"prod": {"storage": 50_000}}).account()
     )
@@ -112,7 +112,7 @@ def test_a_storage_quota_holds_a_mirror_up_and_loses_nothing(source, target):
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("grown", [0, 5, 20])
-def test_a_source_that_comes_back_from_an_older_copy_stops_the_mirror(target, tmp_path, grown):
+def test_mirror_stops_when_its_source_is_restored_from_an_older_disk_copy(target, tmp_path, grown):
     name = f"lost-{grown}"
     listener = {"name": "sasl_ssl", "bind": f"127.0.0.1:{free_port()}", "protocol": "sasl_ssl"}
     with ShippedBroker(tmp_path / "source", extra={"listeners": [listener]}) as broker:
@@ -144,7 +144,7 @@ def test_a_source_that_comes_back_from_an_older_copy_stops_the_mirror(target, tm
 
 
 @pytest.mark.nightly
-def test_the_lag_is_unknown_while_a_topic_cannot_become_a_mirror(source, target):
+def test_bridge_lag_is_unknown_while_a_topic_cannot_become_a_mirror(source, target):
     make_tenant(target.served, "narrow", {"prod": {"partitions": 1}})
     source.create("wide", 2)
     target.bridge("wide", source, ["wide"], into="narrow/prod")
@@ -155,7 +155,7 @@ def test_the_lag_is_unknown_while_a_topic_cannot_become_a_mirror(source, target)
 
 
 @pytest.mark.nightly
-def test_a_mirror_may_be_tiered(source, seaweed, tmp_path):
+def test_mirror_with_tiered_storage_serves_all_records_and_follows_source_trimming(source, seaweed, tmp_path):
     settings, remote = {"log.retention.check.interval.ms": 500}, seaweed.settings()
     values = noise(4000, 1000)
     source.create("tiered", segment_bytes=1 << 20)

@@ -21,7 +21,7 @@ GROUPS = [f"group-{number}" for number in range(4)]
 
 
 @pytest.mark.parametrize("state", ["promoting", "closing"])
-def test_a_promotion_outlives_the_controller_and_leaders(tmp_path, state):
+def test_bridge_promotion_finishes_although_controller_and_leaders_are_killed(tmp_path, state):
     with ShippedBroker(tmp_path / "source") as broker, ShippedCluster(tmp_path / "target") as cluster:
         source, target = Site(broker), Site(cluster)
         source.create("orders", PARTITIONS)
@@ -63,7 +63,7 @@ def test_a_promotion_outlives_the_controller_and_leaders(tmp_path, state):
             assert target.read("orders", 1, index, group, OFFSET_STORED) == [(RECORDS - 1, str(RECORDS - 1))]
 
 
-def test_several_encrypted_processes_copy_from_a_cluster_into_a_namespace(tmp_path):
+def test_encrypted_multi_process_broker_mirrors_a_cluster_into_a_namespace(tmp_path):
     machine = Machine(
         ShippedBroker(tmp_path / "target", extra={"storage": {"encryption": {"enabled": True}}})
     )

@@ -55,7 +55,7 @@ def bucket_in(region, directory, port=None):
     return {"remote": remote | ({"region": region} if region else {})}
 
 
-def test_a_single_node_keeps_its_region_and_its_tenants_regions(tmp_path):
+def test_single_node_enforces_its_own_region_and_the_regions_of_its_tenants(tmp_path):
     with ShippedBroker(tmp_path, extra={"cluster": PAPER}) as broker, admin_of(broker) as admin:
         assert "peers" not in broker.ready
         with pytest.raises(ClientFailed, match=f"node 1 lies in {CENTRAL}, but the data of tenant acme"):
@@ -80,7 +80,7 @@ def test_a_single_node_keeps_its_region_and_its_tenants_regions(tmp_path):
 
 
 @pytest.mark.nightly
-def test_a_region_is_corrected_and_a_bucket_needs_a_permitted_one(tmp_path):
+def test_node_region_can_be_corrected_and_bucket_must_be_in_a_permitted_region(tmp_path):
     with ShippedBroker(tmp_path, extra={"cluster": {"region": "eu-centrl-1"}}) as broker:
         broker.change(cluster=PAPER | {"former_region": "eu-centrl-1"})
         broker.restart()
@@ -111,7 +111,7 @@ def test_a_region_is_corrected_and_a_bucket_needs_a_permitted_one(tmp_path):
 
 
 @pytest.mark.cluster
-def test_a_cluster_gains_a_region_node_by_node_and_refuses_a_node_of_another(tmp_path):
+def test_cluster_gains_a_region_node_by_node_and_refuses_a_node_from_another_region(tmp_path):
     with ShippedCluster(tmp_path, 2) as cluster:
         cluster.change(2, region=CENTRAL)
         cluster[2].restart()
@@ -138,7 +138,7 @@ def test_a_cluster_gains_a_region_node_by_node_and_refuses_a_node_of_another(tmp
 
 @pytest.mark.cluster
 @pytest.mark.nightly
-def test_the_processes_of_one_machine_share_its_region(tmp_path):
+def test_all_broker_processes_of_one_machine_share_the_configured_region(tmp_path):
     machine = Machine(broker := ShippedBroker(tmp_path, extra={"cluster": PAPER}), count=2)
     with machine.broker, admin_of(broker) as admin:
         with Client(broker.connection()) as client:
@@ -147,7 +147,7 @@ def test_the_processes_of_one_machine_share_its_region(tmp_path):
 
 
 @pytest.mark.nightly
-def test_the_page_on_regions(tmp_path):
+def test_documented_region_commands_correct_a_region_and_restrict_bridge_consents(tmp_path):
     mistyped = ShippedBroker(tmp_path, extra={"cluster": {"region": "eu-centrl-1"}})
     with mistyped as broker:
         for heading in ("Give or correct a region", "Name the region"):
@@ -163,7 +163,7 @@ def test_the_page_on_regions(tmp_path):
                 admin.allow_bridge("west", topics=["*"], region=WEST)
 
 
-def test_nothing_is_written_to_a_bucket_that_says_it_lies_elsewhere(tmp_path):
+def test_nothing_is_uploaded_to_a_bucket_that_reports_a_different_region(tmp_path):
     written = []
 
     class Elsewhere(BaseHTTPRequestHandler):

@@ -60,7 +60,7 @@ def waits(site, bridge, rule, offset):
     assert f"offset {offset};" in row["problem"] and not row["stopped"]
 
 
-def test_a_rule_that_comes_during_the_copy_holds_it_up_until_the_rule_goes(source, target, topic):
+def test_write_rule_added_during_mirroring_blocks_the_bridge_until_it_is_removed(source, target, topic):
     home = Site(target.served, make_tenant(target.node, "home").account())
     source.produce(topic, [PLAIN])
     target.bridge(topic, source, [topic], into="home/prod")
@@ -77,7 +77,7 @@ def test_a_rule_that_comes_during_the_copy_holds_it_up_until_the_rule_goes(sourc
     assert not target.caught_up(topic)["partitions"][0]["problem"]
 
 
-def test_a_forced_promotion_names_the_rule_that_has_kept_records_out(source, target, topic):
+def test_forced_bridge_promotion_names_the_write_rule_that_blocked_records(source, target, topic):
     put_rules(target, valid(topic, "reject"))
     for value in (PLAIN, "no JSON", PLAIN):
         source.produce(topic, [value])
@@ -91,7 +91,7 @@ def test_a_forced_promotion_names_the_rule_that_has_kept_records_out(source, tar
         assert "lacks records (it waits for the rule valid" in admin.promote_bridge(topic, force=True)["note"]
 
 
-def test_rules_that_warn_are_applied_and_the_nodes_detection_holds_too(source, target, topic):
+def test_warning_rules_and_pii_detection_of_the_target_apply_to_mirrored_records(source, target, topic):
     assert not [text for text in put_rules(target, valid(topic, "warn")) if "mirror" in text]
     source.produce(topic, ["write to ada@example.com"])
     source.produce(topic, ["123-45-6789"])
@@ -107,7 +107,7 @@ def test_rules_that_warn_are_applied_and_the_nodes_detection_holds_too(source, t
         )
 
 
-def test_a_batch_passes_once_its_schema_is_registered(source, target, topic):
+def test_mirrored_batch_passes_validation_once_its_schema_is_registered(source, target, topic):
     put_rules(target, valid(topic, "reject"))
     source.produce(topic, [b"\0\0\0\0\1\2"])
     target.bridge(topic, source, [topic])
@@ -119,7 +119,7 @@ def test_a_batch_passes_once_its_schema_is_registered(source, target, topic):
 
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("older", [False, True])
-def test_a_mask_that_both_sides_have_keeps_out_only_what_the_source_stored_before_it(
+def test_write_mask_on_both_bridge_sides_blocks_only_records_stored_before_the_mask(
     source, target, topic, older
 ):
     if older:
@@ -134,7 +134,7 @@ def test_a_mask_that_both_sides_have_keeps_out_only_what_the_source_stored_befor
         assert target.read(topic, 1) == [(0, '{"card": "****"}')]
 
 
-def test_a_mask_with_tokens_that_both_sides_have_is_left_to_the_source(source, target, topic):
+def test_tokenizing_mask_on_both_bridge_sides_is_applied_only_by_the_source(source, target, topic):
     rule = mask(topic, mask_patterns={"card": "{token}"})
     for site in (source, target):
         put_rules(site, rule)
@@ -144,7 +144,7 @@ def test_a_mask_with_tokens_that_both_sides_have_is_left_to_the_source(source, t
     assert "also gets what its source stored before this rule" in put_rules(target, rule)[0]
 
 
-def test_new_patterns_are_warned_of(source, target, topic):
+def test_bridge_update_warns_when_new_topic_patterns_fall_under_a_mask(source, target, topic):
     put_rules(target, mask("later"))
     target.bridge(topic, source, [topic])
     assert "cards (later)" in target.rivven("bridge", "update", topic, "--topics", "later")
@@ -152,7 +152,7 @@ def test_new_patterns_are_warned_of(source, target, topic):
 
 @pytest.mark.interop
 @pytest.mark.skipif(CHROMIUM is None, reason="chromium is not installed")
-def test_the_console_names_the_rule(source, target, topic, tmp_path):
+def test_console_names_the_write_rule_that_blocks_a_bridge(source, target, topic, tmp_path):
     put_rules(target, mask(topic))
     source.produce(topic, [ORDER])
     target.bridge(topic, source, [topic])
@@ -171,7 +171,7 @@ def acts_of_the_operator(tenant, kind):
     return [each for each in events if each["details"].get("operator")]
 
 
-def test_a_tenants_trail_shows_what_the_operator_does_to_its_bridge(source, target, topic):
+def test_tenant_audit_trail_shows_operator_actions_on_the_tenants_bridge(source, target, topic):
     acme, zeta = make_tenant(target.node, "acme", ()), make_tenant(target.node, "zeta", ())
     with admin_of(target.node) as admin:
         target.bridge(topic, source, [topic], into="acme")
@@ -193,7 +193,7 @@ def test_a_tenants_trail_shows_what_the_operator_does_to_its_bridge(source, targ
     assert "password" not in json.dumps(first) and not acts_of_the_operator(zeta, "bridge_change")
 
 
-def test_it_also_shows_acts_on_its_topics_and_sessions(target):
+def test_tenant_audit_trail_shows_operator_actions_on_its_topics_and_sessions(target):
     vega, api = make_tenant(target.node, "vega"), api_of(target.node)
     Site(target.served, vega.account()).create("stock")
     [stored] = [each["topic"] for each in api.listing("/v1/keys/topics") if each["topic"].endswith("/stock")]

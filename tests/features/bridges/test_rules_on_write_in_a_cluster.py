@@ -10,7 +10,7 @@ from tests.shipped.cluster import ShippedCluster
 pytestmark = [pytest.mark.slow, pytest.mark.nightly, pytest.mark.cluster]
 
 
-def test_all_leaders_wait_and_go_on(tmp_path_factory):
+def test_all_mirror_leaders_wait_on_a_refusing_write_rule_and_resume_when_it_is_removed(tmp_path_factory):
     with (
         ShippedBroker(tmp_path_factory.mktemp("source")) as broker,
         ShippedCluster(tmp_path_factory.mktemp("target")) as cluster,

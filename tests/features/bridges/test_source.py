@@ -69,7 +69,7 @@ def login(broker, issuer, mechanism):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("mechanism", MECHANISMS)
-def test_a_login_works_and_a_wrong_one_is_named_without_its_secret(broker, issuer, mechanism):
+def test_bridge_logs_in_to_its_source_and_reports_a_wrong_login_without_the_secret(broker, issuer, mechanism):
     right = login(broker, issuer, mechanism)
     assert asyncio.run(described(right)).cluster_id
     wrong = right | {"sasl.password": "not-this", "sasl.oauthbearer.client.secret": "not-this"}
@@ -78,7 +78,7 @@ def test_a_login_works_and_a_wrong_one_is_named_without_its_secret(broker, issue
 
 
 @pytest.mark.slow
-def test_the_certificate_is_verified_and_a_missing_protocol_is_named(broker, issuer):
+def test_bridge_verifies_the_source_certificate_and_reports_a_missing_security_protocol(broker, issuer):
     right = login(broker, issuer, "SCRAM-SHA-256")
     for authority in (issuer.pki.ca.read_text(), "", "no certificate"):
         assert failure(described(right | {"ssl.ca.pem": authority})).kind == "trust"
@@ -86,7 +86,9 @@ def test_the_certificate_is_verified_and_a_missing_protocol_is_named(broker, iss
 
 
 @pytest.mark.slow
-def test_a_refusal_is_read_although_the_source_has_closed_behind_it(broker, issuer, monkeypatch):
+def test_bridge_reads_a_refusal_although_the_source_closed_the_connection_after_it(
+    broker, issuer, monkeypatch
+):
     read = connection._Receiver.read
 
     async def late(receiver, size):
@@ -99,7 +101,7 @@ def test_a_refusal_is_read_although_the_source_has_closed_behind_it(broker, issu
 
 
 @pytest.mark.nightly
-def test_a_client_certificate_is_shown(tmp_path, authority):
+def test_bridge_presents_a_client_certificate_to_a_source_that_requires_one(tmp_path, authority):
     listener = {
         "name": "ssl",
         "bind": "127.0.0.1:0",
@@ -130,7 +132,7 @@ def test_a_client_certificate_is_shown(tmp_path, authority):
         ({"security.protocol": "SSL", "enable.ssl.certificate.verification": "false"}, "always verifies"),
     ],
 )
-def test_unusable_properties_are_refused(given, said):
+def test_bridge_refuses_unusable_source_connection_properties(given, said):
     with pytest.raises(ValueError, match=said):
         source_settings(LOCAL | given)
 
@@ -184,7 +186,7 @@ def many_nodes(count):
         (many_nodes(3000), "more than 2000 entries"),
     ],
 )
-def test_a_bad_answer_is_refused(answer, said, monkeypatch):
+def test_bridge_refuses_a_malformed_response_from_its_source(answer, said, monkeypatch):
     async def ask():
         async with scripted(answer) as properties:
             await described(properties)
@@ -193,7 +195,7 @@ def test_a_bad_answer_is_refused(answer, said, monkeypatch):
     assert said in failure(ask()).message
 
 
-def test_silence_ends_the_request(monkeypatch):
+def test_bridge_request_times_out_when_the_source_does_not_answer(monkeypatch):
     async def ask():
         async with scripted(lambda _: None) as properties:
             await described(properties)
@@ -203,7 +205,7 @@ def test_silence_ends_the_request(monkeypatch):
 
 
 @pytest.mark.parametrize(("newest", "spoken"), [(4, 4), (99, 13)])
-def test_the_version_is_negotiated_and_a_closed_connection_is_replaced(newest, spoken):
+def test_bridge_negotiates_api_versions_and_replaces_a_closed_source_connection(newest, spoken):
     def answer(header):
         return frame(header, MetadataResponse(cluster_id=str(header.api_version)))
 
@@ -215,7 +217,7 @@ def test_the_version_is_negotiated_and_a_closed_connection_is_replaced(newest, s
     assert asyncio.run(ask()) == [str(spoken)] * 2
 
 
-def test_the_end_of_a_gap_on_one_side_is_no_sign_of_a_truncation():
+def test_bridge_does_not_mistake_an_empty_gap_batch_for_a_truncated_source():
     """A replica that was behind during a compaction has such a batch where its leader had records."""
     records = [Record(offset, 1, b"key", None) for offset in range(3)]
     whole, other = (parse_header(build_batch(records, producer_id=each)) for each in (7, 8))

@@ -53,7 +53,7 @@ def assert_nothing_unused(broker):
     assert {*late, *select(*CORE_UNUSED), "boto3", "botocore"} & set(imported) == set()
 
 
-def test_on_a_single_node(tmp_path):
+def test_single_node_without_bucket_or_bridges_does_not_import_their_code(tmp_path):
     with noting_imports(ShippedBroker(tmp_path)) as broker, Client(broker.connection()) as client:
         use(broker, client, client.create_topic())
     assert_nothing_unused(broker)
@@ -61,7 +61,7 @@ def test_on_a_single_node(tmp_path):
 
 @pytest.mark.cluster
 @pytest.mark.nightly
-def test_in_a_cluster(tmp_path):
+def test_cluster_without_bucket_or_bridges_does_not_import_their_code(tmp_path):
     cluster = ShippedCluster(tmp_path, 2)
     nodes = [noting_imports(node) for node in cluster.nodes.values()]
     with cluster:

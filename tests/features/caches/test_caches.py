@@ -53,7 +53,7 @@ def http(broker):
         yield client
 
 
-def test_a_get_sees_the_last_put_and_no_deleted_or_expired_value(broker, http):
+def test_cache_get_returns_the_last_put_and_no_deleted_or_expired_value(broker, http):
     cache = f"/v1/caches/{new_cache(broker)}/"
     for key in ("ann", "a/b?c d%", "größe", "k" * 1024):
         at = cache + quote(key, safe="")
@@ -73,7 +73,7 @@ def test_a_get_sees_the_last_put_and_no_deleted_or_expired_value(broker, http):
         assert [again.get(cache + key).status_code for key in ("short", "ann")] == [404, 404]
 
 
-def test_bad_input_is_refused_and_changes_nothing(broker, http):
+def test_invalid_cache_request_is_refused_and_changes_nothing(broker, http):
     at = f"/v1/caches/{new_cache(broker)}/key"
     http.put(at, content=b"kept")
     for ttl in ("2h", "0", "-1", "1.5", "soon", "9" * 30):
@@ -86,7 +86,7 @@ def test_bad_input_is_refused_and_changes_nothing(broker, http):
         assert http.request(method, "/v1/caches/none/key").json()["error"] == "UNKNOWN_TOPIC_OR_PARTITION"
 
 
-def test_the_rights_are_those_of_the_topic(broker):
+def test_cache_access_requires_the_permissions_of_its_topic(broker):
     name = new_cache(broker)
     with admin_of(broker) as admin, Client(broker.connection()) as client:
         reader = client.create_user()
@@ -102,7 +102,7 @@ def test_the_rights_are_those_of_the_topic(broker):
             ]
 
 
-def test_other_producers_and_consumers_share_a_cache(broker, http):
+def test_kafka_producers_and_consumers_share_entries_with_the_cache_api(broker, http):
     name = new_cache(broker, partitions=7)
     settings = {"partitioner": "murmur2_random", "compression.type": "zstd", "transactional.id": name}
     producer, keys = Producer(broker.connection().librdkafka(**settings)), ["k" * n for n in range(1, 12)]
@@ -122,7 +122,7 @@ def test_other_producers_and_consumers_share_a_cache(broker, http):
     assert record[2:] == (b"k", b"v", [("rivven-expires-ms", b"%d" % (record.timestamp + 90_000))])
 
 
-def test_the_sdk_and_the_command_line(broker):
+def test_cache_is_created_used_and_deleted_through_the_sdk_and_cli(broker):
     name = fresh("c")
     rivven_as(broker, None, "cache", "create", name, "--ttl", "1h", check=True)
     rivven_as(broker, None, "cache", "put", name, "ann", '{"items": 1}', "--ttl", "10m", check=True)
@@ -147,7 +147,7 @@ def test_the_sdk_and_the_command_line(broker):
             cache.get("ann")
 
 
-def test_namespaces_have_caches_of_one_name_and_a_quota(broker):
+def test_namespaces_have_separate_caches_of_the_same_name_and_a_cache_quota(broker):
     acme = make_tenant(broker, "acme", {"prod": {"cache_memory": 1_600}, "dev": {}})
     zeta = make_tenant(broker, "zeta")
     accounts = [None, acme.account("prod"), acme.account("dev"), zeta.account()]
@@ -169,7 +169,7 @@ def test_namespaces_have_caches_of_one_name_and_a_quota(broker):
 
 
 @pytest.mark.cluster
-def test_a_get_beyond_the_rate_is_told_the_quota(broker):
+def test_cache_get_over_the_rate_limit_gets_an_error_naming_the_quota(broker):
     tenant = make_tenant(broker, "thrifty", quotas={"consumer_byte_rate": 100})
     at = f"/v1/caches/{new_cache(broker, tenant.account())}/big"
     other = Account("bob@thrifty/prod", "Canary-pass 71!")
@@ -183,7 +183,7 @@ def test_a_get_beyond_the_rate_is_told_the_quota(broker):
     assert int(refused.headers["Retry-After"]) > 0
 
 
-def test_any_node_answers_and_a_killed_leader_loses_nothing(tmp_path):
+def test_cache_is_served_by_any_node_and_loses_nothing_when_the_leader_is_killed(tmp_path):
     with ShippedCluster(tmp_path) as cluster:
         cluster.wait_whole()
         name = new_cache(cluster[1], partitions=1)

@@ -28,7 +28,7 @@ class OneEntry:
         return [self.batch], len(self.batch), None
 
 
-async def test_an_entry_that_seemed_expired_is_found_again(monkeypatch):
+async def test_cache_entry_that_seemed_expired_under_a_wrong_clock_is_found_again(monkeypatch):
     clock = WanderingClock(ManualClock())
     topic = OneEntry(entry_batch(b"key", b"value", clock.now_ms(), 60_000))
     monkeypatch.setattr(index, "TopicHandle", lambda *_: topic)

@@ -79,7 +79,7 @@ def offsets_and_values(records):
 
 
 @pytest.mark.parametrize("version", range(APIS[ApiKey.FETCH].min, APIS[ApiKey.FETCH].max + 1))
-def test_every_version_of_fetch(w, version):
+def test_every_fetch_version_returns_masked_records_to_a_masked_reader(w, version):
     control = w.owner.create_topic()
     assert w.owner.produce(control, planted_batch([order(0)], codec=1)).error_code == 0
 
@@ -101,7 +101,7 @@ def test_every_version_of_fetch(w, version):
         assert given.codec == (stored.codec if given.record_count else 0)
 
 
-def test_what_is_withheld_or_unmasked_is_audited_and_being_masked_is_no_denial(w):
+def test_withheld_and_unmasked_reads_are_audited_but_masked_reads_are_not_denials(w):
     topic, metric = w.owner.create_topic(fresh("masked")), 'rivven_rule_records_total{result="withheld"'
     planted, before = plant(w.owner, topic), w.broker.metric(metric, required=False)
     for client in (w.analyst, w.billing):
@@ -120,7 +120,7 @@ def test_what_is_withheld_or_unmasked_is_audited_and_being_masked_is_no_denial(w
     assert not [e for e in trail.events(w.broker) if (e["action"], e["principal"]) == ("unmask", analyst)]
 
 
-def test_a_batch_that_is_damaged_on_disk_is_withheld(w):
+def test_batch_damaged_on_disk_is_withheld_from_a_masked_reader(w):
     topic = w.owner.create_topic(fresh("masked"))
     for number in range(2):
         w.owner.produced(topic, order(number))
@@ -135,7 +135,7 @@ def test_a_batch_that_is_damaged_on_disk_is_withheld(w):
 
 @pytest.mark.parametrize("change", ["a rule comes", "the right goes"])
 @pytest.mark.parametrize("session", [False, True])
-def test_a_change_holds_for_a_fetch_that_waits(w, change, session):
+def test_mask_change_applies_to_a_fetch_that_is_already_waiting(w, change, session):
     """The third idle fetch of a connection is a prepared one."""
     account = make_reader(w.owner, w.admin, unmask=True)
     topic = w.owner.create_topic(fresh("late" if change == "a rule comes" else "masked"))
@@ -157,7 +157,7 @@ def test_a_change_holds_for_a_fetch_that_waits(w, change, session):
     assert offsets_and_values(entry.records) == [(0, masked_order(1))]
 
 
-def test_masks_that_grow_keep_to_the_size_that_was_asked_for(w):
+def test_fetch_respects_its_size_limit_when_masks_enlarge_records(w):
     topic = w.owner.create_topic(fresh("long"))
     for _ in range(3):
         w.owner.produced(topic, *[b'{"card":"1"}'] * 50)
@@ -168,7 +168,7 @@ def test_masks_that_grow_keep_to_the_size_that_was_asked_for(w):
     assert (w.broker.data / "mask-token.key").exists()
 
 
-def test_a_share_group_gets_masked_records_and_passes_the_withheld_ones(w):
+def test_share_group_gets_masked_records_and_skips_withheld_ones(w):
     def member(client, topic):
         assert sharing.configure(w.owner, topic, auto_offset_reset="earliest") == 0
         return sharing.Sharer(client, topic)
@@ -186,7 +186,7 @@ def test_a_share_group_gets_masked_records_and_passes_the_withheld_ones(w):
     assert (order(0), 1) in member(w.billing, topic).wait()
 
 
-def test_a_rule_holds_for_a_share_fetch_that_waits(w):
+def test_new_mask_rule_applies_to_a_share_fetch_that_is_already_waiting(w):
     topic = w.owner.create_topic(fresh("late"))
     assert sharing.configure(w.owner, topic, auto_offset_reset="earliest") == 0
     member = sharing.Sharer(w.analyst, topic)
@@ -199,7 +199,7 @@ def test_a_rule_holds_for_a_share_fetch_that_waits(w):
 
 
 @pytest.mark.parametrize("newest_first", [False, True])
-def test_the_console_and_its_search(w, newest_first):
+def test_console_and_its_search_hide_masked_values_from_a_masked_reader(w, newest_first):
     analyst, billing = (Visitor(web_of(w.broker).as_user(account)) for account in w.accounts)
     for wanted in ({"text": CANARY.decode()}, {"key": CANARY.decode()}):
         assert billing.found(w.topic, newest_first=newest_first, **wanted)
@@ -237,7 +237,7 @@ def cache_of(w, kind):
     return f"/v1/caches/{name}/"
 
 
-def test_a_masked_reader_cannot_get_by_a_clear_key_or_learn_that_it_exists(w):
+def test_masked_reader_cannot_get_or_detect_a_cache_entry_by_its_clear_key(w):
     cache = cache_of(w, "masked")
     with (
         web(w.broker) as owner,
@@ -252,7 +252,7 @@ def test_a_masked_reader_cannot_get_by_a_clear_key_or_learn_that_it_exists(w):
 
 
 @pytest.mark.parametrize("kind", ["keys", "kept"])
-def test_with_clear_keys_a_get_is_masked_and_entries_expire(w, kind):
+def test_cache_get_with_clear_keys_returns_masked_values_and_entries_expire(w, kind):
     cache = cache_of(w, kind)
     with web(w.broker) as owner, web(w.broker, w.accounts[0]) as analyst:
         for key, ttl in (("ann", "1h"), ("bob", "1ms")):
@@ -264,7 +264,7 @@ def test_with_clear_keys_a_get_is_masked_and_entries_expire(w, kind):
         assert CANARY not in analyst.get(cache + "ann").content
 
 
-def test_a_cache_whose_keys_would_become_tokens_refuses(w):
+def test_cache_refuses_requests_when_a_mask_would_tokenize_its_keys(w):
     at = cache_of(w, "stored") + "ann"
     with web(w.broker) as owner:
         for answer in (owner.put(at, content=order(1)), owner.get(at), owner.delete(at)):
@@ -286,7 +286,7 @@ def avro(prefix, card=CANARY):
     return prefix + b"\x02a" + bytes([2 * len(card)]) + card
 
 
-def test_tags_add_up_over_versions_and_other_schemas_are_withheld(w):
+def test_mask_tags_accumulate_over_schema_versions_and_other_schemas_are_withheld(w):
     subject = f"{(topic := w.owner.create_topic(fresh('tagged')))}-value"
     with web(w.broker) as http:
         plain, foreign = register(http, subject), register(http, fresh("other"), "Other")
@@ -324,7 +324,7 @@ def shared(w):
         )
 
 
-def test_an_import_has_the_exporters_masks_until_the_export_lifts_them(w, shared):
+def test_imported_topic_has_the_exporters_masks_until_the_export_lifts_them(w, shared):
     """The reader administers its namespace, and so may lift its own rule of the same name."""
     planted = plant(shared.owner, topic := shared.owner.create_topic(fresh("masked")))
     alias = shared.share(topic)
@@ -340,7 +340,7 @@ def test_an_import_has_the_exporters_masks_until_the_export_lifts_them(w, shared
     assert not holds_canary(shared.reader.fetch(alias, 0).records)
 
 
-def test_only_somebody_who_holds_unmask_can_export_it(w, shared):
+def test_only_a_holder_of_unmask_can_export_a_topic_with_its_masks_lifted(w, shared):
     topic = shared.owner.create_topic(fresh("masked"))
     with Client(shared.acme.connection()) as client:
         user = client.create_user()
@@ -352,7 +352,7 @@ def test_only_somebody_who_holds_unmask_can_export_it(w, shared):
         assert admin.export_topic(topic, to="zeta/prod")["unmask"] == []
 
 
-def test_the_ids_of_an_import_are_those_of_the_exporters_registry(w, shared):
+def test_masks_on_an_imported_topic_resolve_schema_ids_in_the_exporters_registry(w, shared):
     topic = shared.owner.create_topic(fresh("tagged"))
     alias = shared.share(topic)
     with web(w.broker, shared.acme.account()) as acme, web(w.broker, shared.zeta.account()) as zeta:
@@ -362,7 +362,7 @@ def test_the_ids_of_an_import_are_those_of_the_exporters_registry(w, shared):
     assert shared.reader.values(alias) == [avro(prefix, b"****")]
 
 
-def test_tokens_join_within_a_tenant_and_not_across_tenants(w, shared):
+def test_mask_tokens_are_equal_within_a_tenant_and_differ_across_tenants(w, shared):
     def token(owner, reader, name=lambda topic: topic):
         owner.produced(topic := owner.create_topic(fresh("masked")), order(1), keys=[CANARY])
         return read_all(reader.fetch(name(topic), 0).records)[0].key
@@ -371,7 +371,7 @@ def test_tokens_join_within_a_tenant_and_not_across_tenants(w, shared):
     assert root == token(w.owner, w.analyst) != acme == token(shared.owner, shared.reader, shared.share)
 
 
-def test_a_lost_secret_is_not_replaced_until_it_is_rotated(w):
+def test_lost_mask_token_secret_is_not_replaced_until_it_is_rotated(w):
     """It restarts the broker, so it comes last."""
 
     def fetched():

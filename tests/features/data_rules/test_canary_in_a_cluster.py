@@ -54,7 +54,7 @@ def whole(cluster, client, topic, planted, version):
     return cluster.until(served)
 
 
-def test_followers_mask_as_the_leader_does_and_with_the_same_tokens(cluster, analyst):
+def test_follower_replicas_mask_records_like_the_leader_with_the_same_tokens(cluster, analyst):
     topic, planted = planted_at(cluster, 1, fresh("masked"))
     control, _ = planted_at(cluster, 1, fresh("open"))
     keys = set()

@@ -61,7 +61,7 @@ def run(broker, *words, rules=(), code=0):
     return done
 
 
-def test_every_route_refuses_until_the_mask_is_named(broker, admin, orders):
+def test_every_route_refuses_to_lift_a_protected_mask_unless_the_mask_is_named(broker, admin, orders):
     web, before = web_of(broker), admin.data_rules()
     reader = broker.connection(account=user_with(broker, {f"topic:{orders}": ["consume"]}))
     weaker = [mask(orders, fields=["cvc"])]
@@ -97,7 +97,7 @@ def test_every_route_refuses_until_the_mask_is_named(broker, admin, orders):
     assert admin.roll_back_data_rules(empty, lift=["cards"])["removed"] == ["cards"]
 
 
-def test_rules_are_added_and_removed_one_by_one(broker, admin, orders):
+def test_data_rules_can_be_added_and_removed_individually(broker, admin, orders):
     assert run(broker, "rules", "add", "-f", "-", rules=[mask(orders, "second")]).stdout.endswith("second\n")
     assert admin.add_data_rules([mask(orders, fields=["card", "cvc"])])["changed"] == ["cards"]
     faulty = run(broker, "rules", "add", "-f", "-", rules=[mask(orders, "third", feilds=[])], code=16)
@@ -113,7 +113,7 @@ def test_rules_are_added_and_removed_one_by_one(broker, admin, orders):
         admin.add_data_rules([mask(orders, "more", patterns=patterns)])
 
 
-def test_a_terminal_is_asked(broker, admin, orders):
+def test_rules_rollback_in_a_terminal_asks_before_lifting_a_mask(broker, admin, orders):
     settings = broker.connection().librdkafka_file(broker.directory / "terminal.properties")
     empty = admin.data_rules()["revision"]
     admin.add_data_rules([mask(orders, "second")])
@@ -139,7 +139,7 @@ def test_apply_lifts_a_mask_only_with_allow_delete(broker, admin):
     assert "cards is lifted" in done.stderr and "second is lifted" in done.stderr
 
 
-def test_a_version_that_a_mask_rests_on_is_not_deleted_for_good(broker, admin):
+def test_schema_version_that_a_mask_depends_on_cannot_be_deleted_permanently(broker, admin):
     def version(name, **more):
         field = {"name": name, "type": "string", "default": "", **more}
         return json.dumps({"type": "record", "name": "Order", "fields": [field]})
@@ -169,7 +169,7 @@ def test_a_version_that_a_mask_rests_on_is_not_deleted_for_good(broker, admin):
         assert deleted("kept", version("card", doc="old"), version("card")).status == 200
 
 
-def test_a_trial_of_a_mirror_has_its_inherited_masks(broker, orders, tmp_path):
+def test_data_rule_trial_on_a_mirror_includes_its_inherited_masks(broker, orders, tmp_path):
     target = ShippedBroker(tmp_path)
     target.init()  # Otherwise both would have one cluster id.
     with admin_of(broker) as source, target, admin_of(target) as keeper:
@@ -213,7 +213,7 @@ def test_a_mirror_keeps_a_mask_that_its_source_lifts(broker, admin, tmp_path):
         assert consume(reader, topic, 2) == [ORDER] * 2
 
 
-def test_a_trial_by_a_masked_caller_masks_only_once(broker, admin, orders):
+def test_data_rule_trial_by_a_masked_caller_does_not_mask_values_twice(broker, admin, orders):
     admin.add_data_rules([mask(orders, mask_patterns={"card": "{token}"})], lift=["cards"])
     account = user_with(broker, {f"topic:{orders}": ["consume"], "cluster": ["alter"]})
     [read] = consume(broker.connection(account=account), orders, 1)
@@ -221,7 +221,7 @@ def test_a_trial_by_a_masked_caller_masks_only_once(broker, admin, orders):
         assert caller.try_data_rules(orders)["records"][0]["seen"]["value"] == read.decode()
 
 
-def test_a_namespace_is_protected_too_and_its_import_can_be_tried(broker):
+def test_masks_in_a_namespace_are_protected_and_rules_can_be_tried_on_its_import(broker):
     acme, zeta = make_tenant(broker, "acme"), make_tenant(broker, "zeta")
     with acme.admin() as owner, zeta.admin() as importer, Client(acme.connection()) as client:
         client.produced(client.create_topic("orders"), ORDER)

@@ -60,7 +60,9 @@ def proto(name, field, more=""):
 
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("subject", ["{topic}-value", "shop.{name}", "{topic}-shop.{name}"])
-def test_a_renamed_field_stays_masked_under_every_strategy(broker, kafka, registry, subject):
+def test_renamed_schema_field_stays_masked_under_every_subject_name_strategy(
+    broker, kafka, registry, subject
+):
     topic, name = kafka.create_topic(), fresh("M").replace("-", "")
     subject = subject.format(topic=topic, name=name)
     assert warnings(broker, mask(topic, fields=["card"])) == []
@@ -75,7 +77,7 @@ def test_a_renamed_field_stays_masked_under_every_strategy(broker, kafka, regist
     )
 
 
-def test_an_alias_counts_after_a_later_version_has_dropped_it(broker, kafka, registry):
+def test_mask_matches_a_field_alias_after_a_later_schema_version_dropped_it(broker, kafka, registry):
     topic, pan = kafka.create_topic(), {"name": "pan", "type": "string"}
     for field in ("card", pan | {"aliases": ["card"]}, pan):
         schema_id = registry.register("shop.Aliased", record(field, name="Aliased"))
@@ -85,7 +87,7 @@ def test_an_alias_counts_after_a_later_version_has_dropped_it(broker, kafka, reg
 
 
 @pytest.mark.parametrize("config", [{"fields": ["card"]}, {"tags": ["PII"]}])
-def test_other_versions_of_a_referenced_schema_count(broker, kafka, registry, config):
+def test_mask_considers_other_versions_of_a_referenced_schema(broker, kafka, registry, config):
     topic, subject = kafka.create_topic(), fresh("card")
     tags = {"tags": {"shop.Card.card": ["PII"]}}
     registry.register(subject, proto("Card", "string card"), schemaType="PROTOBUF", metadata=tags)
@@ -101,7 +103,7 @@ def test_other_versions_of_a_referenced_schema_count(broker, kafka, registry, co
     assert masked_values(broker, topic) == [prefixed(schema_id, b"\0\x0a\x06\x0a\x04****")]
 
 
-def test_a_rule_for_several_topics_is_reported_where_it_probably_fails(broker, kafka):
+def test_mask_for_several_topics_warns_about_those_where_it_probably_fails(broker, kafka):
     prefix = fresh()
     for suffix, name in (("a", "card_no"), ("b", "cardNo"), ("c", "id")):
         kafka.produced(kafka.create_topic(prefix + suffix, 3), json.dumps({name: 1}).encode(), partition=2)
@@ -118,7 +120,7 @@ def test_a_rule_for_several_topics_is_reported_where_it_probably_fails(broker, k
     assert warning.startswith(f"the tag PII selects nothing in {prefix}a; no schema")
 
 
-def test_a_rename_that_no_schema_declares_is_reported(broker, kafka, registry):
+def test_mask_review_reports_a_field_rename_that_no_schema_declares(broker, kafka, registry):
     topic = kafka.create_topic()
     for name in ("card", "card_no"):
         registry.register(f"{topic}-value", record({"name": name, "type": "string", "default": ""}))
@@ -147,7 +149,7 @@ def test_records_that_a_mask_would_withhold_are_reported(broker, kafka, registry
     assert warning.startswith("it withholds") and "cannot become a token" in warning
 
 
-def test_except_inside_a_text_and_a_tag_in_the_metadata_are_explained(broker, kafka, registry):
+def test_mask_review_explains_except_inside_a_string_and_tags_in_schema_metadata(broker, kafka, registry):
     topic = kafka.create_topic()
     kafka.produced(topic, json.dumps({"payload": '{"id": 1}'}).encode())
     [warning] = warnings(broker, mask(topic, **{"except": ["/payload/id"]}))
@@ -159,7 +161,7 @@ def test_except_inside_a_text_and_a_tag_in_the_metadata_are_explained(broker, ka
     ]
 
 
-def test_the_caller_learns_no_name_that_it_may_not_read(broker, kafka, registry):
+def test_mask_review_reveals_no_name_that_the_caller_may_not_read(broker, kafka, registry):
     plain, framed, account = kafka.create_topic(), kafka.create_topic(), kafka.create_user()
     kafka.produced(plain, b'{"secret_name": 1}')
     kafka.produced(framed, prefixed(registry.register("shop.Secret", record("secret_name")), AVRO_CARD))
@@ -194,7 +196,7 @@ def test_each_command_reports_a_mask_that_selects_nothing(broker, kafka, tmp_pat
     assert done.returncode == 0 and "selects nothing" not in done.stderr
 
 
-def test_a_namespace_is_compared_with_its_own_topics(broker, kafka, registry):
+def test_mask_review_in_a_namespace_checks_only_that_namespaces_topics(broker, kafka, registry):
     """It comes last, because the first tenant changes the broker for good."""
     acme = make_tenant(broker, "acme")
     registry.register("orders-value", record("card"))

@@ -76,7 +76,7 @@ def counts(report):
     return {(each["field"], each["pattern"]): each["count"] for each in report["findings"]}
 
 
-def test_the_section_of_the_manual_warns_and_stores_what_was_sent(w):
+def test_documented_pii_detection_reports_findings_and_stores_records_unchanged(w):
     topic = w.client.create_topic()
     before = w.broker.metric("rivven_pii_findings_total", required=False)
     values = [
@@ -101,7 +101,7 @@ def test_the_section_of_the_manual_warns_and_stores_what_was_sent(w):
     assert (first["details"]["field"], first["details"]["pattern"]) == ("/card", "credit_card")
 
 
-def test_an_applied_rule_masks_and_rejects_by_severity(w):
+def test_pii_rule_masks_or_rejects_records_by_severity(w):
     topic = w.client.create_topic(fresh("support"))
     masked = {"value": f'{{"note":"ask {MAIL} or EMP-123456","price":1.50}}', "headers": [("from", MAIL)]}
     binary = {"value": b"\x16" + MAIL.encode() + b"\xff", "key": MAIL}
@@ -119,7 +119,7 @@ def test_an_applied_rule_masks_and_rejects_by_severity(w):
     assert all(word in message for word in ("no-stray-data", "/note", "credit_card"))
 
 
-def test_a_mask_keeps_avro_readable(w):
+def test_pii_mask_keeps_an_avro_record_decodable(w):
     topic = w.client.create_topic(fresh("support"))
     schema = {"type": "record", "name": "R", "fields": [{"name": n, "type": "string"} for n in ("a", "b")]}
     number = w.registry.register(f"{topic}-value", {"schema": json.dumps(schema)})["id"]
@@ -129,7 +129,7 @@ def test_a_mask_keeps_avro_readable(w):
     assert fastavro.schemaless_reader(io.BytesIO(record.value[5:]), schema) == {"a": "to ****", "b": "kept"}
 
 
-def test_validate_checks_a_json_schema(w):
+def test_validate_rule_rejects_records_that_break_their_json_schema(w):
     topic = w.client.create_topic(fresh("valid"))
     schema = {"properties": {"n": {"type": "integer"}}}
     body = {"schemaType": "JSON", "schema": json.dumps(schema)}
@@ -144,13 +144,13 @@ def test_validate_checks_a_json_schema(w):
         assert why in refused.error_message and MAIL not in refused.error_message
 
 
-def test_a_long_text_of_matches_is_masked_whole(w):
+def test_long_text_full_of_pii_matches_is_masked_completely(w):
     topic = w.client.create_topic(fresh("support"))
     w.client.produced(topic, json.dumps({"to": f"{MAIL} " * 3_000}).encode())
     assert set(json.loads(stored(w.client, topic)[0].value)["to"]) == {"*", " "}
 
 
-def test_a_scan_reports_what_is_stored_and_resumes(w):
+def test_pii_scan_reports_stored_findings_and_can_resume(w):
     topic = w.client.create_topic(partitions=3)
     for partition in (0, 2):
         w.client.produced(topic, json.dumps({"card": CARD, "to": [MAIL, MAIL]}).encode(), partition=partition)
@@ -170,7 +170,7 @@ def test_a_scan_reports_what_is_stored_and_resumes(w):
     assert "no such topic" in rivven_as(w.broker, None, "rules", "scan", "none").stderr
 
 
-def test_a_scan_in_many_steps_counts_each_record_once(w):
+def test_pii_scan_in_many_steps_counts_each_record_once(w):
     topic = w.client.create_topic()
     names = map("".join, product(ascii_lowercase, repeat=3))
     for _ in range(64):  # A step ends early when it has found 1,000 fields.
@@ -181,7 +181,7 @@ def test_a_scan_in_many_steps_counts_each_record_once(w):
     assert report["records"] == 64 and sum(counts(report).values()) == 64 * 30
 
 
-def test_a_scan_shows_no_more_than_its_caller_may_read(w):
+def test_pii_scan_shows_no_more_than_its_caller_may_read(w):
     topic = w.client.create_topic(fresh("masked"))
     w.client.produced(topic, json.dumps({"card": CARD, "to": MAIL}).encode())
     reader = w.client.create_user()
@@ -196,7 +196,7 @@ def test_a_scan_shows_no_more_than_its_caller_may_read(w):
     assert ("/card", "credit_card") in counts(scan(w.broker, topic))
 
 
-def test_a_tenant_is_covered_and_sees_only_its_own(w):
+def test_pii_detection_covers_a_tenant_and_shows_it_only_its_own_findings(w):
     tenant, topic = make_tenant(w.broker, "acme"), w.client.create_topic()
     w.client.produced(topic, json.dumps({"root": SSN}).encode())
     with Client(tenant.connection()) as client:
@@ -211,7 +211,7 @@ def test_a_tenant_is_covered_and_sees_only_its_own(w):
 
 
 @pytest.mark.cluster
-def test_one_node_shows_the_findings_and_scans_the_partitions_of_all(tmp_path):
+def test_any_node_shows_pii_findings_and_scans_partitions_of_the_whole_cluster(tmp_path):
     with ShippedCluster(tmp_path, 2, extra=NODE) as cluster:
         topic = cluster.create_topic(replicas=[[1], [2]])
         records = [{"value": json.dumps({"card": CARD}), "partition": index} for index in (0, 1)]

@@ -48,7 +48,7 @@ def first_value(broker, topic, account):
         consumer.close()
 
 
-def test_a_later_tag_masks_an_old_record_of_a_nested_message(broker):
+def test_tag_added_later_masks_a_nested_protobuf_message_in_an_old_record(broker):
     kind = GetMessageClass(load(SchemaSource(PROTOBUF, FIRST)).pool.FindMessageTypeByName("shop.Shop.Order"))
     order = kind(id=7, payments=[{"card": {"value": "4111111111111234"}, "cents": 5}])
     order.notes["n"] = "ask ann@example.com"
@@ -73,7 +73,7 @@ def test_a_later_tag_masks_an_old_record_of_a_nested_message(broker):
         assert ProtobufDeserializer(kind, {}, client)(first_value(broker, topic, analyst), context) == order
 
 
-def test_the_registry_refuses_hostile_and_incompatible_schemas_and_goes_on(broker):
+def test_registry_refuses_hostile_and_incompatible_protobuf_schemas_and_keeps_serving(broker):
     with RegistryHttp(broker) as registry:
         for text in "message A {" * 10_000, f'import "{broker.config_path}";', "message A { int32 }":
             assert registry.register("hostile", text, schemaType=PROTOBUF) == "E42201"

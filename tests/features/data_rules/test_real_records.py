@@ -16,7 +16,7 @@ from tests.unit.rules.envelopes import envelope, of, struct
 pytestmark = pytest.mark.slow
 
 
-def test_an_outbox_is_masked_and_a_renamed_field_shows_in_the_metrics(tmp_path):
+def test_outbox_topic_is_masked_and_a_renamed_field_shows_in_the_metrics(tmp_path):
     document = json.dumps({"card": CANARY.decode()})
     bodies = [document, document[:-1], document, '{"card_no":1}']
     keys = [envelope(struct(id=of("int64")), {"id": number}) for number in range(len(bodies))]

@@ -82,7 +82,7 @@ def sees_the_card(broker, account, topic):
     return value == ORDER
 
 
-def test_the_commands_apply_list_and_roll_back(broker, orders, tmp_path):
+def test_rules_commands_apply_list_and_roll_back_data_rules(broker, orders, tmp_path):
     def rivven(*words):
         done = rivven_as(broker, None, "rules", *words)
         assert done.returncode == 0, done.stderr
@@ -119,7 +119,7 @@ def test_the_commands_apply_list_and_roll_back(broker, orders, tmp_path):
     ],
     ids=["in a rule", "at the top", "empty"],
 )
-def test_a_faulty_file_changes_nothing_and_names_the_line(broker, web, tmp_path, text, said):
+def test_invalid_data_rules_file_changes_nothing_and_error_names_the_line(broker, web, tmp_path, text, said):
     before = ok(web.get("/v1/rules"))
     (tmp_path / "rules.yaml").write_text(text)
     done = rivven_as(broker, None, "rules", "apply", "-f", tmp_path / "rules.yaml")
@@ -127,7 +127,7 @@ def test_a_faulty_file_changes_nothing_and_names_the_line(broker, web, tmp_path,
     assert ok(web.get("/v1/rules")) == before
 
 
-def test_what_cannot_run_or_passes_a_limit_is_refused(web):
+def test_data_rule_that_cannot_run_or_exceeds_a_limit_is_refused(web):
     def patterns(count):
         return [{"name": f"p{number}", "regex": f"x{number}"} for number in range(count)]
 
@@ -152,7 +152,7 @@ def test_what_cannot_run_or_passes_a_limit_is_refused(web):
     ok(apply(web, mask("a*", patterns=patterns(40)), mask("b", "b", patterns=patterns(40))))
 
 
-def test_of_changes_at_once_none_is_lost_silently(web):
+def test_concurrent_data_rule_changes_are_never_lost_silently(web):
     start, names = ok(web.get("/v1/rules"))["revision"], [fresh("r") for _ in range(4)]
     with ThreadPoolExecutor(4) as pool:
         answers = list(pool.map(lambda name: apply(web, mask("t", name), revision=start), names))
@@ -161,7 +161,7 @@ def test_of_changes_at_once_none_is_lost_silently(web):
     assert ok(web.get("/v1/rules")) == {"revision": start + 1, "rules": [mask("t", winner)]}
 
 
-def test_the_last_revisions_are_kept_across_a_restart(broker, web):
+def test_recent_data_rule_revisions_survive_a_restart(broker, web):
     last = [ok(apply(web, mask("t", f"r{number}")))["revision"] for number in range(22)][-1]
     broker.restart()
     with admin_of(broker) as admin:
@@ -171,7 +171,7 @@ def test_the_last_revisions_are_kept_across_a_restart(broker, web):
     assert web_of(broker).post("/v1/rules/rollback", {"revision": last - 20}).status == 404
 
 
-def test_apply_warns_of_what_is_probably_not_meant(web, orders):
+def test_applying_data_rules_warns_of_probable_mistakes(web, orders):
     schema = {"type": "object", "properties": {"card": {"type": "string", "pattern": "^[0-9-]+$"}}}
     body = {"schemaType": "JSON", "schema": json.dumps(schema)}
     ok(web.post(f"/registry/subjects/{orders}-value/versions", body))
@@ -184,7 +184,7 @@ def test_apply_warns_of_what_is_probably_not_meant(web, orders):
     ]
 
 
-def test_changing_and_trying_need_alter_on_the_cluster(kafka, web, orders):
+def test_changing_or_trying_data_rules_needs_alter_on_the_cluster(kafka, web, orders):
     reader = web.as_user(user_with(kafka, web, role="readonly"))
     ok(reader.get("/v1/rules"))
     assert apply(reader).status == 403
@@ -193,7 +193,7 @@ def test_changing_and_trying_need_alter_on_the_cluster(kafka, web, orders):
     assert web.as_user(kafka.create_user()).get("/v1/rules/revisions").status == 403
 
 
-def test_only_a_grant_on_the_rule_unmasks(broker, kafka, web, orders):
+def test_only_an_unmask_grant_on_the_rule_reveals_masked_values(broker, kafka, web, orders):
     ok(apply(web, mask(orders)))
     by_acl, by_cedar = kafka.create_user(), kafka.create_user()
     kafka.allow(by_acl.user, Operation.ALL, ResourceType.CLUSTER, "kafka-cluster")
@@ -221,7 +221,7 @@ def test_a_token_unmasks_only_within_its_scope(broker, web, orders):
         assert answer["records"][0]["seen"]["value"] == (ORDER.decode() if clear else MASKED)
 
 
-def test_no_acl_is_about_a_rule(kafka):
+def test_create_acls_refuses_rule_resources_and_the_unmask_operation(kafka):
     kind = m.CreateAclsRequest
     for resource, operation in ((ResourceType.RULE, Operation.ALL), (ResourceType.TOPIC, Operation.UNMASK)):
         named = {"resource_name": "cards", "resource_pattern_type": 3, "principal": "User:a", "host": "*"}
@@ -229,7 +229,9 @@ def test_no_acl_is_about_a_rule(kafka):
         assert kafka.call(ApiKey.CREATE_ACLS, 3, kind(creations=[acl])).results[0].error_code == 42
 
 
-def test_a_trial_shows_what_a_user_would_see_and_changes_nothing(broker, kafka, web, orders, tmp_path):
+def test_data_rule_trial_shows_what_a_user_would_see_and_changes_nothing(
+    broker, kafka, web, orders, tmp_path
+):
     kafka.produced(orders, b"no json " + CARD.encode())
     before = ok(apply(web))["revision"]
     analyst, billing = user_with(kafka, web, role="consumer"), user_with(kafka, web, "rule:cards:unmask")
@@ -256,7 +258,7 @@ def test_a_trial_shows_what_a_user_would_see_and_changes_nothing(broker, kafka, 
     assert not [e for e in trail.events(broker) if e["event_type"] == "data_rule" and orders in e["resource"]]
 
 
-def test_a_trial_shows_records_by_their_schema(broker, kafka, web):
+def test_data_rule_trial_decodes_records_by_their_schema(broker, kafka, web):
     topic = kafka.create_topic()
     schema_id = ok(web.post(f"/registry/subjects/{topic}-value/versions", {"schema": record("card")}))["id"]
     kafka.produced(topic, b"\0" + schema_id.to_bytes(4, "big") + bytes([2 * len(CARD)]) + CARD.encode())
@@ -264,7 +266,7 @@ def test_a_trial_shows_records_by_their_schema(broker, kafka, web):
     assert '{"card": "****-1234"}' in rivven_as(broker, None, "rules", "test", "--topic", topic).stdout
 
 
-def test_a_trial_shows_its_caller_no_more_than_the_caller_may_read(kafka, web, orders):
+def test_data_rule_trial_shows_no_more_than_the_caller_may_read(kafka, web, orders):
     ok(apply(web, mask(orders)))
     kafka.allow("nobody", Operation.READ, ResourceType.TOPIC, orders)
     body = {"topic": orders, "rules": [], "as": "user:admin"}
@@ -276,7 +278,7 @@ def test_a_trial_shows_its_caller_no_more_than_the_caller_may_read(kafka, web, o
     assert caller.post("/v1/rules/test", body | {"records": [{"value": "{}"}]}).status == 403
 
 
-def test_each_namespace_has_its_own_rules_and_rights(broker, web):
+def test_each_namespace_has_its_own_data_rules_and_unmask_rights(broker, web):
     """It comes last, because the first tenant changes the broker for good."""
     acme = make_tenant(broker, "acme", ("prod", "dev"))
     ok(apply(web, mask("*", "root")))

@@ -31,7 +31,7 @@ RULES = [
 ]
 
 
-def test_every_node_has_the_rules_when_apply_returns(tmp_path):
+def test_every_node_has_the_data_rules_when_apply_returns(tmp_path):
     with ShippedCluster(tmp_path) as cluster:
         topics = {node: cluster.create_topic(replicas=[[node]]) for node in cluster.nodes}
         follower = next(node for node in cluster.nodes if node != cluster.quorum().leader_id)
@@ -59,7 +59,7 @@ def test_every_node_has_the_rules_when_apply_returns(tmp_path):
 
 
 @pytest.mark.nightly
-def test_rules_and_the_right_to_unmask_wait_for_the_last_older_node(tmp_path):
+def test_data_rules_and_unmask_grants_are_refused_until_all_nodes_are_upgraded(tmp_path):
     cluster, released = ShippedCluster(tmp_path, 2), program_of(SECOND_RELEASE, tmp_path)
     older, newer = cluster[1], cluster[2]
     execute(["rm", "-r", *older.directory.glob("broker-data*")], check=True)

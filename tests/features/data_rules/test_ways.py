@@ -660,7 +660,7 @@ NIGHTLY = ("transform output", "transform input", "source", "bridge in, with the
 @pytest.mark.parametrize(
     "way", [pytest.param(way, marks=[pytest.mark.nightly] * (way in NIGHTLY)) for way in WAYS]
 )
-def test_each_rule_holds_or_the_operator_is_told(world, way):
+def test_data_rules_apply_on_every_data_path_or_the_operator_is_warned(world, way):
     for place in world.places.values():
         place.told.clear()
     take = globals()["import_" if way == "import" else way.replace(",", "").replace(" ", "_")]
@@ -671,7 +671,7 @@ def test_each_rule_holds_or_the_operator_is_told(world, way):
 
 
 @pytest.mark.parametrize("way", WAYS_BACK)
-def test_after_a_way_back_nobody_reads_more_and_nothing_erased_is_back(world, way):
+def test_restoring_data_reveals_no_masked_or_erased_values(world, way):
     place = world.backed_up if "bucket" in way else world.encrypted
     guarded = {kind: Guarded(place, f"back {way} {kind}".replace(" ", "-")) for kind in (NO_RULE, *GUARDS)}
     if way.endswith("redrive"):

@@ -79,7 +79,7 @@ def register(broker, subject, kind, text):
     return b"\0" + answer.json["id"].to_bytes(4, "big")
 
 
-def test_a_refusal_names_records_and_rule_and_stores_nothing(broker, kafka, topic):
+def test_write_rule_refusal_names_the_records_and_rule_and_stores_nothing(broker, kafka, topic):
     cover(broker, topic, "Validate")
     entry = kafka.produce(topic, batch(b"{}", f'{{"a": {CANARY}}}'.encode(), None, b"[1,"))
     assert entry.error_code == E.INVALID_RECORD and CANARY not in repr(entry)
@@ -89,7 +89,9 @@ def test_a_refusal_names_records_and_rule_and_stores_nothing(broker, kafka, topi
 
 
 @pytest.mark.parametrize("kind", SCHEMAS)
-def test_the_whole_payload_is_checked_and_needs_an_id_of_its_subject(broker, kafka, topic, kind):
+def test_validate_rule_checks_the_entire_payload_and_needs_a_schema_id_of_its_subject(
+    broker, kafka, topic, kind
+):
     text, good, bad = SCHEMAS[kind]
     cover(broker, topic, "Validate")
     kafka.produced(topic, b'{"before": "the subject"}')
@@ -112,7 +114,7 @@ def test_a_mask_on_write_keeps_an_avro_record_readable(broker, kafka, topic):
     assert (value[:5], fastavro.schemaless_reader(io.BytesIO(value[5:]), AVRO)) == (prefix, {"card": "****"})
 
 
-def test_a_warning_is_counted_and_audited_once(broker, kafka, topic):
+def test_write_rule_warning_is_counted_and_audited_once(broker, kafka, topic):
     def warned():
         return broker.metric('rivven_rule_records_total{result="warned"}', required=False)
 
@@ -127,7 +129,7 @@ def test_a_warning_is_counted_and_audited_once(broker, kafka, topic):
     assert event["details"]["rule"] == "the-rule"
 
 
-def test_a_connection_that_repeats_its_produce_meets_a_rule_that_came_later(broker, kafka, topic):
+def test_repeated_produce_on_one_connection_is_checked_by_a_newly_added_write_rule(broker, kafka, topic):
     for number in range(5):
         kafka.produced(topic, order(number, "early"))
     mask_cards(broker, topic)
@@ -136,7 +138,7 @@ def test_a_connection_that_repeats_its_produce_meets_a_rule_that_came_later(brok
     assert kafka.values(topic, 5) == [order(number, "****") for number in range(80)]
 
 
-def test_a_retry_is_stored_once_even_if_a_rule_refuses_it_by_then(broker, kafka, topic):
+def test_produce_retry_is_stored_once_even_if_a_new_write_rule_would_refuse_it(broker, kafka, topic):
     mask_cards(broker, topic)
     producer, epoch = kafka.producer_id()
     sent = batch(order(1), order(2), producer_id=producer, producer_epoch=epoch, base_sequence=0)
@@ -147,7 +149,7 @@ def test_a_retry_is_stored_once_even_if_a_rule_refuses_it_by_then(broker, kafka,
     assert kafka.values(topic) == [order(1, "****"), order(2, "****")]
 
 
-def test_a_batch_cannot_overtake_the_first_of_its_producer(broker, kafka, topic):
+def test_batch_under_write_rules_cannot_overtake_the_first_batch_of_its_producer(broker, kafka, topic):
     """A busy engine refuses the first batch and not the second, which a log would take from a stranger."""
     mask_cards(broker, topic)
     producer, epoch = kafka.producer_id()
@@ -158,7 +160,7 @@ def test_a_batch_cannot_overtake_the_first_of_its_producer(broker, kafka, topic)
     assert [kafka.produce(topic, each).base_offset for each in (first, second)] == [0, 1]
 
 
-def test_batches_for_the_loop_and_for_workers_keep_their_order(broker, kafka, topic):
+def test_small_and_large_batches_keep_their_order_under_a_write_mask(broker, kafka, topic):
     mask_cards(broker, topic)
     batches = [[order(1_000 * turn + n) for n in range(300 if turn % 2 else 1)] for turn in range(1, 9)]
     sent = [kafka.send(ApiKey.PRODUCE, 9, produce_request(topic, batch(*values))) for values in batches]
@@ -176,7 +178,7 @@ def test_a_batch_that_its_masks_make_too_large_is_refused(broker, kafka):
     assert entry.error_code == E.MESSAGE_TOO_LARGE and "masks" in entry.error_message
 
 
-def test_a_put_into_a_cache_goes_the_same_way(broker, kafka):
+def test_write_masks_apply_to_cache_puts(broker, kafka):
     name = fresh("cache")
     with admin_of(broker) as admin:
         admin.create_cache(name, ttl=timedelta(hours=1), partitions=1)
@@ -191,7 +193,7 @@ def test_a_put_into_a_cache_goes_the_same_way(broker, kafka):
 
 
 @pytest.mark.parametrize("codec", CODECS)
-def test_librdkafka_in_transactions_under_a_rule_for_every_topic(broker, kafka, topic, codec):
+def test_write_mask_on_all_topics_applies_to_librdkafka_transactions(broker, kafka, topic, codec):
     mask_cards(broker, "*")
     settings = {"transactional.id": topic, "compression.type": codec}
     producer = Producer(broker.connection().librdkafka() | settings)
@@ -213,7 +215,7 @@ def test_librdkafka_in_transactions_under_a_rule_for_every_topic(broker, kafka, 
     assert codecs_on_disk(broker.data, kafka.topic_id(topic)) == {codec, "none"}
 
 
-def test_an_idempotent_producer_goes_on_after_a_refusal(broker, kafka, topic):
+def test_idempotent_producer_continues_after_a_write_rule_refusal(broker, kafka, topic):
     cover(broker, topic, "Validate")
     producer = Producer(
         broker.connection().librdkafka() | {"enable.idempotence": True, "batch.num.messages": 1}
@@ -227,7 +229,9 @@ def test_an_idempotent_producer_goes_on_after_a_refusal(broker, kafka, topic):
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("codec", CODECS)
-def test_java_with_a_codec(broker, kafka, topic, java, tmp_path, codec):
+def test_write_mask_applies_to_compressed_java_batches_and_keeps_their_codec(
+    broker, kafka, topic, java, tmp_path, codec
+):
     mask_cards(broker, topic)
     rows = [Sample(None, order(number), (), 1_700_000_000_000).to_json() for number in range(200)]
     done = java.run("produce", broker.connection(), tmp_path / "java", topic=topic, codec=codec, records=rows)
@@ -237,7 +241,7 @@ def test_java_with_a_codec(broker, kafka, topic, java, tmp_path, codec):
 
 
 @pytest.mark.nightly
-def test_java_in_transactions_and_refused(broker, kafka, topic, java, tmp_path):
+def test_write_rules_mask_and_refuse_records_of_a_java_producer(broker, kafka, topic, java, tmp_path):
     actions, patterns = [{"type": "mask", "severity": "high"}], [{"name": "word", "regex": "second"}]
     cover(broker, topic, "DetectPii", patterns=patterns, actions=actions)
     assert java.run("transaction", broker.connection(), tmp_path / "java", topic=topic)["failed"]
@@ -249,7 +253,7 @@ def test_java_in_transactions_and_refused(broker, kafka, topic, java, tmp_path):
     assert error.startswith("InvalidRecordException: rule the-rule: record 0")
 
 
-def test_after_a_mask_on_write_the_value_is_in_no_file(tmp_path):
+def test_value_masked_on_write_appears_in_no_file(tmp_path):
     """The control comes last, and shows that the search finds what no rule has masked."""
     with ShippedBroker(tmp_path, extra={"logging": {"level": "debug"}}) as broker:
 
@@ -277,7 +281,7 @@ def test_after_a_mask_on_write_the_value_is_in_no_file(tmp_path):
         assert any("partitions" in place for place in found())
 
 
-def test_a_refused_command_says_how_to_learn_the_rule(broker, topic):
+def test_command_refused_by_a_write_rule_explains_how_to_look_up_the_rule(broker, topic):
     cover(broker, topic, "Validate")
     done = rivven_as(broker, None, "produce", topic, "junk")
     assert done.returncode and f"rivven rules test --topic {topic} --value" in done.stderr

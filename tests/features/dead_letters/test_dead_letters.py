@@ -50,7 +50,7 @@ def waits(broker, name, reason):
 
 
 @pytest.mark.parametrize("when", ["write", "read"])
-def test_a_mask_keeps_the_brokers_headers_and_no_imitation(broker, admin, when):
+def test_mask_keeps_the_brokers_dead_letter_headers_but_not_forged_ones(broker, admin, when):
     card, user = b"4111111111111111", admin.create_user()
     name = queue(admin, b'{"card":"%s"}' % card)
     config = {"when": when, "fields": ["card"]}
@@ -69,7 +69,7 @@ def test_a_mask_keeps_the_brokers_headers_and_no_imitation(broker, admin, when):
     assert card not in letter["value"] and others == [{"value": b"{}"}] * len(forged)
 
 
-def test_librdkafka_rejects_and_gives_up(broker, admin):
+def test_records_that_librdkafka_rejects_or_keeps_releasing_become_dead_letters(broker, admin):
     name = queue(admin, b"ACCEPT")
     producer = Producer(broker.connection().librdkafka(compression_type="zstd"))
     for verdict in b"REJECT", b"RELEASE":
@@ -93,7 +93,7 @@ def test_librdkafka_rejects_and_gives_up(broker, admin):
     assert {each.key for each in read_all(admin.fetch(f"dlq.{name}", 0).records)} == {b"key" * 100}
 
 
-def test_an_expired_last_lock_needs_no_further_request(broker, admin):
+def test_expiry_of_the_last_delivery_lock_writes_a_dead_letter_without_a_request(broker, admin):
     name = queue(admin, b"a", copy="false")
     assert configure(admin, name, record_lock_duration_ms=50, delivery_count_limit=2) == 0
     member = Sharer(admin, name)
@@ -102,13 +102,13 @@ def test_an_expired_last_lock_needs_no_further_request(broker, admin):
     assert copies(member) == [None]
 
 
-def test_many_letters_are_cut_into_batches_and_a_large_record_blocks_none(admin):
+def test_dead_letters_are_split_into_batches_and_a_large_record_blocks_none(admin):
     values = [b"%d" % number for number in range(1200)]
     name = queue(admin, b"a", b"x" * 30_000, *values, target=TAKES_LETTERS | {"max_message_bytes": "20000"})
     assert copies(reject_all(admin, name)) == [b"a", "refused", *values]
 
 
-def test_letters_wait_through_a_crash_and_retention(broker, admin):
+def test_pending_dead_letters_survive_a_crash_and_retention(broker, admin):
     name = queue(admin, b"a", b"b", b"c", target=None)
     assert broker.logs(f"will wait: the topic dlq.{name} does not exist")
     member = reject_all(admin, name)
@@ -134,7 +134,7 @@ def test_letters_wait_through_a_crash_and_retention(broker, admin):
     broker.until(lambda: broker.metric("rivven_dead_letters_blocked") == 0)
 
 
-def test_a_topic_must_opt_in_and_a_full_backlog_stops_the_group(broker, admin):
+def test_dead_letter_topic_must_opt_in_and_a_full_backlog_stops_the_share_group(broker, admin):
     name = queue(admin, *[b"a"] * 100, b"next", target={})
     assert configure(admin, name, partition_max_record_locks=100) == 0
     member = reject_all(admin, name)
@@ -148,7 +148,7 @@ def test_a_topic_must_opt_in_and_a_full_backlog_stops_the_group(broker, admin):
     assert (send_dead_letters(admin, name, ""), member.wait()) == (0, [(b"next", 1)])
 
 
-def test_the_copy_takes_the_present_rights_of_whoever_set_it_up(broker, admin):
+def test_dead_letter_record_copy_uses_current_rights_of_the_user_who_configured_it(broker, admin):
     name, account = queue(admin, b"secret", copy="false"), admin.create_user()
     admin.allow(user := account.user, Operation.ALTER_CONFIGS, ResourceType.GROUP, name)
     with Client(broker.connection(account=account)) as client:
@@ -167,7 +167,7 @@ def test_the_copy_takes_the_present_rights_of_whoever_set_it_up(broker, admin):
     assert (send_dead_letters(admin, name, f"dlq.{name}"), copies(member)) == (0, [b"secret"])
 
 
-def test_letters_stay_in_the_namespace_of_their_group(broker, admin):
+def test_dead_letters_stay_in_the_namespace_of_their_share_group(broker, admin):
     acme, zeta = make_tenant(broker, "acme"), make_tenant(broker, "zeta")
     with Client(acme.connection()) as owner, Client(zeta.connection()) as importer:
         name = queue(owner, b"a")
@@ -185,14 +185,14 @@ def test_letters_stay_in_the_namespace_of_their_group(broker, admin):
             assert [(each["topic"], each["group"]) for each in letters(client, known)] == [(known, known)]
 
 
-def test_a_group_can_forbid_renewals(admin):
+def test_share_group_can_forbid_lock_renewals(admin):
     member = Sharer(admin, name := queue(admin, b"a"))
     assert (configure(admin, name, renew_acknowledge_enable="false"), member.wait()) == (0, [(b"a", 1)])
     assert member.acknowledge((0, 0, RENEW), is_renew_ack=True) == E.INVALID_RECORD_STATE
     assert member.acknowledge((0, 0, ACCEPT), is_renew_ack=True) == 0
 
 
-def test_encrypted_and_tiered_records_and_a_created_topic(tmp_path, seaweed):
+def test_dead_letters_copy_encrypted_and_tiered_records_to_an_auto_created_topic(tmp_path, seaweed):
     settings = (
         backups.FEW_PARTITIONS | tiered.QUICK | {"errors.deadletterqueue.auto.create.topics.enable": True}
     )

@@ -13,7 +13,7 @@ from tests.shipped.tenants import admin_of
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(300)]
 
 
-def test_the_next_coordinator_writes_the_letter(tmp_path):
+def test_new_coordinator_writes_a_pending_dead_letter_after_failover(tmp_path):
     with in_racks(tmp_path) as cluster:
         own = coordinator(cluster, name := fresh())
         leader, third = {1, 2, 3} - {own}

@@ -61,7 +61,7 @@ def put(wire, name, *jobs, codec=0):
 
 
 @pytest.mark.parametrize("codec", [0, ZSTD])
-def test_delayed_jobs_hold_up_nothing_and_count_as_lag(wire, codec):
+def test_delayed_jobs_block_no_other_jobs_and_count_as_lag(wire, codec):
     name, member = job_queue(wire)
     due = now_ms() + 1500
     put(wire, name, *[(b"later", now_ms() + HOUR_MS)] * 3000, (b"soon", due), codec=codec)
@@ -74,13 +74,13 @@ def test_delayed_jobs_hold_up_nothing_and_count_as_lag(wire, codec):
     assert member.progress() == (1, 3000)
 
 
-def test_a_group_that_has_not_opted_in_ignores_the_header(wire):
+def test_share_group_that_has_not_opted_in_ignores_the_delay_header(wire):
     name = queue(wire, b"first")
     put(wire, name, (b"later", now_ms() + HOUR_MS), (b"odd", "tomorrow"))
     assert len(Sharer(wire, name).wait()) == 3
 
 
-def test_a_delay_that_cannot_be_kept_makes_a_dead_letter_with_a_copy(wire):
+def test_job_delay_that_cannot_be_honoured_makes_a_dead_letter_with_the_record(wire):
     name, member = job_queue(wire, retention_ms=str(HOUR_MS))
     put(wire, name, (b"seconds", now_ms() // 1000), (b"late", now_ms() + 2 * HOUR_MS), (b"plain", None))
     assert member.wait() == [(b"plain", 1)]
@@ -89,7 +89,7 @@ def test_a_delay_that_cannot_be_kept_makes_a_dead_letter_with_a_copy(wire):
     assert found == [(b"seconds", "InvalidDelay", "0"), (b"late", "BeyondRetention", "0")]
 
 
-def test_jobs_that_are_trimmed_away_leave_letters(wire):
+def test_waiting_jobs_that_are_trimmed_away_leave_dead_letters(wire):
     name, member = job_queue(wire)
     put(wire, name, (b"later", now_ms() + HOUR_MS), (b"plain", None))
     assert (member.wait(), member.acknowledge((2, 2, ACCEPT))) == ([(b"plain", 1)], 0)
@@ -103,7 +103,7 @@ def test_jobs_that_are_trimmed_away_leave_letters(wire):
     assert [each["error"] for each in letters(wire, name)] == ["RecordGone"] * 2 and b"5001" in bytes(batches)
 
 
-def test_a_reset_forgets_waiting_jobs_and_finds_them_again(wire):
+def test_offset_reset_forgets_waiting_jobs_and_finds_them_again(wire):
     name, member = job_queue(wire)
     put(wire, name, (b"later", now_ms() + HOUR_MS), (b"plain", None))
     for offset, lag in (1, 2), (3, 0):
@@ -114,7 +114,7 @@ def test_a_reset_forgets_waiting_jobs_and_finds_them_again(wire):
         member = Sharer(wire, name)
 
 
-def test_send_delays_a_job_or_refuses_what_retention_would_remove(broker, wire):
+def test_job_send_applies_a_delay_or_refuses_one_that_outlasts_the_retention(broker, wire):
     name, _ = job_queue(wire, retention_ms=str(HOUR_MS))
 
     async def send():
@@ -137,7 +137,7 @@ def test_send_delays_a_job_or_refuses_what_retention_would_remove(broker, wire):
     assert list(dict(runs[b"soon"][1].headers)) == ["kept", NOT_BEFORE_HEADER]
 
 
-def test_a_pause_beyond_the_retention_makes_a_dead_letter_with_a_copy(broker, wire):
+def test_retry_pause_beyond_the_retention_makes_a_dead_letter_with_the_record(broker, wire):
     name, member = job_queue(wire, retention_ms=str(HOUR_MS))
     wire.produced(name, b"bad")
     with working(name, lambda job: 1 / 0, retry_after_s=7200, **login_of(broker)):

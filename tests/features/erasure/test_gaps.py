@@ -69,7 +69,7 @@ def stored(client, topic):
 
 
 @pytest.mark.nightly
-def test_the_commands_and_the_console_read_to_the_end(broker, client):
+def test_cli_and_console_read_to_the_end_of_a_topic_with_erased_records(broker, client):
     planted = planted_in(client)
     topic, offsets = planted.topic, [offset for offset, _ in planted.committed]
     erase(api_of(broker), client, topic)
@@ -90,7 +90,7 @@ def test_the_commands_and_the_console_read_to_the_end(broker, client):
     assert found == [0, planted.end, offsets[0], newest.offset]
 
 
-def test_a_producer_goes_on_after_its_last_batch_is_erased(broker, client):
+def test_producer_continues_after_its_last_batch_is_erased(broker, client):
     topic, (producer_id, epoch) = client.create_topic(**ERASABLE), client.producer_id()
     first, second = (
         batch(value, producer_id=producer_id, producer_epoch=epoch, base_sequence=at)
@@ -104,7 +104,7 @@ def test_a_producer_goes_on_after_its_last_batch_is_erased(broker, client):
     assert [each.offset for each in read_all(small)] == [1], "an answer is not just the empty batch"
 
 
-def test_each_erased_job_leaves_a_letter_without_data_and_holds_up_no_other(broker, client):
+def test_erased_job_leaves_a_dead_letter_without_data_and_blocks_no_other_job(broker, client):
     """The jobs are held, released, delayed or not yet seen, in a batch with others or alone."""
     name = queue(client, CANARY, CANARY, b"first", **ERASABLE)
     assert configure(client, name, jobs_enable="true") == 0
@@ -137,7 +137,7 @@ def test_each_erased_job_leaves_a_letter_without_data_and_holds_up_no_other(brok
 
 
 @pytest.mark.parametrize("jobs", ["true", "false"])
-def test_a_member_acquires_each_record_and_no_erased_one_of_a_batch_with_many_gaps(broker, client, jobs):
+def test_share_consumer_acquires_all_but_the_erased_records_of_a_batch_with_many_gaps(broker, client, jobs):
     """The search for gaps ends early in the batch, and that for delays later."""
     name, count = client.create_topic(erasure_enable="true"), RANGES_AT_ONCE + 20
     assert configure(client, name, jobs_enable=jobs, auto_offset_reset="earliest") == 0
@@ -166,7 +166,7 @@ def dead(client, name):
     return [each for _, records in stored_batches(client, f"dlq.{name}") for each in records]
 
 
-def test_no_redrive_sends_the_copy_of_an_erased_record_unnoticed(broker, client):
+def test_redrive_never_silently_resends_the_copy_of_an_erased_record(broker, client):
     member = reject_all(client, name := queue(client, CANARY, b"kept", CANARY, **ERASABLE))
     until(lambda: member.progress()[1] == 0)
     erase(api_of(broker), client, name)
@@ -223,7 +223,7 @@ def is_grant_of_erase(event):
 
 
 @pytest.mark.nightly
-def test_gaps_are_no_damage_after_a_crash_nor_without_their_notes(tmp_path):
+def test_erasure_gaps_are_not_treated_as_damage_after_a_crash_or_loss_of_their_notes(tmp_path):
     with ShippedBroker(tmp_path, settings=SETTINGS, extra={"storage": {"check_interval_secs": 1}}) as broker:
         let_erase(api_of(broker), broker.admin.user)
         with Client(broker.connection()) as client:
@@ -249,7 +249,7 @@ def test_gaps_are_no_damage_after_a_crash_nor_without_their_notes(tmp_path):
 
 
 @pytest.mark.nightly
-def test_a_mirror_goes_on_after_an_erasure_on_either_side(broker, client, tmp_path):
+def test_mirror_keeps_copying_after_an_erasure_on_source_or_target(broker, client, tmp_path):
     planted, late = planted_in(client), planted_in(client)
     erase(api_of(broker), client, late.topic)
     with ShippedBroker(tmp_path, settings=SETTINGS).unharmed() as away, Client(away.connection()) as there:
@@ -277,7 +277,7 @@ def test_a_mirror_goes_on_after_an_erasure_on_either_side(broker, client, tmp_pa
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("encrypted", ["true", "false"])
-def test_the_bucket_and_a_restore_have_the_gaps_and_not_the_records(seaweed, tmp_path, encrypted):
+def test_erased_records_are_absent_from_the_bucket_and_from_a_restore(seaweed, tmp_path, encrypted):
     """Without encryption the bytes show the canary. With it, a restore decrypts all that is listed."""
     remote = seaweed.settings(backup=True, backup_interval=0.2)
     options = {"settings": SETTINGS | tiered.QUICK, "extra": backups.backed_up(remote)}
@@ -316,7 +316,7 @@ def test_the_bucket_and_a_restore_have_the_gaps_and_not_the_records(seaweed, tmp
 
 @pytest.mark.nightly
 @pytest.mark.cluster
-def test_an_order_waits_for_a_node_that_is_away_and_which_then_serves_the_gaps(tmp_path):
+def test_erasure_order_waits_for_an_offline_node_which_then_serves_no_erased_record(tmp_path):
     with ShippedCluster(tmp_path, settings=SETTINGS) as cluster:
         with cluster.client(1) as client:
             first = Transactional(client).coordinator()

@@ -46,7 +46,7 @@ def planned(client, name=None, **configs):
     return {"id": secrets.token_hex(16), "ticket": "DPO-1", "topics": [searched(client, topic)]}
 
 
-def test_an_order_waits_a_day_in_sight_and_can_be_cancelled(broker, client, http):
+def test_erasure_order_is_visible_during_its_day_of_waiting_and_can_be_cancelled(broker, client, http):
     body = planned(client)
     order, at = http.post(ORDERS, json=body).json(), f"{ORDERS}/{body['id']}"
     assert (order["state"], order["starts_ms"] - order["requested_ms"]) == ("waiting", 86_400_000)
@@ -75,7 +75,7 @@ def test_an_order_waits_a_day_in_sight_and_can_be_cancelled(broker, client, http
     assert (audited["principal"], audited["details"]["ticket"]) == ("user:admin", "DPO-1")
 
 
-def test_a_second_topic_does_not_hide_an_order_from_the_owner_of_the_first(broker, client, http):
+def test_erasure_order_for_two_topics_is_visible_to_the_owner_of_the_first(broker, client, http):
     body, [own] = planned(client), planned(client)["topics"]
     hidden, at = body["topics"][0]["topic"], f"{ORDERS}/{body['id']}"
     body["topics"].append(own)
@@ -92,7 +92,7 @@ def test_a_second_topic_does_not_hide_an_order_from_the_owner_of_the_first(broke
         assert other.post(f"{at}/cancel", json={}).json()["state"] == "cancelled"
 
 
-def test_an_order_needs_the_right_and_the_topics_consent(client, http):
+def test_erasure_order_needs_the_erase_right_and_a_topic_that_enables_erasure(client, http):
     refused = http.post(ORDERS, json=planned(client, "other"))
     assert refused.status_code == 403
     assert refused.json()["detail"].endswith("needs ERASE on topic:other")
@@ -118,14 +118,14 @@ def test_an_order_needs_the_right_and_the_topics_consent(client, http):
     ],
     ids=lambda change: "-".join(change),
 )
-def test_a_wrong_list_is_refused(client, http, change):
+def test_erasure_order_with_an_invalid_record_list_is_refused(client, http, change):
     body = planned(client)
     body["topics"][0]["partitions"][0] |= change
     assert http.post(ORDERS, json=body).status_code in (404, 422)
     assert http.get(f"{ORDERS}/{body['id']}").status_code == 404
 
 
-def test_a_certificate_is_verified_offline_and_outlasts_a_restart(tmp_path):
+def test_erasure_certificate_verifies_offline_and_survives_a_restart(tmp_path):
     with ShippedBroker(tmp_path, settings=NO_WAIT).unharmed() as broker:
         let_erase(api_of(broker), broker.admin.user)
         with Client(broker.connection()) as client, web(broker) as http:
@@ -155,7 +155,7 @@ def test_a_certificate_is_verified_offline_and_outlasts_a_restart(tmp_path):
 
 
 @pytest.mark.no_fork
-def test_a_broker_that_never_erases_loads_none_of_the_work(tmp_path):
+def test_broker_that_never_erases_does_not_import_the_erasure_code(tmp_path):
     dev = DevBroker(tmp_path)
     dev.server_environment["PYTHONPROFILEIMPORTTIME"] = "1"
     with dev:

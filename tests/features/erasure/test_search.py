@@ -51,7 +51,7 @@ def protobuf(fields):
     return b64encode(Parse(text, FileDescriptorProto()).SerializeToString()).decode()
 
 
-def test_three_schema_formats_and_renamed_fields(desk):
+def test_erasure_search_finds_renamed_fields_in_three_schema_formats(desk):
     topic = desk.topic()
     old, new, other = (
         writer(desk, f"{topic}-value", record(field))
@@ -88,7 +88,7 @@ def test_three_schema_formats_and_renamed_fields(desk):
     assert offsets(desk.find(topic, fields={"cust": [4711], "buyer": [4711]})) == {topic: [0, 1, 2, 3, 11]}
 
 
-def test_keys_of_every_kind(desk):
+def test_erasure_search_matches_text_binary_uuid_and_json_keys(desk):
     uuid, large = UUID("01234567-89ab-cdef-0123-456789abcdef"), 20_000_000  # Both look like a schema's id.
     ann = [
         b"4711",
@@ -124,7 +124,7 @@ def test_keys_of_every_kind(desk):
     assert offsets(desk.find(topic, key_fields={"id": [47110]})) == {topic: [2]}
 
 
-def test_a_typo_and_undecodable_records_are_told(desk):
+def test_erasure_search_reports_a_mistyped_field_and_undecodable_records(desk):
     topic = desk.topic({"customer": 4711}, "4711;Ann", b"\0\0\1\0\0x", b"")
     desk.send(topic, "text", headers=[("who", "1"), ("who", "4711"), ("who", None)])
     plan = desk.find(topic, fields={"custmer": [4711]}, headers={"who": [4711], "whom": [4711]})
@@ -141,7 +141,7 @@ def test_a_typo_and_undecodable_records_are_told(desk):
         assert offsets(plan) == {topic: listed} and next(plan.bodies(""))["undecodable"] == left
 
 
-def test_sealed_values_need_keys_unless_the_field_is_in_the_clear(desk, tmp_path):
+def test_erasure_search_of_sealed_values_needs_keys_unless_the_field_is_unencrypted(desk, tmp_path):
     topic, keyring = desk.topic(), keyring_at(tmp_path / "keyring")
     keyring.create()
     for fields in {}, {topic: ["/customer"]}, {topic: ["/name"]}:
@@ -153,7 +153,7 @@ def test_sealed_values_need_keys_unless_the_field_is_in_the_clear(desk, tmp_path
     assert offsets(opened) == {topic: [0, 1, 2]}
 
 
-def test_aborted_records_are_found_and_an_open_transaction_is_told(desk):
+def test_erasure_search_finds_aborted_records_and_reports_an_open_transaction(desk):
     topic = desk.topic()
     desk.transaction(topic, {"customer": 4711}).abort_transaction(60)
     desk.broker.until(lambda: desk.stored(topic))
@@ -165,7 +165,7 @@ def test_aborted_records_are_found_and_an_open_transaction_is_told(desk):
     assert "an open transaction hides" in plan.warnings[0]
 
 
-def test_the_start_is_one_from_which_everything_was_read(desk):
+def test_erasure_plan_starts_at_the_new_log_start_after_a_trim_during_the_search(desk):
     topic, connection = desk.topic(*[{"customer": 4711}] * 5), desk.admin.connection
     begun = RecordSearch(connection, [topic], People(**ANN), dead_letters=False)
     trim(connection, topic, plan_trim(connection, topic, [], 3, None))
@@ -173,7 +173,7 @@ def test_the_start_is_one_from_which_everything_was_read(desk):
     assert (part["start"], part["end"], part["offsets"]) == (3, 5, [3, 4])
 
 
-def test_masks(desk):
+def test_erasure_search_needs_unmask_for_read_masks_and_warns_of_write_masks(desk):
     topic, stored = desk.topic({"card": "4111-1234"}), desk.topic()
     desk.admin.add_data_rules([mask(topic, fresh("m")), mask(stored, fresh("m"), when="write")])
     desk.send(stored, {"card": "4111-1234", "customer": 4711})
@@ -184,7 +184,7 @@ def test_masks(desk):
     assert desk.find(stored, **ANN).warnings == []
 
 
-def test_dead_letters_are_followed_and_other_copies_are_named(desk):
+def test_erasure_search_follows_dead_letters_and_names_other_copies(desk):
     name = desk.topic()
     desk.admin.delete_topic(name)
     topic = desk.topic({"customer": 4711}, name=name)
@@ -210,7 +210,7 @@ def test_dead_letters_are_followed_and_other_copies_are_named(desk):
     assert f"the dead-letter topic {letters}, perhaps: it was not searched" in desk.find(topic, **ANN).copies
 
 
-def test_too_many_matches(desk, monkeypatch):
+def test_erasure_search_is_refused_when_too_many_records_match(desk, monkeypatch):
     monkeypatch.setattr(search, "MATCHES_MAX", 2)
     with pytest.raises(Refused, match="more than 2 records match"):
         desk.find(desk.topic(*[{"customer": 4711}] * 3), **ANN)
@@ -225,7 +225,7 @@ print(re.search(r"VmHWM:\\s*(\\d+)", open("/proc/self/status").read())[1])"""
 
 @pytest.mark.nightly
 @pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
-def test_memory_does_not_grow_with_the_topic(desk):
+def test_erasure_search_memory_does_not_grow_with_the_topic_size(desk):
     topic, peaks = desk.topic({"customer": 4711}), []
     producer = desk.new_producer(**{"compression.type": "lz4", "linger.ms": 50})
     for count in 4_000, 36_000:  # 32 MB, and then 320 MB

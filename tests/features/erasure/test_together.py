@@ -56,7 +56,7 @@ def desk(tmp_path_factory):
         yield desk
 
 
-def test_a_file_allows_erasure_and_tombstones_pass_its_validation(desk):
+def test_applied_file_enables_erasure_and_tombstones_pass_its_validate_rule(desk):
     broker, topic = desk.broker, {"name": "t-valid", "partitions": 1, "config": COMPACTED}
     rule = {"name": "valid", "topics": ["t-valid"], "type": "Validate", "config": {"action": "reject"}}
     typed(broker, "apply -f -", input=json.dumps({"topics": [topic], "rules": [rule]}))
@@ -73,7 +73,7 @@ def test_a_file_allows_erasure_and_tombstones_pass_its_validation(desk):
     assert desk.stored("t-valid") == [(0, 1, b"bob", HIS)]
 
 
-def test_a_transform_reads_across_the_gaps_and_the_plan_names_its_output(desk, tmp_path):
+def test_transform_reads_across_erasure_gaps_and_erasure_plan_names_its_output(desk, tmp_path):
     broker, source, output = desk.broker, desk.topic(settings=ERASABLE), desk.topic(settings=ERASABLE)
     for values in [HERS], [HIS, HERS, HIS], [HERS], [HIS], [HERS, HERS]:
         desk.send(source, *values)
@@ -95,7 +95,7 @@ def test_a_transform_reads_across_the_gaps_and_the_plan_names_its_output(desk, t
 
 
 @pytest.mark.cluster
-def test_three_nodes_erase_what_only_the_bucket_has_and_a_compacted_backup(seaweed, tmp_path):
+def test_cluster_erases_records_held_only_in_the_bucket_and_in_a_compacted_backup(seaweed, tmp_path):
     """The restore decrypts all that the bucket lists. The second order is open at that time."""
     remote = seaweed.settings(backup=True, backup_interval=0.2)
     settings = NO_WAIT | backups.FEW_PARTITIONS | tiered.QUICK
@@ -149,7 +149,7 @@ def test_three_nodes_erase_what_only_the_bucket_has_and_a_compacted_backup(seawe
 
 
 @pytest.mark.cluster
-def test_an_order_of_a_single_node_ends_on_two_processes(tmp_path):
+def test_erasure_order_of_a_single_node_completes_after_growing_to_two_processes(tmp_path):
     machine = Machine(broker := ShippedBroker(tmp_path, settings=NO_WAIT | backups.FEW_PARTITIONS))
     with broker, admin_of(broker) as admin:
         let_erase(api_of(broker), broker.admin.user)

@@ -102,7 +102,9 @@ PLACE_IN_CI = {
         for place in ("prefix", "header")
     ],
 )
-def test_each_reads_what_the_other_wrote(broker, login, theirs, topic, kind, place):
+def test_sdk_formats_and_confluent_serializers_read_each_others_records(
+    broker, login, theirs, topic, kind, place
+):
     conf = {"schema.id.serializer": header_schema_id_serializer} if place == "header" else {}
     value, ours, serialize, deserialize = pair(kind, theirs, {"id_in": place}, conf)
     send(login, topic, ours, value)
@@ -118,7 +120,7 @@ def test_each_reads_what_the_other_wrote(broker, login, theirs, topic, kind, pla
     assert theirs.get_versions(f"{topic}-value") == [1]
 
 
-def test_a_reader_gets_other_versions_in_its_own_shape(login, topic):
+def test_sdk_reader_resolves_other_schema_versions_to_its_own_schema(login, topic):
     send(login, topic, Avro(ORDER), TEA)
     send(login, topic, Avro(samples.ORDER_WITH_NOTE), TEA | {"note": "hot"}, None)
     newer = [TEA | {"note": "none"}, TEA | {"note": "hot"}, None]
@@ -129,7 +131,7 @@ def test_a_reader_gets_other_versions_in_its_own_shape(login, topic):
         send(login, topic, Avro(samples.ORDER_WITH_PRICE), TEA | {"price": 1})
 
 
-def test_a_model_may_gain_a_field_with_a_default(broker, login, theirs, topic):
+def test_sdk_model_may_gain_a_field_with_a_default(broker, login, theirs, topic):
     class Order(BaseModel):
         number: int = Field(alias="id")
 
@@ -144,7 +146,7 @@ def test_a_model_may_gain_a_field_with_a_default(broker, login, theirs, topic):
     assert deserialize(broker.records(topic)[2].value, context) == {"id": 3, "note": "hot"}
 
 
-def test_references_are_registered_first(broker, login, theirs, topic):
+def test_sdk_registers_referenced_schemas_first(broker, login, theirs, topic):
     city = {"type": "enum", "name": "City", "namespace": "geo", "symbols": ["ROME"]}
     address = record("Address", {"name": "city", "type": "geo.City"})
     parcel = record(
@@ -166,7 +168,7 @@ def test_references_are_registered_first(broker, login, theirs, topic):
         send(login, f"{topic}-2", wrapped, [{}])
 
 
-def test_subjects_contexts_and_keys(login, theirs, topic):
+def test_sdk_formats_support_subject_templates_contexts_and_key_schemas(login, theirs, topic):
     for subject in ("{record}", "{topic}-{record}"):
         send(login, topic, Avro(ORDER, subject=subject), TEA)
     assert {"shop.Order", f"{topic}-shop.Order"} <= set(theirs.get_subjects())
@@ -178,7 +180,7 @@ def test_subjects_contexts_and_keys(login, theirs, topic):
     assert keys.load(keys.dump("k")) == "k"
 
 
-async def test_registration_can_be_left_to_an_administrator(login, topic):
+async def test_sdk_producer_can_use_a_schema_that_an_administrator_registered(login, topic):
     async with rivven_client.Producer(values=Avro(ORDER, register=False), **login) as producer:
         with pytest.raises(Refused, match="register=False"):
             await producer.send(topic, TEA)
@@ -206,13 +208,13 @@ async def test_registration_can_be_left_to_an_administrator(login, topic):
         (Avro, TEA, "only reads"),
     ],
 )
-def test_a_value_that_does_not_fit_names_the_field_and_not_itself(login, values, value, named):
+def test_sdk_schema_mismatch_error_names_the_field_but_not_the_value(login, values, value, named):
     with pytest.raises(Refused, match=named) as raised:
         send(login, "unfit", values(), value)
     assert SECRET not in str(raised.value)
 
 
-def test_bad_records_are_told_one_by_one(broker, login, topic):
+def test_sdk_reports_undecodable_records_individually(broker, login, topic):
     made = generated("Order")
     send(login, topic, Protobuf(made), made(id=1))
     send(login, topic, Protobuf(generated("Refund.Line")), generated("Refund.Line")(id=2))
@@ -228,14 +230,14 @@ def test_bad_records_are_told_one_by_one(broker, login, topic):
         assert next(consumer).value == made(id=3)
 
 
-def test_a_cache_has_the_subject_of_its_topic(login, theirs):
+def test_sdk_cache_uses_the_schema_subject_of_its_topic(login, theirs):
     Admin(**login).create_cache("carts", ttl=timedelta(hours=1))
     Cache("carts", values=Avro(ORDER), **login).put("ann", TEA)
     assert Cache("carts", values=Avro(samples.ORDER_WITH_NOTE), **login).get("ann") == TEA | {"note": "none"}
     assert theirs.get_versions("cache.carts-value") == [1]
 
 
-def test_a_reader_keeps_few_schemas_and_fetches_the_others_again(login, topic, monkeypatch):
+def test_sdk_reader_caches_few_schemas_and_refetches_evicted_ones(login, topic, monkeypatch):
     monkeypatch.setattr("rivven_client.schema_formats.SCHEMAS_KEPT", 1)
     old, new = (Avro(each).for_topic(topic, **login).dump(TEA) for each in (ORDER, samples.ORDER_WITH_NOTE))
     reader = Avro(ORDER).for_topic(topic, **login)
@@ -301,7 +303,7 @@ def sealing(request, tmp_path):
     return {"payloads": Payloads(keyring)}
 
 
-async def test_a_producer_waits_for_the_registry_beside_the_loop(login, topic):
+async def test_producer_waits_for_the_schema_registry_without_blocking_the_event_loop(login, topic):
     with gated(login) as (gate, through):
         async with rivven_client.Producer(values=Avro(ORDER), **through) as producer:
             waiting = [producer.send(topic, TEA) for _ in range(20)]
@@ -318,7 +320,7 @@ async def test_a_producer_waits_for_the_registry_beside_the_loop(login, topic):
     assert [each["id"] for each in read(login, topic, Avro(), 20)] == list(range(20))
 
 
-async def test_a_consumer_passes_no_record_over_while_the_registry_is_away(login, topic, sealing):
+async def test_consumer_skips_no_record_while_the_schema_registry_is_down(login, topic, sealing):
     Admin(**login).create_topic(topic)
     login |= sealing
     with gated(login) as (gate, through):
@@ -338,13 +340,13 @@ async def test_a_consumer_passes_no_record_over_while_the_registry_is_away(login
             assert [(await anext(consumer)).value["id"] for _ in range(3)] == [0, 1, 2]
 
 
-def test_a_token_is_a_login_and_a_wrong_password_is_none(broker, login, topic):
+def test_sdk_logs_in_to_the_registry_with_a_token_but_not_with_a_wrong_password(broker, login, topic):
     send(broker.settings_for("rivven", expires_in=600), topic, Avro(ORDER), TEA)
     with pytest.raises(NotAllowed):
         Avro(ORDER).for_topic(topic, **login | {"auth": ("shop", "wrong")}).dump(TEA)
 
 
-def test_what_is_missing_is_named(login, monkeypatch):
+def test_sdk_format_errors_name_a_missing_admin_url_reference_or_extra(login, monkeypatch):
     with pytest.raises(Refused, match="admin_url"):
         Producer(values=Avro(ORDER), **login | {"admin_url": ""})
     with pytest.raises(Refused, match="no Avro schema"):

@@ -110,7 +110,7 @@ def decoded(value):
     return json.loads(b64decode(value["decoded"]["data"]))
 
 
-def test_messages_are_decoded_in_all_formats_and_keep_their_bytes(admin):
+def test_console_decodes_messages_of_all_schema_formats_and_keeps_their_bytes(admin):
     first, second, damaged = values(admin, "orders")
     assert decoded(first) == {"id": 7001, "card": CARD} and decoded(second)["note"] == HOSTILE
     assert second["schema"] == {"type": "AVRO", "id": 2, "subject": "orders-value", "version": 2}
@@ -123,13 +123,13 @@ def test_messages_are_decoded_in_all_formats_and_keep_their_bytes(admin):
     assert page["items"][0]["key"].keys() == {"size", "data"}
 
 
-def test_the_search_finds_what_is_shown(admin):
+def test_console_search_matches_the_decoded_text_of_messages(admin):
     assert admin.found("orders", text="7002") == admin.found("orders", text='"NOTE"') == [(0, 1)]
     assert admin.found("orders", key="ada") == admin.found("payments", text='"cents": 42') == [(0, 0)]
     assert admin.found("orders", key="ad") == admin.found("orders", text="7003") == []
 
 
-def test_a_masked_reader_sees_and_searches_only_masks(admin, analyst):
+def test_console_shows_and_searches_only_masked_values_for_a_masked_reader(admin, analyst):
     assert [decoded(value)["card"] for value in values(analyst, "orders")] == ["****1111"] * 2
     assert len(admin.found("orders", text=CARD)) == 2 and analyst.found("orders", text=CARD) == []
     for condition, clear, masked in [
@@ -145,7 +145,7 @@ def test_a_masked_reader_sees_and_searches_only_masks(admin, analyst):
     assert not [value for value in exported if CARD.encode() in b64decode(value["data"])]
 
 
-def test_a_message_is_produced_by_its_schema(broker, kafka, admin):
+def test_console_encodes_a_produced_message_by_its_schema(broker, kafka, admin):
     topic, order = kafka.create_topic(), {"id": 2**53 + 1, "card": "1"}
 
     def sent(text, visitor=admin, headers=(), **schema):
@@ -177,7 +177,7 @@ def test_a_message_is_produced_by_its_schema(broker, kafka, admin):
     assert len(kafka.values(topic)) == 3
 
 
-def test_rules_on_write_hold_for_the_console(broker, kafka):
+def test_write_rules_apply_to_messages_produced_in_the_console(broker, kafka):
     web = web_of(broker).as_user(make_tenant(broker, "ruled").account())
     actions = [{"type": "reject", "severity": "high"}]
     rule = PII | {"config": {"patterns": [{"name": "credit_card"}], "actions": actions}}
@@ -189,7 +189,7 @@ def test_rules_on_write_hold_for_the_console(broker, kafka):
     assert alice.do("POST", "/topics/notes/messages", value={"text": "{}"})["offset"] == 0
 
 
-def test_only_schemas_that_the_caller_may_read_are_used_or_listed(admin, analyst):
+def test_console_uses_and_lists_only_schemas_that_the_caller_may_read(admin, analyst):
     assert decoded(values(admin, "copies")[0])["cents"] == 42
     assert values(analyst, "copies")[0].keys() == {"size", "data"}
     assert analyst.found("copies", text="cents") == []
@@ -203,7 +203,7 @@ def test_only_schemas_that_the_caller_may_read_are_used_or_listed(admin, analyst
     assert admin.ask("PUT", "/v1/rules", rules=[]).status == 405
 
 
-def test_a_namespace_has_its_own_ids_and_an_import_those_of_the_exporter(broker, kafka):
+def test_console_decodes_with_namespace_schema_ids_and_imports_with_the_exporters(broker, kafka):
     tenants, webs = {name: make_tenant(broker, name) for name in ("acme", "zeta")}, {}
     for name, tenant in tenants.items():
         webs[name] = web_of(broker).as_user(tenant.account())
@@ -228,7 +228,7 @@ def test_a_namespace_has_its_own_ids_and_an_import_those_of_the_exporter(broker,
         assert values(Visitor(webs["acme"]), "orders", member=stranger) == []
 
 
-def test_a_view_as_another_reader_has_the_masks_of_both(broker, kafka):
+def test_console_view_as_another_reader_applies_the_masks_of_both_users(broker, kafka):
     tenant = make_tenant(broker, "viewed")
     web = web_of(broker).as_user(tenant.account())
     owner, people = Visitor(web), {}
@@ -301,7 +301,7 @@ def test_a_view_as_another_reader_has_the_masks_of_both(broker, kafka):
     ],
     ids=["Avro", "Protobuf", "JSON"],
 )
-def test_a_schema_is_checked_and_registered_and_its_sample_produced(
+def test_console_checks_and_registers_a_schema_and_produces_its_sample(
     broker, kafka, admin, analyst, kind, text, broken
 ):
     topic = kafka.create_topic(f"samples-{kind.lower()}")
@@ -323,7 +323,7 @@ def test_a_schema_is_checked_and_registered_and_its_sample_produced(
     assert analyst.ask("POST", "/subject/versions", **draft | {"name": "orders-value"}).status == 403
 
 
-def test_a_view_as_another_reader_stays_within_the_scope_of_a_token(broker, admin):
+def test_console_view_as_another_reader_stays_within_the_token_scope(broker, admin):
     scope = ["topic:orders:consume", "cluster:alter"]
     token = admin.do("POST", "/v1/tokens", name="viewing", scope=scope)["token"]
     scoped = Visitor(replace(web_of(broker), authorization=f"Bearer {token}"))
@@ -331,7 +331,7 @@ def test_a_view_as_another_reader_stays_within_the_scope_of_a_token(broker, admi
     assert scoped.ask("POST", "/topics/payments/search-as", member="user:admin").status == 403
 
 
-def test_masked_fields_are_listed_on_each_path_of_a_schema(broker):
+def test_console_lists_masked_fields_on_each_path_of_a_schema(broker):
     account = make_tenant(broker, "marked").account()
     owner = Visitor(web := web_of(broker).as_user(account))
     party, ref = (
@@ -357,7 +357,7 @@ def test_masked_fields_are_listed_on_each_path_of_a_schema(broker):
         assert listed["fields"] == [*alone, ["by", "card"], ["to", "*", "card"]]
 
 
-def test_broker_settings_need_their_right(broker, admin, analyst):
+def test_console_shows_broker_settings_only_with_the_required_permission(broker, admin, analyst):
     answer = admin.ask("GET", "/broker-settings", node=1)
     settings = {each["name"]: (each["value"], each["source"]) for each in answer.json["items"]}
     assert settings["node.id"] == ("1", "configuration") and settings["num.io.threads"] == ("1", None)
@@ -424,7 +424,7 @@ def registers_and_produces_a_sample(console):
 
 @pytest.mark.interop
 @pytest.mark.skipif(CHROMIUM is None, reason="chromium is not installed")
-def test_the_pages_in_a_browser(broker, kafka, tmp_path):
+def test_console_schema_and_rule_pages_render_in_a_browser_without_errors(broker, kafka, tmp_path):
     pages = {
         "decoded": ("topic?name=orders", '{"id": 7001, "card"', '"ada"', "Masked for others: card"),
         "topic-schema": ("topic?name=orders&tab=schema", "orders-value, version 2", "orders-key, version 1"),

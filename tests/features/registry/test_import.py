@@ -98,7 +98,7 @@ def import_from(broker):
 
 
 @pytest.mark.cluster
-def test_a_killed_import_resumes_and_old_records_decode_on_every_node(old, confluent, tmp_path):
+def test_killed_schema_import_resumes_and_old_records_decode_on_every_node(old, confluent, tmp_path):
     pool = load(SchemaSource(PROTOBUF, ORDER, (("z/money.proto", MONEY),))).pool
     order = GetMessageClass(pool.FindMessageTypeByName("Order"))(total={"cents": 5})
     orders, users = (SerializationContext(name, MessageField.VALUE, []) for name in ("orders", "users"))
@@ -140,7 +140,7 @@ def test_a_killed_import_resumes_and_old_records_decode_on_every_node(old, confl
         )
 
 
-def test_a_target_that_conflicts_is_left_as_it_is(old):
+def test_schema_import_leaves_a_conflicting_target_registry_unchanged(old):
     account = make_tenant(old, "busy").account()
     registry = registry_of(old, account)
     for kind in "int", "float", "double":
@@ -183,7 +183,7 @@ def plain_registry(answers):
             server.shutdown()
 
 
-def test_a_refused_schema_is_named_and_the_others_are_copied(old):
+def test_schema_import_names_a_refused_schema_and_copies_the_others(old):
     account = make_tenant(old, "empty").account()
     registry = registry_of(old, account)
     answers = {
@@ -206,7 +206,7 @@ def test_a_refused_schema_is_named_and_the_others_are_copied(old):
         assert "does not answer as" in rivven_as(old, account, "schema", "import", "--from", url).stderr
 
 
-def test_the_source_gets_only_its_own_login_and_only_over_verified_tls(old):
+def test_schema_import_sends_the_source_only_its_own_login_over_verified_tls(old):
     url, login = f"{old.admin_url()}/registry", import_from(old)[6:10]
     for words, code, said in (
         (["--from", url.replace("//", "//ann:hush@")], 2, "takes no login"),

@@ -70,7 +70,7 @@ def test_a_schema_is_registered_once_and_found_by_subject_id_and_guid(http):
     assert http.read("/schemas", subjectPrefix=one) == [found]
 
 
-def test_every_error_has_the_registrys_shape_and_code(broker, http):
+def test_registry_errors_have_the_confluent_body_format_and_error_code(broker, http):
     http.register(subject := fresh("s"), unique("id"))
     assert http.read("/") == {}
     assert http.read("/schemas/types") == ["JSON", "PROTOBUF", "AVRO"]
@@ -114,12 +114,12 @@ def test_every_error_has_the_registrys_shape_and_code(broker, http):
         assert nobody.read("/subjects") == "E401"
 
 
-def test_the_list_of_schemas_refuses_what_it_cannot_do(http):
+def test_registry_schema_listing_refuses_unsupported_parameters(http):
     queries = ("aliases=true", "ruleType=ENCRYPT", "aliases=false")
     assert [http.get(f"/schemas?{query}").status_code for query in queries] == [400, 400, 200]
 
 
-def test_the_port_of_the_registry_has_nothing_else(broker, http):
+def test_registry_port_serves_no_routes_besides_the_registry(broker, http):
     number = http.register(subject := fresh("s"), unique("id"))
     port = broker.ready["schema_registry"].rpartition(":")[2]
     with RegistryHttp(broker, url=f"https://localhost:{port}") as own:
@@ -140,7 +140,7 @@ def test_the_port_of_the_registry_has_nothing_else(broker, http):
         ("FULL_TRANSITIVE", ""),
     ],
 )
-def test_each_level_takes_its_changes(http, level, taken):
+def test_each_compatibility_level_accepts_only_its_permitted_schema_changes(http, level, taken):
     subject, old = fresh("s"), {**OPTIONAL, "name": "old"}
     assert http.ask("PUT", f"/config/{subject}", {"compatibility": level.lower()}) == {"compatibility": level}
     http.register(subject, record("id", "old"))
@@ -158,7 +158,7 @@ def test_each_level_takes_its_changes(http, level, taken):
     assert fitting == taken.split()
 
 
-def test_a_refusal_names_the_field_and_the_rule(http):
+def test_incompatible_schema_error_names_the_field_and_the_rule(http):
     http.register(subject := fresh("s"), record("id"))
     assert http.register(subject, record("id", "amount")) == "E409"
     assert "amount" in http.message and "BACKWARD" in http.message and "DEFAULT" in http.message
@@ -172,7 +172,7 @@ def test_a_refusal_names_the_field_and_the_rule(http):
     assert http.read(f"/subjects/{subject}/versions") == [1]
 
 
-def test_deletion_is_soft_first_and_ids_are_never_used_again(http):
+def test_schema_deletion_is_soft_first_and_ids_are_never_reused(http):
     subject, name = fresh("s"), f"R{uuid.uuid4().hex}"
     path, schemas = f"/subjects/{subject}", [record("id", name=name), record("id", OPTIONAL, name=name)]
     first, second = (http.register(subject, schema) for schema in schemas)
@@ -201,7 +201,7 @@ def test_deletion_is_soft_first_and_ids_are_never_used_again(http):
     assert http.register(subject, schemas[0]) > second
 
 
-def test_a_version_stays_while_another_refers_to_it(http):
+def test_schema_version_cannot_be_deleted_while_another_references_it(http):
     inner, outer, schema = fresh("s"), fresh("s"), unique({"name": "inner", "type": "Inner"})
     assert http.register(outer, schema, references=refer(inner)) == "E42201"
     http.register(inner, record("id", name="Inner"))
@@ -216,7 +216,7 @@ def test_a_version_stays_while_another_refers_to_it(http):
         assert http.ask("DELETE", f"/subjects/{subject}", permanent=True) == [1]
 
 
-def test_a_context_has_its_own_ids_and_settings(http):
+def test_registry_context_has_its_own_schema_ids_and_settings(http):
     context, schema = f".{fresh('c')}", unique("id")
     within = f"/contexts/{context}"
     assert http.register(f":{context}:s", schema) == 1
@@ -234,7 +234,7 @@ def test_a_context_has_its_own_ids_and_settings(http):
     assert http.register(f":{context}:s", '"string"') == "E409"
 
 
-def test_a_subject_that_only_another_context_has_is_found_without_it(http):
+def test_subject_that_exists_only_in_another_context_is_found_by_its_unqualified_name(http):
     name, schema = fresh("s"), unique("id")
     http.register(fresh("s"), unique("id"))
     assert http.register(subject := f":.{fresh('c')}:{name}", schema) == 1
@@ -247,7 +247,7 @@ def test_a_subject_that_only_another_context_has_is_found_without_it(http):
     assert http.read(f"/subjects/{name}/versions/1")["subject"] == name
 
 
-def test_a_guid_names_its_id_in_each_context(http):
+def test_schema_guid_lookup_lists_its_id_in_each_context(http):
     context, schema = f".{fresh('c')}", unique("id")
     number = http.register(fresh("s"), schema)
     assert http.register(f":{context}:s", schema) == 1
@@ -259,7 +259,7 @@ def test_a_guid_names_its_id_in_each_context(http):
     assert http.read(f"/schemas/guids/{uuid.uuid4()}/ids") == "E40403"
 
 
-def test_only_an_empty_context_is_deleted_and_its_ids_go_on(http):
+def test_only_an_empty_registry_context_can_be_deleted_and_its_ids_are_not_reused(http):
     context = f".{fresh('c')}"
     http.register(f":{context}:s", '"int"')
     http.ask("PUT", f"/config/:{context}:", {"compatibility": "NONE"})
@@ -273,7 +273,7 @@ def test_only_an_empty_context_is_deleted_and_its_ids_go_on(http):
     assert http.ask("DELETE", "/contexts/:.:") == "E42208"
 
 
-def test_the_modes_within_a_context_are_deleted_recursively(http):
+def test_registry_modes_within_a_context_are_deleted_recursively(http):
     context, outside = f":.{fresh('c')}:", fresh("s")
     for scope in (context, f"{context}s", outside):
         http.ask("PUT", f"/mode/{scope}", {"mode": "READONLY"})
@@ -284,7 +284,7 @@ def test_the_modes_within_a_context_are_deleted_recursively(http):
     ]
 
 
-def test_versions_that_a_stricter_check_refuses_are_imported_and_registered_again(http):
+def test_schema_versions_failing_a_stricter_check_can_be_imported_and_reregistered(http):
     subject, texts = fresh("s"), [f"package {name}; message A {{}}" for name in "abc"]
     http.ask("PUT", f"/mode/{subject}", {"mode": "IMPORT"})
     first = http.register(fresh("s"), unique("id")) + 1
@@ -298,7 +298,7 @@ def test_versions_that_a_stricter_check_refuses_are_imported_and_registered_agai
     ]
 
 
-def test_a_mode_of_null_removes_the_mode(http):
+def test_setting_a_registry_mode_to_null_removes_the_mode(http):
     path = f"/mode/{fresh('s')}"
     http.ask("PUT", path, {"mode": "READONLY"})
     assert http.ask("PUT", path, {}) == "E42204"
@@ -306,7 +306,7 @@ def test_a_mode_of_null_removes_the_mode(http):
     assert http.read(path) == "E40409"
 
 
-def test_only_an_import_takes_a_wrong_default_and_its_producers_go_on(http):
+def test_schema_with_invalid_default_is_accepted_only_by_import_and_stays_usable(http):
     scope, flawed = f":.{fresh('c')}:", record({"name": "a", "type": "string", "default": None})
     assert http.register(f"{scope}s", flawed) == "E42201" and "the field a of Order" in http.message
     http.ask("PUT", f"/mode/{scope}", {"mode": "IMPORT"})
@@ -315,7 +315,7 @@ def test_only_an_import_takes_a_wrong_default_and_its_producers_go_on(http):
     assert (http.register(f"{scope}s", flawed), http.register(f"{scope}other", flawed)) == (7, "E42201")
 
 
-def test_an_import_keeps_id_version_and_guid(http):
+def test_schema_import_keeps_id_version_and_guid(http):
     scope, guid = f":.{fresh('c')}:", str(uuid.uuid4())
     subject, mode = f"{scope}s", f"/mode/{scope}"
     assert http.register(subject, '"int"', id=70) == "E42205"
@@ -339,7 +339,7 @@ def test_an_import_keeps_id_version_and_guid(http):
     assert http.ask("PUT", mode, {"mode": "IMPORT"}, force=True) == {"mode": "IMPORT"}
 
 
-def test_metadata_and_rules_belong_to_the_identity_and_are_inherited(http):
+def test_schema_metadata_and_rule_sets_are_part_of_its_identity_and_are_inherited(http):
     subject, rules = (
         fresh("s"),
         {"domainRules": [{"name": "r", "kind": "CONDITION", "type": "CEL", "expr": "true"}]},
@@ -361,7 +361,7 @@ def test_metadata_and_rules_belong_to_the_identity_and_are_inherited(http):
     assert http.read(f"/subjects/{subject}-alias/versions") == [1, 2, 3, 4]
 
 
-def test_a_version_in_the_request_is_compared_and_written_into_the_metadata(http):
+def test_requested_schema_version_is_checked_and_written_into_the_metadata(http):
     path, schema = f"/subjects/{fresh('s')}", unique("id")
 
     def sent(route, named=None, **members):
@@ -385,7 +385,7 @@ def test_a_version_in_the_request_is_compared_and_written_into_the_metadata(http
     assert sent("/versions", version=-1) == sent("/versions", version=-1) == (7, "7")
 
 
-def test_an_avro_schema_in_one_piece_is_found_among_those_with_references(http):
+def test_inlined_avro_schema_is_found_among_versions_that_use_references(http):
     inner, outer, part = fresh("s"), fresh("s"), record("id", name="Inner")
     http.register(inner, part)
     number = http.register(outer, record({"name": "a", "type": "Inner"}), references=refer(inner))
@@ -404,7 +404,7 @@ def test_an_avro_schema_in_one_piece_is_found_among_those_with_references(http):
         ("PROTOBUF", 'syntax = "proto3"; message M { string card = 1; }'),
     ],
 )
-def test_reserved_fields_are_neither_used_nor_freed_under_validate_fields(http, kind, schema):
+def test_validate_fields_forbids_using_or_freeing_reserved_schema_fields(http, kind, schema):
     def reserving(names):
         metadata = {"properties": {"confluent:reserved": names}}
         return http.register(subject, schema, schemaType=kind, metadata=metadata)
@@ -419,7 +419,7 @@ def test_reserved_fields_are_neither_used_nor_freed_under_validate_fields(http, 
     assert reserving("card") > 0
 
 
-def test_no_setting_and_no_tag_is_accepted_and_ignored(http):
+def test_registry_never_accepts_a_setting_or_tag_that_it_would_ignore(http):
     path = f"/config/{(subject := fresh('s'))}"
     for name in ("validateRules", "aliasForDeks", "compatability"):
         assert http.ask("PUT", path, {name: True}) == "E42203" and name in http.message
@@ -430,7 +430,7 @@ def test_no_setting_and_no_tag_is_accepted_and_ignored(http):
     assert http.register(subject, record({"name": "a", "type": "string", "default": None})) > 0
 
 
-def test_wildcards_in_accept_and_other_character_sets_are_understood(http):
+def test_registry_understands_accept_wildcards_and_other_character_sets(http):
     for accept, status in {"*": 200, "*/any": 200, "text/*": 406, "application/octet-stream": 406}.items():
         assert http.get("/schemas/types", headers={"accept": accept}).status_code == status
     path, headers = f"/config/{fresh('s')}", {"content-type": "application/json; charset=UTF-16"}
@@ -439,7 +439,7 @@ def test_wildcards_in_accept_and_other_character_sets_are_understood(http):
     assert http.put(path, content=body[:-1], headers=headers).status_code == 400
 
 
-def test_the_settings_under_all_others_hold_where_there_are_none(http):
+def test_global_context_config_applies_to_subjects_without_their_own(http):
     path, under_all = f"/config/:.{fresh('c')}:s", "/config/:.__GLOBAL:"
     http.ask("PUT", under_all, {"compatibility": "FULL"})
     assert http.read(path, defaultToGlobal=True) == {"compatibilityLevel": "FULL"}
@@ -447,7 +447,7 @@ def test_the_settings_under_all_others_hold_where_there_are_none(http):
     assert http.read(path, defaultToGlobal=True) == {"compatibilityLevel": "BACKWARD"}
 
 
-def test_normalizing_makes_one_schema_of_two_spellings(http):
+def test_normalize_gives_two_spellings_of_a_schema_the_same_id(http):
     name = f"R{uuid.uuid4().hex}"
     spellings = [
         record({"name": "id", "type": "int"} | more, name=name)
@@ -468,7 +468,7 @@ def test_neither_the_broker_nor_its_admin_api_imports_the_registry():
     assert [name for name in done.stdout.split() if name.startswith(unwanted)] == []
 
 
-def test_the_port_works_without_an_admin_api_and_a_crash_loses_nothing(tmp_path):
+def test_registry_port_works_without_the_admin_api_and_a_crash_loses_no_schema(tmp_path):
     extra = {"admin": {"enabled": False}, "schema_registry": {"bind": "127.0.0.1:0"}}
 
     def client(broker):

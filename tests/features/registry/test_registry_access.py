@@ -60,7 +60,7 @@ def http(broker):
         yield client
 
 
-def test_every_login_of_the_broker_works_and_has_its_own_rights(broker, http, issuer, authority):
+def test_registry_accepts_every_broker_login_method_with_that_users_rights(broker, http, issuer, authority):
     topic = fresh("t")
     for subject in (f"{topic}-value", fresh("hidden")):
         http.register(subject, record("id"))
@@ -83,7 +83,7 @@ def test_every_login_of_the_broker_works_and_has_its_own_rights(broker, http, is
         assert client.read("/subjects") == "E401"
 
 
-def test_a_subject_has_the_rights_of_its_topic(broker, http):
+def test_registry_subject_requires_the_permissions_of_its_topic(broker, http):
     topic, shared, secret = fresh("t"), fresh("shared"), fresh("secret")
     subject, outer = f"{topic}-value", record({"name": "inner", "type": "Inner"})
     inner = http.register(shared, record("id", name="Inner"))
@@ -118,7 +118,7 @@ def test_a_subject_has_the_rights_of_its_topic(broker, http):
         assert owner.read(f"/subjects/{subject}/versions/1") == "E40301"
 
 
-def test_changes_are_audited_and_questions_are_not(broker, http):
+def test_registry_changes_are_audited_and_reads_are_not(broker, http):
     number = http.register(subject := fresh("s"), record("id"))
     http.ask("POST", f"/subjects/{subject}", {"schema": record("id")})
     http.register(subject, '"int"')
@@ -147,7 +147,7 @@ def test_the_registry_names_the_cluster_id_of_its_namespace_and_its_version(brok
     assert root in shown and len(shown) == 2 and all(is_id_of(root, each) for each in shown)
 
 
-def test_validate_checks_a_pattern_with_lookahead(broker, http):
+def test_validate_rule_checks_a_json_schema_pattern_with_lookahead(broker, http):
     topic, errors = fresh("t"), []
     number = http.register(f"{topic}-value", '{"pattern": "^(?!-)[a-z-]+$"}', schemaType="JSON")
     with admin_of(broker) as admin:
@@ -162,7 +162,7 @@ def test_validate_checks_a_pattern_with_lookahead(broker, http):
     assert errors == [None, KafkaError.INVALID_RECORD]
 
 
-def test_nothing_is_deleted_permanently_under_a_rule(broker, http):
+def test_registry_refuses_permanent_deletion_of_schemas_under_a_data_rule(broker, http):
     topic, named = fresh("t"), fresh("s")
     subjects = [f"/subjects/{topic}-value", f"/subjects/{named}"]
     for subject in (f"{topic}-value", named):
@@ -178,7 +178,7 @@ def test_nothing_is_deleted_permanently_under_a_rule(broker, http):
     assert [http.ask("DELETE", path, permanent=True) for path in subjects] == [[1], [1]]
 
 
-def test_a_schema_opens_no_file_and_no_url(http, tmp_path):
+def test_registering_a_schema_opens_no_file_and_no_url(http, tmp_path):
     (tmp_path / "a.json").write_text("{}")
     (tmp_path / "a.proto").write_text('syntax = "proto3";')
     with socket.create_server(("127.0.0.1", 0)) as server:
@@ -208,7 +208,7 @@ def every_answer(http):
     ] + [http.read("/schemas/ids/2"), http.read("/subjects", deleted=True)]
 
 
-def test_no_answer_depends_on_a_neighbour(broker, http):
+def test_registry_responses_do_not_depend_on_other_tenants(broker, http):
     tenant = make_tenant(broker, fresh("t").lower()[:20], ("alone", "busy", "beside"))
     with RegistryHttp(broker, tenant.account("alone")) as alone:
         expected = every_answer(alone)
@@ -224,7 +224,7 @@ def test_no_answer_depends_on_a_neighbour(broker, http):
         assert [each.read("/schemas", deleted=True) for each in (http, busy)] == before
 
 
-def test_a_tenants_quota_holds_for_all_its_namespaces(broker):
+def test_tenant_schema_quota_covers_all_its_namespaces(broker):
     tenant = make_tenant(broker, "small", quotas={"schema_bytes": "8KiB"})
     large = record({"name": "id", "type": "string", "doc": "x" * 4000})
     with (

@@ -90,7 +90,7 @@ def test_confluents_serializers_need_only_the_rights_of_their_topic(cluster, acc
         assert refused.value.http_status_code == 403
 
 
-def test_registrations_that_race_on_all_nodes_are_compared_with_each_other(cluster):
+def test_concurrent_schema_registrations_on_all_nodes_are_checked_against_each_other(cluster):
     subject = fresh("race")
 
     def register(number):
@@ -112,7 +112,7 @@ def run(command, cluster, directory):
 
 
 @pytest.mark.nightly
-def test_franz_go(cluster):
+def test_franz_go_client_registers_checks_and_deletes_schemas_in_a_cluster(cluster):
     if shutil.which("go") is None:
         pytest.skip("go is not installed")
     seen = run(["go", "run", "./registry"], cluster, CLIENTS / "go")
@@ -130,13 +130,13 @@ def test_franz_go(cluster):
 
 
 @pytest.mark.nightly
-def test_the_node_client(cluster, node):
+def test_nodejs_client_round_trips_all_schema_formats_through_a_cluster_registry(cluster, node):
     seen = run([node._node, "registry.mjs"], cluster, CLIENTS / "node")
     assert seen == {kind: {"value": 7, "latest": True} for kind in ("AVRO", "JSON", "PROTOBUF")}
 
 
 @pytest.mark.nightly
-def test_without_a_quorum_known_ids_are_served_and_nothing_is_called_missing(cluster):
+def test_registry_without_quorum_serves_known_ids_and_never_answers_not_found(cluster):
     with RegistryHttp(cluster[1]) as http:
         number = http.register(subject := fresh("s"), record("kept"))
         cluster[2].kill()

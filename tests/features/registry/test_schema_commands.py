@@ -66,7 +66,7 @@ def text(schema):
     return json.dumps(schema).encode()
 
 
-def test_the_life_of_a_subject(rivven):
+def test_schema_commands_manage_a_subject_from_registration_to_deletion(rivven):
     first = json.loads(rivven("schema register a/b-value order.avsc -o json").out)
     assert (first["version"], first["type"]) == (1, "AVRO")
     breaking = text(samples.ORDER_WITH_PRICE)
@@ -98,7 +98,7 @@ def test_the_life_of_a_subject(rivven):
     rivven("schema get a/b-value", code=13)
 
 
-def test_references_in_a_context(rivven, tmp_path):
+def test_schema_commands_resolve_references_within_a_context(rivven, tmp_path):
     (tmp_path / "box.proto").write_text(
         'syntax = "proto3"; import "o.proto"; message Box { shop.Order in = 1; }'
     )
@@ -112,7 +112,7 @@ def test_references_in_a_context(rivven, tmp_path):
     assert json.loads(rivven(f"consume boxes {ALL} --decode --context trial").out) == {"in": TEA}
 
 
-def test_files_as_people_save_them_are_one_schema(rivven, tmp_path):
+def test_differently_saved_schema_files_register_as_one_schema(rivven, tmp_path):
     windows = TEXTS["proto"].replace("\n", "\r\n")
     for content in (codecs.BOM_UTF8 + windows.encode(), windows.encode("utf-16"), TEXTS["proto"].encode()):
         (tmp_path / "ORDER.PROTO").write_bytes(content)
@@ -129,7 +129,7 @@ def test_files_as_people_save_them_are_one_schema(rivven, tmp_path):
 
 
 @pytest.mark.parametrize("ending", TEXTS)
-def test_lines_are_encoded_and_decoded_and_scripts_get_bytes(rivven, broker, ending):
+def test_produce_and_consume_convert_lines_by_schema_and_scripts_get_raw_bytes(rivven, broker, ending):
     rivven(f"schema register orders-value order.{ending}")
     rivven("schema register orders-key - --type avro", b'"string"')
     rivven(
@@ -151,7 +151,9 @@ def test_lines_are_encoded_and_decoded_and_scripts_get_bytes(rivven, broker, end
 
 
 @pytest.mark.parametrize("ending", TEXTS)
-def test_a_line_that_does_not_fit_is_named_and_those_before_are_written(rivven, broker, tmp_path, ending):
+def test_produce_encode_names_an_invalid_line_and_writes_the_lines_before_it(
+    rivven, broker, tmp_path, ending
+):
     rivven(f"schema register orders-value order.{ending}")
     (tmp_path / "a").write_bytes(text(TEA))
     (tmp_path / "b").write_bytes(b"\n".join([text(TEA), b"", text(TEA | {"id": "canary"}), text(TEA)]))
@@ -164,7 +166,7 @@ def test_a_line_that_does_not_fit_is_named_and_those_before_are_written(rivven, 
     rivven("produce unknown --encode", text(TEA), code=13)
 
 
-def test_numbers_keep_their_digits(rivven):
+def test_produce_encode_and_consume_decode_keep_all_digits_of_numbers(rivven):
     money = {"type": "bytes", "logicalType": "decimal", "precision": 30, "scale": 2}
     rivven("schema register a-value - --type avro", text(record("Price", {"name": "price", "type": money})))
     rivven("schema register b-value order.json")
@@ -174,7 +176,9 @@ def test_numbers_keep_their_digits(rivven):
         assert "12345678901234567890.10" in rivven(f"consume {topic} {ALL} --decode -o json").out
 
 
-def test_ids_in_headers_and_records_that_stay_raw(rivven, broker, monkeypatch):
+def test_consume_decode_reads_schema_ids_in_headers_and_prints_undecodable_records_raw(
+    rivven, broker, monkeypatch
+):
     line = generated("Refund.Line")
     for values, value in (
         (Avro(ORDER, id_in="header"), TEA),
@@ -201,7 +205,7 @@ def test_ids_in_headers_and_records_that_stay_raw(rivven, broker, monkeypatch):
     assert "`registry`" in rivven("produce orders --encode", text(TEA), code=3).err
 
 
-def test_the_manuals_example_for_pytest(broker):
+def test_documented_pytest_example_for_schemas_passes(broker):
     """The page's other blocks run in tests/dev/test_guides.py."""
     [(_, test)] = blocks(ROOT / "docs/use/schemas.md", "In tests")
     broker.reset()
@@ -209,7 +213,7 @@ def test_the_manuals_example_for_pytest(broker):
     names["test_a_schema_is_registered"](broker)
 
 
-def test_each_namespace_of_the_fixture_has_a_registry_that_a_reset_empties():
+def test_test_broker_has_a_registry_per_namespace_that_reset_empties():
     with Broker(users={"root": "pw"}, tenants=["acme/prod", "zeta"]) as broker:
         places = [None, "acme/prod", "zeta/default"]
 

@@ -52,7 +52,7 @@ def denied(call, *arguments):
     return failure.value.kind is FailureKind.DENIED
 
 
-def test_events_have_their_realm_and_local_names(broker, acme, zeta):
+def test_tenant_audit_events_carry_their_realm_and_unprefixed_names(broker, acme, zeta):
     for tenant, name in (acme, "orders"), (zeta, "secret-orders"):
         for wanted in {"event_type": "topic_create", "result": "success"}, {"action": "produce"}:
             event = own_event(tenant, **wanted)
@@ -64,7 +64,7 @@ def test_events_have_their_realm_and_local_names(broker, acme, zeta):
     assert all("namespace" not in event for event in events(broker) if not event["tenant"])
 
 
-def test_the_trail_shows_what_the_operator_did(broker):
+def test_tenant_audit_trail_shows_what_the_operator_did(broker):
     tenant = make_tenant(broker, "watched", ())
     with admin_of(broker) as operator:
         operator.suspend_tenant("watched")
@@ -77,7 +77,7 @@ def test_the_trail_shows_what_the_operator_did(broker):
     assert {event["principal"] for event in acts} == {"user:admin"}
 
 
-def test_a_tenant_verifies_its_trail_and_a_changed_line_is_found(acme, tmp_path):
+def test_tenant_verifies_its_audit_trail_and_a_changed_line_is_detected(acme, tmp_path):
     own_event(acme, action="produce")
     report = json.loads(acme.rivven("audit", "verify", "-o", "json", cwd=tmp_path).stdout)
     assert report["intact"] and report["checkpoints"] and not report["unsigned_lines"]
@@ -91,7 +91,7 @@ def test_a_tenant_verifies_its_trail_and_a_changed_line_is_found(acme, tmp_path)
     assert "was changed" in rivven_audit("verify", log, code=7)
 
 
-def test_beside_a_brokers_files_a_tenant_still_gets_its_own_trail(broker, acme, tmp_path):
+def test_tenant_gets_its_own_audit_trail_even_next_to_the_brokers_audit_files(broker, acme, tmp_path):
     (tmp_path / "data").symlink_to(broker.data)  # As in the directory of `rivven server --dev`.
     assert (tmp_path / "data/audit/audit.log").exists()
     shown = acme.rivven("audit", "export", cwd=tmp_path).stdout.splitlines()
@@ -101,7 +101,7 @@ def test_beside_a_brokers_files_a_tenant_still_gets_its_own_trail(broker, acme, 
     assert offline.returncode == 0 and offline.stdout and "data/audit/audit.log" in offline.stderr
 
 
-def test_the_console_pages_through_it(broker, acme, zeta):
+def test_console_pages_through_a_tenants_audit_trail(broker, acme, zeta):
     own_event(acme, action="produce")
     alice, pages, after = Visitor(web_of(broker).as_user(acme.account())), [], ""
     while after is not None:
@@ -113,7 +113,7 @@ def test_the_console_pages_through_it(broker, acme, zeta):
     assert alice.get("/audit/verification", node=1)["findings"] == []
 
 
-def test_a_consumer_reads_the_trail_and_nobody_changes_it(acme):
+def test_tenant_audit_topic_can_be_consumed_but_not_modified(acme):
     own_event(acme, action="produce")
     with Client(acme.connection("default")) as client:
         assert_chained(client.values(TRAIL)[:3])
@@ -133,7 +133,7 @@ def test_a_consumer_reads_the_trail_and_nobody_changes_it(acme):
         acme.api().delete("/v1/tenants/acme/namespaces/default")
 
 
-def test_reading_it_needs_tenant_manage(broker, acme, zeta):
+def test_reading_a_tenant_audit_trail_needs_tenant_manage(broker, acme, zeta):
     with Client(acme.connection("default")) as client:
         password = client.create_user("bob").password
         for kind, name in (ResourceType.TOPIC, "*"), (ResourceType.CLUSTER, "kafka-cluster"):
@@ -147,7 +147,7 @@ def test_reading_it_needs_tenant_manage(broker, acme, zeta):
             assert denied(stranger.get, f"/v1/tenants/acme/audit/{route}")
 
 
-def test_a_reader_of_the_root_sees_no_tenant(broker, acme):
+def test_root_audit_reader_without_alter_sees_no_tenant_events(broker, acme):
     with Client(broker.connection()) as client:
         reader = client.create_user("reader")
         client.allow("reader", Operation.READ, ResourceType.TOPIC, "*")
@@ -162,7 +162,7 @@ def test_a_reader_of_the_root_sees_no_tenant(broker, acme):
         assert client.fetch("audit-events", 0).error_code == ErrorCode.TOPIC_AUTHORIZATION_FAILED
 
 
-def test_it_is_written_without_the_operators_trail_and_a_crash_is_marked(tmp_path):
+def test_tenant_audit_trail_is_written_with_root_audit_off_and_marks_a_crash(tmp_path):
     with ShippedBroker(tmp_path, extra={"audit": {"enabled": False}}).unharmed() as broker:
         tenant = with_orders(make_tenant(broker, "acme"), "orders")
         own_event(tenant, action="produce")

@@ -10,7 +10,7 @@ from rivven.protocol import schema as s
 from tests.features.tenants.isolation import fields, guards, routes
 
 
-def test_every_string_blob_and_id_of_a_message_is_marked_as_a_name_or_listed():
+def test_every_string_bytes_and_id_field_of_the_protocol_is_classified_for_tenant_isolation():
     declared, listed = fields.declared(), fields.listed()
     assert not declared - set(listed), (
         "If such a field names a topic, a group or a transactional id, mark it with `entity=`. "
@@ -19,7 +19,7 @@ def test_every_string_blob_and_id_of_a_message_is_marked_as_a_name_or_listed():
     assert sorted(listed) == sorted(declared), f"{fields.LIST.name} has a field twice, or one that is gone."
 
 
-def test_a_new_field_is_found_at_any_depth():
+def test_unclassified_protocol_field_is_detected_at_any_nesting_depth():
     class NovelMessage(s.Struct):
         class NovelPart(s.Struct):
             topic: str = s.string(entity="topicName")
@@ -35,12 +35,12 @@ def test_a_new_field_is_found_at_any_depth():
     assert found == ["NovelPart.owner", "NovelPart.cookie", "NovelPart.producer_id", "ids"]
 
 
-def test_every_route_and_each_of_its_texts_has_a_case():
+def test_every_route_and_each_of_its_string_inputs_has_a_tenant_isolation_case():
     missing = list(routes.unclassified(routes.catalogue()))
     assert not missing, "In tests/features/tenants/isolation/route_cases.py:\n" + "\n".join(missing)
 
 
-def test_a_new_route_and_a_new_field_tell_their_author_what_to_add():
+def test_new_route_or_field_without_an_isolation_case_fails_with_instructions():
     class NovelQuery(BaseModel):
         shelf: str = ""
 
@@ -53,7 +53,7 @@ def test_a_new_route_and_a_new_field_tell_their_author_what_to_add():
     ]
 
 
-def test_every_check_of_an_owner_is_switched_off_by_a_test():
+def test_every_tenant_ownership_check_is_switched_off_by_some_isolation_test():
     assert not list(guards.unlisted()), "Add these to GUARDS in tests/features/tenants/isolation/guards.py."
     moved = [
         name for name, (guard, _) in guards.GUARDS.items() if guard.path.read_text().count(guard.check) != 1

@@ -47,7 +47,7 @@ def names(answer):
     return [item["name"] for item in answer["items"]]
 
 
-def test_a_tenant_sees_and_changes_only_its_own(broker, acme):
+def test_console_lets_a_tenant_see_and_change_only_its_own_resources(broker, acme):
     alice = visitor(broker, acme.account())
     assert names(alice.get("/topics")) == ["of-acme", "orders"]
     assert alice.get("/topics/orders")["end"] == 2
@@ -74,7 +74,7 @@ def test_a_tenant_sees_and_changes_only_its_own(broker, acme):
     assert not [text for text in shown if "@acme" in text or "zeta" in text or "__consumer" in text]
 
 
-def test_a_tenant_produces_and_deletes_in_its_namespace(broker, acme):
+def test_console_lets_a_tenant_produce_and_delete_in_its_namespace(broker, acme):
     alice, operator = visitor(broker, acme.account()), visitor(broker, broker.admin)
     for who in (alice, operator):
         who.do("POST", "/topics", name="notes", partitions=1)
@@ -99,7 +99,7 @@ def test_a_tenant_produces_and_deletes_in_its_namespace(broker, acme):
         who.do("DELETE", "/topics/notes")
 
 
-def test_a_tenant_reaches_neither_the_operator_nor_a_neighbour(broker, acme):
+def test_console_denies_a_tenant_access_to_operator_pages_and_other_tenants(broker, acme):
     alice = visitor(broker, acme.account())
     for route in ("/sessions", "/expiries"):
         assert alice.ask("GET", route, node=1).status == 403
@@ -111,7 +111,7 @@ def test_a_tenant_reaches_neither_the_operator_nor_a_neighbour(broker, acme):
     assert alice.ask("GET", "/group", group="of-zeta").status == 404
 
 
-def test_a_namespace_has_charts_and_quotas_of_its_own(broker, acme):
+def test_console_shows_a_namespace_its_own_charts_and_quotas(broker, acme):
     alice, idle, operator = (
         visitor(broker, who) for who in (acme.account(), acme.account(None), broker.admin)
     )
@@ -128,14 +128,14 @@ def test_a_namespace_has_charts_and_quotas_of_its_own(broker, acme):
     assert [len(who.get("/quotas")["items"]) for who in (alice, idle, operator)] == [1, 0, 0]
 
 
-def test_a_login_to_the_tenant_means_its_namespace_default(broker, acme):
+def test_console_login_to_a_tenant_selects_its_default_namespace(broker, acme):
     alice = visitor(broker, acme.account(None))
     alice.do("POST", "/topics", name="plain", partitions=1)
     assert (alice.get("/me")["namespace"], names(alice.get("/topics"))) == ("acme/default", ["plain"])
     alice.do("DELETE", "/topics/plain")
 
 
-def test_a_reader_of_the_root_sees_no_tenant(broker, acme):
+def test_console_shows_no_tenants_to_a_read_only_root_user(broker, acme):
     operator, account = web_of(broker), Account("of-root", "Pass-word 42!")
     assert operator.post("/v1/roles/readonly/members", {"members": ["user:of-root"]}).status < 300
     reader = visitor(broker, account)
@@ -155,7 +155,7 @@ def test_a_reader_of_the_root_sees_no_tenant(broker, acme):
 @pytest.mark.interop
 @pytest.mark.skipif(CHROMIUM is None, reason="chromium is not installed")
 @pytest.mark.nightly
-def test_in_a_browser(broker, acme, tmp_path):
+def test_console_creates_a_tenant_and_a_namespace_in_a_browser(broker, acme, tmp_path):
     with Console(tmp_path, broker.pki.certificate) as console:
         console.open(f"{broker.admin_url()}/console")
         console.sees("Log in")

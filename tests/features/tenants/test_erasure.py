@@ -85,7 +85,7 @@ def assert_readable(connection, name="orders"):
         assert client.values(name)[0] == MARKER
 
 
-def test_a_key_has_one_owner(broker):
+def test_tenant_encryption_key_cannot_have_a_second_owner(broker):
     tenant = make_tenant(broker, "owner")
     filled(tenant)
     assert api_of(broker).get("/v1/tenants/owner")["key"] == "tenant-owner"
@@ -111,7 +111,7 @@ def test_a_key_has_one_owner(broker):
         assert "roots" in (seen := str(api_of(broker, reader).get(route))) and "owner" not in seen
 
 
-def test_an_erased_tenant_leaves_nothing_that_a_backup_opens(tmp_path):
+def test_erased_tenant_cannot_be_decrypted_from_a_backup(tmp_path):
     keyring = {"file": {"path": str(tmp_path / "keyring" / "ring")}}
     with ShippedBroker(tmp_path / "broker", extra=encrypted(tmp_path, **keyring)) as broker:
         acme, zeta = make_tenant(broker, "acme"), make_tenant(broker, "zeta")
@@ -162,7 +162,7 @@ def test_an_erased_tenant_leaves_nothing_that_a_backup_opens(tmp_path):
             assert client.committed("billing", "orders").committed_offset == 1
 
 
-def test_a_namespace_and_a_tenant_are_deleted(broker):
+def test_namespace_and_tenant_can_be_deleted(broker):
     tenant = make_tenant(broker, "leaving", ("prod", "dev"))
     filled(tenant, "dev")
     of_others, ids = coordinated(broker), filled(tenant)
@@ -177,7 +177,7 @@ def test_a_namespace_and_a_tenant_are_deleted(broker):
     assert "@leaving" not in str(api_of(broker).get("/v1/keys/topics"))
 
 
-def test_without_encryption_there_is_only_deletion(tmp_path):
+def test_tenant_without_encryption_can_be_deleted_but_not_cryptographically_erased(tmp_path):
     with ShippedBroker(tmp_path).unharmed() as broker:
         tenant = make_tenant(broker, "acme")
         filled(tenant)
@@ -188,7 +188,7 @@ def test_without_encryption_there_is_only_deletion(tmp_path):
         broker.until(lambda: not found_in(broker.data))
 
 
-def test_a_withdrawn_key_stops_only_its_tenant(tmp_path):
+def test_withdrawn_tenant_encryption_key_stops_only_that_tenant(tmp_path):
     (tmp_path / "token").write_text(ROOT_TOKEN)
     with TransitServer() as vault:
         vault.keys |= {"acme": Key(), "zeta": Key()}
@@ -251,7 +251,7 @@ def patched(broker, module, name, value):
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("step", STEPS)
-def test_an_erasure_goes_on_after_a_kill(tmp_path, step):
+def test_tenant_erasure_resumes_after_the_broker_is_killed(tmp_path, step):
     broker = ShippedBroker(tmp_path / "broker", extra=encrypted(tmp_path))
     whole, broker.program = broker.program, dies_in(broker, step)
     with broker:
@@ -275,7 +275,7 @@ def test_an_erasure_goes_on_after_a_kill(tmp_path, step):
 
 @pytest.mark.cluster
 @pytest.mark.parametrize("step", [None, *(pytest.param(step, marks=pytest.mark.nightly) for step in STEPS)])
-def test_three_nodes_erase_while_the_controller_dies(tmp_path, step):
+def test_tenant_erasure_completes_although_the_controller_dies(tmp_path, step):
     """The controller is killed before the erasure, or kills itself at a step."""
     cluster = ShippedCluster(tmp_path, extra={"storage": {"encryption": {"enabled": True}}})
     whole = cluster[1].program
@@ -318,7 +318,7 @@ def test_three_nodes_erase_while_the_controller_dies(tmp_path, step):
 
 
 @pytest.mark.nightly
-def test_at_kms_the_key_has_no_second_name_and_the_certificate_is_pending(tmp_path, monkeypatch):
+def test_tenant_kms_key_cannot_be_reused_by_alias_and_erasure_certificate_is_pending(tmp_path, monkeypatch):
     from tests.shipped.kms import REGION, ScriptedKms, environment
 
     for name, value in environment().items():

@@ -48,7 +48,7 @@ def marks_of(name):
 
 
 @pytest.mark.parametrize("name", [pytest.param(name, marks=marks_of(name)) for name in PAIRS])
-def test_a_neighbour_changes_no_answer_and_notices_nothing(worlds, name):
+def test_neighbouring_tenant_changes_no_response_and_notices_nothing(worlds, name):
     pair = PAIRS[name]
     with broker_for(pair, worlds / "world-alone") as broker:
         alone = list(answers_alone(broker, pair))
@@ -64,7 +64,7 @@ def test_a_neighbour_changes_no_answer_and_notices_nothing(worlds, name):
         )
 
 
-def test_a_random_secret_is_no_prefix_but_is_searched_for_the_canary():
+def test_isolation_check_ignores_a_tenant_prefix_in_random_bytes_but_finds_the_canary():
     def found(**fields):
         return betrayals(repr(comparable(CreateDelegationTokenResponse(**fields), {}, hide=False)), [])
 
@@ -74,7 +74,7 @@ def test_a_random_secret_is_no_prefix_but_is_searched_for_the_canary():
 
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("name", GUARDS)
-def test_a_missing_guard_is_found(tmp_path, worlds, name):
+def test_tenant_isolation_check_fails_when_a_guard_is_switched_off(tmp_path, worlds, name):
     guard, pair = GUARDS[name][0], PAIRS[GUARDS[name][1]]
     program = guard.switched_off(tmp_path)
     with (

@@ -55,7 +55,7 @@ def user_in(broker, account, realm):
     return Client(broker.connection(account=Account(f"{account.user}@{realm}", account.password)))
 
 
-def test_the_roots_super_users_rules_and_default_do_not_apply(broker):
+def test_root_super_users_acls_and_default_access_do_not_apply_in_a_tenant(broker):
     with Client(broker.acme.connection()) as alice, Client(broker.connection()) as root:
         topic, namesake = alice.create_topic(), alice.create_user(ADMIN)
         root.allow(ADMIN, Operation.ALL, TOPIC, topic)
@@ -63,7 +63,7 @@ def test_the_roots_super_users_rules_and_default_do_not_apply(broker):
         assert client.fetch(topic, 0).error_code == E.TOPIC_AUTHORIZATION_FAILED
 
 
-def test_a_super_user_of_the_root_finds_no_topic_of_a_tenant(broker):
+def test_root_super_user_cannot_see_a_tenants_topics(broker):
     with Client(broker.acme.connection()) as alice, Client(broker.connection()) as root:
         topic = alice.create_topic()
         by_id = root.fetch("", 0, version=13, topic_id=alice.topic_id(topic))
@@ -72,7 +72,7 @@ def test_a_super_user_of_the_root_finds_no_topic_of_a_tenant(broker):
             assert root.fetch(f"@acme/prod.{number}/{topic}", 0).error_code == E.UNKNOWN_TOPIC_OR_PARTITION
 
 
-def test_a_rule_holds_in_its_namespace_and_its_administrator_has_no_say_about_users(broker):
+def test_acl_applies_only_in_its_namespace_whose_admin_cannot_manage_users(broker):
     with Client(broker.acme.connection()) as prod, Client(broker.acme.connection("dev")) as dev:
         bob, topic = prod.create_user(), dev.create_topic(prod.create_topic())
         prod.allow(bob.user, Operation.ALL, TOPIC, topic)
@@ -102,7 +102,7 @@ def test_the_operators_apis_refuse_a_tenants_administrator(broker, key, version,
         assert alice.call(key, version, asked).error_code == E.CLUSTER_AUTHORIZATION_FAILED
 
 
-def test_with_the_first_tenant_internal_topics_need_alter_on_the_cluster(broker):
+def test_internal_topics_need_alter_on_the_cluster_once_a_tenant_exists(broker):
     assert broker.early.fetch("__consumer_offsets", 0).error_code == E.TOPIC_AUTHORIZATION_FAILED
     with Client(broker.connection()) as root:
         assert root.fetch("__consumer_offsets", 0).error_code == 0
@@ -110,7 +110,7 @@ def test_with_the_first_tenant_internal_topics_need_alter_on_the_cluster(broker)
     assert broker.early.fetch("__consumer_offsets", 0).error_code == 0
 
 
-def test_the_operators_policies_forbid_in_the_tenants_that_they_name(broker):
+def test_operator_forbid_policies_apply_in_the_tenants_that_they_name(broker):
     def codes(connection):
         with Client(connection) as client:
             topic = client.create_topic("frozen")
@@ -124,7 +124,7 @@ def test_the_operators_policies_forbid_in_the_tenants_that_they_name(broker):
         assert alice.try_create_topic("reserved").error_code == E.TOPIC_AUTHORIZATION_FAILED
 
 
-def test_a_policy_for_tenants_cannot_permit(tmp_path):
+def test_operator_policy_for_tenants_can_forbid_but_not_permit(tmp_path):
     (tmp_path / "policies").mkdir()
     (tmp_path / "policies" / "all.cedar").write_text(
         '@id("all") permit (principal in Tenant::"acme", action, resource);'

@@ -74,7 +74,7 @@ async def connect(s, user):
 
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("count", [100, 1000])
-async def test_idle_tenants_build_nothing_and_take_little_memory(tmp_path, count):
+async def test_idle_tenants_build_no_realm_and_use_little_memory(tmp_path, count):
     async with running(tmp_path) as s:
         await create(s, "first")
         tracemalloc.start()
@@ -91,7 +91,9 @@ async def test_idle_tenants_build_nothing_and_take_little_memory(tmp_path, count
             assert set(s.realms.built) == {"t7", "t7/default"}
 
 
-async def test_the_namespaces_of_a_tenant_share_one_bound_on_remembered_decisions(tmp_path, monkeypatch):
+async def test_namespaces_of_a_tenant_share_one_limit_on_cached_authorization_decisions(
+    tmp_path, monkeypatch
+):
     monkeypatch.setattr("rivven.features.tenants.realm_builder.KNOWN_MAX", 50)
 
     def remembered(realm):
@@ -108,7 +110,7 @@ async def test_the_namespaces_of_a_tenant_share_one_bound_on_remembered_decision
         assert remembered(realms[0]) >= 3 * 40, "the neighbour keeps its own"
 
 
-def test_a_broker_imports_none_of_this_by_itself():
+def test_broker_without_tenants_does_not_import_the_tenant_code():
     modules = set(
         select(
             "rivven.features.tenants.realm_builder",
@@ -120,7 +122,7 @@ def test_a_broker_imports_none_of_this_by_itself():
     subprocess.run([sys.executable, "-c", code], check=True)
 
 
-async def test_a_request_that_began_before_the_first_tenant_meets_the_wall(tmp_path):
+async def test_request_begun_before_the_first_tenant_existed_cannot_read_tenant_topics(tmp_path):
     async with running(tmp_path) as s:
         root = Subject(Principal("User", ADMIN), HOST)
         early = s.kafka._gate.access(Self_(""), root, "test")
@@ -131,7 +133,7 @@ async def test_a_request_that_began_before_the_first_tenant_meets_the_wall(tmp_p
         assert not s.kafka._gate.access(Self_(""), namesake, "test").allowed(READ, TOPIC, "orders")
 
 
-async def test_a_change_outdates_only_the_decisions_of_its_own_realm(tmp_path):
+async def test_rights_change_invalidates_only_cached_decisions_of_its_own_realm(tmp_path):
     async with running(tmp_path) as s:
         await create(s, "acme", "zeta")
         acme, zeta = s.realms.of("acme/prod"), s.realms.of("zeta/prod")
@@ -149,7 +151,7 @@ async def test_a_change_outdates_only_the_decisions_of_its_own_realm(tmp_path):
         assert not others[0].allowed(READ, TOPIC, f"{zeta.prefix}orders")
 
 
-async def test_a_namespace_that_is_made_again_inherits_no_session_token_or_decision(tmp_path):
+async def test_recreated_namespace_inherits_no_session_token_or_cached_decision(tmp_path):
     async with running(tmp_path) as s:
         await create(s, "acme")
         old, alice = s.realms.of("acme/prod"), Principal("User", "alice", "acme/prod")
@@ -169,7 +171,7 @@ async def test_a_namespace_that_is_made_again_inherits_no_session_token_or_decis
         assert not under_way.allowed(READ, TOPIC, f"{old.prefix}orders")
 
 
-async def test_erasing_ends_the_sessions_at_once(tmp_path):
+async def test_erasing_a_tenant_ends_its_sessions_at_once(tmp_path):
     async with running(tmp_path) as s:
         await create(s, "acme", "zeta")
         with await connect(s, "alice@acme/prod") as gone, await connect(s, "alice@zeta/prod") as staying:
@@ -181,7 +183,7 @@ async def test_erasing_ends_the_sessions_at_once(tmp_path):
             assert await asyncio.to_thread(staying.create_topic)
 
 
-async def test_realms_follow_an_image_that_a_snapshot_has_replaced(tmp_path):
+async def test_tenant_realms_follow_metadata_that_a_snapshot_has_replaced(tmp_path):
     async with running(tmp_path) as s:
         await create(s, "acme", "zeta")
         acme, zeta, runner = s.realms.of("acme/prod"), s.realms.of("zeta/prod"), s.metadata._runner

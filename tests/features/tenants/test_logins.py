@@ -140,7 +140,7 @@ def challenge(site, user):
 
 
 @pytest.mark.parametrize("mechanism", MECHANISMS[:3])
-def test_the_name_selects_and_the_password_counts_only_in_its_tenant(site, mechanism):
+def test_login_name_selects_the_tenant_and_password_is_valid_only_there(site, mechanism):
     def login(user, password=site.acme.password):
         return reached(site.at("sasl_ssl", Account(user, password), mechanism=mechanism))
 
@@ -152,7 +152,7 @@ def test_the_name_selects_and_the_password_counts_only_in_its_tenant(site, mecha
     assert login(f"{site.broker.admin.user}@acme/prod", site.broker.admin.password) is None
 
 
-def test_a_root_user_of_exactly_that_name_wins(site):
+def test_root_user_with_the_exact_login_name_wins_over_a_tenant_user(site):
     with Client(site.broker.connection()) as root, Client(site.acme.connection()) as alice:
         own = alice.create_user(password="of the tenant")
         named = root.create_user(f"{own.user}@acme/prod", "of the root")
@@ -161,7 +161,7 @@ def test_a_root_user_of_exactly_that_name_wins(site):
     assert reached(site.at("sasl_ssl", Account(f"{own.user}@acme/dev", own.password))) == "acme/dev"
 
 
-def test_a_user_of_a_tenant_may_be_named_by_an_address(site):
+def test_tenant_user_name_may_be_an_email_address(site):
     with Client(site.acme.connection()) as alice:
         account = alice.create_user("bob@example")
     assert reached(site.at("sasl_ssl", replace(account, user="bob@example@acme/dev"))) == "acme/dev"
@@ -169,7 +169,7 @@ def test_a_user_of_a_tenant_may_be_named_by_an_address(site):
 
 
 @pytest.mark.parametrize("mechanism", ["SCRAM-SHA-256", "PLAIN"])
-def test_an_unknown_or_suspended_tenant_gets_the_words_of_a_wrong_password(site, mechanism):
+def test_login_to_unknown_or_suspended_tenant_fails_like_a_wrong_password(site, mechanism):
     paused = make_tenant(site.broker, fresh("paused"), ())
     right = site.at("sasl_ssl", paused.account("default"), mechanism=mechanism)
     assert reached(right) is not None
@@ -184,7 +184,7 @@ def test_an_unknown_or_suspended_tenant_gets_the_words_of_a_wrong_password(site,
     assert reached(right) is not None
 
 
-def test_a_salt_is_the_same_in_all_namespaces_whether_or_not_the_user_exists(site):
+def test_scram_salt_is_the_same_in_all_namespaces_whether_or_not_the_user_exists(site):
     with Client(site.broker.connection()) as root:
         root.create_user("carol@home")
     users = "alice@acme", "ghost@acme", "alice@nobody", "carol@home"
@@ -192,7 +192,7 @@ def test_a_salt_is_the_same_in_all_namespaces_whether_or_not_the_user_exists(sit
     assert [len(each) for each in salts] == [1] * 4 and len(set.union(*salts)) == 4
 
 
-def test_guesses_at_one_alice_do_not_keep_out_another_and_are_her_tenants_events(site):
+def test_failed_logins_lock_out_and_are_audited_only_in_the_targeted_tenant(site):
     for _ in range(12):
         refusal(site.at("sasl_ssl", Account("alice@zeta/prod", site.acme.password), mechanism="PLAIN"))
     assert reached(site.acme.connection().with_mechanism("PLAIN")) == "acme/prod"
@@ -200,7 +200,7 @@ def test_guesses_at_one_alice_do_not_keep_out_another_and_are_her_tenants_events
     trail.wait_for(site.broker, lambda event: (event["tenant"], event["result"]) == ("zeta", "failure"))
 
 
-def test_a_tenants_trail_tells_nothing_about_the_users_of_another(site):
+def test_tenant_audit_trail_reveals_nothing_about_users_of_another_tenant(site):
     def digests():
         return set(re.findall(r"unknown user #\w+", site.broker.logged()))
 
@@ -217,7 +217,7 @@ def test_a_tenants_trail_tells_nothing_about_the_users_of_another(site):
     assert event["reason"] == "the new login is not one of this tenant"
 
 
-def test_a_new_login_stays_in_its_namespace(site):
+def test_reauthentication_cannot_switch_to_another_namespace(site):
     with Client(site.acme.connection()) as client:
         client.login(site.acme.account("prod"))
         assert place_of(client) == "acme/prod"
@@ -225,7 +225,7 @@ def test_a_new_login_stays_in_its_namespace(site):
         client.login(site.acme.account("dev"))
 
 
-def test_a_client_quota_holds_for_one_alice(site):
+def test_client_quota_does_not_affect_a_same_named_user_of_another_tenant(site):
     alter = m.AlterClientQuotasRequest
     entry = alter.EntryData(
         entity=[alter.EntityData(entity_type="user", entity_name="alice")],
@@ -242,7 +242,7 @@ def test_a_client_quota_holds_for_one_alice(site):
 # -- tokens --------------------------------------------------------------------------------------------------
 
 
-def test_a_token_is_for_the_namespace_in_which_it_was_made(site):
+def test_api_token_is_valid_only_in_the_namespace_where_it_was_created(site):
     with Client(site.acme.connection("dev")) as alice, Client(site.zeta.connection()) as other:
         token = made(alice)
         assert token.token_id in seen(alice) and token.token_id not in seen(other)
@@ -260,7 +260,7 @@ def test_a_token_is_for_the_namespace_in_which_it_was_made(site):
     assert reached(site.at("own", Account("alice", text), mechanism="PLAIN")) is None
 
 
-def test_a_token_of_the_root_opens_no_namespace(site):
+def test_root_api_token_cannot_log_in_to_a_namespace(site):
     token = api_of(site.broker).post(path("tokens"), {"name": "root"})["token"]
     shared = site.at("sasl_ssl", mechanism="PLAIN")
     assert reached(shared.as_user(Account("svc@prod", token))) == "root"
@@ -268,7 +268,7 @@ def test_a_token_of_the_root_opens_no_namespace(site):
     assert b"invalid_token" in with_bearer(shared, token, "namespace=acme/prod\1")
 
 
-def test_a_token_for_the_tenants_routes_opens_no_namespace(site):
+def test_tenant_management_token_cannot_log_in_to_a_namespace(site):
     token = site.acme.api(None).post(path("tokens"), {"name": "routes"})["token"]
     assert web_of(site.broker).with_token(token).get("/v1/users").status == 200
     assert reached(site.at("sasl_ssl", Account("alice", token), mechanism="PLAIN")) is None
@@ -277,7 +277,7 @@ def test_a_token_for_the_tenants_routes_opens_no_namespace(site):
 # -- listeners, server names and certificates ----------------------------------------------------------------
 
 
-def test_a_listener_selects(site):
+def test_namespace_listener_logs_users_in_only_to_its_namespace(site):
     def login(user, password=site.acme.password):
         return reached(site.at("own", Account(user, password)))
 
@@ -286,14 +286,14 @@ def test_a_listener_selects(site):
     assert reached(site.at("own", site.broker.admin)) is None
 
 
-def test_an_anonymous_client_of_a_namespace_is_no_super_user(site):
+def test_anonymous_client_of_a_namespace_is_not_a_super_user(site):
     with Client(site.at("open", ca=None)) as client:
         assert place_of(client) == "acme/prod"
         assert client.try_create_topic("mine").error_code == E.TOPIC_AUTHORIZATION_FAILED
     assert reached(site.at("nowhere", ca=None)) is None
 
 
-def test_a_server_name_selects(site):
+def test_tls_server_name_selects_the_namespace_of_a_login(site):
     alice = Account("alice", site.acme.password)
     assert reached(site.at("named", alice), "dev--acme.b1.test") == "acme/dev"
     assert reached(site.at("named", alice), "prod--zeta.b1.test") is None
@@ -304,7 +304,7 @@ def test_a_server_name_selects(site):
     assert reached(site.at("both", alice), "dev--acme.b1.test") is None
 
 
-def test_a_client_follows_the_advertised_name_of_its_namespace(site, monkeypatch):
+def test_client_connects_to_the_host_name_advertised_for_its_namespace(site, monkeypatch):
     asked, resolve = set(), socket.getaddrinfo
     monkeypatch.setattr(
         socket, "getaddrinfo", lambda host, *rest: asked.add(host) or resolve("127.0.0.1", *rest)
@@ -319,7 +319,7 @@ def test_a_client_follows_the_advertised_name_of_its_namespace(site, monkeypatch
         assert client.values("in-acme-dev") == [b"by name"]
 
 
-def test_a_certificate_selects_by_its_mapped_name(site):
+def test_client_certificate_selects_the_namespace_by_its_mapped_name(site):
     def login(name, listener="mutual", host="localhost"):
         return reached(site.at(listener, client=site.clients.issue(name)), host)
 
@@ -365,7 +365,7 @@ def test_a_deleted_user_and_an_expired_token_end_their_own_sessions(site):
 
 
 @pytest.mark.parametrize("change", ["suspend", "networks"])
-def test_a_tenants_sessions_end_and_nobody_elses(site, change):
+def test_ending_a_tenants_sessions_leaves_other_sessions_open(site, change):
     tenant, operator = (
         make_tenant(site.broker, fresh("ending"), networks=["127.0.0.0/8"]),
         api_of(site.broker),

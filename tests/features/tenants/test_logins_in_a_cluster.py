@@ -36,7 +36,7 @@ def hosts(client):
     return [{each.host for each in part} for part in (client.metadata().brokers, described.brokers, [found])]
 
 
-def test_server_names_and_suspension_on_every_node(tmp_path):
+def test_every_node_advertises_namespace_hosts_and_ends_a_suspended_tenants_sessions(tmp_path):
     with ShippedCluster(tmp_path, extra=listeners) as cluster, ExitStack() as stack:
         acme, zeta = make_tenant(cluster[1], "acme"), make_tenant(cluster[1], "zeta")
 

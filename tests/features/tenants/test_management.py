@@ -74,7 +74,7 @@ def may(web, action, resource, place="/v1", who=""):
     return ok(web.get(f"{place}/authz/explain?{query}"))["allowed"]
 
 
-def test_a_plain_path_means_the_own_realm_and_the_longer_ones_name_it(broker, alice, zeta):
+def test_admin_api_path_addresses_the_callers_realm_unless_it_names_a_tenant(broker, alice, zeta):
     me = ok(alice.get("/v1/whoami"))
     assert (me["principal"], me["tenant"], me["namespace"]) == ("User:alice", "acme", "prod")
     assert "tenant" not in ok(web_of(broker).get("/v1/whoami"))
@@ -110,7 +110,7 @@ def filled(path, tenant):
     return named.replace("{", "").replace("}", "")
 
 
-def test_every_route_refuses_those_for_whom_it_is_not(broker, acme, zeta):
+def test_every_tenant_management_route_refuses_unauthorized_callers(broker, acme, zeta):
     def ask(caller, method, path):
         return caller.request(method, path, json=None if method == "GET" else {})
 
@@ -146,7 +146,7 @@ def test_the_administrator_of_namespaces_cannot_touch_users_or_tokens(alice, nam
     assert not may(web, "create", "user:User:alice")
 
 
-def test_a_token_acts_only_where_it_was_made_for(alice):
+def test_management_token_works_only_in_the_realm_it_was_created_for(alice):
     of_prod, of_tenant = (ok(alice.post(f"{place}/tokens", {"name": "t"})) for place in ("/v1", ACME))
     assert of_prod["info"]["namespace"] == "acme/prod"
     narrow, wide = alice.with_token(of_prod["token"]), alice.with_token(of_tenant["token"])
@@ -160,7 +160,9 @@ def test_a_token_acts_only_where_it_was_made_for(alice):
     assert narrow.get("/v1/whoami").status == 401
 
 
-def test_sessions_show_only_to_their_realm_and_to_alter_in_the_root(broker, acme, alice, zeta):
+def test_tenant_sessions_are_visible_only_in_their_realm_and_to_root_users_with_alter(
+    broker, acme, alice, zeta
+):
     operator = web_of(broker)
     viewer = Account("viewer", ok(operator.post("/v1/users", {"name": "viewer"}))["password"])
     ok(operator.post("/v1/roles/readonly/members", {"members": ["user:viewer"]}))
@@ -178,7 +180,7 @@ def test_sessions_show_only_to_their_realm_and_to_alter_in_the_root(broker, acme
         until(lambda: own not in listed(alice, f"{DEV}/sessions", "id"))
 
 
-def test_transactions_have_local_names_and_stay_in_their_namespace(broker, acme, alice, zeta):
+def test_transactions_are_listed_with_unprefixed_names_and_only_in_their_namespace(broker, acme, alice, zeta):
     from confluent_kafka import Producer
 
     with acme.admin() as client:
@@ -198,7 +200,7 @@ def test_transactions_have_local_names_and_stay_in_their_namespace(broker, acme,
     until(lambda: ok(alice.post("/v1/transaction-deletions", {"prefix": "p"}))["deleted"])
 
 
-def test_a_policy_and_a_grouping_let_a_client_in_and_out(broker, acme, alice):
+def test_rbac_policy_and_role_grouping_grant_and_revoke_client_access(broker, acme, alice):
     web, account = user_with(alice, "sam")
     with acme.admin() as client:
         client.create_topic("orders")
@@ -220,7 +222,7 @@ def test_a_policy_and_a_grouping_let_a_client_in_and_out(broker, acme, alice):
     assert web.get(POLICIES).status == 403
 
 
-def test_managing_a_tenant_or_a_namespace_includes_what_is_in_it(alice):
+def test_right_to_manage_a_tenant_or_namespace_covers_its_resources(alice):
     owner, _ = user_with(alice, "olga", ("tenant.manage", "tenant:acme"))
     ok(owner.post(f"{ACME}/namespaces", {"name": "later"}))
     assert may(owner, "cache.write", "cache:acme/later/x") and may(owner, "rbac.view", "tenant:acme")
@@ -248,13 +250,13 @@ def test_managing_a_tenant_or_a_namespace_includes_what_is_in_it(alice):
         (policy("r", "stream.publish", "stream:nobody/prod/x"), 403),
     ],
 )
-def test_a_bad_policy_is_refused(alice, zeta, body, status):
+def test_invalid_tenant_rbac_policy_is_refused(alice, zeta, body, status):
     before = ok(alice.get(POLICIES))
     assert alice.post(POLICIES, body).status == status
     assert ok(alice.get(POLICIES)) == before
 
 
-def test_a_delegate_gives_and_takes_only_what_it_holds(broker, acme, alice):
+def test_delegated_admin_grants_and_revokes_only_rights_it_holds(broker, acme, alice):
     rights = ["rbac.view", "rbac.policy.manage", "rbac.assignment.manage", "stream.subscribe"]
     dora, account = user_with(alice, "dora", *((action, "stream:acme/prod/ship*") for action in rights))
     user_with(alice, "eve", ("stream.publish", "stream:acme/prod/ship-1"))
@@ -294,7 +296,7 @@ def test_a_delegate_gives_and_takes_only_what_it_holds(broker, acme, alice):
     assert not may(alice, "consume", "topic:ship-1", who="user:eve")
 
 
-def test_the_roles_of_the_root_do_not_take_the_words_of_tenants(broker):
+def test_root_roles_refuse_tenant_permission_names(broker):
     for resource, action in ("topic:x", "rbac.view"), ("namespace:*", "*"):
         role = {"name": "r", "permissions": [{"resource": resource, "actions": [action]}]}
         assert web_of(broker).post("/v1/roles", role).status == 422
@@ -320,7 +322,7 @@ def test_no_acl_locks_the_tenants_administrator_out_of_a_namespace(broker, acme,
     ok(keeper.get(f"{ACME}/namespaces/default/roles"))
 
 
-def test_changes_of_one_role_at_the_same_time_all_count(alice):
+def test_concurrent_changes_to_one_role_are_all_applied(alice):
     wanted = [policy("busy", "stream.publish", f"stream:acme/prod/t{number}") for number in range(8)]
     with ThreadPoolExecutor(4) as threads:
         list(threads.map(lambda body: ok(alice.post(POLICIES, body)), wanted))

@@ -21,7 +21,7 @@ def answers(api):
         return api.get("/v1/whoami")
 
 
-def test_rules_and_sessions_on_three_nodes(tmp_path):
+def test_tenant_manages_its_acls_and_sessions_through_any_of_three_nodes(tmp_path):
     with ShippedCluster(tmp_path) as cluster, ExitStack() as stack:
         acme = make_tenant(cluster[1], "acme")
         apis = [api_of(cluster[node], acme.account()) for node in cluster.nodes]

@@ -72,7 +72,7 @@ def settings_of(client, kind, resource):
     return ask(client, request(resources=[asked])).results[0]
 
 
-def test_librdkafka_runs_transactions_and_groups_of_one_name_in_each(logins, name):
+def test_librdkafka_uses_same_named_transactions_and_groups_in_separate_namespaces(logins, name):
     producers = {realm: Producer(logins[realm].librdkafka() | {"transactional.id": name}) for realm in REALMS}
     for realm, producer in producers.items():
         producer.init_transactions()
@@ -85,7 +85,7 @@ def test_librdkafka_runs_transactions_and_groups_of_one_name_in_each(logins, nam
             assert [first(consumer)[1].decode() for _ in range(2)] == [f"of {realm}", f"in {realm}"]
 
 
-def test_kafka_python_aiokafka_and_kcat(logins, name, kcat, tmp_path):
+def test_kafka_python_aiokafka_and_kcat_read_only_their_own_namespace(logins, name, kcat, tmp_path):
     async def with_aiokafka(login, group):
         async with aiokafka.AIOKafkaConsumer(name, **group, **login.aiokafka()) as consumer:
             return (await consumer.getone()).value
@@ -100,7 +100,7 @@ def test_kafka_python_aiokafka_and_kcat(logins, name, kcat, tmp_path):
         assert subprocess.run(command, capture_output=True, timeout=60, check=True).stdout.strip() == expected
 
 
-def test_a_classic_group_keeps_its_offsets_and_moves_to_the_new_protocol(logins, own, name):
+def test_classic_group_in_a_namespace_keeps_offsets_when_moving_to_the_new_protocol(logins, own, name):
     with subscribed(logins["acme/prod"], name, name) as classic:
         assert first(classic) == (name, b"of acme/prod")
         classic.commit(asynchronous=False)
@@ -116,7 +116,7 @@ def test_a_classic_group_keeps_its_offsets_and_moves_to_the_new_protocol(logins,
         assert first(classic) == (name, b"later")
 
 
-def test_a_pattern_finds_only_own_topics_and_finds_new_ones(clients):
+def test_pattern_subscription_finds_old_and_new_topics_of_its_own_namespace_only(clients):
     stem = fresh()
     members = {
         realm: Member(client, stem, subscribed_topic_regex=f"{stem}.*") for realm, client in clients.items()
@@ -128,7 +128,7 @@ def test_a_pattern_finds_only_own_topics_and_finds_new_ones(clients):
         assert list(member.assigned) == [topic_id]
 
 
-def test_listings_hold_only_own_names(clients):
+def test_kafka_listings_show_only_names_of_the_callers_namespace(clients):
     made = {realm: fresh() for realm in REALMS}
     for realm, client in clients.items():
         name = client.create_topic(made[realm])
@@ -152,7 +152,7 @@ def test_listings_hold_only_own_names(clients):
         assert bool(internal) == (realm == "")
 
 
-def test_a_foreign_id_is_unknown_even_with_every_right(clients, own, name):
+def test_topic_id_of_another_namespace_is_unknown_even_with_every_right(clients, own, name):
     topic_id, kind = own.topic_id(name), m.DeleteTopicsRequest
     for client in clients[""], clients["acme/dev"]:
         doomed = kind(topics=[kind.DeleteTopicState(name=None, topic_id=topic_id)], timeout_ms=10_000)
@@ -160,7 +160,7 @@ def test_a_foreign_id_is_unknown_even_with_every_right(clients, own, name):
     assert own.values(name) == [b"of acme/prod"]
 
 
-def test_a_name_that_looks_stored_stays_in_its_realm(clients, own, name):
+def test_name_that_imitates_a_tenant_prefix_cannot_leave_its_realm(clients, own, name):
     for number in range(1, 10):
         spelled = f"@acme/prod.{number}/{name}"
         for client in clients[""], clients["zeta/prod"]:
@@ -171,7 +171,7 @@ def test_a_name_that_looks_stored_stays_in_its_realm(clients, own, name):
     assert own.committed(name, name).committed_offset == -1
 
 
-def test_offsets_cannot_join_the_transaction_of_a_neighbour(clients, own, name):
+def test_offset_commit_cannot_join_a_transaction_of_another_namespace(clients, own, name):
     victim = Transactional(own, name)
     groups = [f"{name}-{number}" for number in range(12)]  # Some of them share a partition with the victim's.
     assert victim.init() == 0
@@ -184,7 +184,7 @@ def test_offsets_cannot_join_the_transaction_of_a_neighbour(clients, own, name):
     assert {stable_offset(other.client, group, name) for group in groups} == {-1}
 
 
-def test_limits_of_names_count_without_the_prefix(own):
+def test_name_length_limits_do_not_count_the_namespace_prefix(own):
     topic = own.create_topic(fresh().ljust(249, "n"))
     assert own.try_create_topic(topic + "n").error_code == E.INVALID_TOPIC_EXCEPTION
     assert [own.produce(topic, batch(b"v")).base_offset for _ in range(3)] == [0, 1, 2]
@@ -195,7 +195,7 @@ def test_limits_of_names_count_without_the_prefix(own):
     assert own.commit("", topic, 1) == E.GROUP_AUTHORIZATION_FAILED
 
 
-def test_creation_is_as_in_a_cluster_of_its_own(clients, own):
+def test_topic_creation_in_a_namespace_behaves_as_in_a_separate_cluster(clients, own):
     name = fresh()
     assert own.metadata(f"{name}.a", auto_create=True).topics[0].error_code == 0
     assert clients["acme/dev"].describe_topic(f"{name}.a").error_code == E.UNKNOWN_TOPIC_OR_PARTITION
@@ -206,7 +206,7 @@ def test_creation_is_as_in_a_cluster_of_its_own(clients, own):
         assert "@" not in answer.error_message
 
 
-def test_streams_gets_its_internal_topics_and_texts_with_local_names(clients, own, name):
+def test_kafka_streams_in_a_namespace_gets_internal_topics_and_messages_without_prefix(clients, own, name):
     log, absent = f"{name}-changelog", fresh()
     thread = streaming.Thread(own, name, streaming.part(name, logs=[streaming.internal(log)]))
     assert thread.join() == 0
@@ -219,7 +219,7 @@ def test_streams_gets_its_internal_topics_and_texts_with_local_names(clients, ow
     assert f"source topics are missing: {absent}" in waiting.statuses.values()
 
 
-def test_share_groups_and_their_sessions_are_separate(clients, name):
+def test_share_groups_and_share_sessions_are_separate_per_namespace(clients, name):
     sharers = {}
     for realm, client in clients.items():
         assert sharing.configure(client, name, auto_offset_reset="earliest") == 0
@@ -241,7 +241,7 @@ def test_a_fetch_session_serves_only_its_namespace(clients, own, name):
     assert own.call(ApiKey.FETCH, 12, going_on).error_code == 0
 
 
-def test_each_has_a_cluster_id_that_a_client_may_expect(clients, logins):
+def test_each_namespace_has_its_own_cluster_id_that_a_client_may_check(clients, logins):
     ids = {realm: client.metadata().cluster_id for realm, client in clients.items()}
     assert len(set(ids.values())) == len(REALMS)
     assert ask(clients["acme/dev"], m.DescribeClusterRequest(endpoint_type=1)).cluster_id == ids["acme/dev"]
@@ -256,7 +256,7 @@ def test_each_has_a_cluster_id_that_a_client_may_expect(clients, logins):
     assert (expecting(ids["acme/dev"]), expecting(ids["acme/dev"][::-1])) == (0, E.REBOOTSTRAP_REQUIRED)
 
 
-def test_the_disk_is_a_fixed_path_of_the_size_of_the_quota(clients, name):
+def test_describe_log_dirs_in_a_namespace_shows_a_fixed_path_sized_by_the_quota(clients, name):
     limited, free = (
         ask(clients[realm], m.DescribeLogDirsRequest(topics=None)).results[0]
         for realm in ("zeta/prod", "acme/prod")
@@ -266,7 +266,7 @@ def test_the_disk_is_a_fixed_path_of_the_size_of_the_quota(clients, name):
     assert (free.log_dir, free.total_bytes, free.usable_bytes) == ("/data", -1, -1)
 
 
-def test_a_right_on_a_namespaces_cluster_does_not_list_the_tenants_trail(logins):
+def test_permission_on_a_namespaces_cluster_does_not_list_the_tenants_audit_topic(logins):
     login = logins["acme/prod"]
     with Client(login.as_user(replace(login.account, user="alice@acme/default"))) as alice:
         until(lambda: "__rivven_audit" in str(ask(alice, m.DescribeLogDirsRequest(topics=None))))
@@ -277,7 +277,7 @@ def test_a_right_on_a_namespaces_cluster_does_not_list_the_tenants_trail(logins)
         assert ask(client, m.ListConfigResourcesRequest(resource_types=[2])).config_resources == []
 
 
-def test_the_machines_settings_are_the_operators(clients, own, name):
+def test_tenant_cannot_change_broker_settings_or_exceed_operator_topic_limits(clients, own, name):
     node = str(own.metadata().brokers[0].node_id)
     shown = {each.name: each.read_only for each in settings_of(own, 4, node).configs}
     assert shown == dict.fromkeys(BROKER_SETTINGS_SHOWN, True)

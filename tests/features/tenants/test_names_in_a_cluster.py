@@ -28,7 +28,7 @@ def on_node_1(name, count):
     return kind(topics=[topic], timeout_ms=30_000)
 
 
-def test_a_shared_topic_is_moved_by_its_stored_name(tmp_path):
+def test_operator_moves_a_tenants_topic_between_nodes_by_its_stored_name(tmp_path):
     with ShippedCluster(tmp_path) as cluster:
         node = cluster[1]
         acme, zeta = make_tenant(node, "acme"), make_tenant(node, "zeta")

@@ -42,7 +42,7 @@ def refused(call, *arguments, **named):
     return failure.value
 
 
-def test_a_tenant_is_made_in_one_command(broker):
+def test_operator_creates_a_tenant_with_one_command(broker):
     made = typed(broker, "tenant create acme --admin alice --quota topics=1000 --quota storage=1TB")
     assert made["admin"] == "alice" and made["password"]
     typed(broker, "namespace create acme/prod --quota producer_record_rate=50000")
@@ -51,7 +51,7 @@ def test_a_tenant_is_made_in_one_command(broker):
     assert rivven_as(broker, None, "tenant", "create", "acme").returncode == Exit.EXISTS
 
 
-def test_the_client_library_changes_a_tenant(broker):
+def test_client_library_updates_a_tenants_settings(broker):
     make_tenant(broker, "changing", quotas={"topics": 5, "users": 3})
     with admin_of(broker) as operator:
         changed = operator.alter_tenant("changing", quotas={"topics": None}, networks=["10.0.0.0/8"])
@@ -80,7 +80,7 @@ def test_the_client_library_changes_a_tenant(broker):
         ({"initial_admin_principals": ["group:"]}, "A member is written"),
     ],
 )
-def test_bad_input_makes_no_tenant(broker, body, reason):
+def test_invalid_tenant_create_request_creates_no_tenant(broker, body, reason):
     api = api_of(broker)
     before = api.get(path("tenants"))
     failure = refused(api.post, path("tenants"), {"name": "bad"} | body)
@@ -88,7 +88,7 @@ def test_bad_input_makes_no_tenant(broker, body, reason):
     assert api.get(path("tenants")) == before
 
 
-def test_an_invitation_makes_an_administrator_once(broker):
+def test_tenant_invitation_creates_an_administrator_only_once(broker):
     token = typed(broker, "tenant create invited --invite")["invitation"]
     make_tenant(broker, "other")
     operator, route = web_of(broker), "/v1/tenants/invited/initialize"
@@ -132,7 +132,7 @@ def test_a_tenant_manages_its_namespaces_but_not_its_own_quotas(broker):
         assert own.rivven(*line.split()).returncode == Exit.DENIED, line
 
 
-def test_kafka_clients_hear_which_quota_refuses(broker):
+def test_kafka_error_message_names_the_tenant_quota_that_was_exceeded(broker):
     small = make_tenant(
         broker, "small", {"prod": {"partitions": 2, "rules": 1}}, quotas={"topics": 2, "users": 2}
     )
@@ -165,7 +165,7 @@ def test_a_suspended_tenant_keeps_its_data(broker):
         assert client.values("orders") == [b"kept"]
 
 
-def test_the_recovery_of_an_administrator_is_in_the_tenants_trail(broker):
+def test_recovery_of_a_tenant_administrator_is_recorded_in_the_tenants_audit_trail(broker):
     lost = make_tenant(broker, "lost", quotas={"users": 1})
     lost.api().patch(path("users", "alice"), {"enabled": False})
     old, lost.password = lost.account(), typed(broker, "tenant recover-admin lost --admin alice")["password"]
@@ -177,7 +177,7 @@ def test_the_recovery_of_an_administrator_is_in_the_tenants_trail(broker):
     assert api_of(broker, Account("second@lost", made["password"])).get(path("users", "alice"))["enabled"]
 
 
-def test_the_first_tenant_names_who_is_affected_and_waits_for_odd_ids(tmp_path):
+def test_creating_the_first_tenant_reports_affected_users_and_is_blocked_by_clashing_ids(tmp_path):
     with ShippedBroker(tmp_path).unharmed() as broker, admin_of(broker) as operator:
         operator.grant("consumer", "user:reader", "user:chief")
         operator.grant("admin", "user:chief")
@@ -194,7 +194,7 @@ def test_the_first_tenant_names_who_is_affected_and_waits_for_odd_ids(tmp_path):
         assert [each["name"] for each in operator.namespaces()] == ["acme/default", "zeta/default"]
 
 
-def test_issuers_and_their_administrators_come_with_the_tenant(broker, tmp_path):
+def test_tenant_is_created_together_with_its_issuers_and_their_administrators(broker, tmp_path):
     issuer = {"issuer": "https://login.invalid", "audiences": ["rivven"], "groups_claim": "groups"}
     file = tmp_path / "issuers.json"
     file.write_text(json.dumps([issuer, issuer | {"issuer": "https://other.invalid"}]))

@@ -50,7 +50,9 @@ def used(tenant):
     ("quota", "rate", "values"),
     [("producer_byte_rate", 10_000, [bytes(50_000)]), ("producer_record_rate", 100, [b"x"] * 500)],
 )
-def test_a_rate_throttles_producers_and_no_neighbour(broker, quota, rate, values, repeated):
+def test_tenant_produce_rate_throttles_its_producers_and_no_other_tenant(
+    broker, quota, rate, values, repeated
+):
     name = f"{quota}-{repeated}".replace("_", "-").lower()
     tenant = make_tenant(broker, name, {"prod": {quota: rate}, "test": {}})
     for namespace, throttled in ("prod", True), ("test", False):
@@ -62,7 +64,7 @@ def test_a_rate_throttles_producers_and_no_neighbour(broker, quota, rate, values
     assert broker.metric(f'rivven_requests_throttled_total{{quota="namespace_{quota}"}}')
 
 
-def test_no_rate_is_so_small_that_it_stops_the_measuring_of_all(broker):
+def test_tiny_tenant_rate_quota_does_not_break_usage_measuring_for_all_tenants(broker):
     tenant = make_tenant(broker, "tiny")
     route = path("tenants", "tiny", "namespaces", "prod")
     with pytest.raises(ClientFailed, match="request_percentage"):
@@ -73,7 +75,7 @@ def test_no_rate_is_so_small_that_it_stops_the_measuring_of_all(broker):
     until(lambda: used(tenant)["storage"])
 
 
-def test_a_tenants_rates_hold_for_fetches_mutations_and_request_time(broker):
+def test_tenant_rate_quotas_limit_fetches_mutations_and_request_time(broker):
     tenant = make_tenant(
         broker, "rates", quotas={"consumer_byte_rate": 10_000, "controller_mutation_rate": 2}
     )
@@ -115,7 +117,7 @@ def test_client_quotas_hold_in_their_own_namespace_only(broker, entity):
         assert throttle_of(prod, "limited", batch(bytes(50_000))) > 3000
 
 
-def test_fetches_cannot_outrun_a_rate_on_many_connections(broker):
+def test_fetches_on_many_connections_cannot_exceed_a_tenants_fetch_rate(broker):
     tenant = make_tenant(broker, "outrun", quotas={"consumer_byte_rate": 100})
     with Client(tenant.connection()) as client:
         client.produced(client.create_topic("orders"), bytes(50_000))
@@ -125,7 +127,7 @@ def test_fetches_cannot_outrun_a_rate_on_many_connections(broker):
         assert not answer.responses[0].partitions[0].records and answer.throttle_time_ms == 10_000
 
 
-def test_share_fetches_cannot_outrun_a_rate_either(broker):
+def test_share_fetches_cannot_exceed_a_tenants_fetch_rate(broker):
     tenant = make_tenant(broker, "queued", quotas={"consumer_byte_rate": 100})
     with Client(tenant.connection()) as client, Client(tenant.connection()) as other:
         client.produced(client.create_topic("jobs"), bytes(50_000))
@@ -137,7 +139,7 @@ def test_share_fetches_cannot_outrun_a_rate_either(broker):
 
 
 @pytest.mark.parametrize("protocol", ["sasl_ssl", "sasl_plaintext"])
-def test_requests_that_take_turns_all_arrive_in_order_though_their_sender_has_gone(broker, protocol):
+def test_queued_tenant_requests_are_handled_in_order_after_their_sender_disconnects(broker, protocol):
     tenant, values = make_tenant(broker, protocol.replace("_", "-")), [b"%d" % n for n in range(1500)]
     with Client(tenant.connection(protocol=protocol)) as client:
         client.create_topic("orders", flush_messages="10000")
@@ -147,7 +149,7 @@ def test_requests_that_take_turns_all_arrive_in_order_though_their_sender_has_go
         until(lambda: client.values("orders") == values)
 
 
-def test_a_tenant_that_keeps_the_loop_busy_is_throttled_without_any_quota(broker):
+def test_tenant_that_keeps_the_event_loop_busy_is_throttled_without_any_quota(broker):
     loud, quiet = make_tenant(broker, "loud"), make_tenant(broker, "quiet")
     flood = benches.harness.wire.produce_request("orders", 1, b"x", acks=0) * 1000
     with Client(loud.connection(protocol="sasl_plaintext")) as sender, Client(quiet.connection()) as client:
@@ -172,7 +174,7 @@ def test_a_tenant_that_keeps_the_loop_busy_is_throttled_without_any_quota(broker
             thread.join()
 
 
-def test_the_audit_topic_lies_outside_the_storage_and_an_end_is_billed(broker):
+def test_audit_topic_is_exempt_from_storage_quota_and_deletion_reports_final_usage(broker):
     tenant = make_tenant(broker, "ending", quotas={"storage": 1000})
     with Client(tenant.connection("default")) as client:
         until(lambda: sum(map(len, client.values("__rivven_audit"))) > 1000)
@@ -186,7 +188,7 @@ def test_the_audit_topic_lies_outside_the_storage_and_an_end_is_billed(broker):
     until(lambda: used(tenant)["storage"] == len(records))
 
 
-def test_a_namespace_limits_the_logins_of_an_address(broker):
+def test_namespace_limits_the_login_rate_of_a_client_address(broker):
     tenant = make_tenant(broker, "arrivals")
     assert tenant.rivven("quota", "set", "--ip", "127.0.0.1", "connection_creation_rate=0").returncode == 0
     with pytest.raises(Refused, match="connection_creation_rate"):
@@ -194,7 +196,7 @@ def test_a_namespace_limits_the_logins_of_an_address(broker):
     Client(tenant.connection("default")).close()
 
 
-def test_full_storage_refuses_producers_and_nothing_else(broker):
+def test_full_tenant_storage_quota_refuses_only_producers(broker):
     tenant = make_tenant(broker, "full", quotas={"storage": "100KB"})
     producer = Producer(tenant.connection().librdkafka() | {"transactional.id": "t"})
     with Client(tenant.connection()) as client:
@@ -217,7 +219,7 @@ def test_full_storage_refuses_producers_and_nothing_else(broker):
         until(lambda: client.produce("orders", batch(b"x")).error_code == 0)
 
 
-def test_a_login_beyond_the_connections_is_told_the_quota_and_gets_in_later(broker):
+def test_login_over_the_connection_quota_gets_a_quota_error_and_succeeds_later(broker):
     tenant, errors = make_tenant(broker, "few", quotas={"connections": 2}), []
     with Client(tenant.connection()), Client(tenant.connection("default")):
         producer = Producer(tenant.connection().librdkafka() | {"error_cb": errors.append})
@@ -283,7 +285,7 @@ def test_usage_shows_a_tenant_its_own_figures_and_nobody_elses(broker):
             other.api(None).get_bytes(path("tenants", "shown", route))
 
 
-def test_in_the_root_only_who_may_alter_the_cluster_sees_tenants_in_the_metrics(broker):
+def test_tenant_metrics_are_visible_only_to_root_users_with_alter_on_the_cluster(broker):
     tenant = make_tenant(broker, "secret")
     with Client(tenant.connection()) as client, Client(broker.connection()) as root:
         client.produced(client.create_topic("orders"), b"x")
@@ -296,7 +298,7 @@ def test_in_the_root_only_who_may_alter_the_cluster_sees_tenants_in_the_metrics(
         api_of(broker, reader).get(path("tenants", "secret", "usage"))
 
 
-def test_a_stop_writes_signed_usage_and_a_start_finds_the_storage_full(broker):
+def test_stop_writes_signed_tenant_usage_and_restart_still_enforces_full_storage(broker):
     tenant = make_tenant(broker, "billed", quotas={"storage": 1000})
     with Client(tenant.connection()) as client:
         client.produced(client.create_topic("orders"), bytes(2000), b"")

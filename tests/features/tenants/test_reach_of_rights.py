@@ -37,7 +37,7 @@ def policy(role, action, topic):
     return {"subject": f"role:{role}", "action": action, "object": f"stream:acme/prod/{topic}"}
 
 
-def test_a_token_to_manage_one_namespace_does_not_read_the_trail_of_the_tenant(w):
+def test_token_to_manage_one_namespace_cannot_read_the_tenants_audit_trail(w):
     def reading(token):
         with login(w.broker, token, "acme/default") as client:
             return client.fetch(TRAIL, 0).error_code
@@ -50,7 +50,7 @@ def test_a_token_to_manage_one_namespace_does_not_read_the_trail_of_the_tenant(w
         assert reading(narrow) == E.TOPIC_AUTHORIZATION_FAILED
 
 
-def test_a_role_from_an_identity_provider_counts_for_a_delegate_with_its_denials(w):
+def test_delegate_gets_the_grants_and_denials_of_its_identity_provider_role(w):
     def gives(user, groups, topic):
         token, body = w.issuer.token(user, groups=groups), policy(f"for-{user}", "stream.subscribe", topic)
         return http(w.broker, "POST", f"{ACME}/rbac/policies", token, json=body).status_code
@@ -66,7 +66,7 @@ def test_a_role_from_an_identity_provider_counts_for_a_delegate_with_its_denials
     assert (gives("lea", ["leads"], "ship-eu"), gives("lea", ["leads"], "other")) == (204, 403)
 
 
-def test_a_request_whose_body_comes_after_the_suspension_changes_nothing(w):
+def test_request_whose_body_arrives_after_tenant_suspension_changes_nothing(w):
     zeta = make_tenant(w.broker, "zeta")
     web, body = web_of(w.broker).as_user(zeta.account()), json.dumps({"name": "late"}).encode()
     place = urlsplit(web.url)
@@ -86,7 +86,7 @@ def test_a_request_whose_body_comes_after_the_suspension_changes_nothing(w):
     assert web.get("/v1/users/late").status == 404
 
 
-def test_a_request_without_a_body_needs_a_type_only_if_a_form_could_send_it(w):
+def test_bodyless_request_needs_a_content_type_only_if_an_html_form_could_send_it(w):
     olga, account = w.issuer.token("olga", groups=["ops"]), w.acme.account()
     basic = account.user, account.password
     assert http(w.broker, "POST", f"{ACME}/token/exchange", olga).status_code == 200
@@ -98,7 +98,7 @@ def test_a_request_without_a_body_needs_a_type_only_if_a_form_could_send_it(w):
     assert http(w.broker, "DELETE", "/v1/users/nobody", auth=basic).status_code == 415
 
 
-def test_the_operator_is_told_that_no_rule_would_let_it_into_a_tenant(w):
+def test_operator_denied_in_a_tenant_is_told_that_no_acl_could_grant_access(w):
     for tenant in "acme", "unknown":
         answer = web_of(w.broker).get(f"/v1/tenants/{tenant}/rbac/policies")
         assert answer.status == 403 and b"log in as USER@TENANT/NAMESPACE" in answer.text

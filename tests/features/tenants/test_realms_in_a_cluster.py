@@ -26,7 +26,7 @@ from tests.shipped.tenants import api_of, make_tenant, rivven_as
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(240)]
 
 
-def test_tenants_wait_for_the_last_older_node(tmp_path):
+def test_creating_tenants_is_refused_until_all_nodes_are_upgraded(tmp_path):
     cluster, released = ShippedCluster(tmp_path, 2), program_of(SECOND_RELEASE, tmp_path)
     older, newer = cluster[1], cluster[2]
     execute(["rm", "-r", *older.directory.glob("broker-data*")], check=True)
@@ -52,7 +52,7 @@ def test_tenants_wait_for_the_last_older_node(tmp_path):
         assert f"the cluster is at level {LEVELS[1]}" in refusal(late)
 
 
-def test_every_node_changes_tenants_and_counts_stay_exact(tmp_path):
+def test_tenant_changes_through_any_node_keep_quota_counts_exact(tmp_path):
     with ShippedCluster(tmp_path) as cluster:
         odd, topic = "@acme/default.2/billing", cluster.create_topic()
 
@@ -83,7 +83,7 @@ def test_every_node_changes_tenants_and_counts_stay_exact(tmp_path):
 
 
 @pytest.mark.nightly
-def test_a_snapshot_brings_tenants_and_ends_only_the_sessions_of_deleted_users(tmp_path):
+def test_metadata_snapshot_installs_tenants_and_ends_only_sessions_of_deleted_users(tmp_path):
     with ShippedCluster(tmp_path, 2) as cluster:
         acme = make_tenant(cluster[2], "acme")
         with cluster.client(2, acme.account()) as alice:

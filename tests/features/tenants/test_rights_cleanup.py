@@ -70,7 +70,7 @@ def test_a_deleted_user_loses_its_roles_in_the_tenant_and_in_every_namespace(bro
     assert first_value(broker, Account(f"{name}@acme/prod", made["password"])) == masked_order(1)
 
 
-def test_creating_a_user_names_what_already_applies(broker, tmp_path):
+def test_creating_a_user_reports_existing_rights_that_already_apply_to_the_name(broker, tmp_path):
     name, api = fresh("sam"), api_of(broker)
     new_user(api, name)
     give(api, name, f"user:{name}", UNMASK)
@@ -90,7 +90,7 @@ def test_creating_a_user_names_what_already_applies(broker, tmp_path):
     assert rivven_as(broker, None, "user", "create", fresh(), "--generate", check=True).stderr == ""
 
 
-def test_a_set_prunes_a_user_together_with_its_role_membership(broker, tmp_path):
+def test_apply_prunes_a_user_together_with_its_role_membership(broker, tmp_path):
     name, file = fresh("sam"), tmp_path / "set.yaml"
     apply = "apply", "-f", file, "--name", name, "--prune"
     role = {"name": "consumer", "members": [f"user:{name}"]}
@@ -124,7 +124,7 @@ def test_an_exchanged_token_unmasks_only_if_it_asks_and_its_subject_may(broker, 
     assert answer.status_code == (200 if holds else 403)
 
 
-def test_a_delegate_gives_unmask_only_if_it_holds_it(broker, acme):
+def test_delegated_admin_grants_unmask_only_if_it_holds_unmask(broker, acme):
     name, api = fresh("lead"), acme.api()
     lead = api_of(broker, Account(f"{name}@acme/prod", new_user(api, name)["password"]))
     give(api, name, f"user:{name}", ("*", "rbac.policy.manage"), UNMASK)

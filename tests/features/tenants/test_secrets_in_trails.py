@@ -155,7 +155,7 @@ def name_things(party, secret):
         party.visit(key, aim)
 
 
-def test_no_canary_is_kept(broker, acme, issuer_url):
+def test_secrets_typed_in_the_wrong_field_reach_no_audit_trail_log_or_bundle(broker, acme, issuer_url):
     made, web = new_token(broker), web_of(broker)
     cookie = Visitor(web).cookie["Cookie"].partition("=")[2]
     # These have no prefix, so a cut, a split or a change of case makes them unrecognisable. The first has
@@ -199,7 +199,7 @@ def test_no_canary_is_kept(broker, acme, issuer_url):
         assert f"rvn_{made['info']['id']}[hidden]" in kept[name], name
 
 
-def test_only_an_administrator_searches_by_the_typed_name(broker, acme):
+def test_only_an_administrator_searches_the_audit_trail_by_a_typed_login_name(broker, acme):
     def found(account, *words):
         return rivven_as(broker, account, "audit", "search", *words).stdout.count("unknown user #")
 
@@ -219,7 +219,7 @@ def test_only_an_administrator_searches_by_the_typed_name(broker, acme):
     assert web.as_user(acme.account()).get(question).json["name_digest"] != digest
 
 
-def test_a_token_is_revoked_by_its_text(broker):
+def test_api_token_can_be_revoked_by_giving_the_token_itself(broker):
     first, second, third = (new_token(broker)["token"] for _ in range(3))
     for code in (0, 13):
         done = rivven_as(broker, broker.admin, "auth", "token", "revoke", first, "--yes")
@@ -233,7 +233,7 @@ def test_a_token_is_revoked_by_its_text(broker):
         assert web_of(broker).with_token(token).get("/v1/whoami").status == 401
 
 
-def test_doctor_names_the_live_tokens_of_old_lines(broker, acme):
+def test_doctor_reports_valid_tokens_found_in_old_audit_lines(broker, acme):
     def doctor(account):
         found = json.loads(rivven_as(broker, account, "doctor", "-o", "json").stdout)
         return [(each["result"], each["found"]) for each in found if each["check"] == "audit"]

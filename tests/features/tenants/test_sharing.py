@@ -66,7 +66,7 @@ def listed(client):
     return [each.name for each in ask(client, m.MetadataRequest(topics=None)).topics]
 
 
-def test_the_commands_of_the_manual_and_their_audit(w, topic):
+def test_documented_topic_sharing_commands_work_and_are_audited(w, topic):
     def typed(tenant, *words):
         return json.loads(tenant.rivven("topic", *words, "--output", "json", check=True).stdout)
 
@@ -84,7 +84,7 @@ def test_the_commands_of_the_manual_and_their_audit(w, topic):
         assert {event["tenant"] for event in events} == {tenant}
 
 
-def test_both_must_consent_and_neither_learns_what_the_other_has(w, topic):
+def test_topic_sharing_needs_consent_of_both_tenants_and_leaks_no_names_to_either(w, topic):
     sources = f"acme/prod/{topic}", "acme/prod/absent", f"nobody/prod/{topic}"
     w.exporter.export_topic(topic, to="zeta/dev")
     assert len({refusal(w.importer.import_topic, source) for source in sources}) == 1
@@ -97,7 +97,7 @@ def test_both_must_consent_and_neither_learns_what_the_other_has(w, topic):
     assert w.reader.values(topic) == [b"one"]
 
 
-def test_what_cannot_be_shared_is_refused(w, topic, alias):
+def test_invalid_topic_export_or_import_is_refused(w, topic, alias):
     assert "no such topic" in refusal(w.exporter.export_topic, "absent", to="zeta/prod")
     assert "itself" in refusal(w.exporter.export_topic, topic, to="acme/prod")
     assert "no such topic" in refusal(w.importer.export_topic, alias, to="zeta/dev")
@@ -112,7 +112,7 @@ def test_what_cannot_be_shared_is_refused(w, topic, alias):
         assert "only namespaces" in refusal(operator.export_topic, topic, to="zeta/prod")
 
 
-def test_only_read_and_describe_pass_even_for_an_administrator(w, topic, alias):
+def test_imported_topic_allows_only_read_and_describe_even_for_an_administrator(w, topic, alias):
     assert (alias in listed(w.reader), topic in listed(w.reader)) == (True, False)
     assert (alias in listed(w.owner), topic in listed(w.owner)) == (False, True)
     assert w.reader.list_offset(alias, -1).offset == 1
@@ -127,7 +127,7 @@ def test_only_read_and_describe_pass_even_for_an_administrator(w, topic, alias):
     assert topic not in listed(w.owner)
 
 
-def test_the_importers_rules_name_the_alias(w, topic, alias):
+def test_importers_acls_apply_to_the_alias_of_a_shared_topic(w, topic, alias):
     bob = w.reader.create_user()
     with Client(w.zeta.connection().as_user(Account(f"{bob.user}@zeta/prod", bob.password))) as client:
         w.reader.allow(bob.user, Operation.READ, ResourceType.TOPIC, topic)
@@ -138,7 +138,7 @@ def test_the_importers_rules_name_the_alias(w, topic, alias):
     assert {event["tenant"] for event in decisions} == {"zeta"}
 
 
-def test_every_kind_of_group_reads_the_alias(w, topic, alias):
+def test_every_group_type_reads_an_imported_topic_by_its_alias(w, topic, alias):
     login = w.zeta.connection()
     with subscribed(login, topic, alias) as classic:
         assert first(classic) == (alias, b"one")
@@ -158,7 +158,7 @@ def test_every_kind_of_group_reads_the_alias(w, topic, alias):
     assert thread.described().topology.subtopologies[0].source_topics == [alias]
 
 
-def test_a_member_that_waits_for_the_alias_gets_it(w, topic):
+def test_subscribed_group_member_gets_an_imported_topic_once_its_alias_appears(w, topic):
     member = Member(w.reader, fresh(), topic)
     assert member.join() == 0
     w.exporter.export_topic(topic, to="zeta/prod")
@@ -167,7 +167,7 @@ def test_a_member_that_waits_for_the_alias_gets_it(w, topic):
     assert list(member.assigned) == [w.owner.topic_id(topic)]
 
 
-def test_a_withdrawal_denies_a_parked_fetch_and_a_new_export_mends_it(w, topic, alias):
+def test_withdrawn_export_denies_a_waiting_fetch_and_a_new_export_restores_access(w, topic, alias):
     member = Member(w.reader, fresh(), alias)
     assert member.join() == 0
     member.wait_for(1)
@@ -190,7 +190,7 @@ def test_a_withdrawal_denies_a_parked_fetch_and_a_new_export_mends_it(w, topic, 
     assert described(w.reader, member.group).members[0].subscribed_topic_names == []
 
 
-def test_an_export_is_for_that_topic_and_that_namespace(w, topic, alias):
+def test_topic_export_is_bound_to_one_topic_and_one_importing_namespace(w, topic, alias):
     w.exporter.export_topic(topic, to="zeta/later")
     w.zeta.api(None).post("/v1/tenants/zeta/namespaces", {"name": "later"})
     assert "no such topic" in refusal(
@@ -203,7 +203,7 @@ def test_an_export_is_for_that_topic_and_that_namespace(w, topic, alias):
 
 
 @pytest.mark.parametrize("kind", ["consumer", "share"])
-def test_a_group_that_reads_an_import_protects_the_topic(w, topic, alias, kind):
+def test_group_reading_an_imported_topic_protects_it_from_deletion(w, topic, alias, kind):
     assert protect(w.owner, topic, "while_read") == 0
     member = sharing.Sharer(w.reader, alias) if kind == "share" else Member(w.reader, fresh(), alias)
     assert kind == "share" or member.join() == 0
@@ -212,7 +212,7 @@ def test_a_group_that_reads_an_import_protects_the_topic(w, topic, alias, kind):
     assert w.owner.delete_topic(topic) == 0
 
 
-def test_it_lasts_through_a_restart(w, alias):
+def test_imported_topic_is_still_readable_after_a_broker_restart(w, alias):
     """This comes last, because it ends the connections of the fixture."""
     w.broker.restart()
     with Client(w.zeta.connection()) as reader:

@@ -47,7 +47,7 @@ def login(acme, **more):
     return {**place, "tls": TLS(ca=broker.pki.ca), "timeout_s": 60, **more}
 
 
-def test_policies_and_groupings_on_the_command_line(acme):
+def test_tenant_manages_rbac_policies_and_groupings_on_the_command_line(acme):
     bob = Account("bob@acme/prod", typed(acme, "user create bob --generate --group staff")["password"])
     typed(acme, "topic create orders")
     typed(acme, "rbac add role:shipping stream.subscribe stream:acme/prod/orders")
@@ -76,7 +76,7 @@ def test_policies_and_groupings_on_the_command_line(acme):
         ("--action create --resource user:User:alice", "--tenant acme"),
     ],
 )
-def test_the_advice_allows_what_was_denied_and_only_there(acme, question, place):
+def test_command_suggested_after_a_denial_grants_that_right_only_in_its_namespace(acme, question, place):
     explain = f"authz explain --principal user:carol {question}"
     [remedy] = typed(acme, explain)["operations"][0]["remedies"]
     assert remedy["command"].startswith(f"rivven {place} ")
@@ -87,7 +87,7 @@ def test_the_advice_allows_what_was_denied_and_only_there(acme, question, place)
     ]
 
 
-def test_a_profile_logs_in_and_names_another_namespace(acme, tmp_path):
+def test_cli_profile_logs_in_to_a_tenant_and_can_select_another_namespace(acme, tmp_path):
     broker, env = acme.broker, {**os.environ, "XDG_CONFIG_HOME": str(tmp_path), "SECRET": acme.password}
 
     def run(line, code=0):
@@ -116,7 +116,7 @@ def test_a_profile_logs_in_and_names_another_namespace(acme, tmp_path):
     run("--namespace zeta/dev topic list", Exit.USAGE)
 
 
-def test_the_client_library_in_another_namespace(acme):
+def test_client_library_can_act_in_another_namespace_of_its_tenant(acme):
     async def use():
         async with Admin(**login(acme, auth=("alice@acme/prod", acme.password), namespace="dev")) as admin:
             await admin.create_topic("sketches")
@@ -137,7 +137,7 @@ def test_the_client_library_in_another_namespace(acme):
         admin.delete_topic("sketches")
 
 
-def test_a_jwt_names_its_namespace_in_the_extension(acme):
+def test_jwt_login_selects_its_namespace_by_a_sasl_extension(acme):
     wanted = {"resources": ["namespace:acme/dev"]}
     jwt = acme.api("dev").post("/v1/tenants/acme/token/exchange", wanted)["felix_token"]
     by_jwt = login(acme, oidc=lambda: (jwt, time.time() + 600))
@@ -149,7 +149,7 @@ def test_a_jwt_names_its_namespace_in_the_extension(acme):
     assert refusal.value.kind is FailureKind.AUTHENTICATION
 
 
-def test_no_acl_names_a_right_over_rules(acme):
+def test_tenant_acl_cannot_grant_a_right_on_data_rules(acme):
     creations = [
         m.CreateAclsRequest.AclCreation(
             resource_type=2,

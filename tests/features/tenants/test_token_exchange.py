@@ -75,7 +75,7 @@ def new_user(w):
 # -- identity providers --------------------------------------------------------------------------------------
 
 
-def test_the_login_selects_the_tenant_and_never_the_issuer(w):
+def test_jwt_login_selects_the_tenant_by_login_data_and_never_by_the_issuer(w):
     token = w.issuer.token("bob")
     with login(w.broker, token, "acme/prod") as there, login(w.broker, token, "zeta/prod") as elsewhere:
         assert (written(there), written(elsewhere)) == (0, DENIED)
@@ -83,14 +83,14 @@ def test_the_login_selects_the_tenant_and_never_the_issuer(w):
     assert not accepted(w.broker, w.issuer.token("alice"), "acme/prod"), "alice is a local user"
 
 
-def test_a_namespaces_listener_selects(w):
+def test_jwt_login_on_a_namespace_listener_reaches_only_that_namespace(w):
     own = Connection(w.broker.ready["listeners"]["own"], w.broker.pki.ca, None)
     with login(w.broker, w.issuer.token("bob"), connection=own) as client:
         assert written(client) == 0
     assert login(w.broker, w.issuer.token("bob"), "zeta/prod", own) is None
 
 
-def test_a_group_has_its_role_on_the_routes_and_in_every_namespace(w):
+def test_identity_provider_group_has_its_role_on_the_api_and_in_every_namespace(w):
     token = w.issuer.token("carol", groups=["ops"])
     listed = http(w.broker, "GET", "/v1/tenants/acme/idp-issuers", token)
     assert [each["claim_mappings"]["groups_claim"] for each in listed.json()["items"]] == ["groups"]
@@ -113,7 +113,7 @@ def test_a_group_has_its_role_on_the_routes_and_in_every_namespace(w):
         ({"issuer": "https://localhost/second"}, "needs a prefix"),
     ],
 )
-def test_settings_that_are_refused(w, keys, text):
+def test_invalid_tenant_issuer_settings_are_refused_with_422(w, keys, text):
     account = w.zeta.account(None)
     route, body = "/v1/tenants/zeta/idp-issuers", issuer_body(w.issuer, **keys)
     answer = http(w.broker, "POST", route, json=body, auth=(account.user, account.password))
@@ -152,7 +152,7 @@ def test_removing_an_issuer_ends_its_sessions_and_tokens_for_good(w):
     assert accepted(w.broker, provided, "short/prod") and not accepted(w.broker, token)
 
 
-def test_without_the_network_the_broker_fetches_nothing(tmp_path):
+def test_broker_fetches_no_issuer_keys_from_a_private_address_by_default(tmp_path):
     broker = ShippedBroker(tmp_path, settings=SETTINGS, extra=EXTRA | {"tenants": {}})
     with broker.unharmed(), ScriptedIssuer(broker.pki) as issuer:
         assert http(broker, "GET", "/v1/tenants/acme/.well-known/jwks.json").status_code == 404
@@ -170,7 +170,7 @@ def test_without_the_network_the_broker_fetches_nothing(tmp_path):
 # -- the exchange --------------------------------------------------------------------------------------------
 
 
-def test_the_token_verifies_with_the_key_set_and_has_the_common_rights(w):
+def test_exchanged_token_verifies_with_the_jwks_and_has_only_the_intersected_rights(w):
     provided = w.issuer.token("bob", exp=int(time.time()) + 3600, groups=["staff"], jti="one")
     wanted = {"requested": ["stream.publish", "cache.read"], "resources": [PROD, "stream:acme/prod/orders/*"]}
     answer = exchange(w.broker, provided, **wanted).json()
@@ -207,20 +207,20 @@ PUBLISHING, READING = "stream.publish:stream:acme/prod/orders*", "stream.subscri
         (["ops"], "stream.publish tenant.manage", None),
     ],
 )
-def test_the_answer_says_what_remains_of_the_scope(w, groups, asked, told):
+def test_token_exchange_response_reports_the_granted_part_of_the_scope(w, groups, asked, told):
     assertion = w.issuer.token("bob", groups=groups)
     answer = form(w.broker, grant_type=GRANT + "jwt-bearer", assertion=assertion, scope=asked).json()
     assert answer["scope"] == (told or asked)
 
 
-def test_an_answer_to_no_scope_lists_the_rights(w):
+def test_token_exchange_without_a_scope_lists_the_granted_rights(w):
     assert (
         "tenant.manage:tenant:acme"
         in exchange(w.broker, w.issuer.token("bob", groups=["ops"])).json()["scope"]
     )
 
 
-def test_it_ends_with_its_origin(w):
+def test_exchanged_token_expires_with_its_subject_token(w):
     ends = int(time.time()) + 200
     assert part(exchanged(w.broker, w.issuer.token("bob", exp=ends)))["exp"] == ends
 
@@ -239,11 +239,11 @@ def test_it_ends_with_its_origin(w):
         ({"requested": ["stream.fly"]}, 422),
     ],
 )
-def test_when_nothing_remains_or_the_words_are_wrong(w, body, status):
+def test_token_exchange_refuses_an_invalid_or_entirely_denied_scope(w, body, status):
     assert exchange(w.broker, w.issuer.token("bob"), **body).status_code == status
 
 
-def test_a_token_without_hints_is_for_the_tenant_and_the_login_selects(w):
+def test_token_exchanged_without_hints_covers_the_tenant_and_login_selects_the_namespace(w):
     headers = {"Content-Type": "application/json"}
     answer = http(w.broker, "POST", "/v1/tenants/acme/token/exchange", w.issuer.token("bob"), headers=headers)
     token = answer.json()["access_token"]
@@ -254,7 +254,7 @@ def test_a_token_without_hints_is_for_the_tenant_and_the_login_selects(w):
     assert exchange(w.broker, w.issuer.token("nobody")).status_code == 403
 
 
-def test_perms_are_a_ceiling_and_never_a_grant(w):
+def test_perms_claim_of_a_token_limits_rights_and_never_grants_them(w):
     name, api = fresh("dave"), w.acme.api()
     give(api, name, f"user:{name}", ("topic:orders", "produce"))
     with login(w.broker, exchanged(w.broker, w.issuer.token(name))) as client:
@@ -265,7 +265,7 @@ def test_perms_are_a_ceiling_and_never_a_grant(w):
         assert written(client) == DENIED
 
 
-def test_an_administrators_narrow_token_manages_nothing_and_is_not_exchanged_again(w):
+def test_narrowly_scoped_admin_token_manages_nothing_and_cannot_be_exchanged_again(w):
     provided, users = w.issuer.token("carol", groups=["ops"]), "/v1/tenants/acme/users"
     whole = exchanged(w.broker, provided, resources=[], requested=["tenant.manage"])
     assert http(w.broker, "GET", users, whole).status_code == 200
@@ -277,7 +277,7 @@ def test_an_administrators_narrow_token_manages_nothing_and_is_not_exchanged_aga
     assert http(w.broker, "POST", "/v1/tenants/acme/tokens", whole, json={"name": "x"}).status_code == 403
 
 
-def test_an_api_token_passes_on_its_scope_and_its_namespace(w):
+def test_exchanged_api_token_keeps_its_scope_and_its_namespace(w):
     made = w.acme.api().post(path("tokens"), {"name": "narrow", "scope": ["topic:orders-*:produce"]})
     token = exchanged(w.broker, made["token"])
     assert part(token)["perms"] == ["topic:orders-*:produce"]
@@ -289,7 +289,7 @@ def test_an_api_token_passes_on_its_scope_and_its_namespace(w):
 
 
 @pytest.mark.parametrize("what", ["origin", "itself", "password", "disabled"])
-def test_a_revocation_ends_the_token_and_its_connections(w, what):
+def test_revoking_an_exchanged_token_ends_it_and_its_connections(w, what):
     api, origin = w.acme.api(), fresh("jti")
     if what in ("origin", "itself"):
         token = exchanged(w.broker, w.issuer.token("bob", jti=origin))
@@ -311,14 +311,14 @@ def test_a_revocation_ends_the_token_and_its_connections(w, what):
 
 
 @pytest.mark.nightly
-def test_an_expired_token_is_refused_in_its_tenants_trail(w):
+def test_expired_token_is_refused_and_audited_in_its_tenants_trail(w):
     token = exchanged(w.broker, w.issuer.token("bob", exp=int(time.time()) + 6))
     until(lambda: not accepted(w.broker, token))
     events = trail.wait_for(w.broker, lambda event: "exp: expired" in (event.get("reason") or ""))
     assert {event["tenant"] for event in events} == {"acme"}
 
 
-def test_a_namespace_that_is_made_again_inherits_no_token(w):
+def test_recreated_namespace_accepts_no_exchanged_token_of_the_old_one(w):
     provided = w.issuer.token("carol", groups=["ops"])
     with w.acme.admin() as admin:
         admin.create_namespace("acme/brief")
@@ -329,7 +329,7 @@ def test_a_namespace_that_is_made_again_inherits_no_token(w):
     assert accepted(w.broker, provided, "acme/brief") and not accepted(w.broker, token)
 
 
-def test_the_cookie_of_the_console_is_no_credential(w):
+def test_token_exchange_does_not_accept_the_console_cookie(w):
     account = w.acme.account()
     session = http(w.broker, "POST", "/console/session", json={}, auth=(account.user, account.password))
     headers = {"Cookie": session.headers["set-cookie"].partition(";")[0]}
@@ -338,13 +338,13 @@ def test_the_cookie_of_the_console_is_no_credential(w):
     assert answer.status_code == 401
 
 
-def test_a_changed_token_is_refused(w):
+def test_tampered_exchanged_token_is_refused(w):
     mine, other = (exchanged(w.broker, w.issuer.token(*who)).split(".") for who in (["bob"], ["bob"]))
     assert not accepted(w.broker, ".".join([mine[0], other[1], mine[2]]))
     assert not accepted(w.broker, w.issuer.key.token(part(".".join(mine)), kid=part(mine[0], 0)["kid"]))
 
 
-def test_the_three_grants(w):
+def test_oauth_token_endpoint_issues_tokens_for_all_three_grant_types(w):
     name, password = new_user(w)
     scope, provided = "stream.publish:stream:acme/prod/orders", w.issuer.token("bob")
     for fields in (
@@ -360,7 +360,7 @@ def test_the_three_grants(w):
     assert (nothing.status_code, nothing.json()["error"]) == (403, "invalid_scope")
 
 
-def test_errors_have_the_shape_of_oauth_and_an_unknown_tenant_is_a_wrong_credential(w):
+def test_token_errors_follow_oauth_and_unknown_tenant_looks_like_a_wrong_credential(w):
     failures = w.broker.metric("rivven_authentication_failures_total", required=False)
     wrong = {
         (401, "invalid_client"): {"grant_type": "client_credentials", "auth": ("alice", "wrong")},
@@ -387,7 +387,7 @@ def test_errors_have_the_shape_of_oauth_and_an_unknown_tenant_is_a_wrong_credent
 # -- keys ----------------------------------------------------------------------------------------------------
 
 
-def test_rotation_keeps_the_previous_key_unless_it_is_now(w):
+def test_signing_key_rotation_keeps_the_previous_key_unless_it_is_immediate(w):
     def kids():
         return [key["kid"] for key in key_set(w.broker)]
 
@@ -408,7 +408,7 @@ def test_rotation_keeps_the_previous_key_unless_it_is_now(w):
         w.zeta.api().post(path("tenants", "acme", "rotate-key"))
 
 
-def test_a_new_secret_ends_the_tokens_of_all_tenants(w):
+def test_new_signing_secret_invalidates_exchanged_tokens_of_all_tenants(w):
     with w.zeta.admin() as admin, login(w.broker, admin.exchange_token("zeta")["access_token"]) as client:
         api_of(w.broker).post(path("keys", "secrets", "token-signing", "rotate"))
         assert client.is_closed()
@@ -427,7 +427,7 @@ def rotate_and_disconnect(w, user):
         api.delete(path("sessions", session["id"]))
 
 
-def test_librdkafka_logs_in_by_configuration_through_a_rotation(w):
+def test_librdkafka_oauth_login_keeps_working_through_a_signing_key_rotation(w):
     name, password = new_user(w)
     settings = {
         "bootstrap.servers": w.broker.connection().bootstrap,
@@ -459,7 +459,7 @@ def test_librdkafka_logs_in_by_configuration_through_a_rotation(w):
 @pytest.mark.parametrize(
     "grant", ["client_credentials", pytest.param("jwt-bearer", marks=pytest.mark.nightly)]
 )
-def test_java_logs_in_by_configuration_through_a_rotation(w, java, tmp_path, grant):
+def test_java_oauth_login_keeps_working_through_a_signing_key_rotation(w, java, tmp_path, grant):
     package, url = (
         "org.apache.kafka.common.security.oauthbearer",
         f"{w.broker.admin_url()}/v1/tenants/acme/token",

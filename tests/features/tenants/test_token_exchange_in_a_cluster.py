@@ -22,7 +22,7 @@ from tests.shipped.tenants import api_of, make_tenant
 pytestmark = [pytest.mark.slow, pytest.mark.cluster, pytest.mark.timeout(300)]
 
 
-def test_an_exchange_on_one_node_counts_on_the_others(tmp_path):
+def test_token_exchanged_on_one_node_is_accepted_by_the_others(tmp_path):
     with (
         ShippedCluster(tmp_path, settings=SETTINGS, extra=EXTRA) as cluster,
         ScriptedIssuer(cluster[1].pki) as issuer,
@@ -48,7 +48,7 @@ def test_an_exchange_on_one_node_counts_on_the_others(tmp_path):
 
 
 @pytest.mark.nightly
-def test_a_single_nodes_tokens_outlast_encryption_and_growing_into_a_cluster(tmp_path):
+def test_exchanged_tokens_survive_enabling_encryption_and_growing_into_a_cluster(tmp_path):
     passphrase = tmp_path / "passphrase"
     passphrase.touch(0o600)
     passphrase.write_text("a long enough passphrase for a test\n")

@@ -74,7 +74,7 @@ def come_back(node, tmp_path):
     node.start()
 
 
-def test_a_stop_uploads_what_the_backup_lacks(seaweed, tmp_path):
+def test_clean_stop_uploads_what_the_backup_lacks(seaweed, tmp_path):
     extra = backed_up(seaweed.settings(backup=True, backup_interval=600))
     with ShippedBroker(tmp_path, settings=FEW_PARTITIONS, extra=extra) as node:
         with admin_of(node) as admin:
@@ -88,7 +88,7 @@ def test_a_stop_uploads_what_the_backup_lacks(seaweed, tmp_path):
 
 
 @pytest.mark.nightly
-def test_an_offset_does_not_outlive_its_topic(seaweed, tmp_path):
+def test_backed_up_group_offset_does_not_outlive_its_topic(seaweed, tmp_path):
     extra = backed_up(seaweed.settings(backup=True, backup_interval=600))
     with ShippedBroker(tmp_path, settings=FEW_PARTITIONS, extra=extra) as node:
         with admin_of(node) as admin:
@@ -118,7 +118,7 @@ def test_an_offset_does_not_outlive_its_topic(seaweed, tmp_path):
 
 
 @pytest.mark.nightly
-def test_tiering_off_keeps_the_former_folder_and_a_stop_says_what_it_left(seaweed, tmp_path):
+def test_disabling_tiering_keeps_the_old_bucket_folder_and_stop_logs_what_was_left(seaweed, tmp_path):
     refusing = threading.Event()
     with throttling_proxy(seaweed, lambda path: refusing.is_set() and f"{folder}." in path) as url:
         remote = seaweed.settings(backup=True, backup_interval=0.5, endpoint_url=url)
@@ -162,7 +162,7 @@ def test_tiering_off_keeps_the_former_folder_and_a_stop_says_what_it_left(seawee
 @pytest.mark.nightly
 @pytest.mark.cluster
 @pytest.mark.parametrize("at_once", [True, False])
-def test_a_cluster_that_is_stopped_loses_nothing(seaweed, tmp_path, at_once):
+def test_restore_after_a_clean_cluster_stop_loses_no_records(seaweed, tmp_path, at_once):
     extra = backed_up(seaweed.settings(backup=True, backup_interval=600))
     with ShippedCluster(tmp_path, settings=FEW_PARTITIONS, extra=extra) as cluster:
         cluster.create_topic(name="orders", replicas=[[1, 2, 3], [2, 3, 1], [3, 1, 2]])

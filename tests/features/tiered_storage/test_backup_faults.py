@@ -54,7 +54,7 @@ def node(remote, tmp_path):
         yield node
 
 
-def test_a_prefix_that_is_being_written_is_refused_and_force_fences_its_cluster(
+def test_restore_refuses_a_prefix_in_use_and_force_fences_the_writing_cluster(
     seaweed, remote, node, tmp_path
 ):
     new = ShippedBroker(tmp_path / "new", settings=FEW_PARTITIONS, extra=backed_up(remote))
@@ -77,7 +77,7 @@ def test_a_prefix_that_is_being_written_is_refused_and_force_fences_its_cluster(
         assert consume(new.connection(), "orders") == {0: list(enumerate(ORDERS))}
 
 
-def test_an_open_transaction_ages_the_backup_and_those_before_it_are_decided(node, tmp_path):
+def test_open_transaction_raises_backup_age_and_earlier_ones_restore_as_decided(node, tmp_path):
     committed, aborted, hanging = (transactional(node, name) for name in ("committed", "aborted", "hanging"))
     for producer, value in ((committed, b"committed"), (aborted, b"aborted"), (hanging, b"hanging")):
         send(producer, "stock", value)
@@ -126,9 +126,7 @@ def test_no_kek_is_destroyed_while_the_key_store_cannot_be_uploaded(seaweed, nod
     assert len(list(key_store(node).glob("before-restore-*/state"))) == 1
 
 
-def test_a_restore_that_was_cut_off_is_run_again_and_a_damaged_topic_can_be_left_out(
-    seaweed, remote, node, tmp_path
-):
+def test_interrupted_restore_can_be_rerun_and_can_skip_a_damaged_topic(seaweed, remote, node, tmp_path):
     produce(node.connection(), "stock", [b"1"], key=b"apples")
     wait_for_backup(node)
     orders, [stock] = topic_id(node, "orders"), pieces(seaweed, remote, topic_id(node, "stock"))
@@ -174,7 +172,7 @@ def test_an_altered_or_missing_object_of_the_backup_is_refused(seaweed, remote, 
     assert not node.data.exists()
 
 
-def test_verify_finds_what_is_wrong_without_a_backup_too_and_deletes_nothing(seaweed, tmp_path):
+def test_remote_verify_finds_damage_without_a_backup_too_and_deletes_nothing(seaweed, tmp_path):
     remote = seaweed.settings()
     with ShippedBroker(tmp_path, extra={"storage": {"remote": remote}}) as node, admin_of(node) as admin:
         admin.create_topic(
@@ -206,7 +204,7 @@ def test_verify_finds_what_is_wrong_without_a_backup_too_and_deletes_nothing(sea
         assert listed <= set(seaweed.keys(remote["prefix"]))
 
 
-def test_a_backup_needs_encryption_and_the_commands_need_a_bucket(seaweed, tmp_path):
+def test_backup_needs_encryption_and_remote_commands_need_a_bucket(seaweed, tmp_path):
     with ShippedBroker(tmp_path) as node:
         for command in ("status", "verify"):
             said = rivven_as(node, None, "remote", command).stderr
@@ -217,7 +215,7 @@ def test_a_backup_needs_encryption_and_the_commands_need_a_bucket(seaweed, tmp_p
 
 
 @pytest.mark.cluster
-def test_a_cluster_returns_on_fewer_nodes_from_the_keyring_of_one(seaweed, remote, tmp_path):
+def test_cluster_is_restored_onto_fewer_nodes_from_one_nodes_keyring(seaweed, remote, tmp_path):
     with ShippedCluster(tmp_path, settings=FEW_PARTITIONS, extra=backed_up(remote)) as cluster:
         cluster.create_topic(name="orders")
         produce(cluster.connection(), "orders", ORDERS)
@@ -287,7 +285,7 @@ def test_a_restored_node_is_backed_up_and_restored_again_after_compaction_and_tr
 
 
 @pytest.mark.cluster
-def test_a_machine_with_two_processes_returns_with_the_keyrings_that_lie_in_their_places(remote, tmp_path):
+def test_two_process_machine_is_restored_with_the_keyrings_at_their_configured_paths(remote, tmp_path):
     node = ShippedBroker(tmp_path, settings=FEW_PARTITIONS, extra=backed_up(remote))
     with Machine(node).with_count(2):
         with admin_of(node) as admin:
@@ -306,7 +304,7 @@ def test_a_machine_with_two_processes_returns_with_the_keyrings_that_lie_in_thei
         until(lambda: [each["generation"] for each in wait_for_backup(node)["key_stores"]] == [1, 1])
 
 
-def test_a_backup_that_begins_after_compaction_returns_with_the_keys_of_a_service(remote, tmp_path):
+def test_backup_begun_after_compaction_is_restored_with_keys_from_a_key_service(remote, tmp_path):
     (tmp_path / "token").write_text(ROOT_TOKEN)
     with TransitServer() as vault:
         login = {"address": vault.url, "auth": {"token": f"file:{tmp_path / 'token'}"}}

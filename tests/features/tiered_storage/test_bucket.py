@@ -48,7 +48,9 @@ def probe_of(bucket):
     return BucketProbe(bucket, "the bucket", faults, SystemClock(), os.urandom), faults
 
 
-async def test_the_contract(new_bucket, monkeypatch):
+async def test_fake_and_real_bucket_give_the_same_results_for_put_get_list_and_delete(
+    new_bucket, monkeypatch
+):
     bucket, large = new_bucket(), os.urandom(5 << 20)
     with pytest.raises(Missing):
         await bucket.get("a/0/head")
@@ -95,7 +97,7 @@ async def test_the_contract(new_bucket, monkeypatch):
     assert [each.key for each in await bucket.list("")] == ["ab"]
 
 
-async def test_ignored_conditions_keep_uploads_off_until_the_server_is_mended(caplog, monkeypatch):
+async def test_uploads_stay_off_while_the_s3_server_ignores_conditional_writes(caplog, monkeypatch):
     monkeypatch.setattr("rivven.remote.probe.RETRY_SECONDS", (0.001, 0.001))
     bucket = FakeBucket()
     bucket.ignores_conditions = True
@@ -111,7 +113,7 @@ async def test_ignored_conditions_keep_uploads_off_until_the_server_is_mended(ca
     assert not faults.open and not bucket.objects
 
 
-async def test_silence_is_a_fault_but_only_a_refusal_turns_uploads_off():
+async def test_bucket_timeout_is_a_fault_but_only_a_refusal_turns_uploads_off():
     bucket = FakeBucket()
     probe, faults = probe_of(bucket)
     bucket.down = True
@@ -138,7 +140,7 @@ async def test_silence_is_a_fault_but_only_a_refusal_turns_uploads_off():
         ("writer", {"secret_access_key": "env:UNSET"}, "denied", "env:UNSET: the environment has no such"),
     ],
 )
-async def test_the_probe_says_what_is_wrong(opened, caplog, monkeypatch, user, more, reason, words):
+async def test_failed_bucket_probe_reports_the_cause(opened, caplog, monkeypatch, user, more, reason, words):
     monkeypatch.setenv("A_SECRET", "not-the-secret")
     probe, faults = probe_of(opened(user, **more))
     assert not await probe.once()
@@ -148,7 +150,7 @@ async def test_the_probe_says_what_is_wrong(opened, caplog, monkeypatch, user, m
 
 @pytest.mark.slow
 @pytest.mark.interop
-async def test_a_dead_worker_is_replaced_and_a_stop_waits_for_no_call(opened, seaweed):
+async def test_dead_bucket_worker_is_replaced_and_stop_waits_for_no_pending_call(opened, seaweed):
     bucket = opened(timeout_secs=3600)
     await bucket.put("key", b"value")
     process = bucket._writer._running[0]
@@ -179,9 +181,7 @@ async def test_a_start_without_boto3_says_how_to_install_it(monkeypatch):
 
 @pytest.mark.nightly
 @pytest.mark.interop
-async def test_uploads_that_hang_leave_threads_for_manifests_and_a_listing_has_many_pages(
-    opened, monkeypatch
-):
+async def test_hanging_uploads_do_not_block_manifests_and_bucket_listings_are_paginated(opened, monkeypatch):
     bucket, release, ask = opened(), threading.Event(), s3._S3Process.ask
 
     def slow_uploads(process, name, arguments, parts, into):
@@ -202,7 +202,7 @@ async def test_uploads_that_hang_leave_threads_for_manifests_and_a_listing_has_m
     assert len(await bucket.list("")) == len(uploads)
 
 
-def test_a_wrong_bucket_gets_one_line_and_each_missing_object_its_own(caplog):
+def test_wrong_bucket_is_logged_once_and_each_missing_object_separately(caplog):
     faults = BucketFaults()
     for subject in ("the bucket", "reading manifests", "reading the mark of ownership"):
         faults.report(subject, "no_bucket", "404")

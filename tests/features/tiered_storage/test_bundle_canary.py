@@ -37,7 +37,7 @@ CANARY = {kind: f"Canary-{kind}-5821" for kind in KINDS}
 CARD = "4111111111111111"
 
 
-def test_the_bundle_has_no_secret_and_no_record(tmp_path, seaweed, monkeypatch):
+def test_support_bundle_contains_no_secret_and_no_record(tmp_path, seaweed, monkeypatch):
     pytest.importorskip("hvac")
     monkeypatch.setenv("UNRELATED", CANARY["environment"])
     monkeypatch.setenv("VAULT_LOGIN", ROLE[1])

@@ -74,7 +74,7 @@ def delete_topic(node, name):
 
 
 @pytest.mark.nightly
-def test_an_old_disk_leaves_the_newer_backup_whole(seaweed, remote, tmp_path):
+def test_node_started_from_an_old_disk_leaves_the_newer_backup_intact(seaweed, remote, tmp_path):
     with ShippedBroker(tmp_path / "node", settings=FEW_PARTITIONS, extra=backed_up(remote)) as node:
         add_topic(node, "orders")
         node.signal(signal.SIGSTOP)
@@ -102,7 +102,7 @@ def test_an_old_disk_leaves_the_newer_backup_whole(seaweed, remote, tmp_path):
 
 
 @pytest.mark.nightly
-def test_a_clone_of_a_running_node_deletes_nothing_and_a_moved_disk_is_no_clone(seaweed, tmp_path):
+def test_cloned_node_deletes_nothing_in_the_bucket_and_a_moved_disk_is_not_a_clone(seaweed, tmp_path):
     remote = seaweed.settings()
     original, clone, moved = (
         ShippedBroker(tmp_path / name, settings=QUICK, extra={"storage": {"remote": remote}})
@@ -145,7 +145,7 @@ def test_an_old_key_store_does_not_replace_the_backup_of_a_newer_one(remote, tmp
 
 @pytest.mark.nightly
 @pytest.mark.cluster
-def test_the_old_disks_of_one_node_or_of_all_change_nothing(seaweed, remote, tmp_path):
+def test_old_disks_of_one_or_all_cluster_nodes_do_not_change_the_backup(seaweed, remote, tmp_path):
     with ShippedCluster(tmp_path / "cluster", settings=FEW_PARTITIONS, extra=backed_up(remote)) as cluster:
         nodes = list(cluster.nodes.values())
 
@@ -190,7 +190,7 @@ def test_the_old_disks_of_one_node_or_of_all_change_nothing(seaweed, remote, tmp
 
 @pytest.mark.nightly
 @pytest.mark.cluster
-def test_the_released_cluster_gets_its_fence_with_the_new_level(seaweed, tmp_path):
+def test_upgraded_cluster_gets_its_bucket_fence_when_the_cluster_level_is_raised(seaweed, tmp_path):
     with Features(tmp_path, seaweed).unpack(THIRD_RELEASE).running() as features:
         cluster, key = features.cluster, f"{PREFIX}fence"
         wait_for_backup(cluster[1])

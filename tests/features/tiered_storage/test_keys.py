@@ -149,7 +149,7 @@ def cluster_id(broker):
         return client.metadata().cluster_id
 
 
-def test_the_objects_of_a_shredded_topic_open_nowhere_although_the_bucket_was_down(place, tmp_path):
+def test_objects_of_a_topic_shredded_during_a_bucket_outage_cannot_be_decrypted(place, tmp_path):
     (topic, topic_id), (kept, _) = place.filled(), place.filled()
     assert place.read(topic) == ROWS
     web, name = place.keys.web, cluster_id(place.broker)
@@ -182,7 +182,7 @@ def test_the_objects_of_a_shredded_topic_open_nowhere_although_the_bucket_was_do
     place.broker.until(lambda: not place.objects(topic_id))
 
 
-def test_reencryption_replaces_the_pieces_and_the_remote_key(place):
+def test_reencryption_replaces_the_bucket_objects_and_the_remote_key(place):
     topic, topic_id = place.filled()
     assert place.read(topic) == ROWS  # The cache has pieces under the old key.
     name, keyring = cluster_id(place.broker), [place.store / "keyring"]
@@ -197,7 +197,7 @@ def test_reencryption_replaces_the_pieces_and_the_remote_key(place):
 
 
 @pytest.mark.nightly
-def test_plain_pieces_wait_for_reencryption_and_stay_in_the_certificate(place):
+def test_plaintext_bucket_objects_are_listed_in_the_shredding_certificate_until_reencrypted(place):
     topic, topic_id = place.filled(encryption_enabled="false")
     with Client(place.broker.connection(PLAIN)) as client:
         assert not alter(client, topic, encryption_enabled="true").error_code
@@ -222,7 +222,7 @@ def test_plain_pieces_wait_for_reencryption_and_stay_in_the_certificate(place):
     assert any("uploaded unencrypted" in limit for limit in certificate["does_not_cover"])
 
 
-def test_the_erasure_of_a_tenant_covers_its_objects(place, tmp_path):
+def test_tenant_erasure_covers_its_objects_in_the_bucket(place, tmp_path):
     tenant = make_tenant(place.broker, "acme")
     topic, topic_id = place.filled(tenant.connection())
     assert consume(tenant.connection(), topic)[0] == ROWS
@@ -238,7 +238,7 @@ def test_the_erasure_of_a_tenant_covers_its_objects(place, tmp_path):
 
 
 @pytest.mark.nightly
-def test_a_head_that_is_plain_or_altered_is_refused_and_a_reencryption_survives_a_crash(tmp_path, seaweed):
+def test_plain_or_altered_bucket_head_is_refused_and_reencryption_survives_a_crash(tmp_path, seaweed):
     place = Place(tmp_path, seaweed)
     place.storage["encryption"]["reencrypt_bytes_per_second"] = 65_536
     place.broker.change(storage=place.storage | {"remote": place.remote})
@@ -272,7 +272,7 @@ def test_a_head_that_is_plain_or_altered_is_refused_and_a_reencryption_survives_
 
 
 @pytest.mark.nightly
-def test_replicas_share_the_key_and_a_cluster_reencrypts_and_shreds(tmp_path, seaweed):
+def test_replicas_share_the_remote_key_and_a_cluster_reencrypts_and_shreds_tiered_data(tmp_path, seaweed):
     remote = seaweed.settings()
     extra = {"storage": {"encryption": {"enabled": True}, "remote": remote}}
     with ShippedCluster(tmp_path / "nodes", settings=QUICK, extra=extra) as cluster:
@@ -315,7 +315,7 @@ def test_replicas_share_the_key_and_a_cluster_reencrypts_and_shreds(tmp_path, se
 
 
 @pytest.mark.nightly
-def test_a_replica_that_is_down_holds_up_no_upload_and_gets_the_key_before_it_leads(tmp_path, seaweed):
+def test_offline_replica_blocks_no_upload_and_gets_the_remote_key_before_it_leads(tmp_path, seaweed):
     extra = {"storage": {"encryption": {"enabled": True}, "remote": seaweed.settings()}}
     with ShippedCluster(tmp_path, settings=QUICK, extra=extra) as cluster:
         topic = cluster.create_topic(replicas=[[1, 3, 2]], segment_bytes=20_000)

@@ -55,7 +55,7 @@ def minio(tmp_path_factory):
         yield server
 
 
-def test_only_a_folder_with_objects_is_unknown(minio, tmp_path):
+def test_minio_folder_counts_as_an_unknown_topic_only_if_it_holds_objects(minio, tmp_path):
     remote = minio.settings()
     prefix = remote["prefix"]
     for folder in (EMPTIED, STRANGE):
@@ -72,7 +72,7 @@ def test_only_a_folder_with_objects_is_unknown(minio, tmp_path):
         assert STRANGE in verified and EMPTIED not in verified
 
 
-def test_tiering_a_deleted_fence_and_a_restore(minio, tmp_path):
+def test_tiering_and_restore_work_on_a_versioned_minio_bucket(minio, tmp_path):
     remote = minio.settings(backup=True, backup_interval=0.5)
     with ShippedBroker(tmp_path / "node", settings=QUICK | FEW_PARTITIONS, extra=backed_up(remote)) as node:
         with Client(node.connection()) as client:

@@ -33,7 +33,7 @@ def uploaded_topic(broker):
     return topic, topic_id
 
 
-def test_a_lost_head_is_not_replaced_and_only_a_deleted_topic_is_swept(tmp_path, seaweed):
+def test_lost_bucket_head_is_not_replaced_and_only_deleted_topics_are_swept(tmp_path, seaweed):
     remote = seaweed.settings()
     stranger = f"{remote['prefix']}{uuid4()}/0/head"
     seaweed.write(stranger, b"of nobody")
@@ -59,7 +59,7 @@ def test_a_lost_head_is_not_replaced_and_only_a_deleted_topic_is_swept(tmp_path,
     assert seaweed.read(stranger) == b"of nobody"
 
 
-def test_another_clusters_prefix_is_left_as_it_is(tmp_path, seaweed):
+def test_broker_leaves_the_bucket_prefix_of_another_cluster_untouched(tmp_path, seaweed):
     remote = seaweed.settings()
     leftover = f"{remote['prefix']}{uuid4()}/0/head"
     seaweed.write(f"{remote['prefix']}owner", b'{"cluster_id": "theirs", "generation": 0, "version": 1}')

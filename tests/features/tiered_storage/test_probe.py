@@ -70,7 +70,7 @@ def fails_until_mended(directory, seaweed, remote, reason, words, mend):
         assert seaweed.secret not in broker.logged()
 
 
-def test_missing_rights(tmp_path, seaweed):
+def test_bucket_probe_reports_missing_rights_and_uploads_resume_once_granted(tmp_path, seaweed):
     (user := tmp_path / "user").write_text("reader")
     remote, words = seaweed.settings(access_key_id=f"file:{user}"), "403 AccessDenied. Check the credentials"
     fails_until_mended(
@@ -78,7 +78,7 @@ def test_missing_rights(tmp_path, seaweed):
     )
 
 
-def test_a_server_whose_certificate_is_not_trusted(tmp_path, seaweed):
+def test_bucket_probe_reports_an_untrusted_certificate_until_it_is_trusted(tmp_path, seaweed):
     (trusted := tmp_path / "ca.crt").write_bytes(Authority().pem)
     remote = seaweed.settings(endpoint_url=seaweed.tls_url, ca_path=str(trusted))
     fails_until_mended(
@@ -106,7 +106,7 @@ class TokenService(ScriptedAws):
         ).encode()
 
 
-def test_a_role_that_may_not_be_assumed(tmp_path, seaweed, monkeypatch):
+def test_bucket_probe_reports_a_role_that_cannot_be_assumed(tmp_path, seaweed, monkeypatch):
     with TokenService() as service:
         monkeypatch.setenv("AWS_ENDPOINT_URL_STS", service.url)
         remote, words = seaweed.settings("reader", role_arn=ROLE), "403 AccessDenied when the role is assumed"
@@ -115,7 +115,7 @@ def test_a_role_that_may_not_be_assumed(tmp_path, seaweed, monkeypatch):
         )
 
 
-def test_a_bucket_that_keeps_versions(tmp_path):
+def test_tiering_works_on_a_versioned_bucket_and_deleted_objects_leave_versions(tmp_path):
     with Seaweed(tmp_path / "seaweed") as seaweed:
         seaweed.client.put_bucket_versioning(Bucket=BUCKET, VersioningConfiguration={"Status": "Enabled"})
         remote = seaweed.settings()
@@ -132,7 +132,7 @@ def test_a_bucket_that_keeps_versions(tmp_path):
         assert seaweed.client.list_object_versions(Bucket=BUCKET, Prefix=folder)["Versions"]
 
 
-def test_a_server_that_ignores_conditions(tmp_path, seaweed):
+def test_bucket_probe_reports_ignored_conditional_writes_until_the_server_is_fixed(tmp_path, seaweed):
     with careless_proxy(seaweed, mended := threading.Event()) as url:
         remote, words = seaweed.settings(endpoint_url=url), "in spite of If-None-Match"
         fails_until_mended(tmp_path, seaweed, remote, "conditions_ignored", words, mended.set)

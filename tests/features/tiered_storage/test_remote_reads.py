@@ -63,7 +63,7 @@ def faults(broker, reason):
     return broker.metric(f'rivven_remote_faults{{reason="{reason}"}}')
 
 
-def test_list_offsets_sees_one_log(broker, client):
+def test_list_offsets_treats_local_and_tiered_segments_as_one_log(broker, client):
     topic, local = tiered(broker, client), client.create_topic()
 
     def offsets(name, *times):
@@ -81,7 +81,9 @@ def test_list_offsets_sees_one_log(broker, client):
     assert offsets(empty, LATEST_TIERED, NEXT_UPLOAD) == [-1, 0]
 
 
-def test_a_silent_bucket_holds_up_no_other_partition_and_its_answer_wakes_the_fetch(broker, client, seaweed):
+def test_unresponsive_bucket_blocks_no_other_partition_and_its_response_wakes_the_fetch(
+    broker, client, seaweed
+):
     topic = tiered(broker, client, partitions=2)
     client.produced(topic, b"local", partition=1)
     both = fetch_request(topic, 0, max_wait_ms=LONG_MS)
@@ -99,7 +101,7 @@ def test_a_silent_bucket_holds_up_no_other_partition_and_its_answer_wakes_the_fe
     assert client.fetch(topic, 11).error_code == ErrorCode.OFFSET_OUT_OF_RANGE
 
 
-def test_a_session_that_has_missed_gets_the_records_without_naming_the_partition(broker, client):
+def test_fetch_session_gets_tiered_records_after_a_cache_miss_without_asking_again(broker, client):
     opening = fetch_request(tiered(broker, client), 0, session_epoch=0)
     opened = client.call(ApiKey.FETCH, 12, opening)
     assert opened.session_id and not opened.responses[0].partitions[0].records
@@ -109,7 +111,9 @@ def test_a_session_that_has_missed_gets_the_records_without_naming_the_partition
 
 
 @pytest.mark.parametrize("reason", ["altered_object", "missing_object"])
-def test_librdkafka_waits_at_a_harmed_object_until_it_is_put_back(broker, client, seaweed, remote, reason):
+def test_librdkafka_waits_at_a_damaged_bucket_object_until_it_is_repaired(
+    broker, client, seaweed, remote, reason
+):
     topic = tiered(broker, client)
     key = seaweed.keys(f"{remote['prefix']}{client.topic_id(topic)}/0/0")[1]
     whole = seaweed.read(key)
@@ -154,7 +158,7 @@ def test_masks_and_quotas_hold_for_records_from_the_bucket(broker, client):
     assert answer.throttle_time_ms > 0 and answer.responses[0].partitions[0].records
 
 
-def test_share_groups_the_console_and_scans_begin_in_the_bucket(broker, client):
+def test_share_groups_console_and_pii_scans_read_records_from_the_bucket(broker, client):
     topic = tiered(broker, client)
     assert configure(client, topic, auto_offset_reset="earliest") == 0
     member, got = Sharer(client, topic), []
@@ -170,7 +174,7 @@ def test_share_groups_the_console_and_scans_begin_in_the_bucket(broker, client):
 
 
 @pytest.mark.nightly
-def test_a_broker_starts_serves_and_stops_while_its_bucket_is_silent(broker, client, seaweed, remote):
+def test_broker_starts_serves_and_stops_while_its_bucket_is_unresponsive(broker, client, seaweed, remote):
     topic = tiered(broker, client)
     broker.change(storage={"remote": remote | {"timeout_secs": 0.3}})
     with seaweed.stopped():

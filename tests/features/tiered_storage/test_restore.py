@@ -54,7 +54,7 @@ def lines(heading):
 
 @pytest.mark.nightly
 @pytest.mark.cluster
-def test_a_cluster_returns_from_the_bucket_as_the_manual_says(seaweed, tmp_path):
+def test_cluster_is_restored_from_the_bucket_with_the_documented_commands(seaweed, tmp_path):
     extra = as_in_the_manual(seaweed.settings())
     with ShippedCluster(tmp_path, settings=FEW_PARTITIONS, extra=extra) as cluster:
         cluster.create_topic(name="elsewhere", replicas=[[3]])
@@ -95,7 +95,7 @@ def test_a_cluster_returns_from_the_bucket_as_the_manual_says(seaweed, tmp_path)
         assert consume(cluster.connection(), "stock") == {0: [(0, b"3"), (1, b"5")]}
 
 
-def test_a_single_node_returns_and_what_is_wrong_is_refused(seaweed, tmp_path):
+def test_single_node_is_restored_from_the_bucket_and_invalid_restores_are_refused(seaweed, tmp_path):
     remote = seaweed.settings(backup=True, backup_interval=0.5)
     with ShippedBroker(tmp_path, settings=FEW_PARTITIONS, extra=backed_up(remote)).unharmed() as node:
         site = Site(node)

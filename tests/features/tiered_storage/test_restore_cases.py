@@ -97,7 +97,7 @@ def wait_for_pieces(node):
             until(lambda topic=topic: admin.verify_remote(topic)["objects"])
 
 
-def test_a_bridge_from_a_restored_node_finds_every_split_transaction_ended(node, tmp_path):
+def test_bridge_from_a_restored_node_sees_every_partly_backed_up_transaction_as_ended(node, tmp_path):
     create_topics(node)
     producers = split_transactions(node)
     wait_for_pieces(node)
@@ -144,7 +144,7 @@ def test_a_restored_mirror_follows_on_from_the_end_of_its_backup(seaweed, node, 
         wait_for_backup(node)
 
 
-def test_a_share_group_goes_on_and_skips_no_new_record(node, tmp_path):
+def test_restored_share_group_resumes_and_skips_no_new_record(node, tmp_path):
     create_topics(node)
     hanging = transactional(node, "hanging")
     with Client(node.connection()) as client:
@@ -201,7 +201,7 @@ def test_a_restore_after_a_rotation_needs_the_new_keyring_and_may_change_the_reg
         wait_for_backup(node)
 
 
-def test_a_backup_of_a_node_that_was_plain_says_what_it_waits_for(remote, tmp_path):
+def test_backup_of_a_formerly_unencrypted_node_reports_what_it_waits_for(remote, tmp_path):
     with ShippedBroker(tmp_path / "old", settings=FEW_PARTITIONS).unharmed() as node:
         create_topics(node)
         for topic in POLICIES:
@@ -225,7 +225,7 @@ def test_a_backup_of_a_node_that_was_plain_says_what_it_waits_for(remote, tmp_pa
         assert Site(node).committed("billing") == {("orders", 0): 7}
 
 
-def test_a_prefix_whose_backup_was_turned_off_is_refused_and_has_its_age(remote, node, tmp_path):
+def test_restore_refuses_a_prefix_whose_backup_was_turned_off_and_reports_its_age(remote, node, tmp_path):
     create_topics(node)
     produce(node.connection(), "orders", ORDERS)
     wait_for_backup(node)
@@ -244,7 +244,7 @@ def test_a_prefix_whose_backup_was_turned_off_is_refused_and_has_its_age(remote,
     assert restore(new, *rehearsal).returncode == 0
 
 
-def test_a_node_returns_with_the_keys_in_kms_after_a_rotation(remote, tmp_path):
+def test_node_is_restored_with_kms_keys_after_a_key_rotation(remote, tmp_path):
     with MotoServer(tmp_path) as moto:
         made = moto.client().create_key()["KeyMetadata"]["KeyId"]
         moto.client().create_alias(AliasName=ScriptedKms.ALIAS, TargetKeyId=made)
@@ -296,7 +296,7 @@ def test_a_shredding_that_waited_for_a_node_ends_after_the_restore_and_names_its
 
 
 @pytest.mark.parametrize("clustered", [False, pytest.param(True, marks=pytest.mark.cluster)])
-def test_a_plaintext_history_survives_a_restore(remote, tmp_path, clustered):
+def test_records_written_before_encryption_was_enabled_survive_a_restore(remote, tmp_path, clustered):
     made = (ShippedCluster if clustered else ShippedBroker)(
         tmp_path, settings=FEW_PARTITIONS, extra=backed_up(remote)
     )
@@ -352,7 +352,7 @@ def drop_tombstones(node, *left):
     until(dropped)
 
 
-def test_a_compacted_topic_returns_from_its_daily_replacement_without_what_was_deleted(node, tmp_path):
+def test_compacted_topic_is_restored_from_its_daily_backup_without_deleted_records(node, tmp_path):
     node.change(broker=CLEANING)
     hurried(node, "rivven.remote.head_writer", "SWEEP_INTERVAL_MS")
     with admin_of(node) as admin:
@@ -370,7 +370,7 @@ def test_a_compacted_topic_returns_from_its_daily_replacement_without_what_was_d
     assert set(values(node, "stock")[1:]) - {None} == {b"1"}  # The backup may still have the tombstone.
 
 
-def test_verify_goes_on_over_many_answers_and_unknown_objects_hide_no_damage(seaweed, remote, node):
+def test_remote_verify_spans_many_responses_and_unknown_objects_hide_no_damage(seaweed, remote, node):
     create_topics(node)
     for topic in (*POLICIES, *POLICIES, *POLICIES):
         produce(node.connection(), topic, [b"1"], key=b"key")
@@ -390,7 +390,7 @@ def test_verify_goes_on_over_many_answers_and_unknown_objects_hide_no_damage(sea
     assert missing == [key.removeprefix(remote["prefix"]) for key in (first, last)]
 
 
-def test_a_key_that_was_deleted_while_the_backup_was_off_does_not_return(remote, node, tmp_path):
+def test_restore_does_not_bring_back_a_key_deleted_while_the_backup_was_off(remote, node, tmp_path):
     with admin_of(node) as admin:
         admin.create_topic("stock", partitions=1, settings=EAGER)
     produce(node.connection(), "stock", ORDERS, key=b"apples")
@@ -409,7 +409,7 @@ def test_a_key_that_was_deleted_while_the_backup_was_off_does_not_return(remote,
 
 
 @pytest.mark.cluster
-def test_the_nodes_that_join_a_restored_cluster_get_the_ends_of_split_transactions(remote, tmp_path):
+def test_nodes_joining_a_restored_cluster_get_end_markers_of_partly_backed_up_transactions(remote, tmp_path):
     with ShippedCluster(tmp_path, settings=FEW_PARTITIONS, extra=backed_up(remote)) as cluster:
         create_topics(cluster[1])
         wait_for_backup(cluster[1])

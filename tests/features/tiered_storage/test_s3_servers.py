@@ -136,7 +136,7 @@ def probe_of(bucket, faults):
     return BucketProbe(bucket, "logs", faults, SystemClock(), os.urandom)
 
 
-async def test_a_server_gets_etags_in_the_form_that_it_compares(s3, bucket):
+async def test_s3_server_gets_etags_in_the_quoting_that_it_compares(s3, bucket):
     # The last server would write unconditionally if it got a bare ETag.
     for s3.etag_form, s3.ignores_other_forms in (("{}", False), ('"{}"', False), ('"{}"', True)):
         first = await bucket.put("head", b"first")
@@ -149,7 +149,7 @@ async def test_a_server_gets_etags_in_the_form_that_it_compares(s3, bucket):
         assert await probe_of(bucket, BucketFaults()).once()
 
 
-async def test_no_write_follows_a_redirect_but_reads_do(s3, bucket):
+async def test_s3_redirects_are_followed_for_reads_but_not_for_writes(s3, bucket):
     faults, audited = BucketFaults(), []
     probe = probe_of(bucket, faults)
     probe.check_location = audited.append
@@ -172,7 +172,7 @@ async def test_without_a_configured_region_boto3_finds_the_bucket(s3, bucket):
     assert await probe_of(bucket, BucketFaults()).once()
 
 
-async def test_renewed_credentials_are_read(s3, bucket, tmp_path, monkeypatch):
+async def test_bucket_client_picks_up_renewed_credentials(s3, bucket, tmp_path, monkeypatch):
     shared, issued = tmp_path / "credentials", tmp_path / "issued.json"
     monkeypatch.delenv("AWS_ACCESS_KEY_ID")
     monkeypatch.setenv("AWS_SHARED_CREDENTIALS_FILE", str(shared))
@@ -190,7 +190,7 @@ async def test_renewed_credentials_are_read(s3, bucket, tmp_path, monkeypatch):
     assert s3.users == ["OLD", "NEW", "FIRST", "FIRST", "SECOND", "SECOND"]
 
 
-async def test_a_write_that_comes_too_soon_is_told_from_an_outage(s3, bucket):
+async def test_rate_limited_s3_write_is_distinguished_from_an_outage(s3, bucket):
     s3.gap_s = 3600
     first = await bucket.put("head", b"first")
     with pytest.raises(Throttled, match="429"):
@@ -201,7 +201,7 @@ async def test_a_write_that_comes_too_soon_is_told_from_an_outage(s3, bucket):
 @pytest.mark.nightly
 @pytest.mark.interop
 @pytest.mark.timeout(400)
-def test_a_broker_on_a_store_that_allows_one_write_a_second_to_a_key(s3, tmp_path):
+def test_broker_works_with_an_s3_store_limited_to_one_write_a_second_per_key(s3, tmp_path):
     s3.gap_s, values = 1, [b"%d" % number * 6000 for number in range(10)]
     (tmp_path / "secret").write_text("secret")
     remote = {"bucket": "logs", "prefix": "prod/", "region": HOME, "endpoint_url": s3.url}
@@ -222,7 +222,7 @@ def test_a_broker_on_a_store_that_allows_one_write_a_second_to_a_key(s3, tmp_pat
 
 @pytest.mark.nightly
 @pytest.mark.interop
-def test_a_broker_tiers_with_bare_etags_and_only_reads_after_a_redirect(s3, tmp_path):
+def test_broker_tiers_with_unquoted_etags_and_stops_writing_after_an_s3_redirect(s3, tmp_path):
     s3.etag_form, values = "{}", [b"%d" % number * 6000 for number in range(10)]
     (tmp_path / "secret").write_text("secret")
     remote = {"bucket": "logs", "prefix": "prod/", "region": HOME, "endpoint_url": s3.url}

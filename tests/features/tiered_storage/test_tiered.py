@@ -63,7 +63,7 @@ def filled(broker, client, **settings):
     return topic, base
 
 
-def test_offset_0_is_served_without_its_segment_and_by_no_broker_that_lacks_the_bucket(
+def test_tiered_records_are_served_without_local_segments_only_if_the_bucket_is_configured(
     broker, client, remote
 ):
     topic, base = filled(broker, client)
@@ -95,7 +95,7 @@ def test_offset_0_is_served_without_its_segment_and_by_no_broker_that_lacks_the_
     assert consume(connection(broker), topic) == {0: list(enumerate(VALUES * 2))}
 
 
-def test_producers_go_on_and_segments_stay_while_the_bucket_is_down(broker, client, seaweed):
+def test_produce_continues_and_local_segments_are_kept_while_the_bucket_is_down(broker, client, seaweed):
     topic, base = filled(broker, client)
     topic_id = client.topic_id(topic)
     with seaweed.stopped():
@@ -107,7 +107,7 @@ def test_producers_go_on_and_segments_stay_while_the_bucket_is_down(broker, clie
     assert consume(connection(broker), topic) == {0: list(enumerate(VALUES * 2))}
 
 
-def test_delete_records_and_retention_move_the_start_of_the_whole_log(broker, client):
+def test_delete_records_and_retention_advance_the_log_start_of_a_tiered_topic(broker, client):
     topic, base = filled(broker, client)
     assert delete_records(client, topic, 30).low_watermark == 30
     assert [client.list_offset(topic, at).offset for at in (EARLIEST, EARLIEST_LOCAL)] == [30, base]
@@ -119,7 +119,7 @@ def test_delete_records_and_retention_move_the_start_of_the_whole_log(broker, cl
     broker.until(lambda: client.list_offset(topic, EARLIEST).offset == 300)
 
 
-def test_the_open_segment_of_a_slow_topic_leaves_the_disk_by_its_age(broker, client):
+def test_active_segment_of_a_slow_tiered_topic_is_offloaded_by_age(broker, client):
     topic = client.create_topic(remote_storage_enable="true", local_retention_ms="200")
     client.produced(topic, b"only")
     broker.until(lambda: client.list_offset(topic, EARLIEST_LOCAL).offset == 1)

@@ -71,7 +71,7 @@ def replace_node(cluster, node):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kills", [1, pytest.param(6, marks=pytest.mark.nightly)])
-def test_leaders_are_killed_during_uploads_and_a_replaced_node_skips_the_remote_part(cluster, kills):
+def test_tiering_survives_leader_kills_and_a_replaced_node_copies_only_local_segments(cluster, kills):
     topic, ledger = cluster.create_topic(replicas=SPREAD, **TIERED), Ledger()
     with cluster.client() as client:
         topic_id = client.topic_id(topic)
@@ -99,7 +99,7 @@ def test_leaders_are_killed_during_uploads_and_a_replaced_node_skips_the_remote_
 
 
 @pytest.mark.nightly
-def test_a_half_configured_cluster_refuses_and_loses_nothing(cluster, seaweed):
+def test_cluster_with_a_node_lacking_the_bucket_refuses_tiering_and_loses_nothing(cluster, seaweed):
     topic, values = cluster.create_topic(replicas=[(1, 3, 2)], **TIERED), [bytes(400)] * 300
     with cluster.client() as client:
         topic_id = client.topic_id(topic)

@@ -25,7 +25,7 @@ VALUES = [b"%04d" % number * 100 for number in range(300)]
 SETTINGS = {name.replace("_", "."): value for name, value in TIERED.items()}
 
 
-def test_kafkas_tools_tier_a_topic_read_it_whole_and_turn_tiering_off(java, seaweed, tmp_path):
+def test_kafka_tools_tier_a_topic_read_all_its_records_and_turn_tiering_off(java, seaweed, tmp_path):
     def run(tool, arguments, *, fails=False):
         file = broker.connection().java_file(tmp_path / "command.properties")
         where = ["--bootstrap-server", broker.connection().bootstrap, "--command-config", str(file)]
@@ -59,7 +59,7 @@ def test_kafkas_tools_tier_a_topic_read_it_whole_and_turn_tiering_off(java, seaw
 
 @pytest.mark.cluster
 @pytest.mark.skipif(sys.platform != "linux", reason="looks at processes in /proc")
-def test_a_tiered_topic_moves_to_further_processes_and_back(seaweed, tmp_path):
+def test_tiered_topic_survives_adding_and_removing_broker_processes(seaweed, tmp_path):
     def fill():
         for index in range(PARTITIONS):
             produce(broker.connection(), "orders", VALUES, index)
@@ -92,7 +92,7 @@ def test_a_tiered_topic_moves_to_further_processes_and_back(seaweed, tmp_path):
     assert "Traceback" not in broker.logged() and "RivvenRemoteFault" not in broker.logged()
 
 
-def test_an_older_copy_of_the_disk_keeps_its_new_records_also_after_a_restart(seaweed, tmp_path):
+def test_tiered_node_on_an_older_disk_copy_keeps_its_new_records_after_a_restart(seaweed, tmp_path):
     remote = seaweed.settings()
     broker = ShippedBroker(tmp_path, settings=QUICK, extra={"storage": {"remote": remote}})
     with broker, Client(broker.connection()) as client:

@@ -174,7 +174,7 @@ def refusal(call, *given, **named):
     return raised.value.reason
 
 
-def test_the_commands_deploy_list_show_logs_and_delete(broker, root):
+def test_transform_commands_deploy_list_show_logs_and_delete(broker, root):
     job = root.job()
     import_module(root.admin, guests.copy(), job.name, 3)
 
@@ -195,7 +195,7 @@ def test_the_commands_deploy_list_show_logs_and_delete(broker, root):
     assert job.assigned() is None and job.deploy() > row["serial"] and job.logs(None) == []
 
 
-def test_the_cluster_signs_a_deployment(place):
+def test_transform_deployment_is_signed_with_the_cluster_key(place):
     job = place.job()
     serial, key = job.deploy(fuel=7), place.admin.wasm_key()
     claims = verify_statement(job.assigned()["statement"], "deployment", [public_key(key.pem)])
@@ -228,7 +228,7 @@ def test_a_transform_keeps_its_partitioner_and_older_runners_refuse_murmur2(plac
     assert told(job) == ("murmur2", False)
 
 
-def test_a_regression_that_is_reported_after_a_success_stops_no_runner(place):
+def test_transform_regression_reported_after_a_success_stops_no_runner(place):
     job = place.job()
     serial = job.deploy()
     job.report(serial, "committed")
@@ -236,7 +236,7 @@ def test_a_regression_that_is_reported_after_a_success_stops_no_runner(place):
     assert job.shown()["state"] == "waiting" and job.assigned()["serial"] == serial
 
 
-def test_a_token_copies_in_a_transaction_and_can_do_nothing_else(broker, place):
+def test_transform_token_allows_transactional_copying_and_nothing_else(broker, place):
     job, other = place.job(), place.job()
     job.deploy()  # by an administrator
     group, login = f"transform.{job.name}", job.login()
@@ -267,7 +267,7 @@ def test_a_token_copies_in_a_transaction_and_can_do_nothing_else(broker, place):
     )
 
 
-def test_rights_and_masks_follow_the_deployer(place):
+def test_transform_has_the_current_rights_and_masks_of_its_deployer(place):
     job = place.job()
     deployer = place.user({key: value for key, value in DEPLOYING.items() if key != "topic:cards-*"})
     assert f"READ on topic:{job.input}" in refusal(job.deploy, deployer)
@@ -284,7 +284,7 @@ def test_rights_and_masks_follow_the_deployer(place):
         assert kafka.fetch(job.input, 0).error_code == ErrorCode.TOPIC_AUTHORIZATION_FAILED
 
 
-def test_a_disabled_deleted_or_new_deployer_ends_the_transform(broker, place):
+def test_transform_stops_when_its_deployer_is_disabled_deleted_or_recreated(broker, place):
     job, name = place.job(), fresh("u")
     job.deploy(place.user(DEPLOYING, name))
     login = job.login()
@@ -297,7 +297,7 @@ def test_a_disabled_deleted_or_new_deployer_ends_the_transform(broker, place):
     assert "may not run" in refusal(place.runner.transform_credential, job.name, job.shown()["serial"], "r1")
 
 
-def test_the_token_that_deployed_is_a_ceiling(broker, root):
+def test_transform_rights_are_limited_by_the_token_that_deployed_it(broker, root):
     job, scope = root.job(), [f"{resource}:{','.join(actions)}" for resource, actions in DEPLOYING.items()]
     assert "READ on topic" in refusal(
         job.deploy, token=root.admin.create_token("t", scope=scope[1:])["token"]
@@ -310,7 +310,7 @@ def test_the_token_that_deployed_is_a_ceiling(broker, root):
     assert job.assigned() is None and "revoked" in job.shown()["reason"]
 
 
-def test_a_token_of_an_outside_name_gains_nothing_from_a_later_user_of_that_name(root):
+def test_transform_token_of_an_external_user_gains_nothing_from_a_later_local_namesake(root):
     job, name = root.job(), fresh("u")
     root.give(name, DEPLOYING)
     job.deploy(token=root.admin.create_token("t", owner=f"User:{name}")["token"])
@@ -319,7 +319,7 @@ def test_a_token_of_an_outside_name_gains_nothing_from_a_later_user_of_that_name
     assert "local user" in refusal(root.runner.transform_credential, job.name, serial, "r1")
 
 
-def test_a_role_in_that_token_s_scope_is_followed(broker, root):
+def test_transform_follows_changes_to_a_role_in_the_deploying_tokens_scope(broker, root):
     job, file = root.job(), broker.directory.parent / "roles.yaml"
 
     def define(permissions):
@@ -335,7 +335,7 @@ def test_a_role_in_that_token_s_scope_is_followed(broker, root):
     assert first_value(job.login(), job) == MASKED
 
 
-def test_whoever_deploys_again_is_the_deployer_and_a_deletion_ends_all(broker, root):
+def test_redeploying_changes_the_deployer_and_deleting_a_transform_ends_its_access(broker, root):
     job, second = root.job(), root.user(DEPLOYING)
     job.deploy()
     ends(broker, job.login(), job, lambda: job.deploy(second))
@@ -344,7 +344,7 @@ def test_whoever_deploys_again_is_the_deployer_and_a_deletion_ends_all(broker, r
     ends(broker, login, job, lambda: root.admin.delete_transform(job.name))
 
 
-def test_running_deploying_and_reading_are_separate_rights(broker, root):
+def test_running_deploying_and_reading_transforms_are_separate_rights(broker, root):
     job = root.job()
     serial = job.deploy()
     client = root.user(DEPLOYING | {"group:transform.*": ["consume"]})
@@ -358,13 +358,13 @@ def test_running_deploying_and_reading_are_separate_rights(broker, root):
     assert root.runner.transforms() == []
 
 
-def test_a_login_that_cannot_be_followed_does_not_deploy(broker, acme):
+def test_login_whose_rights_cannot_be_tracked_may_not_deploy_a_transform(broker, acme):
     job = acme.job()
     exchanged = acme.admin.api.post("/v1/tenants/acme/token/exchange")["access_token"]
     assert "deploy with an API token" in refusal(job.deploy, token=exchanged)
 
 
-def test_namespaces_do_not_see_each_other_s_transforms(broker, root, acme):
+def test_namespaces_do_not_see_each_others_transforms(broker, root, acme):
     job = acme.job()
     serial = job.deploy()
     with closing(admin_of(broker, Account("alice@acme/test", acme.account.password))) as beside:
@@ -373,7 +373,7 @@ def test_namespaces_do_not_see_each_other_s_transforms(broker, root, acme):
             assert "no such transform" in refusal(other.transform_credential, job.name, serial, "r1")
 
 
-def test_logs_are_for_those_who_read_as_the_deployer_does(broker, place):
+def test_transform_logs_need_the_same_read_access_as_the_deployer(broker, place):
     job, masked, unmasked = place.job(), place.user(DEPLOYING), place.user(DEPLOYING | UNMASK)
     job.deploy(unmasked)
     job.prints("printed " + CARD)
@@ -391,7 +391,7 @@ def test_logs_are_for_those_who_read_as_the_deployer_does(broker, place):
     assert not holding(broker.data, b"printed 4111") and "printed 4111" not in broker.logged()
 
 
-def test_logs_are_bounded_and_reports_hold_no_text(root):
+def test_transform_logs_are_bounded_and_runner_reports_hold_no_free_text(root):
     job = root.job()
     serial = job.deploy()
     for _ in range(2):
@@ -400,7 +400,7 @@ def test_logs_are_bounded_and_reports_hold_no_text(root):
     assert CARD not in refusal(job.report, serial, "failed", CARD)
 
 
-def test_a_failed_deployment_rolls_back_once_and_never_to_a_revoked_module(broker, root):
+def test_failed_transform_deployment_rolls_back_once_and_never_to_a_revoked_module(broker, root):
     job = root.job()
     for version, code in enumerate((guests.drop(job.name.encode()), guests.trap_on(job.name.encode())), 1):
         import_module(root.admin, code, job.name, version)
@@ -424,7 +424,7 @@ def test_a_failed_deployment_rolls_back_once_and_never_to_a_revoked_module(broke
     assert job.audited("stopped")
 
 
-def test_a_deployment_whose_signature_a_runner_refuses_rolls_back(root):
+def test_transform_deployment_rolls_back_when_a_runner_refuses_its_signature(root):
     job = root.job()
     for version, code in enumerate((guests.drop(job.name.encode()), guests.trap_on(job.name.encode())), 1):
         import_module(root.admin, code, job.name, version)
@@ -444,7 +444,7 @@ def test_a_revoked_module_ends_its_transform(broker, root):
     assert job.assigned() is None and "revoked" in job.shown()["reason"] and job.audited("stopped")
 
 
-def test_bad_deployments_are_refused_with_one_line(root):
+def test_invalid_transform_deployment_is_refused_with_a_one_line_error(root):
     job = root.job()
     assert "no topic out-none" in refusal(job.deploy, outputs=["out-none"])
     assert "different topics" in refusal(job.deploy, outputs=[job.input])
@@ -454,7 +454,7 @@ def test_bad_deployments_are_refused_with_one_line(root):
     assert "name" in refusal(job.deploy)
 
 
-def test_a_runner_that_asks_for_its_assignments_keeps_its_token(place):
+def test_transform_runner_keeps_its_token_when_it_polls_for_assignments(place):
     job = place.job()
     job.deploy()
     token = job.token()
@@ -474,7 +474,7 @@ def test_a_runner_that_asks_for_its_assignments_keeps_its_token(place):
 
 @pytest.mark.nightly
 @pytest.mark.cluster
-def test_all_nodes_know_a_deployment_its_rollback_and_its_logs(tmp_path):
+def test_all_nodes_know_a_transform_deployment_its_rollback_and_its_logs(tmp_path):
     def restored(admin, serial):
         return [(each["restores"], each["lag"]) for each in admin.transforms()] == [(serial, 0)]
 

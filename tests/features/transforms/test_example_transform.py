@@ -33,7 +33,7 @@ def records(lines, topic):
 
 @pytest.mark.timeout(400)  # A new machine fetches the compiler first.
 @pytest.mark.nightly
-def test_from_the_source_to_a_cleaned_topic(tmp_path):
+def test_documented_rust_transform_example_builds_deploys_and_cleans_a_topic(tmp_path):
     check_budgets(rust.build_example(tmp_path).read_bytes())
     shutil.copy(rust.EXAMPLE / "orders.jsonl", tmp_path)
     with ShippedBroker(tmp_path / "broker") as broker, admin_of(broker) as admin:

@@ -42,7 +42,7 @@ def with_email(items):
 
 
 @pytest.mark.nightly
-def test_the_go_example_runs_on_the_defaults(redact):
+def test_go_transform_example_runs_with_the_default_limits(redact):
     """The lone records allocate enough for several garbage collections."""
     with Guest(redact, Budgets(), "in", ["out"]) as guest:
         for items, batch, batches in ((25, 1, 600), (1, 1000, 1), (8000, 1, 1)):
@@ -56,7 +56,7 @@ def test_the_go_example_runs_on_the_defaults(redact):
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("in_go", [False, True])
-def test_the_guide_leads_to_a_running_module(tmp_path, request, in_go):
+def test_documented_first_transform_steps_lead_to_a_running_module(tmp_path, request, in_go):
     runner_dir = tmp_path / "runner"
     with ShippedBroker(tmp_path / "broker") as broker:
         runner = transform_runner(broker, runner_dir)

@@ -38,18 +38,18 @@ def writes(payload):
 
 
 @pytest.mark.parametrize("abi", [1, 2])
-def test_records_pass_intact(abi):
+def test_records_pass_unchanged_through_a_copying_wasm_module(abi):
     with started(module(abi=abi)) as guest:
         for records in (RECORDS[:1], RECORDS, [], RECORDS[1:3]):
             assert guest.transform(records) == [Output("out", *r[:4], n) for n, r in enumerate(records)]
 
 
-def test_a_batch_may_be_larger_than_the_memory_of_its_guest():
+def test_batch_may_be_larger_than_the_memory_of_the_wasm_guest():
     with started(guests.copy(), memory_bytes=1 << 20) as guest:
         assert len(guest.transform(inputs(b"x" * 100_000) * 50)) == 50
 
 
-def test_a_guest_sees_timestamps_and_offsets():
+def test_wasm_guest_sees_record_timestamps_and_offsets():
     copied = "(memory.copy (i32.const 2050) (i32.const 24) (i32.const 16))"
     code = module(f"{copied} (drop (call $write (i32.const 2048) (i32.const 19)))", text=b"\x01\x20")
     with started(code) as guest:
@@ -57,7 +57,7 @@ def test_a_guest_sees_timestamps_and_offsets():
     assert output.value == (5).to_bytes(8, "little") + (2**40).to_bytes(8, "little")
 
 
-def test_a_guest_filters_and_routes():
+def test_wasm_guest_can_filter_records_and_route_them_to_outputs():
     with started(guests.drop(b"no")) as dropping, started(guests.route(b"no", "other")) as routing:
         records = inputs(b"no 1", b"yes", b"n")
         assert [(o.value, o.source) for o in dropping.transform(records)] == [(b"yes", 1), (b"n", 2)]
@@ -103,7 +103,7 @@ FAILURES = {
 
 
 @pytest.mark.parametrize("name", FAILURES)
-def test_a_bad_guest_ends_with_one_line_and_starts_anew(name):
+def test_faulty_wasm_guest_fails_with_a_one_line_error_and_is_restarted(name):
     code, reason, words = FAILURES[name]
     threads = NewThreads("guest")
     with started(code, output_bytes=1 << 20) as guest:
@@ -117,35 +117,35 @@ def test_a_bad_guest_ends_with_one_line_and_starts_anew(name):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("deed", [guests.LOOP, "(loop $ever (call $sleep (i64.const 1000000)) (br $ever))"])
-def test_time_ends_what_fuel_does_not(deed):
+def test_time_limit_stops_a_wasm_guest_that_the_fuel_limit_does_not(deed):
     with started(module(deed), fuel=2**62, seconds=2) as guest, pytest.raises(GuestFailed) as failed:
         guest.transform(inputs(b"a"))
     assert (failed.value.reason, str(failed.value)) == ("time", "the module exceeded its time budget of 2 s")
 
 
-def test_a_trap_is_not_blamed_on_the_memory_that_an_earlier_batch_took():
+def test_wasm_trap_is_not_blamed_on_memory_used_by_an_earlier_batch():
     with started(guests.trap_on(b"bad"), memory_bytes=1 << 20) as guest:
         guest.transform(inputs(b"x" * 900_000))
         with pytest.raises(GuestFailed, match="trapped"):
             guest.transform(inputs(b"bad"))
 
 
-def test_a_short_pause_is_allowed():
+def test_wasm_guest_may_sleep_briefly():
     with started(module("(call $sleep (i64.const 1000)) (call $copy)")) as guest:
         assert len(guest.transform(inputs(b"a"))) == 1
 
 
-def test_records_that_a_guest_leaves_unread_are_not_lost():
+def test_records_that_a_wasm_guest_leaves_unread_are_not_lost():
     with started(module("(br $batch)")) as guest, pytest.raises(GuestFailed, match="reading 1 of 2 records"):
         guest.transform(inputs(b"a", b"b"))
 
 
-def test_fuel_is_refilled_for_each_batch():
+def test_wasm_fuel_is_refilled_for_each_batch():
     with started(guests.copy(), fuel=1000) as guest:
         assert all(guest.transform(inputs(b"a")) for _ in range(50))
 
 
-def test_a_module_that_only_links_the_registry_runs():
+def test_wasm_module_that_links_but_never_calls_the_schema_registry_runs():
     with started(module(first="(call $registry_version)", more=REGISTRY)) as guest:
         assert len(guest.transform(inputs(b"a"))) == 1
 
@@ -161,7 +161,7 @@ def test_a_module_that_only_links_the_registry_runs():
     ],
     ids=["collects garbage", "starts lazily", "time", "output", "leaks"],
 )
-def test_a_lone_record_does_not_pay_for_its_instance(code, budgets):
+def test_wasm_instance_startup_is_not_charged_to_the_budget_of_a_single_record(code, budgets):
     with started(code, **budgets) as guest:
         for number in range(30):
             assert [each.value for each in guest.transform(inputs(b"%d" % number))] == [b"%d" % number]
@@ -169,7 +169,7 @@ def test_a_lone_record_does_not_pay_for_its_instance(code, budgets):
 
 @pytest.mark.parametrize("before", [0, 100])
 @pytest.mark.parametrize("others", [[], [b"good"] * 200, [b"x" * 200_000]], ids=["alone", "many", "large"])
-def test_a_costly_record_does_not_get_the_fuel_of_its_batch(others, before):
+def test_costly_record_cannot_use_the_wasm_fuel_of_other_records_in_its_batch(others, before):
     with started(for_bad(guests.burn(150_000)), fuel=100_000) as guest:
         guest.transform(inputs(b"good") * before)
         with pytest.raises(GuestFailed, match="ran out of fuel") as failed:
@@ -177,13 +177,13 @@ def test_a_costly_record_does_not_get_the_fuel_of_its_batch(others, before):
         assert failed.value.index == len(others)
 
 
-def test_each_record_of_a_batch_gets_its_whole_fuel():
+def test_each_record_of_a_batch_gets_the_full_wasm_fuel_budget():
     with started(module(guests.burn(80_000) + "(call $copy)"), fuel=100_000) as guest:
         for _ in range(2):
             assert len(guest.transform(inputs(b"a") * 100)) == 100
 
 
-def test_a_table_cannot_grow_without_bound():
+def test_wasm_table_cannot_grow_without_bound():
     grown = "(i32.ge_s (table.grow $t (ref.null func) (i32.const 200000)) (i32.const 0))"
     with started(module(f"(if {grown} (then (call $copy)))", more="(table $t 1 funcref)")) as guest:
         assert guest.transform(inputs(b"a")) == []
@@ -216,7 +216,7 @@ REFUSALS = {
 
 
 @pytest.mark.parametrize("name", REFUSALS)
-def test_a_module_is_refused_with_one_line(name):
+def test_invalid_wasm_module_is_refused_with_a_one_line_error(name):
     code, words = REFUSALS[name]
     threads = NewThreads("guest")
     with pytest.raises(ModuleRefused, match=words) as refused:
@@ -225,12 +225,12 @@ def test_a_module_is_refused_with_one_line(name):
     assert not threads.alive()
 
 
-def test_a_module_that_begins_with_too_much_memory_is_refused():
+def test_wasm_module_with_too_much_initial_memory_is_refused():
     with pytest.raises(ModuleRefused, match="memory budget of 65536 bytes"):
         started(guests.copy(), memory_bytes=65536)
 
 
-def test_a_guest_has_only_the_environment_of_its_transform(monkeypatch):
+def test_wasm_guest_sees_only_the_environment_variables_of_its_transform(monkeypatch):
     monkeypatch.setenv("SECRET", "of the host")
     first = """(drop (call $environ_sizes_get (i32.const 500) (i32.const 504)))
       (drop (call $environ_get (i32.const 4096) (i32.const 8192)))
@@ -242,13 +242,13 @@ def test_a_guest_has_only_the_environment_of_its_transform(monkeypatch):
     assert set(line.split("\\x00")[:-1]) == expected
 
 
-def test_a_guest_has_no_descriptor_but_its_standard_streams():
+def test_wasm_guest_has_no_file_descriptor_but_its_standard_streams():
     status = "(call $exit (call $fd_fdstat_get (i32.const 3) (i32.const 500)))"
     with pytest.raises(ModuleRefused, match="exited with status 8"):  # a bad descriptor
         started(module(first=status, more=wasi("fd_fdstat_get", "i32 i32")))
 
 
-def test_logs_are_plain_lines_within_their_budget(capfd):
+def test_wasm_guest_logs_are_plain_lines_within_their_budget(capfd):
     with started(guests.chatty(), log_bytes=20) as guest:
         guest.transform(inputs(b"one", b"\x1b[2J\xff"))
         assert guest.logs() == ["one", "\\x1b[2J\\xff"]
@@ -260,7 +260,7 @@ def test_logs_are_plain_lines_within_their_budget(capfd):
 
 @settings(max_examples=100, deadline=None)
 @given(st.binary(max_size=4), st.lists(st.sampled_from(b"\0\1\2\3\4\x80\xff"), max_size=9).map(bytes))
-def test_any_bytes_of_a_guest_are_a_record_or_refused(options, payload):
+def test_arbitrary_wasm_guest_output_is_parsed_as_a_record_or_refused(options, payload):
     data = b"".join(n.to_bytes(4, "little") for n in (1, len(options), len(payload))) + options + payload
     try:
         assert len(guest_abi.outputs(data * 2, inputs(b""), ["out"], 100)) == 2

@@ -69,7 +69,7 @@ def run(broker, directory, line, code=0):
     return done.stdout + done.stderr
 
 
-def test_a_module_is_signed_trusted_imported_and_revoked_on_the_command_line(broker, admin, tmp_path):
+def test_wasm_module_is_signed_trusted_imported_and_revoked_on_the_command_line(broker, admin, tmp_path):
     (tmp_path / "clean.wasm").write_bytes(original := code())
     run(broker, tmp_path, "wasm keygen vendor")
     assert (tmp_path / "vendor.key").stat().st_mode & 0o077 == 0
@@ -101,7 +101,7 @@ def test_a_module_is_signed_trusted_imported_and_revoked_on_the_command_line(bro
 
 
 @pytest.mark.skipif(not shutil.which("openssl"), reason="needs openssl")
-def test_a_key_of_openssl_signs(tmp_path):
+def test_wasm_module_can_be_signed_with_a_key_generated_by_openssl(tmp_path):
     (tmp_path / "m.wasm").write_bytes(code())
     (tmp_path / "password").write_text("a password\n")
     for line in (
@@ -134,7 +134,7 @@ def _of_another_cluster():
         (lambda: signed(code(), "first"), "another module first/1 already"),
     ],
 )
-def test_a_bad_module_is_refused_with_one_line_and_an_audit_event(broker, admin, make, line):
+def test_invalid_wasm_module_import_is_refused_with_one_line_and_an_audit_event(broker, admin, make, line):
     def refusal(event):
         return event.get("result") == "failure" and line in event.get("reason", "")
 
@@ -145,7 +145,7 @@ def test_a_bad_module_is_refused_with_one_line_and_an_audit_event(broker, admin,
     trail.wait_for(broker, refusal, before + 1)
 
 
-def test_a_deployed_module_is_not_removed_and_once_revoked_not_deployed(admin):
+def test_deployed_wasm_module_cannot_be_removed_and_a_revoked_one_cannot_be_deployed(admin):
     import_module(admin, code(), "used")
     for topic in ("in", "out"):
         admin.create_topic(topic)
@@ -157,7 +157,7 @@ def test_a_deployed_module_is_not_removed_and_once_revoked_not_deployed(admin):
         admin.deploy_transform("again", module="used", input="in", outputs=["out"])
 
 
-def test_a_user_without_rights_gets_only_the_public_key(broker, admin):
+def test_user_without_rights_gets_only_the_clusters_wasm_public_key(broker, admin):
     nobody = Account("nobody", "A pass-word of 42 words!")
     api_of(broker).post(path("users"), {"name": nobody.user, "password": nobody.password})
     with admin_of(broker, nobody) as own:
@@ -175,7 +175,7 @@ def test_a_user_without_rights_gets_only_the_public_key(broker, admin):
             assert refused.value.kind is FailureKind.DENIED
 
 
-def test_a_namespace_has_its_own_vendors_modules_and_revocations(broker, admin):
+def test_namespace_has_its_own_wasm_vendors_modules_and_revocations(broker, admin):
     with admin_of(broker, make_tenant(broker, "acme").account("prod")) as own:
         assert own.wasm_modules() == own.wasm_vendors() == []
         with pytest.raises(ClientFailed, match="not trusted"):
@@ -192,7 +192,7 @@ def test_a_namespace_has_its_own_vendors_modules_and_revocations(broker, admin):
         assert fetched(admin, pin(admin), "shared").code == shared
 
 
-def test_the_largest_module_is_stored_encrypted_and_outlasts_a_crash(broker, admin):
+def test_largest_allowed_wasm_module_is_stored_encrypted_and_survives_a_crash(broker, admin):
     large, revoked, pinned = code(LARGEST), code(), pin(admin)
     import_module(admin, large, "large")
     import_module(admin, revoked, "revoked")
@@ -208,7 +208,7 @@ def test_the_largest_module_is_stored_encrypted_and_outlasts_a_crash(broker, adm
             import_module(again, revoked, "renamed")
 
 
-def test_neither_the_broker_nor_its_admin_api_imports_what_only_modules_need():
+def test_broker_and_admin_api_do_not_import_wasm_module_dependencies():
     script = "import sys, rivven.app.broker, rivven.app.routes; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", script], text=True).split()
     assert not {
@@ -218,7 +218,7 @@ def test_neither_the_broker_nor_its_admin_api_imports_what_only_modules_need():
 
 
 @pytest.mark.nightly
-def test_a_lost_key_is_replaced_only_by_the_operator(tmp_path):
+def test_lost_wasm_signing_key_is_replaced_only_by_the_operator(tmp_path):
     with ShippedBroker(tmp_path) as broker:
         with admin_of(broker) as admin:
             import_module(admin, code(), "kept")
@@ -237,7 +237,7 @@ def test_a_lost_key_is_replaced_only_by_the_operator(tmp_path):
 
 @pytest.mark.nightly
 @pytest.mark.cluster
-def test_a_single_nodes_modules_and_key_serve_the_cluster_that_it_grows_into(tmp_path):
+def test_wasm_modules_and_signing_key_survive_growing_a_single_node_into_a_cluster(tmp_path):
     cluster, large, later = ShippedCluster(tmp_path, 2), code(LARGEST), code(600_000)
     cluster[1].change(cluster=None)
     with cluster[1], admin_of(cluster[1]) as admin:

@@ -121,7 +121,7 @@ def pipe(broker, runner, stack):
     return Pipe(broker, runner, stack)
 
 
-def test_a_module_runs_by_the_commands_until_it_is_revoked(broker, runner, pipe, tmp_path):
+def test_wasm_module_deployed_by_cli_runs_until_it_is_revoked(broker, runner, pipe, tmp_path):
     module, name = tmp_path / "clean.wasm", pipe.name
     import_module(pipe.admin, guests.copy(), fresh("trusts"))
     module.write_bytes(signed(guests.drop(b"spam"), name, 1))
@@ -153,7 +153,7 @@ def test_a_module_runs_by_the_commands_until_it_is_revoked(broker, runner, pipe,
 
 
 @nightly
-def test_what_is_not_signed_by_a_vendor_never_reaches_a_runner(broker, pipe, tmp_path):
+def test_wasm_module_without_a_vendor_signature_never_reaches_a_runner(broker, pipe, tmp_path):
     good = signed(guests.drop(b"spam"), pipe.name, 1)
     import_module(pipe.admin, guests.copy(), fresh("trusts"))
     for data, said in (
@@ -200,7 +200,7 @@ def test_a_bad_record_stops_the_transform_and_then_becomes_a_dead_letter(runner,
 
 @nightly
 @pytest.mark.parametrize("code", [guests.trap_on(b""), guests.never_asks()], ids=["transaction", "start"])
-def test_a_deployment_that_fails_at_first_is_rolled_back_but_not_to_a_revoked_module(runner, pipe, code):
+def test_transform_deployment_failing_at_start_is_rolled_back_but_not_to_a_revoked_module(runner, pipe, code):
     pipe.deploy(guests.copy())
     pipe.send(b"one")
     runner.says(f"{pipe.name} has committed")
@@ -219,7 +219,7 @@ def test_a_deployment_that_fails_at_first_is_rolled_back_but_not_to_a_revoked_mo
     pipe.delivers(b"one", b"two")
 
 
-def test_a_denial_holds_it_up_and_a_withheld_record_stops_it(runner, pipe):
+def test_access_denial_pauses_a_transform_and_a_withheld_record_stops_it(runner, pipe):
     rule = {"name": "cards", "topics": [pipe.input], "type": "MaskField", "config": {"fields": ["card"]}}
     pipe.admin.apply_data_rules([rule])
     user, deployer = pipe.deployer()
@@ -239,7 +239,7 @@ def test_a_denial_holds_it_up_and_a_withheld_record_stops_it(runner, pipe):
     pipe.delivers(b'{"card":"****"}', b"no JSON", b'{"card":"4112"}')
 
 
-def test_a_producer_that_copies_the_mark_does_not_stop_a_transform(pipe):
+def test_producer_that_copies_the_transform_marker_header_does_not_stop_a_transform(pipe):
     pipe.deploy(guests.copy())
     pipe.send(b"one")
     pipe.delivers(b"one")
@@ -249,7 +249,7 @@ def test_a_producer_that_copies_the_mark_does_not_stop_a_transform(pipe):
     pipe.delivers(b"one", b"two")
 
 
-def test_a_dead_letter_topic_does_not_keep_a_broken_version(runner, pipe):
+def test_dead_letter_topic_does_not_prevent_rollback_of_a_broken_transform_version(runner, pipe):
     """The first record fails in both versions, so it is a dead letter. That is no success of the second."""
     pipe.deploy(guests.trap_on(b"bad"), dead_letter=pipe.dead)
     pipe.send(b"one")
@@ -263,7 +263,7 @@ def test_a_dead_letter_topic_does_not_keep_a_broken_version(runner, pipe):
 
 
 @nightly
-def test_a_new_version_passes_over_an_output_that_the_broker_refuses_from_both(pipe):
+def test_new_transform_version_is_kept_when_the_broker_refused_the_old_ones_output_too(pipe):
     pipe.send(b"one", b"x" * 3000, b"two")
     pipe.deploy(guests.copy())
     pipe.becomes("stopped", "refused")
@@ -273,7 +273,7 @@ def test_a_new_version_passes_over_an_output_that_the_broker_refuses_from_both(p
 
 
 @nightly
-def test_good_records_pass_one_by_one_and_in_a_backlog(pipe):
+def test_transform_passes_good_records_both_singly_and_from_a_backlog(pipe):
     pipe.producer = Producer(pipe.connection.librdkafka(linger_ms=0))
     pipe.send(*[b"good"] * 12)
     pipe.deploy(guests.every(4, guests.burn(200_000)), fuel=100_000)
@@ -282,7 +282,7 @@ def test_good_records_pass_one_by_one_and_in_a_backlog(pipe):
         pipe.send(b"good")
 
 
-def test_keys_are_placed_as_by_java_unless_the_deployment_says_otherwise(runner, pipe, stack):
+def test_transform_partitions_keys_like_the_java_client_unless_configured_otherwise(runner, pipe, stack):
     admin = AdminClient(pipe.connection.librdkafka())
     for grown in admin.create_partitions(
         [NewPartitions(each, 5) for each in (pipe.input, pipe.output)]
@@ -330,7 +330,7 @@ def create_input_anew(pipe, *values):
     pipe.send(*values)
 
 
-def test_latest_is_the_moment_of_deploy_and_a_new_input_is_read_from_its_beginning(tenant_pipe):
+def test_transform_start_latest_means_deploy_time_and_new_inputs_start_at_the_beginning(tenant_pipe):
     pipe = tenant_pipe()
     pipe.send(b"old")
     pipe.deploy(guests.copy(), start="latest")
@@ -361,7 +361,9 @@ def test_latest_is_the_moment_of_deploy_and_a_new_input_is_read_from_its_beginni
         pytest.param({"compile_timeout_secs": 0.0001}, "has not compiled", "start", marks=nightly),
     ],
 )
-def test_a_runner_refuses_what_its_file_does_not_allow(tenant_pipe, tmp_path, pins, said, word):
+def test_runner_refuses_transforms_that_its_config_file_does_not_allow(
+    tenant_pipe, tmp_path, pins, said, word
+):
     (tmp_path / "stranger.pub").write_text(public_pem(public_of(STRANGER)))
     pipe = tenant_pipe(**pins)
     pipe.deploy(guests.copy())
@@ -372,7 +374,7 @@ def test_a_runner_refuses_what_its_file_does_not_allow(tenant_pipe, tmp_path, pi
 
 
 @nightly
-def test_the_key_is_rotated_while_a_runner_goes_on_and_while_it_is_away(broker, tenant_pipe):
+def test_transform_signing_key_can_be_rotated_with_the_runner_online_or_offline(broker, tenant_pipe):
     def rotate_and_deploy():
         before = pipe.admin.wasm_key().pem
         rivven_as(broker, None, "keys", "rotate", "--secret", "wasm-signing", check=True)

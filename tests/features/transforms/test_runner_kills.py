@@ -85,7 +85,7 @@ class TransformLedger:
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-def test_each_output_is_there_once_after_kills(tmp_path):
+def test_transform_output_is_exactly_once_after_process_kills(tmp_path):
     with ExitStack() as stack:
         ledger, chance = TransformLedger(stack, tmp_path, 1), random.Random(0)
         for fault in ("runner", "broker"):
@@ -96,7 +96,7 @@ def test_each_output_is_there_once_after_kills(tmp_path):
 @pytest.mark.nightly
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("seed", SEEDS)
-def test_each_output_is_there_once_after_random_faults(tmp_path, seed):
+def test_transform_output_is_exactly_once_after_random_faults(tmp_path, seed):
     chance, faults = random.Random(seed), ["runner", "child", "broker", "freeze", "stop"]
     faults += chance.choices(faults, k=3)
     chance.shuffle(faults)
@@ -110,7 +110,7 @@ def test_each_output_is_there_once_after_random_faults(tmp_path, seed):
 @pytest.mark.nightly
 @pytest.mark.cluster
 @pytest.mark.timeout(900)
-def test_each_output_is_there_once_after_leaders_and_coordinators_are_killed(tmp_path):
+def test_transform_output_is_exactly_once_after_leaders_and_coordinators_are_killed(tmp_path):
     with ExitStack() as stack:
         ledger = TransformLedger(stack, tmp_path, 2, ThreeNodes)
         nodes = ledger.broker

@@ -14,7 +14,7 @@ from tests.shipped.broker import ShippedBroker
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")]
 
 
-def test_a_source_that_dies_comes_back_ever_later_and_the_other_goes_on(tmp_path):
+def test_crashing_source_is_restarted_with_growing_backoff_and_others_keep_running(tmp_path):
     with ShippedBroker(tmp_path / "broker") as broker, socket.socket() as no_database:
         no_database.bind(("127.0.0.1", 0))
         config = {

@@ -31,7 +31,7 @@ def tried(tmp_path):
     return run
 
 
-def test_a_file_of_json_records_passes_intact(tried, tmp_path):
+def test_transform_test_passes_a_file_of_json_records_unchanged(tried, tmp_path):
     records = [
         {"timestamp_ms": 5, "key": None, "value": "é", "headers": [{"name": "a", "value": None}]},
         {"timestamp_ms": 6, "key": "k", "value": None, "headers": []},
@@ -43,13 +43,13 @@ def test_a_file_of_json_records_passes_intact(tried, tmp_path):
     assert [{"value": None} | each for each in printed] == [{"topic": "output"} | each for each in records]
 
 
-def test_lines_with_keys_go_to_the_named_outputs(tried):
+def test_transform_test_routes_keyed_lines_to_the_named_outputs(tried):
     words = "--key-separator", ":", "--output", "good", "--output", "odd"
     _, printed, _ = tried(signed(guests.route(b"x", "odd")), "1:a\n2:x\n", *words)
     assert [(r["topic"], r["key"], r["value"]) for r in printed] == [("good", "1", "a"), ("odd", "2", "x")]
 
 
-def test_logs_go_to_standard_error(tried):
+def test_transform_test_writes_module_logs_to_stderr(tried):
     code, printed, errors = tried(signed(guests.chatty()), "one\ntwo\n")
     assert (code, len(printed), errors) == (0, 2, "log: one\nlog: two\n")
 
@@ -62,7 +62,7 @@ def test_logs_go_to_standard_error(tried):
     ],
     ids=["trap", "memory"],
 )
-def test_a_failing_record_is_named(tried, module, words, line):
+def test_transform_test_names_the_record_that_failed(tried, module, words, line):
     code, printed, errors = tried(signed(module), "good\nbad\ngood\n", *words)
     assert (code, len(printed), len(errors.splitlines())) == (1, 1, 1) and line in errors
 
@@ -77,6 +77,6 @@ def test_a_failing_record_is_named(tried, module, words, line):
     ],
     ids=["unsigned", "stranger", "altered", "never asks"],
 )
-def test_a_module_is_refused(tried, module, line):
+def test_transform_test_refuses_an_invalid_module_with_a_one_line_error(tried, module, line):
     code, printed, errors = tried(module, "a\n")
     assert (code, printed, len(errors.splitlines())) == (16, [], 1) and line in errors

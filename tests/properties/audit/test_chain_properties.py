@@ -45,7 +45,7 @@ def verify(lines: list[bytes]) -> AuditReport:
 
 @generated
 @given(EVENTS)
-def test_a_chain_as_it_was_written_is_intact(events: list[AuditEvent]) -> None:
+def test_unmodified_audit_chain_verifies_as_intact(events: list[AuditEvent]) -> None:
     lines = chained(events)
     assert all(b"\n" not in line and line.isascii() for line in lines)
     report = verify(lines)
@@ -54,7 +54,7 @@ def test_a_chain_as_it_was_written_is_intact(events: list[AuditEvent]) -> None:
 
 @generated
 @given(EVENTS, st.data())
-def test_one_changed_byte_is_found(events: list[AuditEvent], data: st.DataObject) -> None:
+def test_audit_verification_finds_one_changed_byte(events: list[AuditEvent], data: st.DataObject) -> None:
     lines = chained(events)
     number = data.draw(st.integers(0, len(lines) - 2))
     line = bytearray(lines[number])
@@ -65,7 +65,7 @@ def test_one_changed_byte_is_found(events: list[AuditEvent], data: st.DataObject
 
 @generated
 @given(EVENTS, st.data())
-def test_one_deleted_line_is_found(events: list[AuditEvent], data: st.DataObject) -> None:
+def test_audit_verification_finds_one_deleted_line(events: list[AuditEvent], data: st.DataObject) -> None:
     lines = chained(events)
     number = data.draw(st.integers(0, len(lines) - 2))
     del lines[number]
@@ -75,7 +75,7 @@ def test_one_deleted_line_is_found(events: list[AuditEvent], data: st.DataObject
 
 @generated
 @given(EVENTS, st.data())
-def test_a_line_in_another_place_is_found(events: list[AuditEvent], data: st.DataObject) -> None:
+def test_audit_verification_finds_a_moved_line(events: list[AuditEvent], data: st.DataObject) -> None:
     lines = chained(events)
     source = data.draw(st.integers(0, len(lines) - 1))
     target = data.draw(st.integers(0, len(lines) - 1).filter(lambda place: place != source))
@@ -85,7 +85,7 @@ def test_a_line_in_another_place_is_found(events: list[AuditEvent], data: st.Dat
 
 @generated
 @given(EVENTS, st.data())
-def test_a_repeated_line_is_found(events: list[AuditEvent], data: st.DataObject) -> None:
+def test_audit_verification_finds_a_repeated_line(events: list[AuditEvent], data: st.DataObject) -> None:
     lines = chained(events)
     lines.insert(data.draw(st.integers(0, len(lines))), data.draw(st.sampled_from(lines)))
     assert verify(lines).findings
@@ -93,7 +93,7 @@ def test_a_repeated_line_is_found(events: list[AuditEvent], data: st.DataObject)
 
 @generated
 @given(st.binary(min_size=2, max_size=200), st.binary(min_size=64, max_size=64))
-def test_a_signature_comes_out_as_it_went_in(content: bytes, signature: bytes) -> None:
+def test_audit_line_signature_round_trips(content: bytes, signature: bytes) -> None:
     body = b'{"x":"' + content.hex().encode() + b'"}'
     signed: list[bytes] = []
 
@@ -106,7 +106,7 @@ def test_a_signature_comes_out_as_it_went_in(content: bytes, signature: bytes) -
 
 @generated
 @given(st.binary(max_size=300))
-def test_bytes_that_are_no_line_are_no_line(content: bytes) -> None:
+def test_audit_line_parser_does_not_crash_on_arbitrary_bytes(content: bytes) -> None:
     found = numbered(content)
     assert found is None or isinstance(found.sequence, int)
     split_signature(content)

@@ -16,5 +16,5 @@ FACTS = st.none() | st.booleans() | st.integers() | TEXTS | st.lists(TEXTS) | st
 @example({"delete": "\x7f"})
 @example({"surrogate": "\ud800"})
 @example({"large": 1 << 64})
-def test_a_line_is_what_the_standard_library_writes(fields):
+def test_audit_json_line_equals_the_standard_librarys_output(fields):
     assert json_line(fields) == json.dumps(fields, separators=(",", ":")).encode("ascii")

@@ -101,7 +101,7 @@ def _truncate(files: CrashFiles, seed: int) -> None:
         max_size=8,
     )
 )
-def test_no_key_meets_a_nonce_twice(actions: list[tuple[str, int]]) -> None:
+def test_log_encryption_never_uses_a_nonce_twice_with_one_key(actions: list[tuple[str, int]]) -> None:
     files, keys = CrashFiles(), RecordingKeys()
     _live(files, keys, 0)
     copies: list[CrashFiles] = [copy.deepcopy(files)]

@@ -62,7 +62,7 @@ def damaged(changes: Edits, length: int) -> bytes:
 
 
 @given(edits, st.integers(0, len(CONTENT)))
-def test_a_damaged_segment_gives_what_was_written_or_nothing(changes: Edits, length: int) -> None:
+def test_damaged_encrypted_segment_yields_the_written_data_or_nothing(changes: Edits, length: int) -> None:
     content = damaged(changes, length)
     files = CrashFiles()
     for directory in (ROOT, f"{ROOT}/partitions", DIRECTORY):
@@ -84,7 +84,9 @@ def test_a_damaged_segment_gives_what_was_written_or_nothing(changes: Edits, len
 
 
 @given(edits, st.integers(0, len(CONTENT)), st.integers(0, 5), st.integers(0, 1000))
-def test_reading_ends_in_batches_or_in_damage(changes: Edits, length: int, offset: int, limit: int) -> None:
+def test_reading_an_encrypted_segment_yields_batches_or_a_damage_error(
+    changes: Edits, length: int, offset: int, limit: int
+) -> None:
     content = memoryview(damaged(changes, length))
 
     def read(size: int, position: int) -> memoryview:
@@ -103,7 +105,7 @@ def test_reading_ends_in_batches_or_in_damage(changes: Edits, length: int, offse
 
 
 @given(st.binary(max_size=300))
-def test_any_bytes_are_a_header_a_plain_segment_or_damage(content: bytes) -> None:
+def test_arbitrary_bytes_parse_as_an_encryption_header_a_plain_segment_or_damage(content: bytes) -> None:
     for candidate in (content, SEGMENT_MAGIC + content):
         try:
             assert parse_segment_header(candidate) is None
@@ -112,7 +114,9 @@ def test_any_bytes_are_a_header_a_plain_segment_or_damage(content: bytes) -> Non
 
 
 @given(edits, st.integers(0, len(CONTENT)))
-def test_the_offline_tools_report(changes: Edits, length: int) -> None:
+def test_offline_log_tools_report_a_damaged_encrypted_segment_without_crashing(
+    changes: Edits, length: int
+) -> None:
     files = CrashFiles()
     for directory in (ROOT, f"{ROOT}/partitions", DIRECTORY):
         files.make_directory(directory)

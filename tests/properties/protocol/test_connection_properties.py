@@ -16,7 +16,9 @@ from tests.unit.internals import buffered_bytes
     chunks=st.lists(st.integers(1, 200), min_size=1),
     scratch=st.integers(4, 400),
 )
-def test_chunking_never_changes_the_frames(bodies: list[bytes], chunks: list[int], scratch: int) -> None:
+def test_connection_yields_the_same_frames_under_any_input_chunking(
+    bodies: list[bytes], chunks: list[int], scratch: int
+) -> None:
     connection = ProtocolCore(scratch=bytearray(scratch))
     data = b"".join(len(body).to_bytes(4) + body for body in bodies)
     frames, turn = [], 0
@@ -33,7 +35,9 @@ def test_chunking_never_changes_the_frames(bodies: list[bytes], chunks: list[int
 
 
 @given(order=st.permutations(range(12)), silent=st.sets(st.integers(0, 11)))
-def test_answers_leave_in_order_whatever_the_order_of_completion(order: list[int], silent: set[int]) -> None:
+def test_responses_are_sent_in_request_order_whatever_the_completion_order(
+    order: list[int], silent: set[int]
+) -> None:
     connection = ProtocolCore()
     connection.authenticated()
     room = connection.get_buffer()
@@ -52,7 +56,7 @@ def test_answers_leave_in_order_whatever_the_order_of_completion(order: list[int
 
 @settings(max_examples=examples(300))
 @given(data=st.binary(max_size=200))
-def test_random_bytes_raise_nothing_but_protocol_errors(data: bytes) -> None:
+def test_connection_fed_random_bytes_raises_only_protocol_errors(data: bytes) -> None:
     connection = ProtocolCore(scratch=bytearray(64))
     try:
         while data:

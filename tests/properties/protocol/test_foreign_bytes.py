@@ -26,7 +26,9 @@ MUTATIONS = examples(25)
 
 @settings(max_examples=examples(500))
 @given(which=st.sampled_from(VERSIONS), data=st.binary(max_size=200), response=st.booleans())
-def test_random_bodies(which: tuple[ApiKey, int], data: bytes, response: bool) -> None:
+def test_random_message_bodies_parse_or_raise_a_protocol_error(
+    which: tuple[ApiKey, int], data: bytes, response: bool
+) -> None:
     parse = codec.parse_response if response else codec.parse_request
     try:
         parse(*which, data)
@@ -36,7 +38,7 @@ def test_random_bodies(which: tuple[ApiKey, int], data: bytes, response: bool) -
 
 @settings(max_examples=examples(500))
 @given(data=st.binary(max_size=60))
-def test_random_headers(data: bytes) -> None:
+def test_random_request_headers_parse_or_raise_a_protocol_error(data: bytes) -> None:
     try:
         codec.parse_request_header(data)
     except ProtocolError as error:
@@ -45,7 +47,7 @@ def test_random_headers(data: bytes) -> None:
 
 @settings(max_examples=examples(300))
 @given(data=st.binary(max_size=120), name=st.sampled_from(sorted(m.DATA)), version=st.integers(-1, 5))
-def test_random_stored_structs(data: bytes, name: str, version: int) -> None:
+def test_random_stored_structs_parse_or_raise_a_protocol_error(data: bytes, name: str, version: int) -> None:
     try:
         codec.parse_data(name, version, data)
     except ProtocolError:
@@ -69,7 +71,9 @@ def _mutated(rng: random.Random, raw: bytes) -> bytes:
 
 
 @pytest.mark.slow
-def test_mutated_messages(layout: Layout, fill: Callable[[random.Random, Layout], Any]) -> None:
+def test_mutated_kafka_messages_parse_or_raise_a_protocol_error(
+    layout: Layout, fill: Callable[[random.Random, Layout], Any]
+) -> None:
     key = layout.message.__api_key__  # type: ignore[attr-defined]
     request = issubclass(layout.message, m.Request)
     write = codec.write_request if request else codec.write_response
@@ -84,7 +88,7 @@ def test_mutated_messages(layout: Layout, fill: Callable[[random.Random, Layout]
 
 
 @pytest.mark.parametrize("count", [b"\x7f\xff\xff\xff", b"\x00\xff\xff\xff"])
-def test_a_lying_count_allocates_nothing(count: bytes) -> None:
+def test_oversized_array_count_in_a_message_allocates_no_memory(count: bytes) -> None:
     raw = count + bytes(1000)
     codec.parse_request(ApiKey.METADATA, 4, bytes(5))  # compiled before the measurement starts
     tracemalloc.start()
@@ -98,7 +102,7 @@ def test_a_lying_count_allocates_nothing(count: bytes) -> None:
 
 @settings(max_examples=examples(500))
 @given(data=st.one_of(st.binary(max_size=80), st.text("n,=rcpm23CDabi+/", max_size=60).map(str.encode)))
-def test_random_scram_messages(data: bytes) -> None:
+def test_random_scram_messages_raise_only_typed_errors(data: bytes) -> None:
     first = scram.client_first("u", "n")
     for parse in (
         scram.parse_client_first,
@@ -112,5 +116,5 @@ def test_random_scram_messages(data: bytes) -> None:
 
 
 @given(name=st.text(min_size=1).filter(lambda text: "\0" not in text and text.isprintable()))
-def test_any_user_name_survives_the_saslname_form(name: str) -> None:
+def test_any_user_name_round_trips_through_scram_saslname_escaping(name: str) -> None:
     assert scram.parse_client_first(scram.client_first(name, "nonce").message).username == name

@@ -83,7 +83,7 @@ def _oracle_instance(value: Struct, cls: Any) -> Any:
 
 
 @pytest.mark.slow
-def test_the_version_has_the_same_fields(layout: Layout) -> None:
+def test_each_message_version_has_the_same_fields_as_in_the_kio_codec(layout: Layout) -> None:
     def compare(ours: type[Struct], theirs: Any) -> None:
         hints = typing.get_type_hints(theirs)
         expected = [_our_name(field.name, ours) for field in dataclass_fields(theirs)]
@@ -104,7 +104,7 @@ def _struct_in(annotation: Any) -> Any:
 
 
 @pytest.mark.slow
-def test_bytes_and_values_agree(layout: Layout, fill: Any) -> None:
+def test_message_bytes_and_values_agree_with_the_kio_codec(layout: Layout, fill: Any) -> None:
     cls = _oracle_class(layout)
     read, write = kio_serial.entity_reader(cls), kio_serial.entity_writer(cls)
     key = layout.message.__api_key__  # type: ignore[attr-defined]
@@ -124,6 +124,6 @@ def test_bytes_and_values_agree(layout: Layout, fill: Any) -> None:
         assert parsed == theirs, f"seed {seed}"
 
 
-def test_uuid_null_is_one_object() -> None:
+def test_null_uuid_equals_sixteen_zero_bytes() -> None:
     """The comparison above relies on it: the oracle knows None where we know sixteen zero bytes."""
     assert uuid.UUID(bytes=bytes(16)) == m.NULL_UUID

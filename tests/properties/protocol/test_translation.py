@@ -53,7 +53,7 @@ def oldest_and_newest(declared, fill):
             )
 
 
-def test_requests_are_parsed_to_stored_names(fill):
+def test_namespace_codec_translates_request_names_to_stored_names(fill):
     for key, version, request in oldest_and_newest(m.REQUESTS, fill):
         body = codec.write_request(key, version, request)
         expected = codec.parse_request(key, version, body)
@@ -62,7 +62,7 @@ def test_requests_are_parsed_to_stored_names(fill):
         assert finished(codec.parse_request_in_pieces(key, version, body, 0, OWN)) == expected
 
 
-def test_responses_are_written_with_local_names_and_never_with_foreign_ones(fill):
+def test_namespace_responses_contain_unprefixed_names_and_never_another_namespaces(fill):
     refused = 0
     for key, version, response in oldest_and_newest(m.RESPONSES, fill):
         expected, foreign = (
@@ -80,7 +80,7 @@ def test_responses_are_written_with_local_names_and_never_with_foreign_ones(fill
     assert refused > 30
 
 
-def test_the_type_of_a_resource_says_whether_its_name_is_translated():
+def test_resource_type_decides_whether_its_name_gets_the_namespace_prefix():
     kind = m.DescribeConfigsRequest
     resources = [
         kind.DescribeConfigsResource(resource_type=each, resource_name="partner") for each in (2, 4, 32)
@@ -90,7 +90,7 @@ def test_the_type_of_a_resource_says_whether_its_name_is_translated():
     assert [each.resource_name for each in parsed] == ["@zeta/prod.9/orders", "partner", PREFIX + "partner"]
 
 
-def test_a_shared_entry_has_its_owners_name_or_the_alias():
+def test_shared_topic_entry_is_written_with_its_owners_name_or_the_importers_alias():
     shared = SharedTopic(m.MetadataResponse.MetadataResponseTopic(name="@zeta/prod.9/orders"))
 
     def shown(translation):
@@ -105,7 +105,7 @@ def test_a_shared_entry_has_its_owners_name_or_the_alias():
 
 @pytest.mark.parametrize("name", ["orders", "@", "@/", "@/x", "@/@/x", PREFIX, PREFIX + "x", "@/" + PREFIX])
 @pytest.mark.parametrize(("translation", "realm"), [(OWN, "acme/prod"), (ROOT_TRANSLATION, "")])
-def test_no_name_leaves_its_namespace(translation, realm, name):
+def test_namespace_codec_never_translates_a_name_into_another_namespace(translation, realm, name):
     stored = translation.stored(name)
     assert (realm_of(stored), prefix_of(stored)) == (realm, translation.prefix)
     assert translation.local(stored) == local(stored) == name

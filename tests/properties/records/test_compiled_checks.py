@@ -92,7 +92,7 @@ rules = st.builds(
 @settings(max_examples=examples(500))
 @given(contents, changes, st.integers(-1, 1), times | numbers, rules)
 @pytest.mark.slow
-def test_damaged_records(
+def test_compiled_and_python_record_checks_agree_on_damaged_records(
     records: list[tuple[int, bytes | None, bytes | None, list[tuple[str, bytes | None]]]],
     what: list[tuple[int, str, int]],
     miscounted: int,
@@ -108,11 +108,13 @@ def test_damaged_records(
 
 @settings(max_examples=examples(500))
 @given(st.binary(max_size=60), st.integers(0, 5), numbers, rules)
-def test_random_bytes(body: bytes, count: int, base: int, asked: RecordRules) -> None:
+def test_compiled_and_python_record_checks_agree_on_random_bytes(
+    body: bytes, count: int, base: int, asked: RecordRules
+) -> None:
     assert by_compiled(body, count, base, asked) == by_python(body, count, base, asked)
 
 
-def test_whole_batches_are_right() -> None:
+def test_compiled_and_python_record_checks_both_accept_a_valid_batch() -> None:
     """Against two checks that agree on refusing everything."""
     records = [Record(i, 1000 - i, b"k", None, [("h", b"v"), ("", None)]) for i in range(300)]
     batch = build_batch(records)
@@ -162,7 +164,7 @@ def some_batch(chance: random.Random) -> memoryview:
     return memoryview(changed(batch, damage if chance.random() < 0.15 else [])[:cut])
 
 
-def test_all_batches_of_a_request_in_one_call() -> None:
+def test_checking_all_batches_of_a_request_in_one_call_matches_checking_each() -> None:
     chance, accepted = random.Random(4), []
     for _ in range(400):
         batches = [some_batch(chance) for _ in range(chance.randrange(20))]

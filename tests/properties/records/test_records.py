@@ -52,7 +52,7 @@ def test_varints_round_trip(value: int, before: bytes) -> None:
 
 @settings(max_examples=examples(150))
 @given(record_lists(), codecs)
-def test_batches_round_trip(records: list[Record], codec: int) -> None:
+def test_record_batches_round_trip_through_encoding_and_decoding(records: list[Record], codec: int) -> None:
     batch = build_batch(records, codec=codec)
     header = parse_header(batch)
     assert crc_matches(batch, 0, header)
@@ -62,7 +62,9 @@ def test_batches_round_trip(records: list[Record], codec: int) -> None:
 
 @settings(max_examples=examples(100))
 @given(record_lists(), codecs, timestamps)
-def test_time_lookup_agrees_with_a_scan(records: list[Record], codec: int, target: int) -> None:
+def test_batch_timestamp_lookup_agrees_with_a_linear_scan(
+    records: list[Record], codec: int, target: int
+) -> None:
     batch = build_batch(records, codec=codec)
     hits = [(r.offset, r.timestamp) for r in records if r.timestamp >= target]
     assert first_offset_with_timestamp(batch, target) == (hits[0] if hits else None)
@@ -73,7 +75,9 @@ def test_time_lookup_agrees_with_a_scan(records: list[Record], codec: int, targe
 
 @settings(max_examples=examples(200))
 @given(st.binary(max_size=400), codecs, st.integers(0, 4096))
-def test_random_bytes_never_inflate_beyond_the_limit_or_escape(data: bytes, codec: int, limit: int) -> None:
+def test_decompressing_random_bytes_respects_the_limit_and_raises_only_typed_errors(
+    data: bytes, codec: int, limit: int
+) -> None:
     try:
         assert len(decompress(codec, data, limit)) <= max(limit, len(data) if codec == 0 else 0)
     except RecordsUnreadable:
@@ -82,7 +86,7 @@ def test_random_bytes_never_inflate_beyond_the_limit_or_escape(data: bytes, code
 
 @settings(max_examples=examples(200))
 @given(st.binary(max_size=400), st.integers(0, 60))
-def test_random_records_never_escape(body: bytes, count: int) -> None:
+def test_parsing_random_records_raises_only_typed_errors(body: bytes, count: int) -> None:
     header = parse_header(build_batch([Record(0, 0, b"", b"")]))._replace(
         record_count=count, last_offset_delta=2**31 - 1
     )
@@ -94,7 +98,9 @@ def test_random_records_never_escape(body: bytes, count: int) -> None:
 
 @settings(max_examples=examples(200))
 @given(record_lists(), codecs, st.data())
-def test_damaged_batches_never_escape(records: list[Record], codec: int, data: st.DataObject) -> None:
+def test_parsing_damaged_batches_raises_only_typed_errors(
+    records: list[Record], codec: int, data: st.DataObject
+) -> None:
     """Any few bytes changed anywhere: typed errors only, whether the CRC is looked at or not."""
     batch = build_batch(records, codec=codec, base_offset=records[0].offset)
     for _ in range(data.draw(st.integers(1, 3))):
@@ -112,5 +118,5 @@ def test_damaged_batches_never_escape(records: list[Record], codec: int, data: s
 
 
 @given(st.binary(max_size=2000), codecs)
-def test_codecs_round_trip(data: bytes, codec: int) -> None:
+def test_compression_codecs_round_trip_any_data(data: bytes, codec: int) -> None:
     assert decompress(codec, compress(codec, data), len(data)) == data

@@ -97,7 +97,7 @@ def damaged(rng, payload):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_only_selected_fields_differ_even_in_damaged_values(seed):
+def test_avro_masking_changes_only_selected_fields_even_in_damaged_values(seed):
     rng = random.Random(seed)
     for _ in range(10):
         schemas, names = Schemas(rng), tuple(rng.sample(NAMES, 2))
@@ -132,7 +132,7 @@ def changed(rng, schema):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_compatibility_agrees_with_apaches_avro(seed):
+def test_avro_compatibility_check_agrees_with_apache_avro(seed):
     rng = random.Random(seed)
     for _ in range(20):
         schema = Schemas(rng).type(1, ["record"])
@@ -149,7 +149,7 @@ def test_compatibility_agrees_with_apaches_avro(seed):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_damaged_schema_is_refused_or_usable(seed):
+def test_damaged_avro_schema_is_either_refused_or_usable(seed):
     rng = random.Random(seed)
     for _ in range(40):
         pieces = json.dumps(Schemas(rng).type(2, ["record"])).split(" ")

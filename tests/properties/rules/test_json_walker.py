@@ -50,7 +50,7 @@ def selectors(rng):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_the_result_decodes_and_only_selected_fields_differ(seed):
+def test_masked_json_still_decodes_and_only_selected_fields_differ(seed):
     rng = random.Random(seed)
     for _ in range(6):
         config = MaskField(fields=selectors(rng), except_=selectors(rng) if rng.random() < 0.4 else None)
@@ -62,7 +62,7 @@ def test_the_result_decodes_and_only_selected_fields_differ(seed):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_every_other_byte_stays(seed):
+def test_json_masking_preserves_every_byte_outside_the_selected_fields(seed):
     rng, rules = random.Random(seed), Rules(MaskField(fields=("secret",)))
     for _ in range(10):
         frame = f'[{document(rng)}, {{"secret" : @}},{document(rng)}]'.encode()

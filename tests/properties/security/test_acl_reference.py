@@ -103,7 +103,7 @@ def reference(
     ),
 )
 @pytest.mark.slow
-def test_every_answer_is_the_naive_one(
+def test_indexed_acl_authorizer_agrees_with_a_naive_reference(
     stored: list[AclBinding],
     everyone: bool,
     questions: list[tuple[Subject, Operation, ResourceType, str]],
@@ -123,7 +123,7 @@ def test_every_answer_is_the_naive_one(
     st.sampled_from(OPERATIONS[:9]),
     st.sampled_from(KINDS),
 )
-def test_any_is_allowed_exactly_if_some_name_is(
+def test_acl_check_for_any_resource_is_allowed_exactly_if_some_name_is(
     stored: list[AclBinding], everyone: bool, subject: Subject, operation: Operation, kind: ResourceType
 ) -> None:
     # Names that no rule mentions stand for the infinitely many others: fresh ones, and one below each prefix.
@@ -135,7 +135,7 @@ def test_any_is_allowed_exactly_if_some_name_is(
 
 @settings(max_examples=examples(200))
 @given(st.lists(rules, max_size=12), subjects, st.sampled_from(KINDS), st.sampled_from(NAMES))
-def test_authorized_operations_are_the_single_answers(
+def test_authorized_operations_match_the_individual_acl_decisions(
     stored: list[AclBinding], subject: Subject, kind: ResourceType, name: str
 ) -> None:
     access = Access(subject, AuthorizerChain({"acl": AclAuthorizer(lambda: (1, stored))}))
@@ -145,7 +145,7 @@ def test_authorized_operations_are_the_single_answers(
 
 @settings(max_examples=examples(200))
 @given(st.lists(st.lists(rules, max_size=8), min_size=2, max_size=4), subjects, st.sampled_from(NAMES))
-def test_a_new_version_replaces_every_remembered_answer(
+def test_new_acl_version_invalidates_every_cached_decision(
     versions: list[list[AclBinding]], subject: Subject, name: str
 ) -> None:
     current = [0]

@@ -88,7 +88,7 @@ def as_list(der: bytes) -> bytes:
 @given(st.integers(0, 5000), st.integers(0, 255))
 @example(LEAF.index(bytes.fromhex("a003020102")) + 4, 19)  # a version nobody knows
 @example(LIST.index(bytes.fromhex("020101")) + 2, 19)
-def test_one_byte_changed(position: int, value: int) -> None:
+def test_certificate_with_one_changed_byte_parses_or_raises_a_typed_error(position: int, value: int) -> None:
     certificate, revoked = changed(LEAF, position, value), as_list(changed(LIST, position, value))
     read_all(ssl.DER_cert_to_PEM_cert(certificate).encode())
     read_all(revoked)
@@ -100,21 +100,21 @@ def test_one_byte_changed(position: int, value: int) -> None:
 
 @settings(max_examples=examples(100))
 @given(st.integers(0, 5000))
-def test_cut_off(length: int) -> None:
+def test_truncated_certificate_parses_or_raises_a_typed_error(length: int) -> None:
     read_all(ssl.DER_cert_to_PEM_cert(LEAF[: length % len(LEAF)]).encode())
     read_all(as_list(LIST[: length % len(LIST)]))
 
 
 @settings(max_examples=examples(100))
 @given(st.binary(max_size=300))
-def test_anything(content: bytes) -> None:
+def test_arbitrary_certificate_file_content_parses_or_raises_a_typed_error(content: bytes) -> None:
     read_all(content)
     read_all(b"-----BEGIN CERTIFICATE-----\n" + content + b"\n-----END CERTIFICATE-----\n")
 
 
 @settings(max_examples=examples(100))
 @given(st.text(max_size=80))
-def test_names_are_taken_or_refused(text: str) -> None:
+def test_arbitrary_certificate_names_are_accepted_or_refused_with_a_typed_error(text: str) -> None:
     for take in (pki.alternative_name, pki.permitted_name, pki.subject_name):
         try:
             take(text)
@@ -126,7 +126,7 @@ def test_names_are_taken_or_refused(text: str) -> None:
 @given(
     st.lists(st.from_regex(r"[a-z][a-z0-9-]{0,20}[a-z0-9]\.example", fullmatch=True), min_size=1, max_size=5)
 )
-def test_what_is_asked_for_is_what_is_made(hosts: list[str]) -> None:
+def test_issued_certificate_contains_exactly_what_was_requested(hosts: list[str]) -> None:
     wanted = tuple(pki.alternative_name(host) for host in dict.fromkeys(hosts))
     request = pki.CertificateRequest(pki.subject_name("somebody"), wanted, "server", timedelta(days=90))
     made = pki.issue(request, KEY, AUTHORITY, NOW)

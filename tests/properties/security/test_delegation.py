@@ -204,14 +204,14 @@ SWITCHES = {
         for number, name in enumerate(SWITCHES)
     ],
 )
-def test_each_check_that_is_switched_off_fails_the_test(monkeypatch, switch):
+def test_delegation_property_fails_when_any_of_its_checks_is_switched_off(monkeypatch, switch):
     monkeypatch.setattr(*SWITCHES[switch])
     with pytest.raises(AssertionError, match=r" moved | has no say "):
         for seed in range(300):
             play(seed)
 
 
-def test_a_change_that_was_checked_on_older_rules_is_refused():
+def test_delegated_change_checked_against_outdated_rules_is_refused():
     world = World(0)
     held = Permit("topic:a", ("consume", "rbac.policy.manage"))
     world.inside("t/x", PutRole(DynamicRole("lead", (held,))))

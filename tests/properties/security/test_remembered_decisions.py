@@ -111,7 +111,7 @@ def policies(tmp_path_factory: pytest.TempPathFactory) -> tuple[PolicyStore, Sta
 
 @settings(max_examples=examples(150))
 @given(taken=steps)
-def test_what_is_remembered_is_what_would_be_answered(
+def test_cached_authorization_decisions_equal_freshly_computed_ones(
     policies: tuple[PolicyStore, Standing], taken: list[tuple[Any, Any]]
 ) -> None:
     policies[1].hour = 0

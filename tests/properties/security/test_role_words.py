@@ -44,20 +44,20 @@ permits = st.builds(
 
 
 @given(st.binary(max_size=200))
-def test_random_bytes(text: bytes) -> None:
+def test_roles_file_of_random_bytes_is_parsed_or_refused_with_a_typed_error(text: bytes) -> None:
     with contextlib.suppress(RolesFileProblem):
         parse_roles(text, "r.yaml")
 
 
 @settings(max_examples=examples(300))
 @given(st.dictionaries(words, yamlish, max_size=3))
-def test_random_documents(document: dict[str, object]) -> None:
+def test_random_roles_document_is_parsed_or_refused_with_a_typed_error(document: dict[str, object]) -> None:
     with contextlib.suppress(RolesFileProblem):  # JSON is YAML
         RoleDirectory().replace_file(parse_roles(json.dumps(document).encode(), "r.yaml"))
 
 
 @given(permits)
-def test_a_permission_is_read_or_refused(permit: Permit) -> None:
+def test_arbitrary_permission_string_is_parsed_or_refused_with_a_typed_error(permit: Permit) -> None:
     try:
         found = grants_of(permit)
     except WordError as error:
@@ -74,7 +74,7 @@ def test_a_permission_is_read_or_refused(permit: Permit) -> None:
         max_size=4,
     )
 )
-def test_a_scope_that_is_refused_lets_nothing_through(entries: list[str]) -> None:
+def test_invalid_token_scope_allows_nothing(entries: list[str]) -> None:
     ceiling = ScopeCeiling(RoleDirectory())
     action = Action(Operation.WRITE, ResourceType.TOPIC, "a")
     try:

@@ -73,7 +73,7 @@ def damaged(rng, record):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_generated_stream_has_the_same_outcome(server, seed):
+def test_generated_tls_stream_has_the_same_outcome_on_rustls_and_ssl(server, seed):
     found = []
     for engine in ENGINES:
         rng, sizes = random.Random(seed), random.Random(seed)
@@ -103,7 +103,7 @@ SHORT_STREAM_BYTES = 101
 
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", ["ends", "pauses", "is damaged"])
-def test_a_stream_with_a_fault_at_every_byte_has_the_same_outcome(server, fault):
+def test_tls_stream_damaged_at_any_byte_has_the_same_outcome_on_rustls_and_ssl(server, fault):
     seen = set()
     for at in sample(range(SHORT_STREAM_BYTES)):
         found = []
@@ -133,7 +133,7 @@ def handshake_outcome(server, engine, context, change):
 # `ssl` refuses a host's name that is not ASCII, and reports that as an exception which nobody can catch.
 @pytest.mark.filterwarnings("ignore:Exception ignored in. b':pytest.PytestUnraisableExceptionWarning")
 @pytest.mark.parametrize("bit", [1, 2, 4, 8, 16, 32, 64, 128, None])
-def test_a_handshake_damaged_or_ended_at_every_byte_has_the_same_outcome(server, bit):
+def test_tls_handshake_damaged_or_cut_at_any_byte_ends_alike_on_rustls_and_ssl(server, bit):
     context, sizes = server.client_context(), []
     whole = handshake_outcome(server, "rustls", context, lambda _, sent: sizes.append(len(sent)) or sent)
     assert whole == (b"data", "ended")

@@ -16,7 +16,9 @@ from rivven.log.files import OsFiles
 from tests.unit.app.trails import config, kept, made
 
 
-async def test_every_key_that_signed_stays_listed_and_the_trail_intact(tmp_path: Path) -> None:
+async def test_every_audit_signing_key_stays_listed_after_rotation_and_the_trail_verifies(
+    tmp_path: Path,
+) -> None:
     trail, secrets = made(config(tmp_path)), kept(tmp_path)
     await trail.start()
     trail.ready({})
@@ -38,14 +40,14 @@ async def test_every_key_that_signed_stays_listed_and_the_trail_intact(tmp_path:
     assert not Verifier(OsFiles(), first.pem.encode()).verify([str(directory / "audit.log")]).intact
 
 
-async def test_the_first_key_is_made_once_however_many_ask(tmp_path: Path) -> None:
+async def test_first_audit_signing_key_is_created_once_under_concurrent_requests(tmp_path: Path) -> None:
     signing = AuditSigning(made(config(tmp_path)), kept(tmp_path))
     found = await asyncio.gather(*(signing.public_keys() for _ in range(4)))
     assert len({item.key_id for [item] in found}) == 1
 
 
 @pytest.mark.parametrize("content", [b"", b"no key"], ids=["empty", "text"])
-async def test_a_key_that_cannot_be_read_is_not_replaced(tmp_path: Path, content: bytes) -> None:
+async def test_unreadable_audit_signing_key_is_not_replaced(tmp_path: Path, content: bytes) -> None:
     secrets = kept(tmp_path)
     secrets.rotate(AUDIT_SIGNING, lambda: content)
     signing = AuditSigning(made(config(tmp_path)), secrets)
@@ -56,7 +58,7 @@ async def test_a_key_that_cannot_be_read_is_not_replaced(tmp_path: Path, content
     assert (tmp_path / "audit" / "signing.key").read_bytes() == content
 
 
-async def test_a_disk_that_takes_no_new_key_leaves_the_old_one(tmp_path: Path) -> None:
+async def test_failed_write_of_a_new_audit_signing_key_keeps_the_old_one(tmp_path: Path) -> None:
     trail, secrets = made(config(tmp_path)), kept(tmp_path)
     signing = AuditSigning(trail, secrets)
     [before] = await signing.public_keys()

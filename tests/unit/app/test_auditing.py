@@ -50,7 +50,7 @@ def installed(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("installed")
-async def test_an_installed_output_gets_the_bytes_of_the_file(tmp_path: Path) -> None:
+async def test_plugin_audit_output_gets_the_same_bytes_as_the_audit_file(tmp_path: Path) -> None:
     where = tmp_path / "remembered"
     trail = made(config(tmp_path, {"type": "remember", "options": {"where": str(where)}}))
     await trail.start()
@@ -64,7 +64,7 @@ async def test_an_installed_output_gets_the_bytes_of_the_file(tmp_path: Path) ->
     assert where.with_suffix(".closed").exists()
 
 
-async def test_a_log_signed_before_and_after_a_rotation_is_verified_with_the_keys_beside_it(
+async def test_audit_log_signed_across_a_key_rotation_verifies_with_the_keys_beside_it(
     tmp_path: Path,
 ) -> None:
     settings, secrets = config(tmp_path), kept(tmp_path)
@@ -90,7 +90,7 @@ async def test_a_log_signed_before_and_after_a_rotation_is_verified_with_the_key
     assert not alone.intact
 
 
-async def test_a_signing_key_that_cannot_be_read_does_not_keep_the_broker_waiting(
+async def test_unreadable_audit_signing_key_does_not_keep_the_broker_waiting(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     trail, secrets = made(config(tmp_path)), kept(tmp_path)
@@ -105,12 +105,12 @@ async def test_a_signing_key_that_cannot_be_read_does_not_keep_the_broker_waitin
     await trail.close()
 
 
-async def test_an_output_nobody_knows_refuses_the_start(tmp_path: Path) -> None:
+async def test_unknown_audit_output_type_refuses_the_start(tmp_path: Path) -> None:
     with pytest.raises(StartFailed, match="not known"):
         made(config(tmp_path, {"type": "carrier-pigeon"}))
 
 
-async def test_a_password_that_cannot_be_read_refuses_the_start(tmp_path: Path) -> None:
+async def test_unreadable_password_of_an_audit_output_refuses_the_start(tmp_path: Path) -> None:
     stream = {
         "type": "stream",
         "bootstrap_servers": "h:1",
@@ -122,7 +122,7 @@ async def test_a_password_that_cannot_be_read_refuses_the_start(tmp_path: Path) 
         made(config(tmp_path, stream))
 
 
-async def test_a_failed_login_is_recorded_with_its_reason(tmp_path: Path) -> None:
+async def test_failed_login_is_audited_with_its_reason(tmp_path: Path) -> None:
     trail, sessions = made(config(tmp_path)), Sessions()
     await trail.start()
     audit_sessions(sessions, trail.trail)
@@ -137,7 +137,7 @@ async def test_a_failed_login_is_recorded_with_its_reason(tmp_path: Path) -> Non
     assert (event["client_ip"], event["resource"], event["principal"]) == ("10.0.0.9", "session:7", None)
 
 
-async def test_the_newest_events_can_be_searched(tmp_path: Path) -> None:
+async def test_newest_audit_events_can_be_searched(tmp_path: Path) -> None:
     from rivven.audit.event_reader import EventFilter
 
     trail = made(config(tmp_path))

@@ -87,7 +87,9 @@ def with_policies(brokers: list[Broker], directory: Path, text: str, **more: Any
     return brokers[-1]
 
 
-async def test_answers_of_policies_about_time_end_at_the_hour(tmp_path: Path, brokers: list[Broker]) -> None:
+async def test_cached_decisions_of_time_dependent_policies_expire_at_the_full_hour(
+    tmp_path: Path, brokers: list[Broker]
+) -> None:
     broker = with_policies(brokers, tmp_path, OFFICE)
     before = broker.chain.version
     assert [broker.allows(), broker.allows()] == [False, False]
@@ -98,7 +100,9 @@ async def test_answers_of_policies_about_time_end_at_the_hour(tmp_path: Path, br
     assert not broker.allows()
 
 
-async def test_other_policies_outlive_the_hour(tmp_path: Path, brokers: list[Broker]) -> None:
+async def test_cached_decisions_of_time_independent_policies_outlive_the_hour(
+    tmp_path: Path, brokers: list[Broker]
+) -> None:
     broker = with_policies(brokers, tmp_path, ALWAYS)
     assert broker.allows()
     before = broker.chain.version
@@ -107,7 +111,9 @@ async def test_other_policies_outlive_the_hour(tmp_path: Path, brokers: list[Bro
     assert broker.chain.version == before
 
 
-async def test_roles_that_policies_name_count_at_once(tmp_path: Path, brokers: list[Broker]) -> None:
+async def test_changes_to_roles_that_policies_name_take_effect_at_once(
+    tmp_path: Path, brokers: list[Broker]
+) -> None:
     broker = with_policies(brokers, tmp_path, WRITERS)
     assert not broker.allows()
     broker.users.give("u", "writer")
@@ -116,7 +122,7 @@ async def test_roles_that_policies_name_count_at_once(tmp_path: Path, brokers: l
     assert not broker.allows()
 
 
-async def test_roles_count_beside_policies(tmp_path: Path, brokers: list[Broker]) -> None:
+async def test_role_permissions_apply_alongside_cedar_policies(tmp_path: Path, brokers: list[Broker]) -> None:
     broker = with_policies(brokers, tmp_path, WRITERS)
     assert not broker.allows()
     broker.store.put("clerk", Permit("topic:orders", ("produce",)))
@@ -124,7 +130,7 @@ async def test_roles_count_beside_policies(tmp_path: Path, brokers: list[Broker]
     assert broker.allows()
 
 
-async def test_changed_policies_count_as_soon_as_they_are_in_force(
+async def test_changed_policies_take_effect_as_soon_as_they_are_loaded(
     tmp_path: Path, brokers: list[Broker], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     stores: list[Any] = []
@@ -143,7 +149,9 @@ async def test_changed_policies_count_as_soon_as_they_are_in_force(
     assert not broker.allows()
 
 
-async def test_a_candidate_about_time_is_asked_anew_each_hour(tmp_path: Path, brokers: list[Broker]) -> None:
+async def test_time_dependent_shadow_policy_is_reevaluated_each_hour(
+    tmp_path: Path, brokers: list[Broker]
+) -> None:
     write(tmp_path / "candidate", OFFICE)
     shadow_section = {"authorizers": ["cedar"], "cedar": {"policy_dir": str(tmp_path / "candidate")}}
     broker = with_policies(brokers, tmp_path / "live", ALWAYS, shadow=shadow_section)

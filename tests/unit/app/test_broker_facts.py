@@ -24,7 +24,7 @@ def facts() -> dict[str, ConfigEntry]:
     return {entry.setting.name: entry for entry in broker_facts(config, 7, [listener])}
 
 
-def test_addresses_are_those_clients_can_use() -> None:
+def test_describe_configs_reports_broker_addresses_that_clients_can_use() -> None:
     found = facts()
     assert found["listeners"].value == "inside://[::1]:41234"
     assert found["advertised.listeners"].value == "inside://kafka.example:9092"
@@ -35,7 +35,7 @@ def test_addresses_are_those_clients_can_use() -> None:
     assert found["listeners"].source is ConfigSource.STATIC_BROKER
 
 
-def test_nothing_that_can_be_set_is_a_fact() -> None:
+def test_read_only_broker_facts_never_overlap_with_changeable_settings() -> None:
     found = facts()
     assert not found.keys() & BROKER_SETTINGS.keys()
     assert all(entry.read_only and entry.setting.doc for entry in found.values())

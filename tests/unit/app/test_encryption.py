@@ -97,14 +97,14 @@ def files_of(directory: Path) -> dict[str, bytes]:
     return {str(path): path.read_bytes() for path in directory.rglob("*") if path.is_file()}
 
 
-async def test_nothing_is_made_while_encryption_is_off(home: Home) -> None:
+async def test_no_keys_are_created_while_encryption_is_off(home: Home) -> None:
     storage = await home.open(enabled=False)
     assert storage.encryption is None and storage.topic_keys is None
     assert not home.keys.exists()
     assert not (home.data / "encryption.key").exists()
 
 
-async def test_a_first_start_makes_the_keys_and_the_next_finds_them(home: Home) -> None:
+async def test_first_start_creates_the_encryption_keys_and_the_next_start_finds_them(home: Home) -> None:
     first = await home.encrypted()
     key = first.metadata_key.journal_key()
     for path in (home.keys, home.keys / "keyring", home.keys / "state", home.data / "encryption.key"):
@@ -114,7 +114,7 @@ async def test_a_first_start_makes_the_keys_and_the_next_finds_them(home: Home) 
     assert again.metadata_key.journal_key() == key
 
 
-async def test_what_was_encrypted_is_opened_after_encryption_was_switched_off(home: Home) -> None:
+async def test_encrypted_data_is_still_readable_after_encryption_is_switched_off(home: Home) -> None:
     await home.open()
     assert await home.write_metadata(b"marker one") == []
     await home.close()
@@ -123,7 +123,7 @@ async def test_what_was_encrypted_is_opened_after_encryption_was_switched_off(ho
     assert b"marker" not in (home.data / METADATA_JOURNAL).read_bytes()
 
 
-async def test_metadata_and_secrets_of_the_time_before_are_sealed(home: Home) -> None:
+async def test_enabling_encryption_also_encrypts_existing_metadata_and_secrets(home: Home) -> None:
     storage = await home.open(enabled=False)
     await home.write_metadata(b"marker")
     token = storage.secrets.load_or_create(TOKEN_HASH, lambda: b"t" * 32)
@@ -137,7 +137,7 @@ async def test_metadata_and_secrets_of_the_time_before_are_sealed(home: Home) ->
     assert storage.secrets.load(TOKEN_HASH) == token
 
 
-async def test_a_plain_journal_in_the_place_of_a_sealed_one_is_refused(home: Home, tmp_path: Path) -> None:
+async def test_plaintext_journal_in_place_of_an_encrypted_one_is_refused(home: Home, tmp_path: Path) -> None:
     other = Home(tmp_path / "attacker")
     other.data.parent.mkdir()
     await other.open(enabled=False)
@@ -152,7 +152,9 @@ async def test_a_plain_journal_in_the_place_of_a_sealed_one_is_refused(home: Hom
         await home.write_metadata(b"more")
 
 
-async def test_switching_encryption_off_does_not_make_a_plain_journal_welcome(home: Home) -> None:
+async def test_substituted_plaintext_journal_is_still_refused_with_encryption_switched_off(
+    home: Home,
+) -> None:
     await home.open()
     await home.write_metadata(b"ours")
     await home.close()
@@ -163,7 +165,7 @@ async def test_switching_encryption_off_does_not_make_a_plain_journal_welcome(ho
     assert "encryption.key: is missing, and by the key store" in failure.reason
 
 
-async def test_a_key_store_that_never_sealed_a_journal_does_not_keep_a_plain_one_from_starting(
+async def test_plaintext_journal_starts_with_a_key_store_that_never_encrypted_a_journal(
     home: Home,
 ) -> None:
     await home.open()
@@ -172,7 +174,7 @@ async def test_a_key_store_that_never_sealed_a_journal_does_not_keep_a_plain_one
     assert (await home.open(enabled=False)).encryption is None
 
 
-async def test_a_journal_that_is_gone_is_not_begun_anew_under_partitions(home: Home) -> None:
+async def test_missing_metadata_journal_is_not_recreated_when_partitions_exist(home: Home) -> None:
     storage = await home.open(enabled=False)
     await home.write_metadata(b"x")
     await home.close()
@@ -192,7 +194,7 @@ async def test_a_journal_that_is_gone_is_not_begun_anew_under_partitions(home: H
         ("data-keys/state", r"data-keys: there is no key store"),
     ],
 )
-async def test_what_is_missing_is_named_and_nothing_is_made_in_its_place(
+async def test_missing_key_material_is_named_in_the_error_and_not_recreated(
     home: Home, tmp_path: Path, lost: str, reason: str
 ) -> None:
     await home.open()
@@ -220,7 +222,7 @@ async def test_what_is_missing_is_named_and_nothing_is_made_in_its_place(
     ],
     ids=["keyring", "no state", "no bootstrap file"],
 )
-async def test_a_first_start_that_was_killed_is_finished_by_the_next(
+async def test_key_setup_of_a_killed_first_start_is_finished_by_the_next_start(
     home: Home, tmp_path: Path, left: set[str]
 ) -> None:
     """They are made in this order: keyring, key store, bootstrap file; each is durable before the next."""
@@ -238,7 +240,7 @@ async def test_a_first_start_that_was_killed_is_finished_by_the_next(
 
 @pytest.mark.parametrize("name", ["data/encryption.key", "data-keys/keyring", "data-keys/state"])
 @pytest.mark.parametrize("content", [b"", b"\0" * 100, b"RVKR\0\0old"], ids=["empty", "zeros", "old"])
-async def test_a_file_that_is_no_key_file_is_refused_by_name_and_left_alone(
+async def test_invalid_key_file_is_refused_by_name_and_left_unchanged(
     home: Home, tmp_path: Path, name: str, content: bytes
 ) -> None:
     await home.open()
@@ -250,7 +252,7 @@ async def test_a_file_that_is_no_key_file_is_refused_by_name_and_left_alone(
     assert path.read_bytes() == content
 
 
-async def test_another_keyring_opens_nothing(home: Home, tmp_path: Path) -> None:
+async def test_wrong_keyring_cannot_open_the_key_store(home: Home, tmp_path: Path) -> None:
     await home.open()
     await home.close()
     other = Home(tmp_path / "other")
@@ -274,7 +276,7 @@ async def test_a_key_store_of_another_data_directory_is_refused(home: Home, tmp_
     assert not (home.data / "encryption.key").exists()
 
 
-async def test_a_source_that_is_not_installed_is_refused_by_name(home: Home) -> None:
+async def test_key_source_that_is_not_installed_is_refused_by_name(home: Home) -> None:
     failure = await home.refused(key_source="nowhere")
     assert failure.exit_code is ExitCode.CONFIG
     assert "storage.encryption.key_source" in failure.reason and "'nowhere'" in failure.reason
@@ -320,7 +322,7 @@ def flaky(monkeypatch: pytest.MonkeyPatch) -> Callable[[list[Exception]], list[F
     return arrange
 
 
-async def test_a_provider_out_of_reach_is_asked_again(
+async def test_unreachable_key_provider_is_retried_at_start(
     home: Home, flaky: Callable[[list[Exception]], list[Flaky]]
 ) -> None:
     await home.open()
@@ -333,7 +335,7 @@ async def test_a_provider_out_of_reach_is_asked_again(
     assert await home.write_metadata(b"y") == [b"x"]
 
 
-async def test_at_the_deadline_the_start_ends_with_one_line(
+async def test_start_fails_with_one_line_when_the_key_provider_deadline_passes(
     home: Home, flaky: Callable[[list[Exception]], list[Flaky]]
 ) -> None:
     await home.open()
@@ -345,7 +347,7 @@ async def test_at_the_deadline_the_start_ends_with_one_line(
     assert made[0].closed
 
 
-async def test_a_refusal_is_not_asked_again(
+async def test_key_provider_refusal_is_not_retried_at_start(
     home: Home, flaky: Callable[[list[Exception]], list[Flaky]]
 ) -> None:
     await home.open()
@@ -357,7 +359,7 @@ async def test_a_refusal_is_not_asked_again(
     assert failure.reason == "the key provider file: access denied"
 
 
-async def test_a_start_can_be_given_up_while_it_waits(
+async def test_start_can_be_cancelled_while_it_waits_for_the_key_provider(
     home: Home, flaky: Callable[[list[Exception]], list[Flaky]]
 ) -> None:
     await home.open()
@@ -371,7 +373,7 @@ async def test_a_start_can_be_given_up_while_it_waits(
     await home.close()
 
 
-async def test_keys_of_removed_topics_are_destroyed_and_those_of_a_newer_copy_kept(
+async def test_keys_of_removed_topics_are_destroyed_and_those_of_unknown_topics_kept(
     home: Home, caplog: pytest.LogCaptureFixture
 ) -> None:
     keys = await home.encrypted()
@@ -382,7 +384,7 @@ async def test_keys_of_removed_topics_are_destroyed_and_those_of_a_newer_copy_ke
     assert str(unknown) in caplog.text and str(kept) not in caplog.text
 
 
-async def test_a_key_of_a_topic_is_looked_up_at_the_provider(home: Home) -> None:
+async def test_topic_specific_key_is_looked_up_at_the_key_provider(home: Home) -> None:
     keys = await home.encrypted()
     with pytest.raises(InvalidConfig, match="gives no such key"):
         await keys.key_names.check("theirs")

@@ -17,13 +17,13 @@ def module_of(environment: dict[str, str]) -> str:
     return type(loop).__module__.partition(".")[0]
 
 
-def test_uvloop_where_it_is_installed_and_asyncio_by_name() -> None:
+def test_event_loop_is_uvloop_when_installed_and_asyncio_on_request() -> None:
     pytest.importorskip("uvloop", reason="no wheel of uvloop for this Python")
     assert module_of({}) == module_of({VARIABLE: ""}) == module_of({VARIABLE: "UVLoop"}) == "uvloop"
     assert module_of({VARIABLE: "asyncio"}) == "asyncio"
 
 
-def test_asyncio_where_uvloop_is_not(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_event_loop_falls_back_to_asyncio_without_uvloop(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "uvloop", None)
     assert loop_factory({}) is asyncio.new_event_loop
     with pytest.raises(StartFailed, match="uvloop cannot be imported") as caught:
@@ -32,7 +32,7 @@ def test_asyncio_where_uvloop_is_not(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "pip install uvloop, or unset" in caught.value.hint
 
 
-def test_an_unknown_one_names_those_there_are() -> None:
+def test_unknown_event_loop_name_is_refused_with_the_valid_choices() -> None:
     with pytest.raises(StartFailed, match="there is no event loop 'trio'") as caught:
         loop_factory({VARIABLE: "trio"})
     assert caught.value.exit_code is ExitCode.CONFIG

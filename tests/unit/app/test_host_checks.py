@@ -20,7 +20,7 @@ from rivven.config.load import validate
         ("nonsense", {}, None),
     ],
 )
-def test_the_lowest_memory_limit_counts(tmp_path, groups, files, limit):
+def test_host_check_uses_the_lowest_of_the_memory_limits(tmp_path, groups, files, limit):
     assert memory_limit(tmp_path) is None
     files = {f"sys/fs/cgroup/{name}": text for name, text in files.items()} | {"proc/self/cgroup": groups}
     for name, text in files.items():
@@ -29,7 +29,7 @@ def test_the_lowest_memory_limit_counts(tmp_path, groups, files, limit):
     assert memory_limit(tmp_path) == limit
 
 
-def test_a_clock_is_doubted_when_it_is_unset_or_went_back(tmp_path):
+def test_host_check_warns_of_a_clock_that_is_unset_or_went_back(tmp_path):
     changed = tmp_path.stat().st_mtime
     assert clock_problem(tmp_path, changed - 30) is None
     assert clock_problem(tmp_path / "new", changed) is None
@@ -47,7 +47,7 @@ def test_the_memory_of_all_processes_must_fit_the_limit(tmp_path, monkeypatch, c
     assert ("memory" in caplog.text) is warns
 
 
-def test_a_key_store_on_the_volume_of_the_data_is_named(tmp_path):
+def test_host_check_warns_of_a_key_store_on_the_data_volume(tmp_path):
     def problem(*, dev=False, **encryption):
         listener = {"name": "a", "bind": "127.0.0.1:0", "protocol": "sasl_plaintext"}
         settings = {"data_dir": str(tmp_path / "data"), "listeners": [listener]}

@@ -18,7 +18,7 @@ def config(tmp_path: Path, **limits: int) -> Config:
 
 
 @pytest.mark.parametrize("descriptors", [1024, 4096, 16_384])
-def test_the_log_keeps_what_it_may_need(
+def test_connection_limit_is_lowered_with_a_warning_to_leave_descriptors_for_the_log(
     tmp_path: Path, descriptors: int, caplog: pytest.LogCaptureFixture
 ) -> None:
     with caplog.at_level(logging.INFO, "rivven.app"):
@@ -29,18 +29,22 @@ def test_the_log_keeps_what_it_may_need(
     assert f"{descriptors} open files leaves room for {possible}" in record.getMessage()
 
 
-def test_a_default_is_cut_without_a_warning(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_default_connection_limit_is_lowered_without_a_warning(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     with caplog.at_level(logging.INFO, "rivven.app"):
         connections_max(config(tmp_path), 1024)
     assert [record.levelno for record in caplog.records] == [logging.INFO]
 
 
-def test_what_fits_is_what_was_asked_for(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_connection_limit_that_fits_the_descriptor_limit_is_kept(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     with caplog.at_level(logging.INFO, "rivven.app"):
         assert connections_max(config(tmp_path, max_connections=500), 1024) == 500
         assert connections_max(config(tmp_path, max_connections=50_000), 0) == 50_000, "no limit to ask for"
     assert caplog.records == []
 
 
-def test_a_few_clients_get_in_however_low_the_limit(tmp_path: Path) -> None:
+def test_few_connections_are_allowed_however_low_the_descriptor_limit(tmp_path: Path) -> None:
     assert connections_max(config(tmp_path), 64) == CONNECTIONS_MIN

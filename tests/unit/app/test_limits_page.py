@@ -98,7 +98,7 @@ REFUSES_NOBODY = {
 """Constants that are on no page, by pattern of ``module:NAME``, and why."""
 
 
-def test_every_limit_is_on_the_page_or_refuses_nobody() -> None:
+def test_every_limit_that_refuses_requests_is_on_the_limits_page() -> None:
     known = limits_of_the_code()
     named = {limit.source for limit in ROWS if ":" in limit.source}
     # Fields of settings, and two sizes of pools that nobody is refused for, are not named like limits.
@@ -111,7 +111,7 @@ def test_every_limit_is_on_the_page_or_refuses_nobody() -> None:
     assert [pattern for pattern in REFUSES_NOBODY if not any(fnmatch(item, pattern) for item in known)] == []
 
 
-def test_each_limit_is_there_once_and_its_settings_exist() -> None:
+def test_limits_page_lists_each_limit_once_and_its_settings_exist() -> None:
     assert len({limit.what for limit in ROWS}) == len({limit.source for limit in ROWS}) == len(ROWS)
     page = configuration_page()
     for limit in ROWS:
@@ -120,7 +120,7 @@ def test_each_limit_is_there_once_and_its_settings_exist() -> None:
             assert f"`{limit.setting}`" in page, limit.setting
 
 
-def test_a_description_is_read_from_a_constant_a_field_and_a_setting() -> None:
+def test_limit_description_is_parsed_from_a_constant_a_field_and_a_setting() -> None:
     text = '''
 KEY_MAX = 1
 """Why it is so.
@@ -154,6 +154,6 @@ SETTINGS = (
         ("# Limit (Tokens): a key. Refusal: 422.\nA_MAX = 1", "belongs to no constant"),
     ],
 )
-def test_a_faulty_description_is_not_passed_over(text: str, problem: str) -> None:
+def test_malformed_limit_description_is_reported_and_not_skipped(text: str, problem: str) -> None:
     with pytest.raises(ValueError, match=problem):
         described_in("m", text)

@@ -21,13 +21,13 @@ def config_with(directory, names, store=SEALED_MARK):
 @pytest.mark.parametrize(
     "names", ["", "lost+found/", "encryption.key", "dev/ audit/", LEFT_BY_A_REFUSED_START]
 )
-def test_a_directory_without_data_is_refused_even_with_encryption_off(tmp_path, names):
+def test_empty_data_directory_beside_a_used_key_store_is_refused_even_with_encryption_off(tmp_path, names):
     with pytest.raises(StartFailed, match="may not be mounted") as caught:
         require_data(config_with(tmp_path, names))
     assert ("holds no data" if names else "does not exist") in caught.value.reason
 
 
-def test_a_link_to_a_missing_volume_is_refused(tmp_path):
+def test_data_directory_symlink_to_a_missing_volume_is_refused(tmp_path):
     (tmp_path / "data").symlink_to(tmp_path / "volume/data")
     with pytest.raises(StartFailed, match="does not exist"):
         require_data(config_with(tmp_path, ""))
@@ -43,9 +43,9 @@ def test_a_link_to_a_missing_volume_is_refused(tmp_path):
         "identity.json encryption.key",
     ],
 )
-def test_a_directory_with_data_is_left_to_the_other_checks(tmp_path, names):
+def test_missing_data_check_passes_a_directory_that_has_data(tmp_path, names):
     assert require_data(config_with(tmp_path, names)) is None
 
 
-def test_a_keyring_alone_is_no_used_key_store(tmp_path):
+def test_keyring_alone_does_not_count_as_a_used_key_store(tmp_path):
     assert require_data(config_with(tmp_path, "", store="keyring")) is None

@@ -70,7 +70,7 @@ def is_of_one_thing(what):
 
 
 @pytest.mark.parametrize("pool", ROWS, ids=lambda pool: pool.source)
-def test_a_pool_has_a_bound_and_a_share(pool):
+def test_every_shared_resource_pool_has_a_bound_and_a_per_user_share(pool):
     keepers = pool.kept_in.split()
     assert 0 < value_of(pool) not in (INT_MAX, LONG_MAX) and pool.refusal
     assert pool.share and bool(keepers) != (pool.share in WITHOUT_SHARE)
@@ -81,7 +81,7 @@ def test_a_pool_has_a_bound_and_a_share(pool):
         )
 
 
-def test_every_ledger_queue_and_set_of_workers_belongs_to_a_pool():
+def test_every_ledger_queue_and_worker_set_belongs_to_a_declared_resource_pool():
     listed = {name for pool in ROWS for name in pool.kept_in.split()}
     words = re.compile("|".join([*SHARING, *QUEUES, r"\.worker\("]))  # Parsing every module takes long.
     building = {
@@ -90,7 +90,7 @@ def test_every_ledger_queue_and_set_of_workers_belongs_to_a_pool():
     assert building - listed == NOT_FOR_USERS.keys(), "describe the pool as CONTRIBUTING.md shows"
 
 
-def test_every_bound_that_is_named_like_a_pool_is_one():
+def test_every_limit_named_like_a_resource_pool_is_declared_as_one():
     listed = {pool.source for pool in ROWS}
     listed |= {limit.source for area in WITHOUT_PRINCIPALS for limit in LIMITS[area]}
     names = {source for source in limits_of_the_code() if POOL_WORDS.search(source.partition(":")[2])}
@@ -98,12 +98,12 @@ def test_every_bound_that_is_named_like_a_pool_is_one():
     assert unlisted == NO_POOLS.keys(), "describe the pool as CONTRIBUTING.md shows"
 
 
-def test_every_other_limit_says_of_which_one_thing_it_is():
+def test_every_non_pool_limit_states_the_single_item_it_applies_to():
     rows = [limit.what for area in LIMITS.keys() - WITHOUT_PRINCIPALS for limit in LIMITS[area]]
     assert [what for what in rows if not is_of_one_thing(what)] == [], "is it a pool?"
 
 
-def test_the_checks_notice_a_forgotten_pool():
+def test_resource_pool_checks_detect_an_undeclared_pool():
     for code in "asyncio.Queue(10)", "FairQueue[Job](2)", "Ledger()", "threads.worker('name', 4)":
         assert builds_a_pool(ast.parse(code))
     for what in "cursors", "cursors of a broker", "partitions of all cursors":

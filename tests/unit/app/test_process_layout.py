@@ -19,7 +19,7 @@ def machine(processes=(), **more):
 
 
 @pytest.mark.parametrize("name", ["development", "production", "rivven"])
-def test_a_configuration_reaches_a_process_unchanged(name):
+def test_configuration_is_passed_to_a_broker_process_unchanged(name):
     config = load(ROOT / "config" / f"{name}.yaml", {})
     passed = validate(json.loads(json.dumps(settings_of(config))), "test")
     assert (passed, passed.broker_explicit) == (config, config.broker_explicit)
@@ -30,7 +30,7 @@ def test_each_process_has_its_own_port_for_the_registry():
     assert [own.schema_registry.bind for own in configs] == [f"127.0.0.1:{n}" for n in (8081, 8091, 8101)]
 
 
-def test_a_further_process_has_its_own_key_in_the_same_token():
+def test_additional_broker_process_has_its_own_key_in_the_same_hsm_token():
     token = {"module": "/lib/module.so", "token": "t", "pin": "env:PIN"}
     config = machine(
         {"keys": ["two", "three"]}, storage={"encryption": {"key_source": "pkcs11", "pkcs11": token}}
@@ -38,7 +38,7 @@ def test_a_further_process_has_its_own_key_in_the_same_token():
     assert [own.storage.encryption.pkcs11.key for own in wanted_configs(config)] == ["rivven", "two", "three"]
 
 
-def test_a_further_process_has_its_own_ports_files_and_key():
+def test_additional_broker_process_has_its_own_ports_files_and_key():
     audit = {"output": [{"type": "file", "path": "trail/a.log"}]}
     config = machine(
         {"keys": ["two", "three"]}, admin={}, node={"id": 7, "rack": "r"}, storage=KMS, audit=audit
@@ -64,18 +64,18 @@ def test_a_further_process_has_its_own_ports_files_and_key():
         ({"peer_port": 1}, {"cluster": {"listener": {"bind": "127.0.0.1:2"}}}, "has no effect"),
     ],
 )
-def test_config_check_finds_what_a_start_would_refuse(processes, more, words):
+def test_config_check_finds_process_layout_errors_that_a_start_would_refuse(processes, more, words):
     assert any(words in problem.reason for problem in start_problems(machine(processes, **more)))
 
 
-def test_a_directory_with_partitions_is_never_set_aside(tmp_path):
+def test_process_directory_with_partitions_is_never_set_aside(tmp_path):
     (partition := tmp_path / "processes/1001/partitions/some-0").mkdir(parents=True)
     with pytest.raises(OSError, match="has partitions"):
         set_aside(machine(data_dir=str(tmp_path)), 1001, 5)
     assert partition.exists()
 
 
-def test_process_whose_partitions_cannot_be_seen_is_not_set_aside(tmp_path):
+def test_broker_process_whose_partitions_are_unreadable_is_not_set_aside(tmp_path):
     config = machine({}).model_copy(update={"data_dir": tmp_path})
     (folder := tmp_path / "processes/1001").mkdir(parents=True)
     (folder / "partitions").symlink_to(tmp_path / "volume/partitions")

@@ -23,20 +23,24 @@ def secrets_in(directory: Path) -> Secrets:
 
 
 @EACH
-def test_is_made_once_private_and_kept(tmp_path: Path, key_of: Callable[[Secrets], bytes], name: str) -> None:
+def test_secret_key_file_is_created_once_with_mode_600_and_reused(
+    tmp_path: Path, key_of: Callable[[Secrets], bytes], name: str
+) -> None:
     key = key_of(secrets_in(tmp_path))
     assert len(key) == 32
     assert key_of(secrets_in(tmp_path)) == key == (tmp_path / name).read_bytes()
     assert (tmp_path / name).stat().st_mode & 0o777 == 0o600
 
 
-def test_differs_between_uses_and_data_directories(tmp_path: Path) -> None:
+def test_secret_keys_differ_between_uses_and_data_directories(tmp_path: Path) -> None:
     keys = {make(secrets_in(tmp_path / item)) for make in (decoy_key, token_key) for item in ("a", "b")}
     assert len(keys) == 4
 
 
 @EACH
-def test_of_another_size_is_refused(tmp_path: Path, key_of: Callable[[Secrets], bytes], name: str) -> None:
+def test_secret_key_file_of_the_wrong_size_is_refused(
+    tmp_path: Path, key_of: Callable[[Secrets], bytes], name: str
+) -> None:
     key_of(secrets_in(tmp_path))
     (tmp_path / name).write_bytes(b"short")
     with pytest.raises(StartFailed, match="has 5 bytes instead of 32") as caught:
@@ -46,14 +50,16 @@ def test_of_another_size_is_refused(tmp_path: Path, key_of: Callable[[Secrets], 
 
 
 @EACH
-def test_open_to_others_is_refused(tmp_path: Path, key_of: Callable[[Secrets], bytes], name: str) -> None:
+def test_secret_key_file_readable_by_others_is_refused(
+    tmp_path: Path, key_of: Callable[[Secrets], bytes], name: str
+) -> None:
     key_of(secrets_in(tmp_path))
     (tmp_path / name).chmod(0o644)
     with pytest.raises(StartFailed, match="chmod 600"):
         key_of(secrets_in(tmp_path))
 
 
-def test_hashes_may_have_several_keys_and_decoys_one(tmp_path: Path) -> None:
+def test_token_hash_file_may_hold_several_keys_but_scram_decoy_file_only_one(tmp_path: Path) -> None:
     for name in ("token-hash.key", "scram-decoy.key"):
         (tmp_path / name).touch(0o600)
         (tmp_path / name).write_bytes(bytes(64))

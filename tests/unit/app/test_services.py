@@ -21,7 +21,7 @@ def config(tmp_path):
     return load(ShippedBroker(tmp_path, protocols=("sasl_plaintext",)).config_path, {})
 
 
-async def test_stops_run_once_by_stage_and_the_latest_first(config):
+async def test_shutdown_hooks_run_once_by_stage_in_reverse_registration_order(config):
     services, stopped = Services(config, None), []
 
     async def slowly(name):
@@ -44,7 +44,7 @@ async def test_stops_run_once_by_stage_and_the_latest_first(config):
     assert stopped == ["connections", "later work", "earlier work", "task", "data"]
 
 
-async def test_a_failed_start_gives_back_what_it_took(config):
+async def test_failed_start_releases_the_resources_it_acquired(config):
     for _ in range(2):  # The second start would find the data directory locked.
         broker = Broker(config)
         assert not broker.services.health()["healthy"]

@@ -33,19 +33,19 @@ from rivven.core.failures import ExitCode, StartFailed, address_failure
         (errno.EAFNOSUPPORT, "check the listener"),
     ],
 )
-def test_addresses_that_cannot_be_had(number: int, hint: str) -> None:
+def test_listener_bind_failure_gives_an_exit_code_reason_and_hint(number: int, hint: str) -> None:
     failure = address_failure("main", "127.0.0.1:9092", OSError(number, "reason"))
     assert failure.exit_code is ExitCode.ADDRESS
     assert str(failure) == "cannot listen on 127.0.0.1:9092 (listener main): reason"
     assert hint in failure.hint
 
 
-def test_a_refusal_is_one_line_and_a_hint(capsys: pytest.CaptureFixture[str]) -> None:
+def test_refused_start_prints_one_line_and_a_hint(capsys: pytest.CaptureFixture[str]) -> None:
     print_failure(StartFailed("the disk is gone", "buy another", ExitCode.STORAGE))
     assert capsys.readouterr().err == "rivven: the disk is gone\n  hint: buy another\n"
 
 
-def test_the_ready_file_is_whole_or_absent(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_ready_file_is_written_atomically(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     facts: dict[str, object] = {"event": "ready", "listeners": {"main": "127.0.0.1:1"}}
     announce(facts, tmp_path / "ready.json")
     assert [path.name for path in tmp_path.iterdir()] == ["ready.json"]
@@ -54,7 +54,7 @@ def test_the_ready_file_is_whole_or_absent(tmp_path: Path, capsys: pytest.Captur
     assert json.loads(capsys.readouterr().out) == facts
 
 
-def test_descriptors_are_raised_to_the_hard_limit() -> None:
+def test_start_raises_the_file_descriptor_limit_to_the_hard_limit() -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(soft, 512), hard))
     try:
@@ -64,7 +64,7 @@ def test_descriptors_are_raised_to_the_hard_limit() -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
-def test_settling_freezes_what_exists() -> None:
+def test_settling_after_start_freezes_gc_objects_and_sets_the_switch_interval() -> None:
     before, frozen = sys.getswitchinterval(), gc.get_freeze_count()
     try:
         settle()
@@ -74,7 +74,7 @@ def test_settling_freezes_what_exists() -> None:
         sys.setswitchinterval(before)
 
 
-async def test_a_full_collection_skips_what_has_grown_and_only_then(monkeypatch) -> None:
+async def test_gc_freezes_objects_at_a_full_collection_only_after_enough_growth(monkeypatch) -> None:
     objects, frozen_at = [0], []
     monkeypatch.setattr(gc, "freeze", lambda: frozen_at.append(objects[-1]))
     settling = asyncio.ensure_future(settle_after_growth(lambda: objects[-1]))
@@ -94,5 +94,5 @@ def test_an_allocator_without_mallopt_is_left_alone(monkeypatch: pytest.MonkeyPa
 @pytest.mark.parametrize(
     ("limit", "files"), [(0, 4096), (256, 64), (1024, 128), (20_000, 2500), (1 << 20, 4096)]
 )
-def test_the_log_leaves_descriptors_to_connections(limit: int, files: int) -> None:
+def test_log_leaves_file_descriptors_for_connections(limit: int, files: int) -> None:
     assert open_files(limit) == files

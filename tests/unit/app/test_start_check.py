@@ -69,7 +69,9 @@ def config(directory: Path, pair: dict[str, str], keys: dict[str, Any]) -> Confi
 
 
 @pytest.mark.parametrize("kind", WRONG)
-def test_what_a_start_would_refuse(tmp_path: Path, pair: dict[str, str], kind: str) -> None:
+def test_config_check_refuses_what_a_start_would_refuse(
+    tmp_path: Path, pair: dict[str, str], kind: str
+) -> None:
     keys, files, reason = WRONG[kind]
     for name, text in files.items():
         (tmp_path / name).parent.mkdir(exist_ok=True)
@@ -79,12 +81,12 @@ def test_what_a_start_would_refuse(tmp_path: Path, pair: dict[str, str], kind: s
     assert not (tmp_path / "data").exists()
 
 
-def test_what_a_start_would_take(tmp_path: Path, pair: dict[str, str]) -> None:
+def test_config_check_accepts_what_a_start_would_accept(tmp_path: Path, pair: dict[str, str]) -> None:
     (tmp_path / "roles").write_text("bindings: {defined-in-the-metadata: {users: [ann]}}\n")
     assert start_problems(config(tmp_path, pair, {"authorization": {"rbac": {"file": "{d}/roles"}}})) == []
 
 
-def test_everything_is_told_at_once(tmp_path: Path, pair: dict[str, str]) -> None:
+def test_config_check_reports_all_problems_at_once(tmp_path: Path, pair: dict[str, str]) -> None:
     wrong = config(
         tmp_path, pair | {"cert_path": str(tmp_path / "none")}, {"auth": {"users_file": "{d}/none"}}
     )

@@ -37,7 +37,7 @@ VALID = {
 }
 
 
-def test_every_action_gives_operations_kafka_knows_for_the_resource() -> None:
+def test_every_acl_action_maps_to_operations_that_kafka_has_for_the_resource() -> None:
     for action in (*ACTION_WORDS, "READ", "alter-configs"):
         assert types_for(action)
         for kind in types_for(action):
@@ -61,19 +61,21 @@ def test_every_action_gives_operations_kafka_knows_for_the_resource() -> None:
         ("All", "topic", ("all",)),
     ],
 )
-def test_actions_as_operations(action: str, kind: str, operations: tuple[str, ...]) -> None:
+def test_acl_action_names_map_to_the_expected_kafka_operations(
+    action: str, kind: str, operations: tuple[str, ...]
+) -> None:
     assert operations_for(action, kind) == operations
 
 
 @pytest.mark.parametrize(
     ("action", "kind", "reason"), [("eat", "topic", "No such action"), ("join", "topic", "has no meaning")]
 )
-def test_actions_that_make_no_sense_are_refused(action: str, kind: str, reason: str) -> None:
+def test_acl_actions_that_do_not_fit_the_resource_are_refused(action: str, kind: str, reason: str) -> None:
     with pytest.raises(click.UsageError, match=reason):
         operations_for(action, kind)
 
 
-def test_principals() -> None:
+def test_acl_principals_are_normalized_and_invalid_ones_refused() -> None:
     assert parse_principal("user:alice") == "User:alice"
     assert parse_principal("User:CN=a:b") == "User:CN=a:b"
     assert parse_principal("user:*") == "User:*"
@@ -98,26 +100,28 @@ def test_principals() -> None:
         ("cluster:*", None, [("cluster", "kafka-cluster", "literal")]),
     ],
 )
-def test_resources(text: str, pattern: str | None, expected: list[tuple[str, str, str]]) -> None:
+def test_acl_resource_arguments_parse_to_type_name_and_pattern(
+    text: str, pattern: str | None, expected: list[tuple[str, str, str]]
+) -> None:
     assert parse_resource(text, pattern) == expected
 
 
-def test_a_star_alone_is_every_kind_of_resource() -> None:
+def test_acl_resource_star_means_every_kind_of_resource() -> None:
     assert [kind for kind, _, _ in parse_resource("*")] == list(RESOURCE_TYPES)
 
 
 @pytest.mark.parametrize("text", ["orders", "topic:", "topic:a*b", "tpic:x", "cluster:other", "", "user:x"])
-def test_bad_resources_are_refused(text: str) -> None:
+def test_invalid_acl_resources_are_refused(text: str) -> None:
     with pytest.raises(click.UsageError):
         parse_resource(text)
 
 
-def test_a_prefix_that_matches_nothing_is_refused() -> None:
+def test_acl_prefix_that_matches_nothing_is_refused() -> None:
     with pytest.raises(click.UsageError, match="matches nothing"):
         parse_resource("topic:*", "prefixed")
 
 
-def test_rules_of_several_actions_and_of_everything() -> None:
+def test_acl_with_several_actions_or_all_resources_expands_to_single_rules() -> None:
     rules = rules_of_words("User:a", "topic:t", ("produce", "describe", "produce"), True, None, "*")
     assert [rule.operation for rule in rules] == ["write", "describe", "describe-configs"]
     everything = rules_of_words("User:a", "*", ("consume",), False, None, "10.0.0.1")
@@ -129,7 +133,7 @@ def test_rules_of_several_actions_and_of_everything() -> None:
         rules_of_words("User:a", "*", ("eat",), True, None, "*")
 
 
-def test_filters() -> None:
+def test_acl_filter_options_translate_to_kafka_filters() -> None:
     assert _filters(None, None, None) == [{}]
     assert _filters("user:a", "topic:x-*", None) == [
         {"principal": "User:a", "resource_type": "topic", "resource": "x-", "pattern": "prefixed"}
@@ -140,7 +144,7 @@ def test_filters() -> None:
         _operation_names(("eat",), {})
 
 
-def test_the_manual_shows_the_table_of_actions() -> None:
+def test_manual_shows_the_table_of_acl_actions() -> None:
     shown = {}
     for line in DOCS.read_text(encoding="utf-8").splitlines():
         cells = [cell.strip() for cell in line.strip("|").split("|")]

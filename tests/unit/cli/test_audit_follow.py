@@ -64,14 +64,14 @@ def numbers(found: Iterator[dict[str, Any]]) -> list[int]:
     return seen
 
 
-def test_new_events_come_once(log: Log, between: list[Callable[[], object]]) -> None:
+def test_audit_follow_yields_each_new_event_once(log: Log, between: list[Callable[[], object]]) -> None:
     log.add()
     log.add()
     between += [log.add, lambda: None, log.add]
     assert numbers(following(log.path, 1)) == [2, 3]
 
 
-def test_what_came_between_reading_and_following_is_not_missed(
+def test_audit_follow_misses_no_event_written_between_reading_and_following(
     log: Log, between: list[Callable[[], object]]
 ) -> None:
     for _ in range(3):
@@ -79,14 +79,18 @@ def test_what_came_between_reading_and_following_is_not_missed(
     assert numbers(following(log.path, 0)) == [1, 2]
 
 
-def test_an_unfinished_line_waits_for_its_end(log: Log, between: list[Callable[[], object]]) -> None:
+def test_audit_follow_waits_for_the_end_of_an_unfinished_line(
+    log: Log, between: list[Callable[[], object]]
+) -> None:
     line = log.line()
     log.add(line[:40])
     between += [lambda: log.add(line[40:]), log.add]
     assert numbers(following(log.path, -1)) == [0, 1]
 
 
-def test_rotations_between_two_looks_lose_nothing(log: Log, between: list[Callable[[], object]]) -> None:
+def test_audit_follow_loses_nothing_in_rotations_between_two_polls(
+    log: Log, between: list[Callable[[], object]]
+) -> None:
     """The end of the old file, a whole file that came and went, and the new one."""
     log.add()
 
@@ -102,7 +106,9 @@ def test_rotations_between_two_looks_lose_nothing(log: Log, between: list[Callab
     assert numbers(following(log.path, 0)) == [1, 2, 3, 4]
 
 
-def test_a_file_that_is_not_there_yet_is_waited_for(log: Log, between: list[Callable[[], object]]) -> None:
+def test_audit_follow_waits_for_a_file_that_does_not_exist_yet(
+    log: Log, between: list[Callable[[], object]]
+) -> None:
     moved = log.path.with_name(f"audit.log.{0:020d}")
     log.add()
 
@@ -114,7 +120,7 @@ def test_a_file_that_is_not_there_yet_is_waited_for(log: Log, between: list[Call
     assert numbers(following(log.path, 0)) == [1]
 
 
-def test_a_rotation_at_the_very_beginning_loses_nothing(
+def test_audit_follow_loses_nothing_in_a_rotation_at_its_start(
     log: Log, between: list[Callable[[], object]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     log.add()
@@ -132,7 +138,9 @@ def test_a_rotation_at_the_very_beginning_loses_nothing(
     assert numbers(following(log.path, 0)) == [1]
 
 
-def test_nothing_is_lost_while_somebody_writes(log: Log, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_audit_follow_loses_nothing_during_concurrent_writes(
+    log: Log, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(audit_follow, "FOLLOW_SECONDS", 0.001)
     log.add()
 

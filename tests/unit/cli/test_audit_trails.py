@@ -41,7 +41,7 @@ def seconds(said):
     return [int(json.loads(line)["resource"][6:]) for line in said.out.splitlines()]
 
 
-def test_search_tail_and_export_merge_by_time(trails, audit):
+def test_audit_search_tail_and_export_merge_several_trails_by_time(trails, audit):
     folders = [trail.directory for trail in trails]
     assert seconds(audit("search", *folders, "-o", "json", "--limit", 3)) == [1, 2, 3]
     assert seconds(audit("tail", *folders, "-o", "json", "-n", 3)) == [4, 5, 6]
@@ -51,13 +51,13 @@ def test_search_tail_and_export_merge_by_time(trails, audit):
     assert audit("export", folders[0]).out == trails[0].log.read_text()
 
 
-def test_a_trail_keeps_its_order_when_its_clock_was_set_back(trails, audit):
+def test_audit_trail_keeps_its_order_when_its_clock_was_set_back(trails, audit):
     trails[0].add(0)
     found = seconds(audit("export", *(trail.directory for trail in trails)))
     assert found.index(5) < found.index(0)
 
 
-def test_all_trails_are_followed(trails, audit, monkeypatch):
+def test_audit_follow_covers_the_trails_of_all_nodes(trails, audit, monkeypatch):
     steps = [lambda: (trails[0].add(8), trails[1].add(7, 9)), lambda: trails[0].add(10)]
 
     def sleep(_seconds):
@@ -70,7 +70,7 @@ def test_all_trails_are_followed(trails, audit, monkeypatch):
     assert seconds(said) == [6, 7, 8, 9, 10]
 
 
-def test_each_chain_is_verified_by_itself(trails, audit):
+def test_audit_verify_checks_each_nodes_chain_separately(trails, audit):
     def verdicts(*more, code):
         said = audit("verify", *(trail.directory for trail in trails), "-o", "json", *more, code=code)
         return [trail["intact"] for trail in json.loads(said.out)["trails"]]
@@ -83,7 +83,7 @@ def test_each_chain_is_verified_by_itself(trails, audit):
     assert "was changed" in audit("verify", *(trail.directory for trail in trails), code=7).out
 
 
-def test_one_chain_may_lie_in_two_directories(trails, audit, tmp_path):
+def test_one_audit_chain_may_span_two_directories(trails, audit, tmp_path):
     one, archived = trails[0], tmp_path / "archived.log"
     one.log.rename(archived)
     one.add(7)
@@ -92,7 +92,7 @@ def test_one_chain_may_lie_in_two_directories(trails, audit, tmp_path):
     assert seconds(audit("export", one.directory, trails[1].directory, archived)) == list(range(1, 8))
 
 
-def test_the_trails_of_further_processes_are_not_left_out_in_silence(tmp_path, audit):
+def test_audit_commands_do_not_silently_omit_the_trails_of_additional_processes(tmp_path, audit):
     first, further = Trail(tmp_path / "audit", 1), Trail(tmp_path / "processes/1001/audit", 2)
     assert str(further.log) in audit("search", first.directory).err
     assert not audit("search", first.directory, further.directory).err

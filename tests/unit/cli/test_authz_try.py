@@ -59,7 +59,7 @@ def line(asking: Subject, action: Action, decision: Decision, hour: int = 9) -> 
     return encode(event, hour * HOUR_MS, 1, "0" * 64) + b"\n"
 
 
-def test_a_test_file_passes_or_fails_with_its_exit_code(
+def test_authz_test_exit_code_tells_whether_the_test_file_passed(
     tmp_path: Path, policies: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file = tmp_path / "tests.yaml"
@@ -80,7 +80,7 @@ def test_a_test_file_passes_or_fails_with_its_exit_code(
     }
 
 
-def test_roles_may_decide_or_only_be_looked_up(
+def test_authz_test_uses_a_roles_file_for_decisions_or_only_for_membership(
     tmp_path: Path, policies: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     roles = tmp_path / "rbac.yaml"
@@ -96,7 +96,7 @@ def test_roles_may_decide_or_only_be_looked_up(
     assert run(["authz", "test", str(file), "--rbac", str(roles)]) == Exit.OK
 
 
-def test_access_rules_may_be_tried(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_authz_test_evaluates_acls_from_a_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     acls, file = tmp_path / "acl.json", tmp_path / "tests.yaml"
     rule = {
         "principal": "Group:writers",
@@ -125,7 +125,9 @@ def test_access_rules_may_be_tried(tmp_path: Path, capsys: pytest.CaptureFixture
         (["--policies", "{empty}"], Exit.CONFIG),
     ],
 )
-def test_what_is_tried_must_be_named_and_usable(tmp_path: Path, options: list[str], code: Exit) -> None:
+def test_authz_test_requires_usable_policies_or_rules_to_be_named(
+    tmp_path: Path, options: list[str], code: Exit
+) -> None:
     places = {name: tmp_path / name for name in ("roles", "broken", "empty", "tests")}
     places["roles"].write_text("roles: {}\n")
     places["broken"].write_text("rolls: {}\n")
@@ -135,7 +137,9 @@ def test_what_is_tried_must_be_named_and_usable(tmp_path: Path, options: list[st
     assert run(["authz", "test", str(places["tests"]), *named]) == code
 
 
-def test_a_file_without_tests(tmp_path: Path, policies: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_authz_test_refuses_a_file_without_tests(
+    tmp_path: Path, policies: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     file = tmp_path / "tests.yaml"
     file.write_text("tests: []")
     assert run(["authz", "test", str(file), "--policies", str(policies)]) == Exit.CONFIG
@@ -160,7 +164,7 @@ def replayed(
     return code, found
 
 
-def test_replay_of_what_the_trail_wrote(
+def test_authz_replay_reevaluates_decisions_from_an_audit_log(
     tmp_path: Path, policies: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     log = tmp_path / "audit.log"
@@ -190,7 +194,7 @@ def test_replay_of_what_the_trail_wrote(
     assert "changes:" in capsys.readouterr().out, "nothing within the last week"
 
 
-def test_replay_names_what_a_log_does_not_tell(
+def test_authz_replay_reports_facts_that_the_audit_log_lacks(
     tmp_path: Path, policies: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The example has neither groups nor facts of the connection but the address."""
@@ -215,7 +219,7 @@ def test_replay_names_what_a_log_does_not_tell(
     assert found["rows"][0]["reason"] == "not recorded: groups"
 
 
-def test_lists_that_were_cut_off_are_not_known() -> None:
+def test_authz_replay_treats_truncated_lists_as_unknown() -> None:
     groups = tuple(f"g{number}" for number in range(150))
     event = json.loads(line(subject(*groups), WRITE, Decision.allow("x")))
     assert recorded(event).question.groups is None
@@ -224,7 +228,7 @@ def test_lists_that_were_cut_off_are_not_known() -> None:
     assert (found.groups, found.scope_known) == (None, False)
 
 
-def test_a_whole_event_tells_the_whole_question() -> None:
+def test_authz_replay_rebuilds_the_full_request_from_a_complete_audit_event() -> None:
     scope = ("topic:orders:produce",)
     told = recorded(json.loads(line(subject("a", scope=scope), WRITE, Decision.allow("x"), hour=96 + 10)))
     assert told.question.principal == Principal("User", "u")
@@ -244,7 +248,7 @@ def test_a_whole_event_tells_the_whole_question() -> None:
         recorded(json.loads(encode(AuditEvent("authorization", "login"), 0, 1, "")))
 
 
-def test_count_by_the_hour_is_replayed_for_its_own_hour() -> None:
+def test_authz_replay_evaluates_an_hourly_count_at_its_own_hour() -> None:
     during, after = "2026-01-05T17:10:00.000Z", "2026-01-05T18:00:00.002Z"
     line = {"principal": "user:ann", "action": "produce", "resource": "topic:t", "result": "allowed"}
     counted = recorded(line | {"timestamp": after, "details": {"counted_since": during}})

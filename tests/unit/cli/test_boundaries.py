@@ -96,14 +96,14 @@ def imports(path: Path) -> list[tuple[str, bool]]:
     return found
 
 
-def test_the_client_imports_nothing_of_the_broker_and_librdkafka_late() -> None:
+def test_client_package_imports_no_broker_code_and_imports_librdkafka_lazily() -> None:
     for path in (ROOT / "rivven_client").glob("*.py"):
         for module, top in imports(path):
             assert module.split(".")[0] not in ("rivven", "rivven_cli"), f"{path.name}: {module}"
             assert not (top and module.startswith("confluent_kafka")), f"{path.name}: {module}"
 
 
-def test_the_command_imports_the_broker_late_and_only_where_it_may() -> None:
+def test_cli_imports_the_broker_lazily_and_only_in_permitted_modules() -> None:
     seen = set()
     for path in (ROOT / "rivven_cli").rglob("*.py"):
         name = path.relative_to(ROOT / "rivven_cli").as_posix()

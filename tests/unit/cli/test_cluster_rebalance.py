@@ -50,7 +50,7 @@ def impatient(monkeypatch):
     monkeypatch.setattr(cluster_status, "advice", lambda _found: iter(()))
 
 
-def test_a_request_without_an_answer_is_repeated_and_a_denial_is_not():
+def test_cluster_rebalance_retries_an_unanswered_request_but_not_a_denial():
     answers = Answers(
         [FailureKind.TIMEOUT, None, FailureKind.UNREACHABLE, None, None, None, FailureKind.TIMEOUT]
     )
@@ -60,20 +60,20 @@ def test_a_request_without_an_answer_is_repeated_and_a_denial_is_not():
 
 
 @pytest.mark.parametrize(("trouble", "begun"), [({"down": [2]}, [1, 3]), ({"dying": 2}, [0, 1, 3])])
-def test_a_node_that_is_down_holds_up_only_its_own_moves(trouble, begun):
+def test_offline_node_blocks_only_its_own_moves_in_a_cluster_rebalance(trouble, begun):
     answers = Answers(**trouble)
     assert (answers.carry_out(), list(answers.begun)) == (["t-0", "t-2"], begun)
 
 
 @pytest.mark.parametrize(("down", "code"), [([], Exit.OK), ([2], Exit.REFUSED)])
-def test_the_exit_code_says_whether_moves_are_left(monkeypatch, down, code):
+def test_cluster_rebalance_exit_code_tells_whether_moves_remain(monkeypatch, down, code):
     monkeypatch.setattr(cluster_rebalance, "_plan", lambda _session: {"items": PLAN})
     answers = Answers(down=down)
     session = SimpleNamespace(admin=answers, patient_admin=lambda _seconds: answers)
     assert unwrap(cluster_rebalance.rebalance.callback)(session, 1, None, None, True, False, "json") == code
 
 
-def test_an_outdated_move_is_left_out(capsys):
+def test_cluster_rebalance_skips_an_outdated_move(capsys):
     answers = Answers(outdated=1)
     assert (answers.carry_out(8), list(answers.begun)) == (["t-1"], [0, 2, 3])
     assert "t-1 is left out: plan again" in capsys.readouterr().err

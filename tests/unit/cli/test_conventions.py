@@ -49,11 +49,11 @@ def test_help_has_short_sections_and_the_everyday_commands_first(capsys):
     assert max(map(len, SECTIONS.values())) <= 8
 
 
-def test_no_verb_has_a_synonym():
+def test_no_cli_command_verb_has_a_synonym():
     assert {path for path in TREE if path.split()[-1] in SYNONYMS.split()} == OTHER_MEANINGS
 
 
-def test_an_option_has_one_name_and_one_meaning():
+def test_each_cli_option_has_one_name_and_one_meaning():
     for path, command in TREE.items():
         options = shown(command)
         long = [each for flag, each in options.items() if flag.startswith("--") and "--no-" not in flag]
@@ -66,7 +66,7 @@ def test_an_option_has_one_name_and_one_meaning():
         assert "--within" not in options or "wait" in options["--within"].help, path
 
 
-def test_whatever_destroys_or_asks_has_a_dry_run():
+def test_every_destructive_or_confirming_command_has_a_dry_run():
     lacking = {
         path
         for path, command in TREE.items()
@@ -76,7 +76,7 @@ def test_whatever_destroys_or_asks_has_a_dry_run():
     assert lacking == {"tenant recover-admin"}, "it only lets somebody in"
 
 
-def test_an_alias_is_its_name_and_no_help_shows_it():
+def test_cli_alias_acts_like_its_command_and_is_hidden_from_help():
     for path, aliases in ALIASES.items():
         command = TREE[path]
         text = command.get_help(click.Context(command))
@@ -93,12 +93,12 @@ def test_an_alias_is_its_name_and_no_help_shows_it():
 @pytest.mark.parametrize(
     "line", ["--input a --output b --format json", "--input-topic a --output=json --output-topic b"]
 )
-def test_output_is_a_transforms_topic_only_in_the_released_spelling(line):
+def test_transform_output_option_means_a_topic_only_in_its_released_spelling(line):
     given = TREE["transform create"].make_context("create", ["t", *line.split()]).params
     assert (given["input"], given["outputs"], given["form"]) == ("a", ("b",), "json")
 
 
-def test_neither_the_manual_nor_a_hint_names_an_alias():
+def test_neither_the_manual_nor_a_hint_uses_a_cli_alias():
     def pattern(path, alias):
         if alias.startswith("-"):
             return rf"{path}(` \|.*| (\\\n|[^`\n|;&])*)(?<![\w-]){alias}"
@@ -112,7 +112,7 @@ def test_neither_the_manual_nor_a_hint_names_an_alias():
     assert not [(file.name, found[0]) for file, text in texts.items() for found in stale.finditer(text)]
 
 
-def test_tables_show_what_commands_take_and_json_stays(capsys):
+def test_cli_tables_show_values_as_commands_accept_them_and_json_stays_raw(capsys):
     facts = {"quotas": {"storage": 1 << 40, "rules": 2048}, "principal": "User:Al", "lag_bytes": 1536}
     facts |= {"segment.bytes": "1073741824", "max.message.bytes": "1048588", "retention.bytes": "-1"}
     show_one("table", facts)

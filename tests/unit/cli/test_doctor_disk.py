@@ -39,11 +39,11 @@ def finding(*phases, files=1, wal="unused"):
         pytest.param([HOUR, (60, 8, 0)], "warning", id="one stall after another"),
     ],
 )
-def test_only_a_disk_that_keeps_delaying_is_the_limit(phases, result):
+def test_doctor_blames_the_disk_only_for_sustained_delays(phases, result):
     assert finding(*phases).result == result
 
 
-def test_the_figures_are_those_of_the_histogram():
+def test_doctor_disk_figures_match_the_latency_histogram():
     assert finding((0.99, 0.004, 0.006)).found.endswith("last minute, 4.0 ms on average, 99 % within 5 ms")
     assert finding((1, 9, 0)).found == "1 in the last minute, 9,000.0 ms on average"
     assert finding((1, 9, 61)).found == "none in the last minute"
@@ -53,12 +53,12 @@ def test_the_figures_are_those_of_the_histogram():
     ("wal", "files", "words"),
     [("off", 50, "log.wal.enable"), ("no_room", 50, "512 MiB"), ("off", 1, ""), ("used", 50, "")],
 )
-def test_the_write_ahead_log_is_advised_only_where_it_would_help(wal, files, words):
+def test_doctor_advises_the_write_ahead_log_only_where_it_would_help(wal, files, words):
     cure = finding((60, 0.1, 0), files=files, wal=wal).cure
     assert words in cure and ("write-ahead" in cure) == bool(words) and "3,000 writes" in cure
 
 
-def test_an_older_node_is_skipped_and_a_hanging_disk_is_named():
+def test_doctor_disk_check_skips_an_older_node_and_reports_a_hanging_disk():
     nodes = [{"id": 1}, {"id": 2, "disk": "hanging", "sync_ms": 9000}]
     assert disk_finding({"node_id": 1, "nodes": nodes}).result == "skipped"
     hanging = disk_finding({"node_id": 2, "nodes": nodes})

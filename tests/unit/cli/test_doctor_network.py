@@ -88,7 +88,7 @@ def last(place: ServerAddress, **settings: object) -> CheckFinding:
     return [*examine(place, texts, TIMEOUT_S)][-1]
 
 
-def test_servers_are_read_as_librdkafka_reads_them() -> None:
+def test_doctor_parses_bootstrap_servers_like_librdkafka() -> None:
     assert places("a, b:1,[::1]:2,SASL_SSL://c:3,[::1]") == [
         ("a", 9092),
         ("b", 1),
@@ -99,7 +99,7 @@ def test_servers_are_read_as_librdkafka_reads_them() -> None:
     assert str(ServerAddress("::1", 2)) == "[::1]:2"
 
 
-def test_a_port_nobody_listens_on_is_told_from_one_that_answers(listen: Listen) -> None:
+def test_doctor_distinguishes_a_closed_port_from_one_that_answers(listen: Listen) -> None:
     assert last(listen(None)).result == OK
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
@@ -120,7 +120,7 @@ def test_a_port_nobody_listens_on_is_told_from_one_that_answers(listen: Listen) 
     ],
     ids=str,
 )
-def test_certificates_and_what_is_wrong_with_them(
+def test_doctor_diagnoses_each_server_certificate_problem(
     listen: Listen, certificates: Certificates, made: dict[str, int], result: str, words: str
 ) -> None:
     place = listen(certificates.context(**made))
@@ -129,7 +129,7 @@ def test_certificates_and_what_is_wrong_with_them(
     assert words in f"{found.found} {found.cure}"
 
 
-def test_an_unknown_authority_is_named(listen: Listen, certificates: Certificates) -> None:
+def test_doctor_reports_an_unknown_certificate_authority(listen: Listen, certificates: Certificates) -> None:
     place = listen(certificates.context())
     found = last(place, security_protocol="SASL_SSL")
     assert "CN=Doctor CA" in found.found
@@ -139,7 +139,9 @@ def test_an_unknown_authority_is_named(listen: Listen, certificates: Certificate
     assert missing.code == Exit.CONFIG
 
 
-def test_tls_and_no_tls_are_told_apart(listen: Listen, certificates: Certificates) -> None:
+def test_doctor_distinguishes_tls_from_plaintext_listeners(
+    listen: Listen, certificates: Certificates
+) -> None:
     plain, encrypted = listen(None), listen(certificates.context())
     assert "a port with TLS" in last(plain, security_protocol="SSL").cure
     assert speaks_tls(encrypted, TIMEOUT_S)

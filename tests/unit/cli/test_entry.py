@@ -26,7 +26,7 @@ rivven_cli.entry.main()
 
 
 @pytest.mark.parametrize(("module", "said"), [("rivven.app.serve", ""), ("other", "taken apart")])
-def test_a_broker_with_daemon_threads_ends_before_python_is_taken_apart(module, said):
+def test_broker_with_daemon_threads_exits_before_interpreter_finalization(module, said):
     done = subprocess.run(
         [sys.executable, "-c", PROGRAM.format(module=module)], capture_output=True, text=True
     )

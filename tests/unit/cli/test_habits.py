@@ -52,17 +52,17 @@ def test_every_command_that_connects_takes_the_connection_options_after_it():
         assert session_of(parsed("--timeout", "3", *path.split(), "--timeout", "2m")).timeout_s == 120, path
 
 
-def test_a_commands_own_option_wins():
+def test_commands_own_option_overrides_the_global_connection_option():
     context = parsed("--admin-url", "https://a:1", "profile", "create", "p", "--admin-url", "https://b:1")
     assert (session_of(context).admin_url, context.params["admin_url"]) == ("https://a:1", "https://b:1")
     assert parsed("tls", "issue", "--profile", "client").params["profile"] == "client"
 
 
-def test_they_stand_between_a_group_and_its_command_too():
+def test_connection_options_are_accepted_between_a_command_group_and_its_command():
     assert session_of(parsed("topic", "--bootstrap-server", "b:1", "list")).servers == "b:1"
 
 
-def test_help_lists_them_once_and_the_shell_completes_them(capsys):
+def test_help_lists_connection_options_once_and_the_shell_completes_them(capsys):
     assert run(["--help"]) == 0
     everything = capsys.readouterr().out
     assert run(["topic", "list", "--help"]) == 0
@@ -106,7 +106,7 @@ def test_every_option_for_a_time_or_a_size_takes_a_unit():
         (Size(1, 8192), "1MiB", "8192"),
     ],
 )
-def test_amounts_in_options(kind, text, expected):
+def test_cli_options_parse_amounts_with_units_and_refuse_invalid_ones(kind, text, expected):
     if isinstance(expected, str):
         with pytest.raises(click.BadParameter, match=expected):
             kind.convert(text, None, None)
@@ -127,12 +127,12 @@ def test_every_setting_for_a_time_or_a_size_takes_a_unit():
     assert plain_amount("retention.ms", "6M", any_case=True) == "360000"
 
 
-def test_version(capsys):
+def test_version_flag_and_version_command_print_the_same_version(capsys):
     assert run(["--version"]) == run(["version"]) == run(["version", "-o", "json"]) == 0
     flag, command, facts = capsys.readouterr().out.split("\n", 2)
     assert flag == command == f"rivven {json.loads(facts)['version']}"
 
 
-def test_a_checkout_prints_the_sample_and_the_unit(capsys):
+def test_source_checkout_prints_the_sample_config_and_the_systemd_unit(capsys):
     assert run(["config", "sample"]) == run(["config", "unit"]) == 0
     assert re.search(r"(?s)\nlisteners:.*\n\[Service\]", capsys.readouterr().out)

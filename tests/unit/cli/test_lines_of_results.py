@@ -11,7 +11,7 @@ def answering(**answer):
     return SimpleNamespace(patient_admin=lambda _seconds: SimpleNamespace(post=lambda *_: answer))
 
 
-def test_rotate_and_rewrap(capsys):
+def test_keys_rotate_and_rewrap_print_their_results_as_separate_lines(capsys):
     session = answering(key_id="k\n2", previous_key_id="k1", effect="Now.", older_topic_keys=3)
     unwrap(keys.rotate.callback)(session, name="", signing=None, secret=None, output="table")
     assert capsys.readouterr().out.splitlines() == [
@@ -23,7 +23,7 @@ def test_rotate_and_rewrap(capsys):
     assert capsys.readouterr().out.splitlines()[1:] == ["not needed here any more: k1", "Keep it."]
 
 
-def test_a_certificate_that_waits(capsys, tmp_path):
+def test_pending_erasure_certificate_is_printed_as_separate_lines(capsys, tmp_path):
     certificate = {"state": "pending", "pending_until": None, "certificate_id": "c", "waiting_for": [2, 3]}
     save_certificate("table", certificate, tmp_path / "erasure.json", "shredded", {})
     assert len(capsys.readouterr().out.splitlines()) == 3

@@ -34,7 +34,7 @@ def test_every_command_has_help_that_says_what_it_does(
     assert len(text.split("\n\n")[1].strip()) > 10
 
 
-def test_the_list_of_commands_says_what_each_command_says_itself() -> None:
+def test_command_list_summaries_match_each_commands_own_help() -> None:
     for name, place in COMMANDS.items():
         command = cli.get_command(click.Context(cli), name)
         assert command is not None
@@ -125,7 +125,7 @@ def failure(arguments: list[str], capsys: pytest.CaptureFixture[str]) -> tuple[i
         (["completion", "tcsh"], "not one of", ""),
     ],
 )
-def test_wrong_usage_is_one_line_and_exit_code_2(
+def test_cli_usage_error_prints_one_line_and_exits_with_code_2(
     arguments: list[str], reason: str, hint: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     code, lines = failure(arguments, capsys)
@@ -135,14 +135,14 @@ def test_wrong_usage_is_one_line_and_exit_code_2(
     assert hint in lines[1]
 
 
-def test_without_any_profile_it_says_how_to_get_one(capsys: pytest.CaptureFixture[str]) -> None:
+def test_cli_without_any_profile_explains_how_to_create_one(capsys: pytest.CaptureFixture[str]) -> None:
     code, lines = failure(["topic", "list"], capsys)
     assert code == Exit.CONFIG
     assert "no server to connect to" in lines[0]
     assert "rivven server --dev" in lines[1]
 
 
-def test_a_server_that_is_not_there_is_told_within_seconds(capsys: pytest.CaptureFixture[str]) -> None:
+def test_cli_reports_an_unreachable_server_within_seconds(capsys: pytest.CaptureFixture[str]) -> None:
     started = time.monotonic()
     code, lines = failure(["--bootstrap-server", "127.0.0.1:1", "--timeout", "1", "topic", "list"], capsys)
     assert code == Exit.UNREACHABLE
@@ -151,7 +151,9 @@ def test_a_server_that_is_not_there_is_told_within_seconds(capsys: pytest.Captur
     assert time.monotonic() - started < 10
 
 
-def test_bad_client_settings_are_one_line(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_invalid_client_settings_give_a_one_line_error(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     path = tmp_path / "client.properties"
     path.write_text("bootstrap.servers=127.0.0.1:1\nno.such.setting=1\n")
     code, lines = failure(["--command-config", str(path), "topic", "list"], capsys)
@@ -159,19 +161,21 @@ def test_bad_client_settings_are_one_line(tmp_path: Path, capsys: pytest.Capture
     assert "no.such.setting" in lines[0]
 
 
-def test_version_and_no_arguments(capsys: pytest.CaptureFixture[str]) -> None:
+def test_cli_prints_its_version_and_exits_with_usage_error_without_arguments(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     assert run(["--version"]) == 0
     assert capsys.readouterr().out.startswith("rivven 0.")
     assert run([]) == Exit.USAGE
 
 
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
-def test_completion_scripts(shell: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_cli_prints_shell_completion_scripts(shell: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["completion", shell]) == 0
     assert "_RIVVEN_COMPLETE" in capsys.readouterr().out
 
 
-def test_completion_completes() -> None:
+def test_shell_completion_suggests_matching_commands() -> None:
     done = subprocess.run(
         [sys.executable, "-c", "from rivven_cli.main import run; import sys; sys.exit(run())"],
         env={"_RIVVEN_COMPLETE": "bash_complete", "COMP_WORDS": "rivven topic cr", "COMP_CWORD": "2"},
@@ -183,7 +187,7 @@ def test_completion_completes() -> None:
     assert done.stdout.split() == ["plain,create"]
 
 
-def test_every_kind_of_failure_has_its_exit_code() -> None:
+def test_each_cli_failure_kind_maps_to_its_nonzero_exit_code() -> None:
     codes = {kind: from_client(ClientFailed("x", kind)).code for kind in FailureKind}
     assert codes[FailureKind.DENIED] == 12
     assert all(code != 0 for code in codes.values())
@@ -197,12 +201,12 @@ def test_every_kind_of_failure_has_its_exit_code() -> None:
     assert len(set(codes.values())) == len(codes) - len(shared)
 
 
-def test_the_server_codes_are_those_of_the_server() -> None:
+def test_cli_exit_codes_for_the_server_match_the_servers_own() -> None:
     for code in ExitCode:
         assert code.value in (1, 130) or Exit(code.value).name == code.name
 
 
-def test_a_reason_is_always_one_line(
+def test_cli_error_reason_is_always_one_line(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(*_: object, **__: object) -> None:

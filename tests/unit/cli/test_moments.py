@@ -45,7 +45,7 @@ def options(command=cli, path=""):
         ),
     ],
 )
-def test_moments(expected, texts):
+def test_equivalent_time_spellings_parse_to_the_same_timestamp(expected, texts):
     assert [moment_in(text, NOW) for text in texts] == [expected] * len(texts)
 
 
@@ -59,12 +59,12 @@ def test_moments(expected, texts):
         *["2026-03-29 02:30 Europe/Berlin", "2026-10-25 02:30 Europe/Berlin"],
     ],
 )
-def test_what_is_no_moment_is_refused(text):
+def test_invalid_time_argument_is_refused(text):
     with pytest.raises(ValueError, match=r"write|written|leave"):
         moment_in(text, NOW)
 
 
-def test_a_refusal_has_each_reading_in_a_form_that_is_taken():
+def test_ambiguous_time_error_offers_each_reading_in_an_accepted_form():
     with pytest.raises(ValueError, match="ambiguous") as seconds:
         moment_in("1767225600", NOW)
     forms = re.findall(r"\d{4}-\S+Z|@\d+", str(seconds.value))
@@ -73,7 +73,7 @@ def test_a_refusal_has_each_reading_in_a_form_that_is_taken():
         moment_in("20261226040000", NOW)
 
 
-def test_every_option_for_a_moment_reads_it_alike():
+def test_every_cli_time_option_parses_timestamps_alike():
     named = re.compile(r"\b(since|until|before|to-time|forget-after)$")
     found = {path: each for path, each in options() if named.search(path) or isinstance(each.type, Instant)}
     assert len(found) >= 14
@@ -88,7 +88,7 @@ def test_every_option_for_a_moment_reads_it_alike():
                 option.type.convert(text, option, None)
 
 
-def test_every_length_of_time_is_read_alike():
+def test_every_cli_duration_option_is_parsed_alike():
     for path, option in options():
         assert option.metavar != "TIME" or isinstance(option.type, Time | Instant), path
         if isinstance(option.type, Time):
@@ -104,7 +104,7 @@ def test_no_command_parses_a_time_by_itself():
     assert [file.name for file in files if parsing.search(file.read_text())] == ["amounts.py"]
 
 
-def test_what_is_said_about_a_moment(capsys):
+def test_cli_echoes_a_parsed_time_in_utc_and_warns_of_an_empty_range(capsys):
     say_moment("--before", NEW_YEAR - 10**11, future="all goes")
     assert re.fullmatch(r"--before is 2022-10-31T14:13:20Z \(UTC\), \w+ ago\n", capsys.readouterr().err)
     say_moment("--before", round(datetime.now(UTC).timestamp() * 1000) + 10**8, future="all goes")
@@ -117,7 +117,7 @@ def test_what_is_said_about_a_moment(capsys):
     assert moment_in("90d", 0, ahead=True) == 90 * 86_400_000
 
 
-def test_the_audit_route_reads_its_bounds_alike():
+def test_audit_api_parses_its_time_bounds_like_the_cli():
     assert _bound("2026-01-01T01:00:00+01:00", NOW) == _bound("20260101", NOW) == "2026-01-01T00:00:00.000Z"
     assert [_bound(text, NOW) for text in ("", "2026-01")] == ["", "2026-01"]
     with pytest.raises(InvalidRequest, match="ambiguous"):

@@ -37,7 +37,7 @@ def test_config_check_accepts_the_shipped_files(capsys: pytest.CaptureFixture[st
         assert json.loads(capsys.readouterr().out)["valid"] is True
 
 
-def test_config_check_tells_every_problem(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_config_check_reports_every_problem(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     path = tmp_path / "bad.yaml"
     path.write_text((ROOT / "config" / "production.yaml").read_text() + "lisners: 1\nnumber: 2\n")
     assert run(["config", "check", str(path)]) == Exit.CONFIG
@@ -47,7 +47,9 @@ def test_config_check_tells_every_problem(tmp_path: Path, capsys: pytest.Capture
     assert "config defaults" in lines[2]
 
 
-def test_config_check_warns_about_insecure(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_config_check_warns_about_insecure_settings(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     path = tmp_path / "open.yaml"
     path.write_text("insecure: true\nlisteners: [{name: a, bind: '127.0.0.1:0', protocol: plaintext}]\n")
     assert run(["config", "check", str(path)]) == 0
@@ -76,14 +78,14 @@ def test_config_show_in_every_format_hides_secrets(
     assert json.loads(shown[1])["listeners"][0]["protocol"] == "sasl_ssl"
 
 
-def test_config_defaults(capsys: pytest.CaptureFixture[str]) -> None:
+def test_config_defaults_prints_the_shipped_default_config(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["config", "defaults"]) == 0
     assert capsys.readouterr().out == (ROOT / "config" / "rivven.yaml").read_text()
     assert run(["config", "defaults", "-o", "json"]) == 0
     assert json.loads(capsys.readouterr().out)["topic"]["cleanup.policy"] == "delete"
 
 
-def test_what_config_show_prints_is_a_configuration(
+def test_config_show_output_is_itself_a_valid_configuration(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(["config", "show", str(ROOT / "config" / "production.yaml"), "-o", "yaml"]) == 0
@@ -105,7 +107,7 @@ def test_hash_password_prints_a_verifier_and_no_password(
     assert json.loads(capsys.readouterr().out)["password_hash"].startswith("$scram-sha-512$4096$")
 
 
-def test_a_simple_password_is_refused_without_repeating_it(
+def test_hash_password_refuses_a_weak_password_without_repeating_it(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "p").write_text("canarycanary")
@@ -116,7 +118,7 @@ def test_a_simple_password_is_refused_without_repeating_it(
 
 
 @pytest.mark.parametrize(("content", "reason"), [(b"\xff\xfe\n", "not UTF-8"), (b"x" * 9000, "larger than")])
-def test_a_file_that_holds_no_password_is_refused(
+def test_hash_password_refuses_a_file_that_holds_no_password(
     tmp_path: Path, content: bytes, reason: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "p").write_bytes(content)
@@ -124,7 +126,7 @@ def test_a_file_that_holds_no_password_is_refused(
     assert reason in capsys.readouterr().err
 
 
-def test_a_password_can_come_from_standard_input(
+def test_hash_password_reads_the_password_from_standard_input(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sys, "stdin", TextIOWrapper(BytesIO(PASSWORD.encode() + b"\r\n")))
@@ -132,7 +134,7 @@ def test_a_password_can_come_from_standard_input(
     assert capsys.readouterr().out.startswith("$scram-sha-256$4096$")
 
 
-def test_separators_and_headers_are_read() -> None:
+def test_cli_parses_separator_and_header_arguments() -> None:
     assert _split(b"k:v:w", b":") == (b"v:w", b"k")
     with pytest.raises(click.UsageError, match="no key separator"):
         _split(b"value", b":")
@@ -145,7 +147,7 @@ ROWS = [{"name": "a[red]b\x1b[0m", "size": 3, "parts": (1, 2), "gone": None, "on
 @pytest.mark.parametrize(
     ("output", "read"), [("json", json.loads), ("yaml", yaml.safe_load)], ids=["json", "yaml"]
 )
-def test_rows_for_programs(
+def test_machine_readable_output_keeps_all_fields_of_a_row(
     output: str, read: Callable[[str], object], capsys: pytest.CaptureFixture[str]
 ) -> None:
     show_rows(output, [{**ROWS[0], "parts": [1, 2]}], ("name",))
@@ -165,7 +167,7 @@ def test_a_table_escapes_control_characters_reads_no_markup_and_loses_nothing(
     assert text.splitlines()[1].split()[1:] == ["3", "1,2", "-", "yes"]
 
 
-def test_one_thing_as_lines(capsys: pytest.CaptureFixture[str]) -> None:
+def test_single_object_is_printed_as_key_value_lines(capsys: pytest.CaptureFixture[str]) -> None:
     show_one("table", {"name": "x", "settings": {"a": 1}, "empty": []})
     assert capsys.readouterr().out.splitlines() == ["name:     x", "settings: a=1", "empty:    -"]
     assert visible("plain ünïcode") == "plain ünïcode"

@@ -22,13 +22,15 @@ def check(
     return code, found
 
 
-def test_the_shipped_policies_are_fine(capsys: pytest.CaptureFixture[str]) -> None:
+def test_policy_check_accepts_the_shipped_policies(capsys: pytest.CaptureFixture[str]) -> None:
     assert check(TEMPLATES, capsys) == (Exit.OK, [])
     assert run(["policy", "check", str(TEMPLATES)]) == Exit.OK
     assert "policies:" in capsys.readouterr().out
 
 
-def test_every_problem_with_its_place(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_policy_check_reports_every_problem_with_its_location(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     path = tmp_path / "a.cedar"
     path.write_text("permit(principal, action, resource);\npermit(\n")
     code, found = check(tmp_path, capsys)
@@ -42,7 +44,9 @@ def test_every_problem_with_its_place(tmp_path: Path, capsys: pytest.CaptureFixt
     assert found[0]["id"] == "x"
 
 
-def test_warnings_refuse_nothing(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_policy_check_passes_when_there_are_only_warnings(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     (tmp_path / "a.cedar").write_text(
         '@id("x") permit(principal in Role::"shipping", action, resource) when { context.client_id == "a" };'
     )
@@ -60,7 +64,9 @@ def test_warnings_refuse_nothing(tmp_path: Path, capsys: pytest.CaptureFixture[s
     assert "rolls" in capsys.readouterr().err
 
 
-def test_a_schema_of_ones_own(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_policy_check_validates_against_a_custom_schema(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     (tmp_path / "a.cedar").write_text('@id("x") permit(principal in Role::"a", action, resource);')
     schema = tmp_path / "own.cedarschema"
     schema.write_text(schema_text().replace("entity Role;", 'entity Role enum ["a", "b"];'))
@@ -69,6 +75,6 @@ def test_a_schema_of_ones_own(tmp_path: Path, capsys: pytest.CaptureFixture[str]
     assert check(tmp_path, capsys, "--schema", str(schema))[0] == Exit.FAILED
 
 
-def test_the_schema_is_printed(capsys: pytest.CaptureFixture[str]) -> None:
+def test_policy_schema_command_prints_the_cedar_schema(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["policy", "schema"]) == Exit.OK
     assert capsys.readouterr().out == schema_text()

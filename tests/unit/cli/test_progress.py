@@ -15,7 +15,9 @@ class Screen(io.StringIO):
         return True
 
 
-def test_the_line_is_on_a_terminal_only_and_goes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_progress_line_appears_only_on_a_terminal_and_is_erased_afterwards(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(progress, "QUIET_S", 0)
     monkeypatch.setattr(progress, "EVERY_S", 0)
     for stream, shown in ((Screen(), True), (io.StringIO(), False)):
@@ -26,7 +28,7 @@ def test_the_line_is_on_a_terminal_only_and_goes(monkeypatch: pytest.MonkeyPatch
         assert stream.getvalue().endswith("\r\x1b[K") == shown
 
 
-def test_quick_work_shows_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_quick_work_shows_no_progress_line(monkeypatch: pytest.MonkeyPatch) -> None:
     screen = Screen()
     monkeypatch.setattr("sys.stderr", screen)
     monkeypatch.setattr(progress, "QUIET_S", 3600)

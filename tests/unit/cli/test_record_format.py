@@ -22,16 +22,16 @@ RECORD = Received("t", 3, 42, 1700000000000, b"k\x1b[2J", None, (("a", b"1"), ("
         ("", b""),
     ],
 )
-def test_tokens_and_escapes(form: str, printed: bytes) -> None:
+def test_consume_format_string_expands_tokens_and_escapes(form: str, printed: bytes) -> None:
     assert RecordFormat(form, escaped=False)(RECORD) == printed
 
 
-def test_a_terminal_is_not_driven_by_a_record() -> None:
+def test_consume_format_escapes_terminal_control_codes_in_records() -> None:
     assert b"\x1b" not in RecordFormat("%k", escaped=True)(RECORD)
     assert RecordFormat("%k", escaped=False)(RECORD) == b"k\x1b[2J"
 
 
 @pytest.mark.parametrize("form", ["%z", "a%", "%"])
-def test_an_unknown_token_is_refused_with_those_there_are(form: str) -> None:
+def test_unknown_consume_format_token_is_refused_with_the_valid_tokens(form: str) -> None:
     with pytest.raises(click.UsageError, match="there are %s, "):
         RecordFormat(form, escaped=False)

@@ -8,7 +8,7 @@ from rivven_cli.cluster.shrink import _go_on
 from rivven_cli.exits import CommandFailed
 
 
-def test_a_refusal_lifts_only_the_drains_that_the_command_began():
+def test_refused_cluster_shrink_cancels_only_the_drains_that_it_started():
     nodes = {number: {"id": number, "draining": number == 4, "copies": 1, "stranded": 1} for number in (4, 5)}
     admin = SimpleNamespace(post=lambda path, body: nodes[int(path.split("/")[-2])].update(body))
     step = (

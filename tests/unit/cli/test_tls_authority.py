@@ -32,7 +32,9 @@ def certificate(path: Path) -> x509.Certificate:
     return x509.load_pem_x509_certificate(path.read_bytes())
 
 
-def test_an_authority_and_a_broker(authority: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_tls_commands_create_a_ca_and_issue_a_usable_broker_certificate(
+    authority: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     capsys.readouterr()
     typed = ["tls", "issue", "--cn", "broker-1.example", "--san", "broker-1.example", "--san", "10.0.0.1"]
     assert run([*typed, "--valid-for", "365d", "-o", "json"]) == 0
@@ -55,7 +57,7 @@ def test_an_authority_and_a_broker(authority: Path, capsys: pytest.CaptureFixtur
     )
 
 
-def test_a_server_without_names_gets_its_common_name_and_a_client_gets_none(authority: Path) -> None:
+def test_tls_issue_defaults_the_san_to_the_common_name_for_servers_but_not_clients(authority: Path) -> None:
     assert run(["tls", "issue", "--cn", "localhost"]) == 0
     assert run(["tls", "issue", "--cn", "alice", "--profile", "client"]) == 0
     server = certificate(authority / "localhost.crt").extensions
@@ -65,7 +67,9 @@ def test_a_server_without_names_gets_its_common_name_and_a_client_gets_none(auth
         certificate(authority / "alice.crt").extensions.get_extension_for_class(x509.SubjectAlternativeName)
 
 
-def test_nothing_is_replaced_unless_asked(authority: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_tls_commands_overwrite_no_file_unless_asked(
+    authority: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert run(["tls", "issue", "--cn", "localhost"]) == 0
     before = {path.name: path.read_bytes() for path in authority.iterdir()}
     for typed in (["init-ca", "--cn", "Another"], ["issue", "--cn", "localhost"]):
@@ -79,7 +83,7 @@ def test_nothing_is_replaced_unless_asked(authority: Path, capsys: pytest.Captur
     assert mode(authority / "localhost.key") == 0o600
 
 
-def test_a_passphrase_is_needed_and_never_shown(
+def test_encrypted_ca_key_needs_its_passphrase_which_is_never_shown(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -100,13 +104,15 @@ def test_a_passphrase_is_needed_and_never_shown(
     assert leaks([PASSPHRASE], {"control": right.read_text()})
 
 
-def test_a_passphrase_for_a_key_without_one_is_refused(authority: Path, tmp_path: Path) -> None:
+def test_passphrase_for_an_unencrypted_ca_key_is_refused(authority: Path, tmp_path: Path) -> None:
     file = tmp_path / "phrase"
     file.write_text(PASSPHRASE)
     assert run(["tls", "issue", "--cn", "localhost", "--passphrase-file", str(file)]) == Exit.CONFIG
 
 
-def test_an_authority_elsewhere(authority: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_tls_issue_uses_a_ca_in_another_directory_if_its_key_is_private(
+    authority: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     ca, key = authority.rename(tmp_path / "vault") / "ca.crt", tmp_path / "vault" / "ca.key"
     assert run(["tls", "issue", "--cn", "localhost"]) == Exit.CONFIG
     assert "rivven tls init-ca" in capsys.readouterr().err
@@ -136,13 +142,13 @@ def test_an_authority_elsewhere(authority: Path, tmp_path: Path, capsys: pytest.
         ["--cn", "localhost", "--key-type", "dsa"],
     ],
 )
-def test_what_makes_no_certificate_is_refused(typed: list[str], authority: Path) -> None:
+def test_tls_issue_refuses_invalid_certificate_arguments(typed: list[str], authority: Path) -> None:
     before = sorted(authority.iterdir())
     assert run(["tls", "issue", *typed]) == Exit.USAGE
     assert sorted(authority.iterdir()) == before
 
 
-def test_init_ca_refuses_what_makes_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tls_init_ca_refuses_invalid_arguments(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     for typed in (["--valid-for", "7301d"], ["--permit", "example.com"], ["--valid-for", "1h"]):
         assert run(["tls", "init-ca", "--cn", "CA", *typed]) == Exit.USAGE
@@ -158,7 +164,9 @@ def revoked(path: Path) -> list[int]:
     return [item.serial_number for item in x509.load_pem_x509_crl(path.read_bytes())]
 
 
-def test_a_list_grows_and_is_renewed(authority: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_tls_crl_adds_revocations_and_renews_the_list(
+    authority: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     for name in ("alice", "bob"):
         assert run(["tls", "issue", "--cn", name, "--profile", "client"]) == 0
     capsys.readouterr()
@@ -178,7 +186,7 @@ def test_a_list_grows_and_is_renewed(authority: Path, capsys: pytest.CaptureFixt
     assert made.is_signature_valid(certificate(authority / "ca.crt").public_key())  # type: ignore[arg-type]
 
 
-def test_a_list_keeps_those_of_other_authorities_and_refuses_strangers(
+def test_tls_crl_keeps_lists_of_other_cas_and_refuses_foreign_certificates(
     authority: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(["tls", "crl", "--out", "both.crl"]) == 0

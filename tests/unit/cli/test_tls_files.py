@@ -12,7 +12,9 @@ from rivven_cli.main import run
 from tests.shipped.pki import Pki
 
 
-def test_inspect_for_people(pki: Pki, capsys: pytest.CaptureFixture[str]) -> None:
+def test_tls_inspect_prints_readable_certificate_details(
+    pki: Pki, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert run(["tls", "inspect", str(pki.certificate), str(pki.ca)]) == 0
     shown = capsys.readouterr().out
     first, second = shown.split("\n\n")
@@ -22,7 +24,9 @@ def test_inspect_for_people(pki: Pki, capsys: pytest.CaptureFixture[str]) -> Non
     assert "authority:" in second and "keyCertSign,cRLSign" in second
 
 
-def test_inspect_for_programs(pki: Pki, capsys: pytest.CaptureFixture[str]) -> None:
+def test_tls_inspect_prints_machine_readable_certificate_details(
+    pki: Pki, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert run(["tls", "inspect", str(pki.certificate), "-o", "json"]) == 0
     [row] = json.loads(capsys.readouterr().out)
     assert row["kind"] == "certificate"
@@ -32,7 +36,7 @@ def test_inspect_for_programs(pki: Pki, capsys: pytest.CaptureFixture[str]) -> N
 
 
 @pytest.mark.parametrize("command", ["inspect", "expiry"])
-def test_a_file_without_certificates_is_refused(
+def test_tls_inspect_refuses_a_file_without_certificates(
     command: str, pki: Pki, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     for file, reason in ((pki.key, "holds no"), (tmp_path / "none.crt", "No such file")):
@@ -42,7 +46,7 @@ def test_a_file_without_certificates_is_refused(
         assert "PRIVATE" not in said
 
 
-def test_expiry_exits_for_monitoring(pki: Pki, capsys: pytest.CaptureFixture[str]) -> None:
+def test_tls_expiry_sets_exit_codes_for_monitoring(pki: Pki, capsys: pytest.CaptureFixture[str]) -> None:
     files = [str(pki.certificate), str(pki.ca)]
     assert run(["tls", "expiry", *files]) == Exit.FAILED, "30 days by default"
     assert "ends soon" in capsys.readouterr().out
@@ -54,7 +58,9 @@ def test_expiry_exits_for_monitoring(pki: Pki, capsys: pytest.CaptureFixture[str
     assert "30d" in capsys.readouterr().err
 
 
-def test_verify_config(pki: Pki, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_tls_verify_config_reports_problems_with_the_configured_files(
+    pki: Pki, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     file = tmp_path / "rivven.yaml"
     text = (
         "data_dir: {data}\n"
@@ -76,7 +82,7 @@ def test_verify_config(pki: Pki, tmp_path: Path, capsys: pytest.CaptureFixture[s
     assert run(["tls", "verify-config", str(tmp_path / "none.yaml")]) == Exit.CONFIG
 
 
-def test_one_certificate_that_ends_is_enough_for_monitoring(
+def test_tls_expiry_alerts_when_any_one_certificate_is_expiring(
     pki: Pki, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.chdir(tmp_path)

@@ -103,7 +103,9 @@ async def failure(function: Callable[..., Any], *arguments: Any) -> ClientFailed
     return caught.value
 
 
-async def test_calls_and_answers(served: Served, pki: Pki) -> None:
+async def test_admin_api_client_sends_requests_and_follows_paginated_listings(
+    served: Served, pki: Pki
+) -> None:
     api = AdminApi(profile_of(served, pki), 10)
     assert await called(api.get, path("things", "a/b ü?")) == {"name": "a/b ü?"}
     assert await called(api.post, path("things"), {"name": "x"}) == {"name": "x by BASIC"}
@@ -116,7 +118,9 @@ async def test_calls_and_answers(served: Served, pki: Pki) -> None:
     ("error", "repeated"),
     [("NOT_CONTROLLER", True), ("REQUEST_TIMED_OUT", False), ("KAFKA_STORAGE_ERROR", False)],
 )
-async def test_a_change_goes_to_the_next_address_only_if_nothing_was_done(served, pki, error, repeated):
+async def test_admin_api_client_retries_a_change_at_the_next_address_only_if_nothing_was_done(
+    served, pki, error, repeated
+):
     async def refuse(_call):
         raise Problem(503, "not here", error=error)
 
@@ -132,7 +136,7 @@ async def test_a_change_goes_to_the_next_address_only_if_nothing_was_done(served
             assert (await failure(api.post, path("things"), {"name": "x"})).reason == "not here"
 
 
-async def test_a_token_or_a_certificate_instead_of_a_password(
+async def test_admin_api_client_logs_in_with_a_token_or_a_certificate(
     served: Served, pki: Pki, tmp_path: Path
 ) -> None:
     api = AdminApi(profile_of(served, pki, token="rvn_alice", sasl_password="wrong"), 10)
@@ -156,14 +160,14 @@ async def test_a_token_or_a_certificate_instead_of_a_password(
         (503, FailureKind.OTHER),
     ],
 )
-async def test_problems_are_failures_of_a_kind(
+async def test_admin_api_problem_responses_map_to_failure_kinds(
     served: Served, pki: Pki, status: int, kind: FailureKind
 ) -> None:
     found = await failure(AdminApi(profile_of(served, pki), 10).get, path("failing", str(status)))
     assert (found.reason, found.kind) == ("as it is", kind)
 
 
-async def test_work_that_has_to_end_first_is_no_name_that_is_taken(served: Served, pki: Pki) -> None:
+async def test_admin_api_busy_error_is_not_reported_as_a_name_conflict(served: Served, pki: Pki) -> None:
     found = await failure(AdminApi(profile_of(served, pki), 10).get, path("failing", "busy"))
     assert (found.reason, found.kind) == ("a rewrap is under way", FailureKind.BUSY)
     shown = from_client(found)
@@ -171,13 +175,15 @@ async def test_work_that_has_to_end_first_is_no_name_that_is_taken(served: Serve
     assert shown.code == Exit.EXISTS
 
 
-async def test_a_wrong_field_is_named(served: Served, pki: Pki) -> None:
+async def test_admin_api_validation_error_names_the_invalid_field(served: Served, pki: Pki) -> None:
     found = await failure(AdminApi(profile_of(served, pki), 10).post, path("things"), {"nam": "x"})
     assert found.kind is FailureKind.INVALID
     assert "body.name" in found.reason
 
 
-async def test_a_wrong_password_is_not_repeated(served: Served, pki: Pki) -> None:
+async def test_admin_api_authentication_error_does_not_contain_the_wrong_password(
+    served: Served, pki: Pki
+) -> None:
     found = await failure(
         AdminApi(profile_of(served, pki, sasl_password="canary-77"), 10).get, path("things")
     )
@@ -185,13 +191,13 @@ async def test_a_wrong_password_is_not_repeated(served: Served, pki: Pki) -> Non
     assert "canary" not in found.reason
 
 
-async def test_nothing_secret_goes_without_tls(pki: Pki) -> None:
+async def test_admin_api_client_sends_no_secret_without_tls(pki: Pki) -> None:
     async with serving(ROWS, pki, tls=False, anonymous=True) as plain:
         api = AdminApi(profile_of(plain, pki, token="rvn_alice"), 10)
         assert await called(api.post, path("things"), {"name": "x"}) == {"name": "x by none"}
 
 
-async def test_an_authority_counts_whatever_python_runs_the_command(tmp_path: Path) -> None:
+async def test_admin_api_client_trusts_the_configured_ca_on_every_python_version(tmp_path: Path) -> None:
     """Python 3.13 would refuse one without key usage, others an intermediate without its root."""
     middle = Authority("middle", Authority(plain=True), plain=True)
     certificate, key = middle.issue().write(tmp_path, "server")
@@ -201,7 +207,9 @@ async def test_an_authority_counts_whatever_python_runs_the_command(tmp_path: Pa
         assert await called(AdminApi(profile_of(served, pki), 10).get, path("things", "a")) == {"name": "a"}
 
 
-async def test_who_cannot_be_reached_or_trusted(served: Served, pki: Pki, tmp_path: Path) -> None:
+async def test_admin_api_client_distinguishes_untrusted_from_unreachable_servers(
+    served: Served, pki: Pki, tmp_path: Path
+) -> None:
     other = make_pki(tmp_path / "other", "other")
     assert (await failure(AdminApi(profile_of(served, other), 10).get, "/v1/things")).kind is FailureKind.TLS
     missing = profile_of(served, pki, ssl_ca_location=str(tmp_path / "none.crt"))
@@ -212,7 +220,7 @@ async def test_who_cannot_be_reached_or_trusted(served: Served, pki: Pki, tmp_pa
     assert gone.kind is FailureKind.UNREACHABLE
 
 
-def test_who_does_not_answer() -> None:
+def test_admin_api_client_times_out_when_the_server_does_not_answer() -> None:
     with socket.create_server(("127.0.0.1", 0)) as mute:  # the kernel connects, nobody accepts
         api = AdminApi(Profile("test", {}, f"http://127.0.0.1:{mute.getsockname()[1]}"), 0.2)
         with pytest.raises(ClientFailed, match="did not answer") as caught:
@@ -221,6 +229,6 @@ def test_who_does_not_answer() -> None:
 
 
 @pytest.mark.parametrize("url", ["", "localhost:9094", "ftp://localhost", "https://"])
-def test_an_address_that_is_none(url: str) -> None:
+def test_admin_api_client_refuses_an_invalid_address(url: str) -> None:
     with pytest.raises(ClientFailed, match=r"admin\.url"):
         AdminApi(Profile("test", {}, url))

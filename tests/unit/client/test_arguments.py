@@ -32,7 +32,7 @@ def clients(request):
     return request.param
 
 
-def test_options_of_producers(clients, login):
+def test_invalid_producer_options_are_refused_by_name(clients, login):
     for wrong in (
         {"servers": 9092},
         {"servers": [("host", 9092)]},
@@ -55,7 +55,7 @@ def test_options_of_producers(clients, login):
             client(**login, **{name: 7})
 
 
-def test_options_of_consumers(clients, login):
+def test_invalid_consumer_options_are_refused_by_name(clients, login):
     for names in ([["a", "b"]], [b"a"], [None], [""]):
         with pytest.raises(Refused, match="topic"):
             clients.Consumer(*names, **login)
@@ -74,12 +74,12 @@ def test_options_of_consumers(clients, login):
             clients.Consumer("t", **login, **wrong)
 
 
-def test_partitions_of_none_are_all(clients, login):
+def test_consumer_argument_partitions_none_means_all_partitions(clients, login):
     clients.Consumer("t", partitions=None, **login)
     clients.Consumer("t", group="g", partitions=None, **login)
 
 
-def test_calls_of_a_consumer(login):
+def test_consumer_methods_refuse_invalid_arguments_by_name(login):
     consumer = sync.Consumer("t", **login)
     for name, call in (
         ("places", lambda: consumer.pause("t")),
@@ -93,7 +93,7 @@ def test_calls_of_a_consumer(login):
             call()
 
 
-def test_parts_of_a_record(login):
+def test_producer_refuses_invalid_record_parts_by_name(login):
     with sync.Producer(**login) as producer:
         for wrong in (
             {"topic": ["t"]},
@@ -112,12 +112,12 @@ def test_parts_of_a_record(login):
 @pytest.mark.parametrize(
     ("values", "value"), [(TEXT, b"x"), (JSON, {1, 2}), (Model(Order), Invoice(number=1))]
 )
-def test_a_value_of_another_format(login, values, value):
+def test_producer_refuses_a_value_that_does_not_match_its_format(login, values, value):
     with sync.Producer(values=values, **login) as producer, pytest.raises(Refused, match="value must be"):
         producer.send("t", value)
 
 
-def test_a_text_where_administration_means_a_list(login):
+def test_sdk_admin_refuses_a_string_where_a_list_is_expected(login):
     with sync.Admin(**login) as admin:
         for name, call in (
             ("removed", lambda: admin.alter_topic("t", removed="retention.ms")),
@@ -141,12 +141,12 @@ def test_a_text_where_administration_means_a_list(login):
 
 
 @pytest.mark.parametrize("wrong", [{"plain": "orders"}, {"trusted": "arn"}, {"fields": "/name"}])
-def test_a_text_where_payloads_mean_a_list(wrong):
+def test_payloads_refuse_a_string_where_a_list_is_expected(wrong):
     with pytest.raises(PayloadRefused, match=next(iter(wrong))):
         Payloads(None, **wrong)
 
 
-def test_a_message_shows_no_value(login):
+def test_invalid_argument_error_does_not_show_the_arguments_value(login):
     with pytest.raises(Refused) as raised:
         sync.Producer(auth="ann:secret", **login)
     assert "secret" not in str(raised.value)

@@ -127,7 +127,7 @@ def states(trail, *grants, **named):
     return [found.get((each["namespace"], each["holder"], each["name"])) for each in grants]
 
 
-def test_topics_are_summed_up_over_nodes_and_only_within_the_period():
+def test_audit_report_sums_topic_use_over_nodes_and_only_within_the_period():
     one, two = MadeUp(), MadeUp()
     one.does(999, "early", "consume", "topic:orders").does(2_000, "ann", "produce", "topic:orders", count=5)
     one.does(2_000, "ann", "produce", "topic:*").does(2_001, "ann", "describe", "topic:other")
@@ -150,7 +150,7 @@ def test_topics_are_summed_up_over_nodes_and_only_within_the_period():
     assert (found["verdict"], found["covered"], found["gaps"]) == ("intact", True, [])
 
 
-def test_what_began_after_the_period_is_not_in_it_and_counts_at_its_edges_say_so():
+def test_audit_report_excludes_later_use_and_flags_counts_at_the_period_edges():
     one, two = MadeUp(), MadeUp()
     one.does(1_030, "before", "consume", "topic:t", count=9, first_use=False)
     one.does(1_030, "within", "consume", "topic:t")
@@ -168,7 +168,7 @@ def test_what_began_after_the_period_is_not_in_it_and_counts_at_its_edges_say_so
     }
 
 
-def test_a_session_that_was_open_in_the_period_may_have_listed_names():
+def test_audit_report_assumes_that_a_session_open_in_the_period_may_have_listed_names():
     def ended(second, who, since):
         details = {"credential": "token", "credential_id": who, "connected_at_ms": EPOCH_MS + 1000 * since}
         trail.add(second, "session", "end", principal=f"user:{who}", details=details)
@@ -184,7 +184,7 @@ def test_a_session_that_was_open_in_the_period_may_have_listed_names():
         assert [row["state"] for row in found[section]] == ["unused", "unused", "cannot tell"]
 
 
-def test_names_that_a_client_invents_have_a_bound(monkeypatch):
+def test_audit_report_bounds_the_number_of_names_invented_by_a_client(monkeypatch):
     monkeypatch.setattr(audit_uses, "_NAMES_KEPT", 3)
     trail = MadeUp()
     for number in range(5):
@@ -196,7 +196,7 @@ def test_names_that_a_client_invents_have_a_bound(monkeypatch):
     assert (len(found["topics"]), [gap["hides"] for gap in found["gaps"]]) == (3, [["details"]])
 
 
-def test_an_unmasking_without_its_topic_is_only_a_doubt():
+def test_audit_report_treats_an_unmask_event_without_a_topic_as_only_possible():
     trail = MadeUp()
     for who in "old", "new", "upgraded", "masked":
         trail.does(2_000, who, "consume", "topic:orders").does(2_000, who, "consume", "topic:other")
@@ -216,7 +216,7 @@ def test_an_unmasking_without_its_topic_is_only_a_doubt():
     )
 
 
-def test_a_grant_is_used_if_it_covers_a_request_whichever_has_decided():
+def test_audit_report_counts_a_grant_as_used_if_it_covers_a_request_another_rule_decided():
     trail = MadeUp().does(2_000, "ann", "consume", "topic:eu-orders", groups=["staff"], engine="super-users")
     trail.does(2_000, "ann", "consume", "topic:denied", "denied")
     used = [acl(name=name) for name in ("eu-orders", "eu-", "*")]
@@ -229,7 +229,7 @@ def test_a_grant_is_used_if_it_covers_a_request_whichever_has_decided():
     assert states(trail, acl(name="*", host="10.0.0.9")) == ["cannot tell"]
 
 
-def test_describing_is_a_use_only_of_a_grant_that_it_needs():
+def test_audit_report_counts_describe_as_use_only_of_a_grant_that_it_needs():
     read, write = acl(), acl(operation=Operation.WRITE)
     trail = MadeUp().does(2_000, "ann", "describe", "topic:orders", rule=read["name"])
     assert states(trail, read) == ["used"]
@@ -238,7 +238,7 @@ def test_describing_is_a_use_only_of_a_grant_that_it_needs():
     assert states(trail, *listing) == ["cannot tell", "unused"]
 
 
-def test_roles_their_members_and_policies():
+def test_audit_report_classifies_roles_members_and_policies_as_used_or_unused():
     permits = [
         Permit(f"topic:{name}", ("consume",)) for name in ("a", "of-a-former-member", "in-a-scope", "b")
     ]
@@ -262,7 +262,7 @@ def test_roles_their_members_and_policies():
 @pytest.mark.parametrize(
     ("resource", "reason"), [("topic:*", "counted together: more names"), (f"topic:rvn_{'a' * 60}", "")]
 )
-def test_requests_without_their_names_leave_that_holders_grants_open(resource, reason):
+def test_audit_report_cannot_judge_grants_of_a_user_whose_requests_lack_resource_names(resource, reason):
     trail = MadeUp().does(2_000, "ann", "consume", resource, reason=reason)
     assert states(trail, acl(), acl("User:bob")) == ["cannot tell", "unused"]
 
@@ -296,7 +296,7 @@ GAPS = {
 
 
 @pytest.mark.parametrize("reason", GAPS)
-def test_nothing_is_unused_for_the_time_of_a_gap_on_any_node(reason):
+def test_audit_report_calls_nothing_unused_during_a_trail_gap_on_any_node(reason):
     held = {"grants": [acl()], "tokens": [token("old"), token("young", 6_000)], "users": [user("ann")]}
     found = report(MadeUp(), GAPS[reason](), **held)
     assert not found["covered"]
@@ -309,7 +309,7 @@ def test_nothing_is_unused_for_the_time_of_a_gap_on_any_node(reason):
     ]
 
 
-def test_what_hides_no_use():
+def test_audit_report_sees_no_gap_in_clean_restarts_or_lost_session_events():
     for trail in MadeUp().stop(4_000).start(5_000), dropping(MadeUp(), "session"), without("authentication"):
         assert report(trail)["gaps"]
         assert states(trail, acl()) == ["unused"]
@@ -317,7 +317,7 @@ def test_what_hides_no_use():
     assert not report(MadeUp().start(900))["gaps"]
 
 
-def test_a_chain_that_ends_early_or_is_broken_proves_nothing():
+def test_audit_report_draws_no_conclusion_from_a_truncated_or_broken_chain():
     trail = MadeUp().does(5_000, "bob", "join", "group:g").does(6_000, "ann", "consume", "topic:orders")
     trail.does(7_000, "bob", "join", "group:g")
     assert states(trail, acl("User:cy"), needed=5) == ["cannot tell"]
@@ -329,7 +329,7 @@ def test_a_chain_that_ends_early_or_is_broken_proves_nothing():
         assert (found["grants"][0]["state"], found["grants"][0]["unused_since"]) == ("cannot tell", None)
 
 
-def test_what_was_made_during_or_after_the_period():
+def test_audit_report_accounts_for_grants_created_during_or_after_the_period():
     trail = MadeUp().grants(5_000, binding(name="during-")).grants(6_000, binding(name="old"), "failure")
     trail.add(200_000, "role_change", "create", "role:r", details={"given_to": ["user:ann"]})
     trail.add(200_000, "user_change", "alter", "user:after").grants(200_000, binding(name="later"))
@@ -352,7 +352,7 @@ def test_what_was_made_during_or_after_the_period():
     assert "age is unknown" in report(trail.start(300_000), grants=[acl()])["grants"][0]["note"]
 
 
-def test_a_token_is_used_by_a_session_that_began_earlier():
+def test_audit_report_counts_a_token_as_used_by_a_session_that_began_earlier():
     tokens = [
         token("deployed"),
         token("idle", used=500),
@@ -371,7 +371,7 @@ def test_a_token_is_used_by_a_session_that_began_earlier():
     assert report(trail, **held)["tokens"][1]["state"] == "cannot tell"
 
 
-def test_namespaces_are_kept_apart_and_a_tenants_use_is_none_of_the_roots():
+def test_audit_report_keeps_namespaces_apart_and_tenant_use_out_of_the_root():
     trail = MadeUp().does(2_000, "ann", "consume", "topic:orders", realm="acme/prod")
     assert states(trail, acl()) == ["unused"]
     permit = grant("permission", "", "role:r", "p", allows=Permit("topic:*", ("consume",)))
@@ -383,12 +383,12 @@ def test_namespaces_are_kept_apart_and_a_tenants_use_is_none_of_the_roots():
 
 
 @pytest.mark.parametrize(("details", "until"), [({"until": at(9_000)}, at(9_000)), ({}, UNTIL)])
-def test_a_tenants_losses_come_after_their_line(details, until):
+def test_audit_report_ends_a_tenants_gap_according_to_its_gap_event(details, until):
     trail = MadeUp().add(5_000, "audit", "gap", realm="acme", details={"count": 1, **details})
     assert [gap["until"] for gap in report(trail, tenant="acme")["gaps"]] == [until]
 
 
-def test_pages_follow_rotations_and_hide_tenants_without_breaking_the_chain(tmp_path, monkeypatch):
+def test_audit_pages_follow_rotations_and_hide_tenants_without_breaking_the_chain(tmp_path, monkeypatch):
     monkeypatch.setattr(jobs, "PAGE_BYTES", 2_000)
     trail = MadeUp()
     for second in range(100, 3_000, 100):
@@ -415,14 +415,14 @@ def test_pages_follow_rotations_and_hide_tenants_without_breaking_the_chain(tmp_
     assert [each["name"] for each in found["left_out"]] == ["topics of tenants"]
 
 
-def test_a_file_with_a_wrong_date_makes_no_page_skip_the_files_before_it(tmp_path):
+def test_audit_file_with_a_wrong_date_makes_no_page_skip_the_files_before_it(tmp_path):
     trail = MadeUp().does(2_000, "ann", "consume", "topic:t").does(-9_000, "x", "a", "b")
     for name, line in zip((f".{0:020}", f".{1:020}", ""), trail.lines, strict=True):
         (tmp_path / f"audit.log{name}").write_bytes(line + b"\n")
     assert jobs.read_trail(str(tmp_path / "audit.log"), SINCE, "", False)["lines"].encode() == trail.lines[0]
 
 
-def test_early_counts_are_one_tenants_and_cannot_flood_the_trail():
+def test_early_audit_counts_cover_one_tenant_and_cannot_flood_the_trail():
     decisions, other = (
         Decisions(each=False),
         replace(ALICE, principal=Principal("User", "alice", "acme/prod")),
@@ -442,7 +442,7 @@ def test_early_counts_are_one_tenants_and_cannot_flood_the_trail():
 
 
 @pytest.mark.slow
-def test_memory_does_not_grow_with_the_events():
+def test_audit_report_memory_does_not_grow_with_the_number_of_events():
     draft, trail, sizes = ReportDraft(SINCE, UNTIL), MadeUp(), []
     tracemalloc.start()
     try:
@@ -460,7 +460,7 @@ def test_memory_does_not_grow_with_the_events():
     assert sizes[1] - sizes[0] < 30_000
 
 
-def test_names_stay_text_in_every_form(capsys):
+def test_audit_report_keeps_names_as_plain_text_in_every_output_format(capsys):
     names = ['=cmd|"/c"!A1', "<script>alert(1)</script>", "\x1b[2J\u202eevil\nrow", "half \ud800", "@x,y;=z"]
     trail = MadeUp()
     for name in names:
@@ -485,12 +485,12 @@ def test_names_stay_text_in_every_form(capsys):
     assert tags - of_the_head == {"body", "h1", "h2", "p", "table", "thead", "tr", "th", "td"}
 
 
-def test_a_file_without_a_readable_line_is_broken_and_not_empty():
+def test_audit_file_without_a_readable_line_is_reported_as_broken_not_empty():
     with pytest.raises(CommandFailed, match="the chain is broken"):
         report_of_files({"log": [b"[1, 2]"]}, {"log": {"findings": [], "key": "pem"}}, "", "")
 
 
-def test_months():
+def test_audit_report_month_option_gives_utc_bounds_and_refuses_invalid_periods():
     now = datetime(2026, 2, 1, 0, 30, tzinfo=timezone(timedelta(hours=2)))
     assert month_period("last", now) == ("2025-12-01T00:00:00.000Z", "2026-01-01T00:00:00.000Z")
     assert month_period("Last month", datetime(2024, 3, 31, tzinfo=UTC)) == month_period("2024-02", now)
@@ -511,12 +511,12 @@ def counted_without_names(**details):
     return MadeUp().add(2_000, *fields, details=line.details)
 
 
-def test_count_without_names_leaves_the_grants_of_the_users_groups_open():
+def test_audit_count_without_names_leaves_group_grants_of_the_user_undecided():
     trail = counted_without_names(engine="acl", groups=("analysts",))
     assert states(trail, acl("Group:analysts"), acl("Group:others")) == ["cannot tell", "unused"]
 
 
 @pytest.mark.parametrize(("engine", "state"), [("cedar", "cannot tell"), ("acl", "unused")])
-def test_count_without_names_leaves_roles_open_if_a_policy_has_decided(engine, state):
+def test_audit_count_without_names_leaves_roles_undecided_if_a_policy_decided(engine, state):
     membership = grant("role", "", "user:ann", "role:readers")
     assert states(counted_without_names(engine=engine), membership) == [state]

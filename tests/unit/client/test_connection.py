@@ -33,20 +33,20 @@ def connection(timeout_s: float = 15.0) -> Connection:
     return Connection(Profile("test", {"bootstrap.servers": "localhost:1"}), timeout_s)
 
 
-def test_slices_grow_and_the_answer_is_returned() -> None:
+def test_librdkafka_wait_slices_grow_until_the_answer_is_returned() -> None:
     silent = Silent(6, "answer")
     assert connection().call(silent) == "answer"
     assert silent.slices == [0.2, 0.4, 0.8, 1.6, 3.2, 6.4]
 
 
-def test_no_slice_is_longer_than_the_timeout() -> None:
+def test_no_librdkafka_wait_slice_is_longer_than_the_timeout() -> None:
     silent = Silent(2, "answer")
     assert connection(0.3).call(silent) == "answer"
     assert silent.slices == [0.2, 0.3]
 
 
 @pytest.mark.parametrize("outage", [True, False])
-def test_a_client_that_times_out_is_replaced(outage: bool) -> None:
+def test_librdkafka_client_that_times_out_is_replaced(outage: bool) -> None:
     connected, unanswered = connection(), failed(KafkaError._TIMED_OUT)
     first = connected.admin()
     if outage:
@@ -65,7 +65,7 @@ def failed(code):
     return future
 
 
-def test_a_reading_is_asked_again_when_its_node_is_given_up() -> None:
+def test_read_request_is_retried_when_librdkafka_gives_up_its_node() -> None:
     answered = Future()
     answered.set_result("answer")
     futures = iter([failed(KafkaError._DESTROY_BROKER), answered])
@@ -77,7 +77,7 @@ def test_a_reading_is_asked_again_when_its_node_is_given_up() -> None:
         connection(0.15).read(lambda _: failed(KafkaError._DESTROY_BROKER))
 
 
-def test_another_error_is_not_waited_for() -> None:
+def test_librdkafka_error_other_than_a_timeout_ends_the_wait_at_once() -> None:
     refused = KafkaException(KafkaError(KafkaError.TOPIC_AUTHORIZATION_FAILED))
     silent = Silent(1, refused)
     with pytest.raises(ClientFailed) as raised:
@@ -86,7 +86,7 @@ def test_another_error_is_not_waited_for() -> None:
     assert len(silent.slices) == 1
 
 
-def test_a_refused_login_ends_the_wait_after_the_slice_it_came_in() -> None:
+def test_refused_login_ends_the_librdkafka_wait_after_the_current_slice() -> None:
     asked = connection()
 
     def refused(*, timeout: float) -> str:
@@ -99,7 +99,7 @@ def test_a_refused_login_ends_the_wait_after_the_slice_it_came_in() -> None:
     assert raised.value.kind is FailureKind.AUTHENTICATION
 
 
-def test_a_file_that_is_not_there_is_named(tmp_path: Path) -> None:
+def test_client_settings_error_names_a_missing_ca_file(tmp_path: Path) -> None:
     gone = tmp_path / "ca.crt"
     with pytest.raises(ClientFailed, match="the client settings are refused") as failed:
         _made(
@@ -110,13 +110,13 @@ def test_a_file_that_is_not_there_is_named(tmp_path: Path) -> None:
     assert failed.value.kind is FailureKind.SETTINGS
 
 
-def test_a_mechanism_that_nobody_chose_is_asked_for() -> None:
+def test_sasl_settings_without_a_mechanism_are_refused_with_a_request_for_one() -> None:
     with pytest.raises(ClientFailed, match=r"sasl\.mechanism is missing"):
         _made(Producer, {"bootstrap.servers": "localhost", "security.protocol": "sasl_ssl"})
 
 
 @pytest.mark.parametrize("cause", [KafkaError._TRANSPORT, KafkaError._TIMED_OUT])
-def test_a_connection_lost_during_the_login_is_no_refusal(cause: int) -> None:
+def test_connection_lost_during_login_is_not_reported_as_refused_credentials(cause: int) -> None:
     asked = connection()
     asked._failed(KafkaError(KafkaError._AUTHENTICATION, f"handshake failed: {KafkaError(cause).str()}"))
     assert asked.refusal() is None

@@ -43,13 +43,13 @@ def matches(key=None, value=None, carried=(), **people):
         (".", '"4711"', '{"id": 4711}'),
     ],
 )
-def test_fields(path, yes, no):
+def test_erasure_matches_json_fields_in_every_text_encoding(path, yes, no):
     for encoding in "utf-8", "utf-8-sig", "utf-16":
         assert matches(value=yes.encode(encoding), fields={path: [4711]})
         assert not matches(value=no.encode(encoding), fields={path: ["4711"]})
 
 
-def test_numbers_are_exact():
+def test_erasure_matches_numbers_exactly():
     large = 2**70 + 1
     assert matches(value=b'{"id": %d}' % large, fields={"id": [large]})
     assert not matches(value=b'{"id": %d}' % (large - 1), fields={"id": [large]})
@@ -58,7 +58,7 @@ def test_numbers_are_exact():
     assert not any(map(place.named_by, (True, None, float(2**53), float("nan"), "zoë", "", b"")))
 
 
-def test_keys_and_headers():
+def test_erasure_matches_keys_and_headers_in_text_and_binary_form():
     for content in (
         b"4711",
         b'"4711"',
@@ -75,7 +75,7 @@ def test_keys_and_headers():
     )
 
 
-def test_what_cannot_be_searched_is_raised_unless_another_place_matches():
+def test_erasure_match_raises_for_unsearchable_data_unless_another_part_matches():
     for value in b"4711;Ann", b'{"id": "\xff"}', b"[" * 100_000:
         with pytest.raises(Unsearchable):
             matches(value=value, fields={"id": [4711]})
@@ -89,12 +89,12 @@ def test_what_cannot_be_searched_is_raised_unless_another_place_matches():
 @pytest.mark.parametrize(
     "people", [{}, {"keys": "4711"}, {"keys": [""]}, {"fields": {"id": []}}, {"keys": [None]}]
 )
-def test_nobody_is_no_selector(people):
+def test_erasure_selector_without_any_identifier_is_refused(people):
     with pytest.raises(WrongArgument):
         People(**people)
 
 
-def test_a_ticket_names_nobody():
+def test_erasure_ticket_containing_a_persons_identifier_is_refused():
     people = People(keys=[7, "Ann@example.com", ID])
     people.check_ticket("GDPR-17")
     for ticket in "GDPR-7", "for ann@EXAMPLE.com", ID.hex:
@@ -113,7 +113,7 @@ def plan_of(topics, partitions, count):
 @pytest.mark.parametrize(
     ("size", "orders"), [((1, 3, 20_000), 1), ((2, 3, 15_000), 2), ((101, 1, 1), 2), ((1, 5_001, 20_000), 5)]
 )
-def test_orders_keep_the_brokers_limits_and_lose_nothing(size, orders):
+def test_erasure_plan_is_split_into_orders_within_the_brokers_limits_without_loss(size, orders):
     plan = plan_of(*size)
     bodies, listed, covered = list(plan.bodies("")), [], set()
     for body in bodies:
@@ -128,7 +128,7 @@ def test_orders_keep_the_brokers_limits_and_lose_nothing(size, orders):
     assert [body["id"] for body in plan.bodies("")] == [body["id"] for body in bodies]
 
 
-def test_a_lost_answer_is_asked_for_again_and_a_refusal_names_what_stands():
+def test_erasure_order_is_retried_after_a_lost_answer_and_a_refusal_lists_placed_orders():
     plan, sent = plan_of(101, 1, 1), []
 
     def post(_path, body):

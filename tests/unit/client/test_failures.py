@@ -26,23 +26,23 @@ from rivven_client.failures import _KINDS, ClientFailed, FailureKind, from_kafka
         (KafkaError._STATE, FailureKind.OTHER),
     ],
 )
-def test_kinds_of_errors(code: int, kind: FailureKind) -> None:
+def test_kafka_errors_map_to_client_failure_kinds(code: int, kind: FailureKind) -> None:
     assert from_kafka_error(KafkaError(code, "why")).kind is kind
 
 
-def test_every_named_code_exists_in_librdkafka() -> None:
+def test_every_error_code_named_by_the_client_exists_in_librdkafka() -> None:
     for names in _KINDS.values():
         for name in names:
             assert isinstance(getattr(KafkaError, name), int), name
 
 
-def test_the_reason_says_what_was_asked_for_on_one_line() -> None:
+def test_client_failure_reason_names_the_attempted_operation_on_one_line() -> None:
     error = KafkaError(KafkaError.UNKNOWN_TOPIC_OR_PART, "Broker: no\nsuch topic")
     assert from_kafka_error(error, "orders").reason == "orders: no such topic"
     assert ClientFailed("a\n  b").reason == "a b"
 
 
-def test_the_package_offers_what_it_lists_and_nothing_else() -> None:
+def test_client_package_exports_exactly_the_names_it_lists() -> None:
     for name in rivven_client.__all__:
         offered = getattr(rivven_client, name)
         assert offered is getattr(import_module(offered.__module__), name)

@@ -36,12 +36,12 @@ def read(tmp_path):
 
 
 @pytest.mark.parametrize("text", SYNTAX)
-def test_the_syntax_is_that_of_java(text):
+def test_properties_files_are_parsed_with_java_syntax(text):
     assert {each.name: each.unescaped() for each in properties(text)} == SYNTAX[text]
 
 
 @pytest.mark.parametrize("encoding", ["latin-1", "utf-8", "utf-8-sig", "utf-16"])
-def test_a_file_in_any_encoding(read, encoding):
+def test_properties_file_is_read_in_any_common_encoding(read, encoding):
     text = f'bootstrap.servers h:1\r{SCRAM}\\ \r  username="jörg" password="gr\\u00f6ße\xa0";'
     expected = {"bootstrap.servers": "h:1", "sasl.username": "jörg", "sasl.password": "größe\xa0"}
     assert read(text, encoding) == expected
@@ -86,23 +86,23 @@ def test_a_file_for_librdkafka_has_no_escapes_and_keeps_its_other_settings(read)
         "partition.assignment.strategy=org.apache.kafka.clients.consumer.RangeAssignor",
     ],
 )
-def test_lines_that_say_nothing_about_this_connection_are_passed_over(read, line):
+def test_java_properties_unrelated_to_the_connection_are_ignored(read, line):
     assert read(f"bootstrap.servers=h:1\n{line}") == {"bootstrap.servers": "h:1"}
 
 
-def test_lines_that_the_protocol_does_not_use_are_not_looked_at(read):
+def test_java_properties_unused_by_the_security_protocol_are_not_validated(read):
     text = "security.protocol=PLAINTEXT\nssl.truststore.location=/not/there\nsasl.jaas.config=?"
     assert read(text) == {"security.protocol": "PLAINTEXT"}
 
 
-def test_ciphers_get_the_names_of_openssl(read):
+def test_java_cipher_suite_names_are_translated_to_openssl_names(read):
     suites = "TLS_AES_256_GCM_SHA384,TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA256,TLS_RSA_WITH_AES_256_GCM_SHA384"
     found = read(f"ssl.cipher.suites={suites},TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256")
     expected = "ECDHE-RSA-AES128-SHA256:AES256-GCM-SHA384:ECDHE-ECDSA-CHACHA20-POLY1305"
     assert found == {"ssl.cipher.suites": expected}
 
 
-def test_variables_come_from_files_and_the_environment(read, tmp_path, monkeypatch):
+def test_java_config_provider_variables_resolve_from_files_and_the_environment(read, tmp_path, monkeypatch):
     (tmp_path / "secrets").write_text("user=ann")
     (tmp_path / "id").write_text("shop\n")
     monkeypatch.setenv("SHOP_PASSWORD", CANARY)
@@ -135,7 +135,7 @@ def test_variables_come_from_files_and_the_environment(read, tmp_path, monkeypat
         (f'{OAUTH} clientSecret="{CANARY}";', "needs sasl.oauthbearer.token.endpoint.url"),
     ],
 )
-def test_what_cannot_be_honoured_is_refused_with_the_remedy(read, line, remedy):
+def test_unsupported_java_property_is_refused_with_a_remedy(read, line, remedy):
     with pytest.raises(ProfileError, match=remedy) as refused:
         read(line)
     assert CANARY not in str(refused.value)

@@ -57,7 +57,7 @@ def wired(line):
     assert not failures
 
 
-def test_a_refused_batch_costs_only_the_stale_jobs_their_locks(wired):
+def test_refused_batch_of_worker_notes_costs_only_the_stale_jobs_their_locks(wired):
     lost = []
     locks = [JobLock("t", index, at, 1 + (at in (7, 500))) for index in (0, 1) for at in range(600)]
     for lock in locks:
@@ -67,14 +67,14 @@ def test_a_refused_batch_costs_only_the_stale_jobs_their_locks(wired):
     assert sorted(lost) == [7, 7, 500, 500] and sum(lock.state == "taken" for lock in locks) == 1196
 
 
-def test_an_ending_is_repeated_until_it_is_answered(wired, line):
+def test_worker_repeats_a_job_outcome_note_until_it_is_answered(wired, line):
     line.answers_to_lose = 1
     wired.keep(JobLock("t", 0, 0, 1, JobEnding("accept")))
     until(lambda: not wired.busy)
     assert line.windows[0].start == 1 and len(line.warnings) == 1
 
 
-def test_the_longest_causes_fit(wired, line):
+def test_worker_note_with_the_longest_failure_cause_is_accepted_by_the_broker(wired, line):
     ending = failed("reject", 0, type("é" * 200, (), {}), "\U0001f600" * 5000)
     for offset in range(3):
         wired.keep(JobLock("t", 0, offset, 1, ending))
@@ -82,7 +82,7 @@ def test_the_longest_causes_fit(wired, line):
     assert line.windows[0].runs[0] == (0, 3, 1, "", delivery.REJECTED)
 
 
-def test_a_reused_offset_ends_the_former_delivery(wired, line):
+def test_reused_offset_ends_the_workers_earlier_delivery_of_that_job(wired, line):
     wired.keep(former := JobLock("t", 0, 0, 1))
     until(lambda: former.state == "taken")
     wired.keep(later := JobLock("t", 0, 0, 1))

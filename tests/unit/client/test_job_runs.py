@@ -40,13 +40,13 @@ def bench(monkeypatch):
     return Bench(monkeypatch)
 
 
-def test_a_job_that_comes_again_gets_the_outcome_of_its_run(bench):
+def test_redelivered_job_gets_the_outcome_of_its_existing_run(bench):
     first, second = bench.deliver(), bench.deliver()
     bench.finish()
     assert bench.told == [(first, LockExpired), (second, type(None))] and len(bench.started) == 1
 
 
-def test_another_job_at_the_same_offset_runs(bench):
+def test_different_job_at_the_same_offset_is_run_by_the_worker(bench):
     bench.deliver(), bench.deliver(b"of a topic that was made anew")
     assert len(bench.started) == 2 and not bench.told
 

@@ -28,24 +28,24 @@ shares = pytest.mark.skipif(
         ({"settings": {"share.acknowledgement.mode": "implicit"}}, "by itself"),
     ],
 )
-def test_wrong_arguments(kind, wrong, text):
+def test_worker_refuses_invalid_arguments(kind, wrong, text):
     with pytest.raises(Refused, match=text):
         kind("t", **GOOD | wrong)
 
 
-def test_threads_take_no_async_handler():
+def test_threaded_worker_refuses_an_async_handler():
     with pytest.raises(Refused, match="must not be async"):
         sync.Worker("t", **GOOD | {"handler": asyncio.sleep})
 
 
-def test_a_library_without_share_consumers(monkeypatch):
+def test_worker_refuses_a_confluent_kafka_version_without_share_consumers(monkeypatch):
     monkeypatch.delattr("confluent_kafka.ShareConsumer", raising=False)
     with pytest.raises(Refused, match=r"confluent-kafka>=2\.15"):
         Worker("t", **GOOD)
 
 
 @shares
-def test_an_early_stop_counts_and_a_worker_runs_once():
+def test_worker_honours_a_stop_before_its_start_and_runs_only_once():
     worker = sync.Worker("t", **GOOD)
     worker.stop()
     worker.run()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from rivven_client.observing import ClusterSample, GroupLook, GroupRate, TopicRate, group_rates, topic_rates
 
 
-def test_rates_are_what_moved_between_two_looks() -> None:
+def test_rates_are_computed_from_the_difference_of_two_cluster_snapshots() -> None:
     before = ClusterSample(
         10.0, "c", 1, {("a", 0): 5, ("a", 1): 5, ("old", 0): 1}, {"g": GroupLook("stable", 1, {("a", 0): 1})}
     )
@@ -31,6 +31,6 @@ def test_rates_are_what_moved_between_two_looks() -> None:
     ]
 
 
-def test_a_topic_made_anew_has_no_negative_rate() -> None:
+def test_recreated_topic_shows_no_negative_rate() -> None:
     before, now = (ClusterSample(at, "c", 1, {("a", 0): end}, {}) for at, end in ((1.0, 50), (2.0, 3)))
     assert topic_rates(before, now)[0].records_per_s == 0

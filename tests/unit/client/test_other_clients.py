@@ -20,7 +20,7 @@ SCRAM = {
 }
 
 
-def test_python_clients_have_words_of_their_own() -> None:
+def test_profile_is_translated_to_each_python_clients_own_setting_names() -> None:
     assert settings_for("confluent", Profile("p", SCRAM)) == SCRAM
     for client in ("aiokafka", "kafka-python"):
         assert settings_for(client, Profile("p", SCRAM)) == {
@@ -32,7 +32,7 @@ def test_python_clients_have_words_of_their_own() -> None:
         }
 
 
-def test_faststream_gets_arguments_of_its_brokers(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_profile_is_translated_to_faststream_broker_arguments(monkeypatch: pytest.MonkeyPatch) -> None:
     given = settings_for("faststream-confluent", Profile("p", SCRAM))
     assert given.pop("bootstrap_servers") == SCRAM["bootstrap.servers"]
     assert given == {"config": {key: SCRAM[key] for key in SCRAM if key != "bootstrap.servers"}}
@@ -51,7 +51,7 @@ def test_faststream_on_aiokafka_takes_a_login_as_an_object() -> None:
         settings_for("faststream", Profile("p", {**SCRAM, "sasl.mechanism": "GSSAPI"}))
 
 
-def test_what_java_gets_says_the_same_when_it_is_read_back(tmp_path: Path) -> None:
+def test_profile_written_as_java_properties_reads_back_the_same(tmp_path: Path) -> None:
     settings = {**SCRAM, "security.protocol": "SASL_SSL", "ssl.ca.location": "/ca.crt"}
     java = settings_for("java", Profile("p", settings))
     path = tmp_path / "client.properties"
@@ -59,14 +59,14 @@ def test_what_java_gets_says_the_same_when_it_is_read_back(tmp_path: Path) -> No
     assert read_properties(path).settings == settings
 
 
-def test_what_a_client_cannot_do_is_said() -> None:
+def test_profile_translation_reports_settings_that_a_client_cannot_support() -> None:
     with pytest.raises(ProfileError, match="no client 'sarama' is known; there are: "):
         settings_for("sarama", Profile("p", SCRAM))
     with pytest.raises(ProfileError, match="keystore"):
         settings_for("java", Profile("p", {"ssl.certificate.location": "a.crt"}))
 
 
-def test_a_trust_store_that_was_read_is_handed_on_or_refused() -> None:
+def test_profile_translation_passes_a_loaded_truststore_on_or_refuses_it() -> None:
     authority = Authority()
     profile = Profile("java", {"security.protocol": "SSL", "ssl.ca.pem": authority.pem.decode()})
     assert settings_for("aiokafka", profile)["ssl_context"].get_ca_certs(True) == [authority.der]

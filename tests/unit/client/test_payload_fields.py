@@ -16,7 +16,7 @@ def marked(text: str, *paths: str) -> str:
     return replaced(text, Fields(paths).find(text), lambda path, _: f"<{path}>")
 
 
-def test_fields_are_found_and_the_rest_stays_as_it_was_written() -> None:
+def test_payload_field_selection_finds_json_fields_and_preserves_the_rest() -> None:
     text = (
         ' {"a" : 1.10, "b":{"c":[1 , {"d":1e999}],"e":"\\u00e9"} ,\n "a/b~":null, "a":[ ], "": {"": true}} \n'
     )
@@ -27,7 +27,7 @@ def test_fields_are_found_and_the_rest_stays_as_it_was_written() -> None:
     assert marked(text, "//") == text.replace("true", "<//>")
 
 
-def test_a_star_is_every_element_of_an_array() -> None:
+def test_star_in_a_payload_field_path_selects_every_array_element() -> None:
     text = '[{"n":1,"m":[[2],[3,4]]},{"n":5,"m":[]},{"*":6,"n":null,"m":null}]'
     assert marked(text, "/*/n") == text.replace("1", "</0/n>").replace("5", "</1/n>").replace(
         '"n":null', '"n":</2/n>'
@@ -38,7 +38,7 @@ def test_a_star_is_every_element_of_an_array() -> None:
     assert marked('{"*":6}', "/*") == '{"*":</*>}', "in an object it is a name"
 
 
-def test_a_missing_field_is_refused_by_its_path_unless_it_may_be_missing() -> None:
+def test_missing_payload_field_is_refused_by_its_path_unless_it_is_optional() -> None:
     for text in ('{"a":{}}', '{"a":null}', "{}", "null"):
         with pytest.raises(FieldsRefused, match=r"^has no field /a/b; if that may be, write /a/b\?$"):
             marked(text, "/a/b", "/c?")
@@ -49,7 +49,7 @@ def test_a_missing_field_is_refused_by_its_path_unless_it_may_be_missing() -> No
 
 
 @pytest.mark.parametrize("text", ['{"card":"4111"}', '{"card":[{"number":"4111"}]}', '"4111"', "[4111]"])
-def test_what_stands_where_fields_should_be_is_never_taken_for_their_absence(text: str) -> None:
+def test_payload_of_unexpected_structure_is_not_treated_as_missing_its_fields(text: str) -> None:
     with pytest.raises(FieldsRefused, match="but something else") as caught:
         marked(text, "/card/number?")
     assert "4111" not in str(caught.value)
@@ -73,7 +73,7 @@ def test_what_stands_where_fields_should_be_is_never_taken_for_their_absence(tex
     ],
     ids=lambda text: text[:12],
 )
-def test_what_is_not_json_is_refused_without_a_word_of_it(text: str) -> None:
+def test_non_json_payload_is_refused_without_quoting_its_content(text: str) -> None:
     with pytest.raises(FieldsRefused, match=r"^is not JSON$") as caught:
         marked(text, "/a/*?" if "[1" in text else "/a")
     assert caught.value.__context__ is None, "the parser's error holds the text"
@@ -90,7 +90,7 @@ def test_what_is_not_json_is_refused_without_a_word_of_it(text: str) -> None:
         (["/a/b", "/a"], "/a/b is, or lies in, a field that is chosen"),
     ],
 )
-def test_paths_that_mean_nothing_are_refused(paths: list[str], why: str) -> None:
+def test_invalid_payload_field_paths_are_refused(paths: list[str], why: str) -> None:
     with pytest.raises(FieldsRefused, match=why):
         Fields(paths)
 
@@ -103,7 +103,7 @@ JSON = st.recursive(
 
 
 @given(st.dictionaries(st.sampled_from(["a", "b", "c"]), JSON), st.sampled_from([None, 2]), st.booleans())
-def test_any_document_is_read_as_json_reads_it(
+def test_payload_field_parser_reads_any_document_like_the_json_module(
     document: object, indent: int | None, ascii_only: bool
 ) -> None:
     text = json.dumps(document, indent=indent, ensure_ascii=ascii_only)

@@ -36,7 +36,7 @@ def seal(example: dict[str, Any], **changes: str) -> PayloadSeal:
     return PayloadSeal(given["topic"], header, DATA_KEY, Fields(named.fields) if named.fields else None)
 
 
-def test_the_manuals_examples_are_what_is_written_and_read() -> None:
+def test_documented_encrypted_payload_examples_match_what_is_written_and_read() -> None:
     sealed = bytes.fromhex(WHOLE["sealed in hex"])
     assert seal(WHOLE).seal(NONCES[0], WHOLE["plain"].encode()) == sealed
     assert seal(WHOLE).open(sealed) == WHOLE["plain"].encode()
@@ -45,7 +45,7 @@ def test_the_manuals_examples_are_what_is_written_and_read() -> None:
     assert seal(BY_FIELD).open(BY_FIELD["sealed"].encode()) == text.encode()
 
 
-def test_the_manuals_program_opens_them() -> None:
+def test_documented_decryption_program_opens_the_example_payloads() -> None:
     names: dict[str, Any] = {}
     exec(dict(blocks(MANUAL, "Format"))["python"], names)
     opened, header = names["opened"], WHOLE["header"].encode()
@@ -58,7 +58,7 @@ def test_the_manuals_program_opens_them() -> None:
     assert opened(DATA_KEY, "customers", header, number, "/cards/0/number") == b'"4111"'
 
 
-def test_a_payload_opens_for_its_topic_and_header_only_and_unchanged() -> None:
+def test_encrypted_payload_opens_only_unchanged_and_with_its_topic_and_header() -> None:
     sealed = bytes.fromhex(WHOLE["sealed in hex"])
     others = [
         seal(WHOLE, topic="order"),
@@ -77,7 +77,7 @@ def test_a_payload_opens_for_its_topic_and_header_only_and_unchanged() -> None:
             seal(WHOLE).open(sealed[:position])
 
 
-def test_a_field_opens_in_its_own_place_only() -> None:
+def test_encrypted_field_opens_only_at_its_own_path() -> None:
     text = '{"name": "Ann", "cards": [{"number": "1"}, {"number": "2"}]}'
     nonces = [bytes([item]) * NONCE_BYTES for item in range(3)]
     found = Fields(["/name", "/cards/*/number"]).find(text)
@@ -107,22 +107,22 @@ def test_a_field_opens_in_its_own_place_only() -> None:
     ],
     ids=lambda header: header[:20],
 )
-def test_a_header_that_is_none_is_refused(header: bytes) -> None:
+def test_malformed_payload_encryption_header_is_refused(header: bytes) -> None:
     with pytest.raises(PayloadDamaged, match=r"^t: the header rivven-payload is not one of this format"):
         KeyHeader.decode("t", header)
 
 
-def test_a_later_format_is_named() -> None:
+def test_payload_of_a_newer_encryption_format_is_reported_as_such() -> None:
     with pytest.raises(PayloadDamaged, match="is of format 2, this reads 1"):
         KeyHeader.decode("t", WHOLE["header"].replace('"version":1', '"version":2').encode())
 
 
-def test_a_key_shows_in_no_repr() -> None:
+def test_payload_data_key_appears_in_no_repr() -> None:
     assert DATA_KEY.hex() not in repr(vars(seal(WHOLE))) and repr(DATA_KEY) not in repr(vars(seal(WHOLE)))
     assert "AAEC" in KeyHeader("1", WrappedKey("file", "k", b"\0\1\2")).encode().decode()
 
 
-def test_a_header_cannot_have_less_sealed_than_the_rules_say() -> None:
+def test_payload_header_cannot_claim_fewer_encrypted_fields_than_the_rules_require() -> None:
     rules = SealingRules({"customers": ["/name", "/phone?"]}, plain=["old"])
     assert rules.accepted("orders", ()) is None and rules.accepted("customers", ()) is None
     for topic, sealed, lacking in (

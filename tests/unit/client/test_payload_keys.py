@@ -50,7 +50,7 @@ def replaced(keys: PayloadKeys, old: PayloadSeal, uses: int = 1) -> PayloadSeal:
     return seal
 
 
-def test_the_provider_is_asked_once_for_a_topic_and_once_by_a_reader(world: World) -> None:
+def test_key_provider_is_called_once_per_topic_by_a_writer_and_once_by_a_reader(world: World) -> None:
     writer, reader = world.process(), world.process()
     assert not writer.can_seal("t")
     seals = {writer.sealing("t", 1) for _ in range(100)}
@@ -63,7 +63,7 @@ def test_the_provider_is_asked_once_for_a_topic_and_once_by_a_reader(world: Worl
     assert world.provider.calls == {"wrap": 1, "unwrap": 2, "current_id": 1}
 
 
-def test_threads_that_need_a_first_key_get_the_same_one(world: World) -> None:
+def test_threads_that_need_a_first_data_key_get_the_same_one(world: World) -> None:
     keys, found = world.process(), []
     together = threading.Barrier(8)
 
@@ -80,7 +80,7 @@ def test_threads_that_need_a_first_key_get_the_same_one(world: World) -> None:
     assert world.provider.calls["wrap"] == 1
 
 
-def test_a_key_is_replaced_by_age_and_the_old_one_still_opens(world: World) -> None:
+def test_data_key_is_replaced_by_age_and_the_old_one_still_decrypts(world: World) -> None:
     keys = world.process(lifetime_secs=DAY)
     first = keys.sealing("t", 1)
     world.clock.seconds += DAY - 1
@@ -92,7 +92,7 @@ def test_a_key_is_replaced_by_age_and_the_old_one_still_opens(world: World) -> N
     assert world.process().opening("t", first.header).open(first.seal(bytes(12), b"old")) == b"old"
 
 
-def test_a_key_has_fewer_uses_than_random_nonces_allow(world: World) -> None:
+def test_data_key_is_used_fewer_times_than_random_nonces_allow(world: World) -> None:
     keys = world.process(uses_max=10)
     first = keys.sealing("t", 5)
     assert keys.sealing("t", 1) is first, "over the half another one is made"
@@ -106,7 +106,9 @@ def test_a_key_has_fewer_uses_than_random_nonces_allow(world: World) -> None:
     assert keys.sealing("t", 1) not in (first, second)
 
 
-def test_an_outage_stops_nothing_that_has_its_key(world: World, caplog: pytest.LogCaptureFixture) -> None:
+def test_key_provider_outage_does_not_affect_cached_data_keys(
+    world: World, caplog: pytest.LogCaptureFixture
+) -> None:
     keys = world.process(lifetime_secs=DAY)
     first = keys.sealing("t", 1)
     world.provider.failure = lambda call, _use: ProviderUnavailable(f"{call}: away")
@@ -127,7 +129,7 @@ def test_an_outage_stops_nothing_that_has_its_key(world: World, caplog: pytest.L
     replaced(keys, first)
 
 
-def test_rotation_at_the_provider_counts_for_new_data_keys(world: World) -> None:
+def test_key_provider_rotation_applies_to_new_data_keys(world: World) -> None:
     keys = world.process()
     first = keys.sealing("t", 1)
     kek = world.provider.rotate("")
@@ -143,7 +145,7 @@ def test_rotation_at_the_provider_counts_for_new_data_keys(world: World) -> None
         world.process().opening("t", first.header)
 
 
-def test_memory_is_bounded(world: World) -> None:
+def test_payload_data_key_cache_is_bounded(world: World) -> None:
     keys = world.process(keys_max=3)
     seals = [keys.sealing(f"t{number}", 1) for number in range(5)]
     assert [keys.can_seal(f"t{number}") for number in range(5)] == [False, False, True, True, True]
@@ -157,13 +159,13 @@ def test_memory_is_bounded(world: World) -> None:
     assert keys.opening("t0", seals[0].header).open(seals[0].seal(bytes(12), b"x")) == b"x"
 
 
-def test_a_data_key_is_of_one_topic(world: World) -> None:
+def test_data_key_is_bound_to_one_topic(world: World) -> None:
     seal = world.process().sealing("t", 1)
     with pytest.raises(PayloadDamaged, match=r"^other: a payload was sealed for something else: .* not open"):
         world.process().opening("other", seal.header)
 
 
-def test_a_key_of_a_stranger_proves_nothing(world: World) -> None:
+def test_data_key_wrapped_by_an_untrusted_key_is_refused_without_unwrapping(world: World) -> None:
     """A KMS key may be open to everybody, its owner's account is in its id; here names stand for accounts."""
     world.provider.rotate("stranger")
     forged = world.process(kek="stranger").sealing("t", 1)
@@ -174,13 +176,13 @@ def test_a_key_of_a_stranger_proves_nothing(world: World) -> None:
     assert world.process(trusted=["stranger"]).opening("t", forged.header)
 
 
-def test_a_provider_that_refuses_is_heard(world: World) -> None:
+def test_key_provider_refusal_is_raised_to_the_encrypting_caller(world: World) -> None:
     world.provider.failure = lambda _call, _use: KeyRefused("not for you")
     with pytest.raises(KeyRefused, match="not for you"):
         world.process().sealing("t", 1)
 
 
-def test_no_nonce_comes_twice(world: World) -> None:
+def test_payload_encryption_never_repeats_a_nonce(world: World) -> None:
     payloads = Payloads(world.provider, fields={"f": ["/*"]})
     nonces = [payloads.seal("t", b"x")[0][:NONCE_BYTES] for _ in range(20_000)]  # type: ignore[index]
     assert len(set(nonces)) == len(nonces)

@@ -29,7 +29,9 @@ def payloads(keyring: Path) -> Iterator[Payloads]:
         yield made
 
 
-def test_what_is_sealed_opens_elsewhere(payloads: Payloads, keyring: Path) -> None:
+def test_encrypted_payload_is_decrypted_by_another_payloads_instance(
+    payloads: Payloads, keyring: Path
+) -> None:
     with Payloads(keyring_at(keyring), fields={"customers": ["/name"]}, plain=["news"]) as reader:
         for topic in ("orders", "customers", "news"):
             value, headers = payloads.seal(topic, RECORD, [("trace", b"1")])
@@ -43,21 +45,23 @@ def test_what_is_sealed_opens_elsewhere(payloads: Payloads, keyring: Path) -> No
     )
 
 
-def test_headers_are_taken_as_clients_have_them(payloads: Payloads) -> None:
+def test_payloads_accept_headers_in_the_form_of_each_client_library(payloads: Payloads) -> None:
     for given in (None, [], (), {}, {"a": "b"}, [("a", None)], iter([("a", b"b")])):
         value, headers = payloads.seal("t", b"x", given)
         assert payloads.open("t", value, tuple(headers)) == b"x"
         assert payloads.open("t", value, dict(headers)) == b"x"
 
 
-def test_a_tombstone_stays_one(payloads: Payloads) -> None:
+def test_payload_encryption_leaves_a_tombstone_as_a_tombstone(payloads: Payloads) -> None:
     assert payloads.seal("t", None, [("a", b"b")]) == (None, [("a", b"b")])
     assert payloads.open("t", None, None) is None
     value, headers = payloads.seal("t", b"")
     assert value and payloads.open("t", value, headers) == b""
 
 
-def test_nobody_waits_once_there_is_a_key(payloads: Payloads, keyring: Path) -> None:
+def test_payloads_can_seal_and_open_without_waiting_once_the_key_is_cached(
+    payloads: Payloads, keyring: Path
+) -> None:
     assert payloads.can_seal("news") and not payloads.can_seal("t")
     payloads.prepare("news")
     payloads.prepare("t")
@@ -70,14 +74,14 @@ def test_nobody_waits_once_there_is_a_key(payloads: Payloads, keyring: Path) -> 
         assert not reader.can_seal("t")
 
 
-def test_a_record_in_plain_is_refused_where_it_should_be_sealed(payloads: Payloads) -> None:
+def test_plaintext_record_is_refused_on_a_topic_that_requires_encrypted_payloads(payloads: Payloads) -> None:
     for headers in (None, [("trace", b"1")]):
         with pytest.raises(PayloadNotSealed, match=r"^orders: a record is in plain; if that is right"):
             payloads.open("orders", RECORD.encode(), headers)
     assert payloads.open("news", b"x", None) == b"x"
 
 
-def test_a_forged_header_makes_no_plain_record_a_sealed_one(payloads: Payloads) -> None:
+def test_forged_header_does_not_make_a_plaintext_record_pass_as_encrypted(payloads: Payloads) -> None:
     """The broker has the headers of sealed records, and may put them on others."""
     _, headers = payloads.seal("orders", b"x")
     header = dict(headers)["rivven-payload"]
@@ -93,7 +97,7 @@ def test_a_forged_header_makes_no_plain_record_a_sealed_one(payloads: Payloads) 
             payloads.open(topic, value.encode(), headers)
 
 
-def test_what_cannot_be_sealed_is_refused_without_a_word_of_it(payloads: Payloads) -> None:
+def test_payload_that_cannot_be_encrypted_is_refused_without_quoting_it(payloads: Payloads) -> None:
     _, headers = payloads.seal("orders", b"x")
     refusals = [
         (
@@ -113,13 +117,13 @@ def test_what_cannot_be_sealed_is_refused_without_a_word_of_it(payloads: Payload
         assert caught.value.__context__ is None and SECRET not in str(caught.value)
 
 
-def test_an_object_is_not_taken_for_its_text(payloads: Payloads) -> None:
+def test_payload_encryption_refuses_an_object_that_is_not_bytes_or_text(payloads: Payloads) -> None:
     for topic in ("orders", "customers"):
         with pytest.raises(TypeError, match=f"^{topic}: a payload is bytes or text, not dict$"):
             payloads.seal(topic, {"name": SECRET})  # type: ignore[arg-type]
 
 
-def test_without_a_key_nothing_is_sent(payloads: Payloads, keyring: Path) -> None:
+def test_payload_encryption_fails_when_no_key_is_available(payloads: Payloads, keyring: Path) -> None:
     keyring.rename(keyring.with_name("elsewhere"))
     with pytest.raises(KeyProviderError, match="there is no keyring"):
         payloads.seal("t", b"x")
@@ -127,17 +131,17 @@ def test_without_a_key_nothing_is_sent(payloads: Payloads, keyring: Path) -> Non
         payloads.prepare("t")
 
 
-def test_a_single_field_needs_no_list(keyring: Path) -> None:
+def test_payloads_accept_a_single_field_name_without_a_list(keyring: Path) -> None:
     value, _ = Payloads(keyring_at(keyring), fields={"t": "/name"}).seal("t", RECORD)
     assert value is not None and value.startswith(b'{"id": 7') and SECRET.encode() not in value
 
 
-def test_fields_that_cannot_be_chosen_are_refused_at_once(keyring: Path) -> None:
+def test_payloads_refuse_invalid_field_selections_at_construction(keyring: Path) -> None:
     with pytest.raises(PayloadRefused, match=r"^fields of t: 'name' is no path of a field"):
         Payloads(keyring_at(keyring), fields={"t": ["name"]})
 
 
-def test_a_record_of_another_provider_says_whose_it_is(payloads: Payloads) -> None:
+def test_error_for_a_payload_from_another_key_provider_names_that_provider(payloads: Payloads) -> None:
     _, headers = payloads.seal("t", b"x")
     header = dict(headers)["rivven-payload"]
     assert isinstance(header, bytes)
@@ -145,7 +149,7 @@ def test_a_record_of_another_provider_says_whose_it_is(payloads: Payloads) -> No
         payloads.open("t", b"x", {"rivven-payload": header.replace(b'"file"', b'"kms"')})
 
 
-def test_rotation_leaves_old_records_readable(payloads: Payloads) -> None:
+def test_payload_key_rotation_leaves_old_records_readable(payloads: Payloads) -> None:
     old = payloads.seal("t", b"old")
     payloads.rotate()
     new = payloads.seal("t", b"new")

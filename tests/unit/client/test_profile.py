@@ -37,7 +37,7 @@ def test_a_properties_file_is_read_and_shows_no_secret(tmp_path: Path) -> None:
     assert CANARY not in repr(profile)
 
 
-def test_the_development_server_is_found_by_itself(tmp_path: Path) -> None:
+def test_profile_lookup_finds_the_development_server_automatically(tmp_path: Path) -> None:
     (tmp_path / "data" / "dev").mkdir(parents=True)
     (tmp_path / "data" / "dev" / "client.properties").write_text(PROPERTIES)
     env = {"XDG_CONFIG_HOME": str(tmp_path / "nothing")}
@@ -47,7 +47,7 @@ def test_the_development_server_is_found_by_itself(tmp_path: Path) -> None:
     assert other.settings["security.protocol"] == "SASL_SSL"
 
 
-def test_a_java_file_is_translated(tmp_path: Path) -> None:
+def test_java_properties_file_is_translated_to_librdkafka_settings(tmp_path: Path) -> None:
     path = tmp_path / "client-java.properties"
     path.write_text(
         "bootstrap.servers=h:1\nsasl.mechanism=SCRAM-SHA-256\n"
@@ -78,7 +78,7 @@ def test_a_java_file_is_translated(tmp_path: Path) -> None:
     ],
     ids=["kcat", "colons", "stored by Java", "stored by Java with a login module"],
 )
-def test_the_same_properties_as_programs_write_them(tmp_path: Path, text: str) -> None:
+def test_equivalent_properties_file_spellings_give_the_same_profile(tmp_path: Path, text: str) -> None:
     path = tmp_path / "client.properties"
     path.write_bytes(text.encode())
     assert find_profile(command_config=path).settings == {
@@ -88,7 +88,7 @@ def test_the_same_properties_as_programs_write_them(tmp_path: Path, text: str) -
     }
 
 
-def test_named_profiles_with_references(tmp_path: Path) -> None:
+def test_named_profile_resolves_its_secret_references(tmp_path: Path) -> None:
     (tmp_path / "secret").write_text(CANARY + "\n")
     env = stored(
         tmp_path,
@@ -126,7 +126,9 @@ profiles:
         ("profiles: {a: {client.id: x}}", "bootstrap.servers is missing"),
     ],
 )
-def test_a_bad_profile_is_one_line_without_its_secret(tmp_path: Path, text: str, reason: str) -> None:
+def test_invalid_profile_gives_a_one_line_error_without_its_secret(
+    tmp_path: Path, text: str, reason: str
+) -> None:
     env = stored(tmp_path, text)
     with pytest.raises(ProfileError, match=reason) as caught:
         find_profile(profile="a", env=env)
@@ -134,7 +136,7 @@ def test_a_bad_profile_is_one_line_without_its_secret(tmp_path: Path, text: str,
     assert "\n" not in str(caught.value)
 
 
-def test_nothing_found_is_said_and_an_address_alone_is_enough(tmp_path: Path) -> None:
+def test_missing_profile_is_reported_but_a_server_address_alone_is_enough(tmp_path: Path) -> None:
     env = {"XDG_CONFIG_HOME": str(tmp_path)}
     with pytest.raises(ProfileError, match="no server to connect to"):
         find_profile(env=env, directory=tmp_path)
@@ -147,21 +149,21 @@ def test_nothing_found_is_said_and_an_address_alone_is_enough(tmp_path: Path) ->
     ("content", "reason"),
     [(b"x", "line 1 is not"), (b"a=b\n\xff", "line 2 is not"), (b"#" * 1_100_000, "larger than")],
 )
-def test_a_file_that_is_none_is_refused(tmp_path: Path, content: bytes, reason: str) -> None:
+def test_invalid_client_settings_file_is_refused(tmp_path: Path, content: bytes, reason: str) -> None:
     path = tmp_path / "client.properties"
     path.write_bytes(content)
     with pytest.raises(ProfileError, match=reason):
         read_properties(path)
 
 
-def test_a_file_of_profiles_without_a_default_falls_through(tmp_path: Path) -> None:
+def test_profiles_file_without_a_default_falls_through_to_the_next_source(tmp_path: Path) -> None:
     env = stored(tmp_path, "profiles: {}\n")
     assert read_profile(tmp_path / "config" / "rivven" / "profiles.yaml", None, env) is None
     with pytest.raises(ProfileError, match="no server"):
         find_profile(env=env, directory=tmp_path)
 
 
-def test_the_admin_api_has_keys_of_its_own_which_librdkafka_never_sees(tmp_path: Path) -> None:
+def test_admin_api_keys_of_a_profile_are_not_passed_to_librdkafka(tmp_path: Path) -> None:
     path = tmp_path / "client.properties"
     path.write_text(PROPERTIES + f"admin.url=https://broker:9094\nadmin.token={CANARY}\n")
     profile = find_profile(command_config=path, env={})
@@ -171,7 +173,7 @@ def test_the_admin_api_has_keys_of_its_own_which_librdkafka_never_sees(tmp_path:
     assert profile.with_servers("other:9092").admin_url == "https://broker:9094"
 
 
-def test_the_development_server_names_its_admin_api_beside_the_file(tmp_path: Path) -> None:
+def test_dev_server_profile_reads_its_admin_api_address_from_beside_the_client_file(tmp_path: Path) -> None:
     path = tmp_path / "client.properties"
     path.write_text(PROPERTIES)
     assert find_profile(command_config=path, env={}).admin_url == ""
@@ -182,7 +184,7 @@ def test_the_development_server_names_its_admin_api_beside_the_file(tmp_path: Pa
     assert find_profile(command_config=path, env={}).admin_url == "https://mine:2"
 
 
-def test_a_token_in_a_named_profile_is_a_reference(tmp_path: Path) -> None:
+def test_named_profile_stores_its_token_as_a_secret_reference(tmp_path: Path) -> None:
     text = "profiles: {a: {bootstrap.servers: 'b:1', admin.url: 'https://b:2', admin.token: %s}}\n"
     env = stored(tmp_path, text % "env:TOKEN")
     assert find_profile(profile="a", env=env | {"TOKEN": CANARY}).admin_token == CANARY
@@ -199,14 +201,14 @@ def test_a_jaas_line_may_quote_as_java_allows(tmp_path: Path, quote: str) -> Non
     assert read_properties(path).settings == {"sasl.username": "ann", "sasl.password": "pw"}
 
 
-def test_quotes_around_a_property_are_named_as_the_cause(tmp_path: Path) -> None:
+def test_error_for_a_quoted_property_value_names_the_quotes_as_the_cause(tmp_path: Path) -> None:
     path = tmp_path / "client.properties"
     path.write_text('bootstrap.servers="localhost:9092"')
     with pytest.raises(ProfileError, match="line 1: quotes"):
         read_properties(path)
 
 
-def test_of_a_development_server_and_cluster_the_one_started_last_is_found(tmp_path: Path) -> None:
+def test_profile_lookup_picks_the_dev_server_or_cluster_that_started_last(tmp_path: Path) -> None:
     for second, name in enumerate(("data", "data-cluster", "data")):
         (tmp_path / name / "dev").mkdir(parents=True, exist_ok=True)
         (tmp_path / name / "dev/client.properties").write_text(f"bootstrap.servers={name}:1")

@@ -16,7 +16,7 @@ class Order:
         self.source: object = content
 
 
-def test_the_collector_does_not_visit_records_of_bytes() -> None:
+def test_garbage_collector_does_not_track_records_with_bytes_values() -> None:
     assert not gc.is_tracked(record_of(MESSAGE, None))
 
 

@@ -9,7 +9,7 @@ def down():
     raise Unavailable("down")
 
 
-def test_repeats_end_when_the_budget_is_used_up(monkeypatch):
+def test_client_retries_end_when_the_retry_budget_is_used_up(monkeypatch):
     monkeypatch.setattr(resilience, "FIRST_WAIT_S", 0)
     policy = resilience.Resilience(failures_max=1000, open_s=0)
     for _ in range(2):
@@ -18,7 +18,7 @@ def test_repeats_end_when_the_budget_is_used_up(monkeypatch):
         assert policy.repeats == resilience.BUDGET
 
 
-def test_one_call_closes_the_circuit_again():
+def test_one_successful_call_closes_the_open_circuit_breaker():
     policy = resilience.Resilience(failures_max=1, open_s=0)
     with pytest.raises(Unavailable), policy.attempt():
         down()

@@ -52,7 +52,7 @@ def write(path: Path, text: str) -> None:
     ids=range(11),
 )
 @pytest.mark.parametrize("name", ["one", "new", "no", "007"])
-def test_a_stored_profile_is_read_back_and_the_others_stay(path: Path, text: str, name: str) -> None:
+def test_stored_profile_is_read_back_and_other_profiles_are_kept(path: Path, text: str, name: str) -> None:
     write(path, text)
     before = {profile.name: profile.settings for profile in stored_profiles(path)}
     store_profile(path, name, SETTINGS, default=True)
@@ -63,7 +63,7 @@ def test_a_stored_profile_is_read_back_and_the_others_stay(path: Path, text: str
     assert after == before | {name: SETTINGS}
 
 
-def test_only_the_lines_of_the_change_change(path: Path) -> None:
+def test_storing_a_profile_changes_only_its_own_lines_of_the_file(path: Path) -> None:
     write(path, WRITTEN)
     store_profile(path, "three", {"bootstrap.servers": "three:9092"})
     new = "    three:\n      bootstrap.servers: three:9092\n"
@@ -76,7 +76,7 @@ def test_only_the_lines_of_the_change_change(path: Path) -> None:
     )
 
 
-def test_a_link_stays_one_and_rights_stay_as_they_are(path: Path, tmp_path: Path) -> None:
+def test_storing_a_profile_keeps_the_files_symlink_and_permissions(path: Path, tmp_path: Path) -> None:
     real = tmp_path / "dotfiles.yaml"
     real.write_text(WRITTEN)
     real.chmod(0o644)
@@ -89,7 +89,7 @@ def test_a_link_stays_one_and_rights_stay_as_they_are(path: Path, tmp_path: Path
     assert [path.name for path in tmp_path.iterdir() if path.name.startswith(".")] == []
 
 
-def test_secrets_are_private_files_and_never_in_the_profiles(path: Path) -> None:
+def test_profile_secrets_go_to_private_files_and_never_into_profiles_yaml(path: Path) -> None:
     with pytest.raises(ProfileError, match="must be a reference") as refused:
         store_profile(path, "new", {"sasl.password": "Canary-41!"})
     assert "Canary" not in str(refused.value)
@@ -103,7 +103,7 @@ def test_secrets_are_private_files_and_never_in_the_profiles(path: Path) -> None
     assert found.settings == {"sasl.password": "Canary-41!"}
 
 
-def test_a_broken_file_is_named_and_left_alone(path: Path) -> None:
+def test_broken_profiles_file_is_named_in_the_error_and_left_unchanged(path: Path) -> None:
     write(path, "profiles: [\n")
     with pytest.raises(ProfileError, match="is not a YAML text"):
         store_profile(path, "new", SETTINGS)

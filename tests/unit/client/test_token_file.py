@@ -36,14 +36,14 @@ def profile_of(tmp_path, text):
         f'{JAAS} oauth.access.token.location="/run/a b/token";',
     ],
 )
-def test_the_spellings_of_java_and_strimzi(tmp_path, lines):
+def test_token_file_is_configured_with_java_and_strimzi_spellings(tmp_path, lines):
     found = profile_of(tmp_path, BEARER + lines)
     assert found.token_file == "/run/a b/token"
     assert found.settings.keys() == {"security.protocol", "sasl.mechanism"}
     assert Profile(**plain_profile(found)) == found
 
 
-def test_what_is_refused(tmp_path):
+def test_invalid_token_file_settings_are_refused(tmp_path):
     with pytest.raises(ProfileError, match="must be SASL_SSL"):
         profile_of(tmp_path, f"{BEARER.replace('SSL', 'PLAINTEXT')}{TOKEN_URL}=file:///token")
     with pytest.raises(ProfileError, match="file:///PATH"):
@@ -57,7 +57,7 @@ def test_what_is_refused(tmp_path):
         settings_for("aiokafka", profile_for(login))
 
 
-def test_a_useless_file_stops_a_new_client_but_no_running_one(tmp_path, monkeypatch):
+def test_unusable_token_file_stops_a_new_client_but_not_a_running_one(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     file, first, second = tmp_path / "pod/token", jwt(), jwt()
     env = {"XDG_CONFIG_HOME": str(tmp_path), "RIVVEN_SERVERS": "localhost:1", "RIVVEN_TOKEN_FILE": str(file)}

@@ -63,7 +63,7 @@ def blocking() -> None:
 
 
 @pytest.mark.slow
-def test_what_mypy_says_of_programs(tmp_path):
+def test_mypy_accepts_the_sdk_examples_and_rejects_values_of_the_wrong_model(tmp_path):
     program = tmp_path / "program.py"
     program.write_text(PROGRAM)
     command = [sys.executable, "-m", "mypy", "--strict", program, *(ROOT / "examples").glob("*.py")]

@@ -37,13 +37,13 @@ def load(tmp_path, monkeypatch):
     return loaded
 
 
-def test_a_source_with_masks(load):
+def test_connect_file_with_a_masked_postgres_source_is_parsed(load):
     source = section(load(PAPER).sources["orders"], SourceEntry)
     assert (source.config.port, source.config.tls.mode) == (5433, "verify-full")
     assert source.config.password.reveal() == "hunter2"
 
 
-def test_paths_count_from_the_file(load, tmp_path):
+def test_connect_file_paths_are_relative_to_the_file(load, tmp_path):
     trust = load(PINNED).transforms
     assert trust.cluster_key == str(tmp_path / "cluster.pub")
     assert trust.state_dir == str(tmp_path / "connect-state")
@@ -64,7 +64,7 @@ def test_paths_count_from_the_file(load, tmp_path):
         (PAPER.replace("  orders:", "  a/b:"), "'a/b' must be"),
     ],
 )
-def test_a_fault_is_named_in_one_line(load, text, said):
+def test_connect_file_error_is_reported_in_one_line(load, text, said):
     with pytest.raises(ConfigError) as refused:
         load(text)
     assert said in str(refused.value)
@@ -72,7 +72,9 @@ def test_a_fault_is_named_in_one_line(load, text, said):
 
 
 @pytest.mark.parametrize(("text", "package"), [(PINNED, "wasmtime"), (PAPER, "psycopg2-binary")])
-def test_a_missing_extra_comes_with_its_command(load, monkeypatch, text, package):
+def test_connect_file_error_for_a_missing_extra_includes_the_install_command(
+    load, monkeypatch, text, package
+):
     monkeypatch.setattr(config, "find_spec", lambda _: None)
     with pytest.raises(ConfigError, match=f"-m pip install {package}$"):
         load(text)

@@ -54,7 +54,7 @@ def restarted(pins, directory):
     ],
     ids=range(6),
 )
-def test_a_deployment_is_refused(tmp_path, given, said):
+def test_runner_refuses_a_deployment_that_does_not_verify_under_its_pinned_key(tmp_path, given, said):
     with pytest.raises(SignatureRefused, match=said):
         pins_in(tmp_path).deployment("clean", 5, given)
 
@@ -71,7 +71,7 @@ def test_a_deployment_is_refused(tmp_path, given, said):
     ],
     ids=range(6),
 )
-def test_a_module_is_refused(tmp_path, given, said):
+def test_runner_refuses_a_module_that_does_not_match_its_signed_deployment(tmp_path, given, said):
     pins = pins_in(tmp_path)
     deployment = pins.deployment("clean", 5, statement())
     assert pins.code(deployment, module()) == CODE
@@ -79,7 +79,7 @@ def test_a_module_is_refused(tmp_path, given, said):
         pins.code(deployment, given)
 
 
-def test_serial_numbers_and_successors_outlast_a_restart(tmp_path):
+def test_runner_remembers_deployment_serials_and_successor_keys_across_a_restart(tmp_path):
     first = pins_in(tmp_path)
     by_itself = signatures.succession(STRANGER, signatures.public_of(STRANGER))
     first.learn([by_itself, signatures.succession(KEY, signatures.public_of(NEXT))])
@@ -92,11 +92,11 @@ def test_serial_numbers_and_successors_outlast_a_restart(tmp_path):
             pins.deployment("clean", serial, given)
 
 
-def test_runners_that_share_a_directory_have_ids_of_their_own(tmp_path):
+def test_transform_runners_that_share_a_directory_have_distinct_ids(tmp_path):
     assert pins_in(tmp_path).runner != pins_in(tmp_path).runner
 
 
-def test_a_damaged_state_is_not_taken_for_an_empty_one(tmp_path):
+def test_damaged_runner_state_file_is_not_treated_as_empty(tmp_path):
     pins = pins_in(tmp_path)
     pins.path.write_text("{")
     with pytest.raises(ConfigError, match="runner-0"):

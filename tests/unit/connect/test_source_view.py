@@ -7,7 +7,7 @@ def lag_after(view, now, end, confirmed, sending_s=0):
     return report["lag_bytes"], report["lag_seconds"]
 
 
-def test_lag_is_the_age_of_the_oldest_log_that_is_not_confirmed():
+def test_source_lag_is_the_age_of_the_oldest_unconfirmed_wal():
     view = SourceView()
     assert lag_after(view, 100, 10, 10, sending_s=3600) == (0, 0)
     assert lag_after(view, 900, 10, 10) == (0, 0)
@@ -21,7 +21,7 @@ def test_lag_is_the_age_of_the_oldest_log_that_is_not_confirmed():
     assert found == (3499 - 55, 2499)
 
 
-def test_a_source_stays_stopped_while_it_is_tried_again():
+def test_source_status_stays_stopped_while_it_is_being_retried():
     view = SourceView()
     lag_after(view, 100, 20, 10)
     view.stopped("a row is too large")

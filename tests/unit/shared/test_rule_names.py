@@ -9,11 +9,11 @@ from rivven_shared.rule_names import doubt_about_name, doubt_about_principal, do
 @pytest.mark.parametrize(
     "name", ["a", "A.b_c-1", ".", "..", "...", "a b", "a,b", "é", "a\n", "x" * 249, "x" * 250]
 )
-def test_a_topic_is_doubted_if_none_can_have_its_name(name):
+def test_acl_topic_name_that_no_topic_can_have_is_flagged_as_never_matching(name):
     assert bool(doubt_about_name("topic", name, False)) == bool(name_problem(name))
 
 
-def test_resources():
+def test_acl_resources_with_stray_spaces_are_flagged_as_never_matching():
     for fine in (
         "*",
         "cluster",
@@ -29,7 +29,7 @@ def test_resources():
         assert doubt_about_resource(slip), slip
 
 
-def test_principals():
+def test_acl_principals_with_stray_spaces_or_lists_are_flagged_as_never_matching():
     for fine in ("User:*", "User:CN=a, O=b", "Group:Domain Users", "user:zoë", "Role:r-1"):
         assert not doubt_about_principal(fine), fine
     for slip in ("User: eve", "User:eve\t", "group:*", "Role:a,b", "User:a,User:b", "user:a; group:b"):

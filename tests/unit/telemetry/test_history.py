@@ -9,12 +9,12 @@ def charts(history, now_ms, key=NODE, **figures):
     return history.charts(key, first_step(now_ms), now_ms, figures)
 
 
-def test_the_first_seconds_have_a_rate_and_the_time_before_them_has_none():
+def test_metric_history_has_a_rate_for_the_first_seconds_and_none_before_them():
     found = charts(History(START + 5_000), START + 15_000, requests=50, storage=7)
     assert found["requests"] == [None] * (STEPS - 1) + [5] and found["storage"][-2:] == [None, 7]
 
 
-def test_counters_become_rates_and_sums_stay():
+def test_metric_history_turns_counters_into_rates_and_keeps_gauges_as_they_are():
     history = History(START)
     for step, (requests, storage) in enumerate([(300, 5), (300, 5), (900, 2), (900, 2)], 1):
         history.note(NODE, START + step * STEP_MS + 50, {"requests": requests, "storage": storage})
@@ -23,7 +23,7 @@ def test_counters_become_rates_and_sums_stay():
     assert charts(history, START + 4 * STEP_MS, key=7)["requests"][-4:] == [0] * 4
 
 
-def test_a_busy_key_keeps_an_hour_and_an_idle_one_a_row():
+def test_metric_history_keeps_an_hour_for_a_busy_key_and_one_row_for_an_idle_key():
     history = History(START)
     for step in range(1, 5 * STEPS):
         history.note(NODE, now := START + step * STEP_MS, {"requests": 30 * step})
@@ -36,7 +36,7 @@ def test_a_busy_key_keeps_an_hour_and_an_idle_one_a_row():
     assert list(history._rows) == [NODE]
 
 
-def test_a_clock_that_is_set_back_forgets_the_future():
+def test_metric_history_drops_future_rows_when_the_clock_is_set_back():
     history = History(START)
     for requests, step in enumerate([1, 2, 3, 4, 2, 3], 1):
         history.note(NODE, START + step * STEP_MS, {"requests": 30 * requests})

@@ -11,7 +11,7 @@ from rivven.telemetry.logs import HumanFormatter, ThreadedHandler
 
 
 @pytest.mark.parametrize("connected", [True, False])
-def test_every_line_of_an_event_has_its_priority(tmp_path, monkeypatch, connected):
+def test_every_line_of_a_log_event_has_its_systemd_journal_priority(tmp_path, monkeypatch, connected):
     with (tmp_path / "log").open("w") as stream:
         found = os.fstat(stream.fileno())
         monkeypatch.setenv("JOURNAL_STREAM", f"{found.st_dev}:{found.st_ino + (not connected)}")

@@ -42,7 +42,7 @@ def stream() -> Iterator[io.StringIO]:
     LEVELS.configure(logging.WARNING)
 
 
-def test_json_lines_hold_time_level_logger_event_and_fields(stream: io.StringIO) -> None:
+def test_json_log_lines_hold_time_level_logger_event_and_fields(stream: io.StringIO) -> None:
     handler = configure_logging("json", "info", stream)
     log = get_logger("rivven.test", node=1).bind(listener="dev")
     log.debug("not at this level")
@@ -61,7 +61,7 @@ def test_json_lines_hold_time_level_logger_event_and_fields(stream: io.StringIO)
     }
 
 
-def test_events_of_the_standard_library_get_the_same_shape(stream: io.StringIO) -> None:
+def test_standard_library_log_events_get_the_same_structured_format(stream: io.StringIO) -> None:
     handler = configure_logging("json", "warning", stream)
     logging.getLogger("other").warning("%s is %d", "answer", 42)
     handler.close()
@@ -69,7 +69,7 @@ def test_events_of_the_standard_library_get_the_same_shape(stream: io.StringIO) 
     assert (line["logger"], line["level"], line["event"]) == ("other", "warning", "answer is 42")
 
 
-def test_human_lines_escape_what_could_forge_a_line(stream: io.StringIO) -> None:
+def test_human_readable_log_escapes_characters_that_could_forge_a_line(stream: io.StringIO) -> None:
     handler = configure_logging("human", "debug", stream)
     get_logger("rivven.test").warning("topic a\n12:00:00.000 ERROR  forged", topic="x\x1b[31m")
     handler.close()
@@ -79,7 +79,7 @@ def test_human_lines_escape_what_could_forge_a_line(stream: io.StringIO) -> None
 
 
 @pytest.mark.parametrize("format_name", ["json", "human"])
-def test_a_canary_never_reaches_the_log(stream: io.StringIO, format_name: str) -> None:
+def test_secrets_are_redacted_before_they_reach_the_log(stream: io.StringIO, format_name: str) -> None:
     handler = configure_logging(format_name, "debug", stream)
     log = get_logger("rivven.test", password=CANARY)
     log.info("user created", user="bob", salted_password=CANARY, nested={"client_secret": CANARY})
@@ -102,7 +102,7 @@ def test_a_canary_never_reaches_the_log(stream: io.StringIO, format_name: str) -
     assert "ValueError" in text
 
 
-def test_an_api_token_loses_its_secret_and_keeps_its_id() -> None:
+def test_log_redaction_removes_an_api_tokens_secret_and_keeps_its_id() -> None:
     said = redact_text(
         "login with rvn_abcdefghijkl2345003aUlTJC7tjlCTQj2uNU3MFagCXG9LRKRcwGkBIDlf1xy0bY failed"
     )
@@ -110,7 +110,7 @@ def test_an_api_token_loses_its_secret_and_keeps_its_id() -> None:
     assert redact_text("a token begins with rvn_") == "a token begins with rvn_"
 
 
-def test_redaction_leaves_ordinary_text_alone_and_bounds_it() -> None:
+def test_log_redaction_leaves_ordinary_text_unchanged_and_bounds_its_length() -> None:
     text = "topic orders created with 3 partitions by User:alice, c=1,r=2"
     assert redact_text(text) == text
     assert len(redact_text("x" * 100_000)) == TEXT_CHARACTERS_MAX + 3
@@ -137,7 +137,7 @@ def test_redaction_leaves_ordinary_text_alone_and_bounds_it() -> None:
         "\\\\",
     ],
 )
-def test_no_text_is_slow_to_redact(piece: str) -> None:
+def test_log_redaction_is_not_slow_for_any_input_text(piece: str) -> None:
     started = time.thread_time()
     redact_text(piece * TEXT_CHARACTERS_MAX)
     assert time.thread_time() - started < 0.25  # a quadratic pattern takes seconds
@@ -157,7 +157,7 @@ class StalledStream(io.StringIO):
         return super().write(text)
 
 
-def test_a_stalled_reader_costs_lines_not_memory_or_time() -> None:
+def test_stalled_log_reader_causes_dropped_lines_instead_of_memory_growth_or_blocking() -> None:
     stream = StalledStream()
     handler = ThreadedHandler(stream)
     handler.emit(logging.makeLogRecord({"msg": "first"}))
@@ -172,7 +172,7 @@ def test_a_stalled_reader_costs_lines_not_memory_or_time() -> None:
     assert lines[-1] == "25 log lines were dropped: standard error was not read"
 
 
-def test_configuring_again_replaces_the_handler(stream: io.StringIO) -> None:
+def test_configuring_logging_again_replaces_the_handler(stream: io.StringIO) -> None:
     configure_logging("json", "info", io.StringIO())
     handler = configure_logging("json", "info", stream)
     get_logger("rivven.test").error("once")
@@ -180,7 +180,7 @@ def test_configuring_again_replaces_the_handler(stream: io.StringIO) -> None:
     assert len(stream.getvalue().splitlines()) == 1
 
 
-def test_a_closed_stream_ends_the_writer_quietly() -> None:
+def test_closed_log_stream_ends_the_log_writer_quietly() -> None:
     stream = io.StringIO()
     handler = ThreadedHandler(stream)
     stream.close()
@@ -189,7 +189,7 @@ def test_a_closed_stream_ends_the_writer_quietly() -> None:
     assert handler.dropped == 0
 
 
-def test_a_library_never_logs_at_debug(stream: io.StringIO) -> None:
+def test_third_party_library_never_logs_at_debug_level(stream: io.StringIO) -> None:
     handler = configure_logging("json", "debug", stream)
     assert not logging.getLogger("a_library").isEnabledFor(logging.DEBUG)
     eager = logging.getLogger("an_eager_library")
@@ -201,7 +201,9 @@ def test_a_library_never_logs_at_debug(stream: io.StringIO) -> None:
 
 
 @pytest.mark.parametrize("format_name", ["json", "human"])
-def test_recent_lines_have_no_text_of_libraries_or_exceptions(stream: io.StringIO, format_name: str) -> None:
+def test_recent_lines_have_no_message_text_from_library_logs_or_exceptions(
+    stream: io.StringIO, format_name: str
+) -> None:
     configure_logging(format_name, "info", stream)
     logging.getLogger("asyncio").error("Exception in callback append(%r)", CANARY)
     get_logger("rivven.test").warning(f"wrong proof (unknown delegation token {CANARY!r})")
@@ -214,7 +216,7 @@ def test_recent_lines_have_no_text_of_libraries_or_exceptions(stream: io.StringI
         assert kept in recent_log()
 
 
-def test_a_flood_of_lines_is_bounded_and_spares_other_severities() -> None:
+def test_flood_of_recent_log_lines_is_bounded_and_spares_other_severities() -> None:
     recent = RecentLines()
     for level, line in [
         (logging.ERROR, "first"),
@@ -226,7 +228,7 @@ def test_a_flood_of_lines_is_bounded_and_spares_other_severities() -> None:
     assert (first, last, len(flood)) == (b"first", b"last", RECENT_BYTES // 8000)
 
 
-def test_credentials_in_urls_and_options_are_hidden() -> None:
+def test_log_redaction_hides_credentials_in_urls_and_options() -> None:
     urls = [f"https://me:p@{CANARY}@host/", f"https://host/?{CANARY}", f"with url: /v1?a=1&key={CANARY}"]
     for text in [*urls, f"eyJhbGciOiJFUzI1NiJ9.e30.{CANARY}"]:
         assert CANARY not in redact_text(text)

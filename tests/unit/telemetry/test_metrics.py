@@ -28,7 +28,7 @@ def test_a_histogram_counts_into_the_first_bucket_that_holds_the_value() -> None
     assert histogram.total == 14.0
 
 
-def test_quantiles_are_upper_bounds() -> None:
+def test_histogram_quantiles_are_bucket_upper_bounds() -> None:
     histogram = Histogram((1, 2, 5))
     assert histogram.quantile(0.5) == 0.0
     for value in [0.5] * 98 + [1.5, 9]:
@@ -47,7 +47,7 @@ def test_gauges_are_set_or_read_from_their_source() -> None:
     assert gauge.value == 7
 
 
-def test_a_family_is_bounded_and_checks_its_labels() -> None:
+def test_metric_family_is_bounded_and_checks_its_labels() -> None:
     family = MetricFamily("x_total", "X.", "counter", Counter, ("a",))
     with pytest.raises(ValueError, match="labels"):
         family.labelled("1", "2")
@@ -58,7 +58,7 @@ def test_a_family_is_bounded_and_checks_its_labels() -> None:
         family.labelled("one more")
 
 
-def test_what_components_report_ends_up_under_its_name() -> None:
+def test_values_reported_by_components_appear_under_their_metric_names() -> None:
     metrics = Metrics({0: "Produce"})
     metrics.connection_opened("dev")
     metrics.connection_opened("dev")
@@ -304,13 +304,13 @@ def test_what_components_report_ends_up_under_its_name() -> None:
     assert {family.name for family in metrics.families()} == set(expected) | loop
 
 
-def test_two_brokers_do_not_share_anything() -> None:
+def test_two_brokers_in_one_process_share_no_metrics() -> None:
     first, second = Metrics(), Metrics()
     first.received(1)
     assert values(second, "rivven_received_bytes_total") == {(): 0}
 
 
-def test_the_idlest_series_of_a_rule_makes_room() -> None:
+def test_most_idle_data_rule_metric_series_is_evicted_to_make_room() -> None:
     metrics = Metrics()
     metrics.rule_matched(OTHER_RULES, 1, 1)
     for number in range(RULE_SERIES_MAX + 1):

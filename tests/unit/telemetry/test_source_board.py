@@ -23,7 +23,7 @@ def series(board, metrics):
     return {(each.name, *labels): gauge.value for each in families for labels, gauge in each.children()}
 
 
-def test_a_source_without_reports_is_silent_and_loses_its_figures():
+def test_source_without_recent_reports_is_shown_as_silent_and_loses_its_figures():
     board, metrics = Board(), Metrics()
     board.keep(SHOP, SourceFacts("a", "streaming", lag_bytes=7))
     assert series(board, metrics) == {
@@ -40,7 +40,7 @@ def test_a_source_without_reports_is_silent_and_loses_its_figures():
     assert not series(board, metrics)
 
 
-def test_the_runner_that_works_speaks_for_a_source_until_it_is_silent():
+def test_source_status_comes_from_the_active_runner_until_it_goes_silent():
     board = Board()
     board.keep(SHOP, SourceFacts("a", "streaming"))
     for state in ("standby", "stopped", "ended"):
@@ -54,7 +54,7 @@ def test_the_runner_that_works_speaks_for_a_source_until_it_is_silent():
     assert board.shop().state == "ended"
 
 
-def test_a_tenant_crowds_out_only_itself_and_its_reports_go_with_it(monkeypatch):
+def test_tenant_evicts_only_its_own_source_reports_which_are_deleted_with_it(monkeypatch):
     monkeypatch.setattr(source_board, "SOURCES_MAX", 3)
     board, facts = Board(), SourceFacts("a", "streaming")
     board.keep(SHOP, facts)
@@ -70,7 +70,7 @@ def test_a_tenant_crowds_out_only_itself_and_its_reports_go_with_it(monkeypatch)
     ]
 
 
-def test_a_user_of_the_root_crowds_out_only_itself(monkeypatch):
+def test_root_user_evicts_only_its_own_source_reports(monkeypatch):
     monkeypatch.setattr(source_board, "SOURCES_MAX", 3)
     board = Board()
     board.keep(SHOP, SourceFacts("a", "streaming", principal="User:shop"))

@@ -21,7 +21,7 @@ def hold_the_loop(seconds: float) -> None:
         sum(range(100))
 
 
-async def test_a_stall_is_measured_and_its_cause_named() -> None:
+async def test_event_loop_stall_is_measured_and_its_cause_named() -> None:
     # On a machine that gives this thread less than half a core the cause would rightly be the machine.
     stalls = LoopStalls(Histogram(STALL_BUCKETS), cpu_clock=time.monotonic)
     causes: dict[str, float] = {}  # A busy machine may add a longer stall of its own.
@@ -42,7 +42,7 @@ async def test_a_stall_is_measured_and_its_cause_named() -> None:
             assert not thread.is_alive()
 
 
-async def test_what_a_stalled_function_held_is_let_go() -> None:
+async def test_stall_monitor_keeps_no_reference_to_a_stalled_functions_objects() -> None:
     """Its file would stay open, and its request's memory in use, until the next stall."""
 
     class Held:
@@ -67,7 +67,7 @@ async def test_what_a_stalled_function_held_is_let_go() -> None:
     assert "hold_the_loop" in causes, "the control: it was looked at"
 
 
-async def test_a_stall_without_work_blames_no_function() -> None:
+async def test_event_loop_stall_without_work_blames_no_function() -> None:
     """A thread that is not scheduled stands somewhere too; naming the place would accuse the innocent."""
     stalls = LoopStalls(Histogram(STALL_BUCKETS))
     stalls.start()
@@ -81,7 +81,7 @@ async def test_a_stall_without_work_blames_no_function() -> None:
     assert stalls.cause == NOT_RUNNING
 
 
-def test_the_product_function_on_a_stack_is_the_cause() -> None:
+def test_stall_monitor_blames_the_brokers_own_function_on_the_stack() -> None:
     source = "def handler():\n    return deeper()\n"
     scope: dict[str, object] = {"__name__": "rivven.api.produce", "deeper": lambda: name_of(sys._getframe())}
     exec(source, scope)
@@ -89,14 +89,14 @@ def test_the_product_function_on_a_stack_is_the_cause() -> None:
     assert name_of(None) == "unknown"
 
 
-def test_no_garbage_is_collected_while_a_stack_is_read(monkeypatch) -> None:
+def test_stall_monitor_collects_no_garbage_while_it_reads_a_stack(monkeypatch) -> None:
     monkeypatch.setattr("rivven.telemetry.stalls.name_of", lambda _: f"collects: {gc.isenabled()}")
     assert gc.isenabled()
     assert running_in(threading.get_ident()) == "collects: False"
     assert gc.isenabled()
 
 
-def test_the_longest_stall_keeps_its_cause_and_causes_are_bounded() -> None:
+def test_longest_event_loop_stall_keeps_its_cause_and_causes_are_bounded() -> None:
     stalls = LoopStalls(Histogram(STALL_BUCKETS))
     told: list[tuple[str, float]] = []
     stalls.on_cause = lambda cause, seconds: told.append((cause, seconds))
@@ -112,7 +112,7 @@ def test_the_longest_stall_keeps_its_cause_and_causes_are_bounded() -> None:
     assert told[-1] == ("other", 0.2)
 
 
-def test_the_metrics_show_the_stalls() -> None:
+def test_metrics_report_event_loop_stalls() -> None:
     metrics = Metrics()
     for _ in range(999):
         metrics.stalls.record(0.0004, None)

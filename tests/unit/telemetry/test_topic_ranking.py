@@ -17,7 +17,7 @@ def scrape(ranking, samples, now):
     return [{name: each.value for (name,), each in family.children()} for family in families]
 
 
-def test_the_largest_and_the_busiest_are_named_among_thousands():
+def test_metrics_name_the_largest_and_busiest_among_thousands_of_topics():
     ranking, samples = TopicRanking(TopicMetrics(), ("rest",)), topics(2000)
     for sample in samples[500:1000]:
         sample.traffic.produced_bytes = sample.traffic.fetched_bytes = 10**9
@@ -29,7 +29,7 @@ def test_the_largest_and_the_busiest_are_named_among_thousands():
         assert (len(disk), sum(disk.values())) == (TOPICS_SHOWN_MAX + 1, sum(range(2000)))
 
 
-def test_no_counter_falls_while_topics_are_ranked_anew_and_deleted():
+def test_no_topic_counter_decreases_while_topics_are_reranked_and_deleted():
     ranking, samples = TopicRanking(TopicMetrics(), ("rest",)), topics(500)
     chance, seen = random.Random(1), {}
     for hour in range(8):

@@ -22,21 +22,21 @@ SECRET = "canary-Pa55word?>"
         SECRET.encode(),
     ],
 )
-def test_found_in_disguise(output: str | bytes) -> None:
+def test_leak_search_finds_encoded_forms_of_a_secret(output: str | bytes) -> None:
     found = leaks([SECRET], {"log": output})
     assert found
     assert all("secret 0 in log" in item and SECRET not in item for item in found)
 
 
-def test_escaped_bytes_are_found_in_a_repr() -> None:
+def test_leak_search_finds_escaped_secret_bytes_in_a_repr() -> None:
     secret = b"\x00\xffcanary\n"
     assert leaks([secret], {"repr": repr({"key": secret})}) == ["escaped of secret 0 in repr"]
 
 
-def test_nothing_where_nothing_is() -> None:
+def test_leak_search_reports_nothing_for_clean_output() -> None:
     assert leaks([SECRET, b"\x01" * 32], {"log": "canary-Pa55wor", "other": b""}) == []
 
 
-def test_short_secrets_are_refused() -> None:
+def test_leak_search_refuses_secrets_that_are_too_short() -> None:
     with pytest.raises(ValueError, match="shorter"):
         leaks(["abc"], {})

@@ -7,7 +7,7 @@ from rivven.testing.in_force import FaultInForce, FaultKind, FaultsInForce
 PRODUCE, FETCH = 0, 1
 
 
-def test_the_latest_that_fits_counts_until_it_is_used_up() -> None:
+def test_latest_matching_injected_fault_applies_until_it_is_used_up() -> None:
     faults = FaultsInForce()
     assert faults.meet(FaultKind.ERROR, PRODUCE) == 0
     always = faults.begin(FaultInForce(FaultKind.ERROR, 6))
@@ -20,7 +20,7 @@ def test_the_latest_that_fits_counts_until_it_is_used_up() -> None:
     assert not faults.has(FaultKind.ERROR, PRODUCE)
 
 
-def test_what_is_of_connections_is_of_no_api() -> None:
+def test_injected_connection_fault_is_found_without_an_api_key() -> None:
     faults = FaultsInForce()
     assert not faults.has(FaultKind.SILENCE)
     number = faults.begin(FaultInForce(FaultKind.SILENCE))

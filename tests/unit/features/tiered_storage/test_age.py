@@ -8,7 +8,7 @@ def look(backlog, now_ms, end, uploaded, in_sync=True):
     return backlog.look([UploadProgress("orders", end, uploaded, in_sync)], now_ms, 7)
 
 
-def test_the_age_is_that_of_the_oldest_record_that_waits():
+def test_backup_age_is_that_of_the_oldest_record_awaiting_upload():
     backlog = UploadBacklog()
     assert look(backlog, 100, end=5, uploaded=5) == 100
     assert look(backlog, 200, end=8, uploaded=5) == 100
@@ -18,18 +18,18 @@ def test_the_age_is_that_of_the_oldest_record_that_waits():
     assert look(backlog, 600, end=9, uploaded=9) == 600
 
 
-def test_records_from_before_the_start_are_as_old_as_the_backup_was():
+def test_records_from_before_a_restart_inherit_the_previous_backup_age():
     assert look(UploadBacklog(), 100, end=5, uploaded=0) == 7
 
 
-def test_a_replica_counts_once_it_is_in_sync_and_with_what_it_saw_before():
+def test_backup_age_counts_a_replica_once_in_sync_including_what_it_saw_before():
     backlog = UploadBacklog()
     look(backlog, 100, end=0, uploaded=0, in_sync=False)
     assert look(backlog, 200, end=5, uploaded=0, in_sync=False) == 200
     assert look(backlog, 300, end=5, uploaded=0) == 100
 
 
-def test_a_long_outage_is_remembered_in_few_steps_and_never_looks_younger():
+def test_backup_age_over_a_long_outage_uses_few_entries_and_never_looks_younger():
     backlog = UploadBacklog()
     for number in range(3 * STEPS_MAX):
         look(backlog, 100 + number, end=number, uploaded=0)
@@ -52,7 +52,7 @@ def contents(*beats, stores=(1, 2, 3)):
     )
 
 
-def test_a_silent_node_ages_the_backup_while_the_others_wait_for_it():
+def test_unresponsive_node_raises_the_backup_age_while_the_others_wait_for_it():
     assert contents((1, 900, (1, 2)), (2, 100, (1, 2))).complete_ms == 100
     assert contents((1, 900, (1,)), (2, 100, (1, 2))).complete_ms == 900
 

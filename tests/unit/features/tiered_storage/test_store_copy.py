@@ -9,7 +9,7 @@ from rivven_keys.keyring_file import keyring_at
 
 
 @pytest.mark.parametrize("place", ["keyring", "secrets/keyring", "topics/keyring", "certificates/ring.json"])
-def test_a_keyring_is_not_copied_wherever_in_the_store_it_lies(tmp_path, place):
+def test_key_store_backup_excludes_a_keyring_wherever_it_lies_in_the_store(tmp_path, place):
     files, path = PrivateOsFiles(), str(tmp_path / "keys")
     store = open_key_store(files, path, "cluster", may_create=True)
     store.write_secret("token-hash", b"sealed")
