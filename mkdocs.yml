@@ -135,7 +135,6 @@ nav:
       - reference/alerts.md
       - reference/debug.md
       - reference/cluster.md
-      - reference/old-releases.md
       - reference/bridges.md
       - reference/bucket.md
       - reference/clients.md
