@@ -114,7 +114,7 @@ def test_vault_session_ignores_the_token_in_the_environment(server: TransitServe
     assert "a token of somebody else" not in sent
 
 
-def test_expired_vault_token_is_replaced_and_a_denial_causes_one_login(
+def test_revoked_vault_token_is_replaced_and_repeated_denials_cause_one_login(
     server: TransitServer, connect: Connect
 ) -> None:
     clock = HandClock()

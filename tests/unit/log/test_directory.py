@@ -296,7 +296,7 @@ def test_topic_deleted_right_before_a_crash_is_dropped_from_the_log_checkpoint()
         assert not verify(files, ROOT).damaged
 
 
-def test_stop_with_partitions_missing_does_not_mark_a_crash_as_recovered() -> None:
+def test_stop_while_partition_folders_are_missing_does_not_mark_a_crash_as_recovered() -> None:
     with broker() as b:
         b.commit(batch_of(b"x"))
         files = b.stop()

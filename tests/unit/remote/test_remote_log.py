@@ -323,7 +323,7 @@ def test_backup_without_tiering_follows_the_retention_of_its_local_log():
         assert t.remote.start == 3
 
 
-def test_remote_retention_by_time_deletes_entire_pieces_and_is_silent_for_idle_partitions(monkeypatch):
+def test_remote_retention_by_time_deletes_entire_pieces_and_idle_partitions_make_no_calls(monkeypatch):
     monkeypatch.setattr("rivven.remote.store.REMEMBERED_BYTES_MAX", 0)
     with tiers(retention_ms=100 * DAY * 1000) as t:
         for _ in range(10):

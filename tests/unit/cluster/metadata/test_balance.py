@@ -86,7 +86,7 @@ def test_rebalance_moves_nothing_from_or_to_down_or_drained_nodes():
     assert {(move.before, move.after) for move in plan(controller)} == {((1,), (5,))}
 
 
-def test_fewer_replicas_keep_the_in_sync_ones_and_more_need_running_nodes():
+def test_replication_factor_change_keeps_in_sync_replicas_and_adds_only_running_nodes():
     controller = Controller(4)
     image, partition = controller.image, controller.partition(1, 2, 3)
     controller.fence(1)

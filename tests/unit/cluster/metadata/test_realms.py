@@ -98,7 +98,7 @@ def test_tenant_is_not_created_if_its_initial_commands_fail(machine):
     assert list(machine.image.realms.events()) == []
 
 
-def test_tenant_realm_refuses_commands_reserved_for_the_root(machine):
+def test_tenant_realm_refuses_metadata_commands_that_do_not_belong_in_it(machine):
     tenant, prod, _ = acme(machine)
     for command in topic(prod, "orders"), ChangeTenant("acme", "active"), inside(tenant, user("bob")):
         refusal(machine, inside(tenant, command), ErrorCode.INVALID_REQUEST)

@@ -65,7 +65,7 @@ def test_suspended_tenant_shares_no_exported_topics(machine, source):
     assert export_behind(machine.image, READER, source)
 
 
-def test_recreated_namespace_inherits_no_exports_or_imports(machine, source):
+def test_recreated_namespace_inherits_no_imports_and_no_right_to_import(machine, source):
     run(machine, DropRealm(READER, machine.image.realms.namespace(READER).number))
     assert not machine.image.translation_for(make_reader(machine).prefix).aliases
     refusal(machine, importing(machine, "orders", "orders"), ErrorCode.RESOURCE_NOT_FOUND)
