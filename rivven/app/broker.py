@@ -118,7 +118,8 @@ class Broker:
 
     def _lasting_objects(self) -> int:
         s = self.services
-        return sum(part.lasting_objects for part in (s.replicas.directory, s.metadata.image, s.transactions))
+        parts = s.replicas.directory, s.metadata.image, s.groups, s.transactions
+        return sum(part.lasting_objects for part in parts)
 
     def _await_kept_topics(self) -> None:
         """Start purging kept topics once needed. Even a node without a grace period may find some."""

@@ -83,8 +83,8 @@ def settle_late_imports() -> None:
 async def settle_after_growth(lasting_objects: Callable[[], int]) -> None:
     """Until cancelled, call `gc.freeze` before a full collection if many long-lived objects are new.
 
-    Partitions and metadata can be a million objects. Scanning those would stall clients for several tenths
-    of a second. `lasting_objects` estimates their number, and any thread may call it.
+    Partitions, metadata and groups can be a million objects. Scanning those would stall clients for several
+    tenths of a second. `lasting_objects` estimates their number, and any thread may call it.
     """
     settled = lasting_objects()
 

@@ -83,6 +83,11 @@ class Charges:
         self._sets: dict[_SetKey, int] = {}
         """Reference counts of the topic sets. The holdings keep each set alive, so its `id` is unique."""
 
+    @property
+    def holding_count(self) -> int:
+        """The number of groups, stored generations, members and share records that are charged."""
+        return len(self._holdings)
+
     def apply(self, event: object) -> None:
         if isinstance(event, MemberCharged):
             if known := self._holdings.get(key := (event.group_id, event.member_id)):

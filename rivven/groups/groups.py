@@ -87,6 +87,10 @@ GROUPS_PER_WAKE = 64
 """Most groups whose deadlines are handled in one event loop iteration; the next wake, a millisecond later,
 continues. A thousand groups losing their sessions at once must not stall other clients."""
 
+OBJECTS_PER_HOLDING = 4
+"""About how many objects a group, a member or a share partition adds to a full garbage collection. Offsets
+add only one table for each group."""
+
 INT64_MAX = (1 << 63) - 1
 """A client may ask for any int64 of milliseconds as retention. The expiry must still fit an int64."""
 
@@ -149,6 +153,11 @@ class GroupMachine:
             )
             | self.share_groups
         )
+
+    @property
+    def lasting_objects(self) -> int:
+        """Roughly how many objects the garbage collector tracks here. Any thread may read it."""
+        return OBJECTS_PER_HOLDING * self.charges.holding_count + len(self.offsets)
 
     def has(self, group_id: str) -> bool:
         """Whether the group is among the `group_ids`."""

@@ -143,6 +143,9 @@ class GroupCoordinator(Coordinator[GroupMachine]):
             if turn.over():
                 await turn.next()
 
+    def _objects_of(self, shard: _Shard) -> int:
+        return shard.runner.committed.lasting_objects + shard.runner.deciding.lasting_objects
+
     def _made_by(self, command: Any, machine: GroupMachine) -> str | None:
         if isinstance(command, MemberRequest):
             command = command.command

@@ -132,6 +132,8 @@ class Coordinator(ABC, Generic[M]):
         self._reported_to: Metrics | None = None
         self.admit: Callable[[str], None] | None = None
         """A check before a group or id is created, set once tenants exist. It raises a RivvenError."""
+        self._objects_given_up = 0
+        """The objects of the shards that this node has stopped leading. See `lasting_objects`."""
         self._shards: dict[int, Shard[M]] = {}
         if open_store is not None:
             for index, store in enumerate(map(open_store, range(count))):
@@ -149,6 +151,19 @@ class Coordinator(ABC, Generic[M]):
     @abstractmethod
     def _made_by(self, command: Any, machine: M) -> str | None:
         """Returns the group or transactional id that the command would create, or None."""
+
+    @abstractmethod
+    def _objects_of(self, shard: Shard[M]) -> int:
+        """Estimate what a shard costs a full garbage collection, in objects. Any thread may call it."""
+
+    @property
+    def lasting_objects(self) -> int:
+        """The estimate for `app.process.settle_after_growth`, which acts when it rises.
+
+        Shards that were given up still count. Otherwise a shard that leaves and is loaded again between two
+        collections would show no growth, although all its objects are new.
+        """
+        return self._objects_given_up + sum(map(self._objects_of, list(self._shards.values())))
 
     def start(self) -> None:
         """Begin to load all shards in the background."""
@@ -192,6 +207,7 @@ class Coordinator(ABC, Generic[M]):
             if old.store.current:
                 return
             del self._shards[index]
+            self._objects_given_up += self._objects_of(old)
             old.failed = True
             old.loading.cancel()
             old.store.end()

@@ -107,9 +107,10 @@ class TransactionCoordinator(Coordinator[TransactionMachine]):
         """The durable state of each loaded shard."""
         return (shard.runner.committed for shard in self._shards.values() if shard.loaded)
 
-    def id_count(self) -> int:
-        """The transactional ids of all shards, also of those that are loading. Any thread may call it."""
-        return sum(len(shard.runner.committed.by_id) for shard in list(self._shards.values()))
+    def _objects_of(self, shard: _Shard) -> int:
+        machine = shard.runner.committed
+        # Of an idle id, the collector meets only its timer's entry. An open one has a set of partitions.
+        return len(machine.by_id) // 4 + len(machine.open)
 
     def _made_by(self, command: Any, machine: TransactionMachine) -> str | None:
         makes = isinstance(command, InitProducer) and command.transactional_id not in machine.by_id

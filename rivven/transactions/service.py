@@ -136,8 +136,8 @@ class Transactions:
 
     @property
     def lasting_objects(self) -> int:
-        """What the ids cost a full garbage collection, in objects. It meets only their timers' entries."""
-        return 0 if self._coordinator is None else self._coordinator.id_count() // 4
+        """See `Coordinator.lasting_objects`."""
+        return 0 if self._coordinator is None else self._coordinator.lasting_objects
 
     def ids(self) -> list[Iterable[str]]:
         """The transactional ids of each shard, with those that are not durable yet."""

@@ -76,6 +76,17 @@ async def test_new_coordinator_term_waits_for_the_records_of_the_old_one(shard):
     assert await shard.loaded_offset() == 42
 
 
+async def test_shard_that_is_loaded_again_counts_as_new_lasting_objects(shard):
+    committing = await shard.waiting(COMMIT)
+    shard.copy.commit()
+    await committing
+    before = shard.groups.lasting_objects
+    shard.elect(2)
+    shard.elect(1)
+    await shard.plane.settle()
+    assert shard.groups.lasting_objects == 2 * before > 0
+
+
 async def test_decision_of_an_old_coordinator_term_is_not_written_in_the_next(shard):
     decided = asyncio.ensure_future(shard.groups.submit(COMMIT))
     await asyncio.sleep(0)
