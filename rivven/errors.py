@@ -51,7 +51,7 @@ class ErasureNotAllowed(RivvenError):
         self.topic = topic
 
 
-class NoBucket(RivvenError):
+class BucketNotConfigured(RivvenError):
     """A request concerns the bucket, and this node's configuration names none."""
 
     code = ErrorCode.RESOURCE_NOT_FOUND

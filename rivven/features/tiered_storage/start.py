@@ -6,7 +6,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING
 
 from rivven.app.services import Services
-from rivven.errors import NoBucket
+from rivven.errors import BucketNotConfigured
 from rivven.keys.agreed_secret import AgreedSecret
 from rivven.keys.secrets import BACKUP_SEALING
 
@@ -53,9 +53,9 @@ class TieredStorageFeature:
             await flush_backup(self._s, self._remote[1])
 
     def inspection(self) -> RemoteInspection:
-        """Returns the service behind `rivven remote`. Raises NoBucket on a node without a bucket."""
+        """Returns the service behind `rivven remote`. Raises BucketNotConfigured on a node without a bucket."""
         if self._remote is None:
-            raise NoBucket("this node has no storage.remote")
+            raise BucketNotConfigured("this node has no storage.remote")
         from rivven.features.tiered_storage.backup.runtime import inspection_of
 
         return inspection_of(self._s, *self._remote, self.secret)

@@ -17,7 +17,7 @@ from typing import Any
 from pydantic import BaseModel, Field
 
 from rivven.config.wording import from_pydantic
-from rivven.errors import ErasureNotAllowed, ErrorCode, NoBucket, RivvenError
+from rivven.errors import BucketNotConfigured, ErasureNotAllowed, ErrorCode, RivvenError
 from rivven.text import cut_short, hide_secrets, json_shown
 
 MEDIA_TYPE = "application/problem+json"
@@ -173,7 +173,7 @@ def from_error(error: RivvenError) -> Problem:
     if isinstance(error, ErasureNotAllowed):
         code = ProblemCode.ERASURE_NOT_ALLOWED
         facts = {"topic": error.topic}
-    elif isinstance(error, NoBucket):
+    elif isinstance(error, BucketNotConfigured):
         code = ProblemCode.NO_BUCKET
     return Problem(
         _STATUS_OF.get(error.code, 422), error.message, code=code, facts=facts, error=error.code.name

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from confluent_kafka import KafkaError
 
-from rivven.errors import ErasureNotAllowed, ErrorCode, NoBucket, RivvenError
+from rivven.errors import BucketNotConfigured, ErasureNotAllowed, ErrorCode, RivvenError
 from rivven.http.admin.problems import Problem, ProblemCode, from_error, from_validation
 from rivven.http.admin.routes import denied, lacks
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
@@ -29,7 +29,7 @@ PROBLEMS = {
     ),
     "RIGHT_MISSING": lacks(Operation.ALTER, ResourceType.CLUSTER, CLUSTER_NAME),
     "ERASURE_NOT_ALLOWED": from_error(ErasureNotAllowed("the topic a.b does not allow erasure", topic="a.b")),
-    "NO_BUCKET": from_error(NoBucket("this node has no storage.remote")),
+    "NO_BUCKET": from_error(BucketNotConfigured("this node has no storage.remote")),
     "BROKER_ID_NOT_REGISTERED": from_error(RivvenError("no node 7", ErrorCode.BROKER_ID_NOT_REGISTERED)),
     "HTTP_403": denied(),
 }
