@@ -53,7 +53,7 @@ class TieredStorageFeature:
             await flush_backup(self._s, self._remote[1])
 
     def inspection(self) -> RemoteInspection:
-        """Returns the service behind `rivven remote`. Raises BucketNotConfigured on a node without a bucket."""
+        """Returns the service behind `rivven remote`. Raises BucketNotConfigured."""
         if self._remote is None:
             raise BucketNotConfigured("this node has no storage.remote")
         from rivven.features.tiered_storage.backup.runtime import inspection_of
