@@ -10,6 +10,7 @@ import asyncio
 import itertools
 import logging
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from uuid import UUID
 
 from msgspec import Struct, msgpack
@@ -99,7 +100,7 @@ class Markers:
                 some = dict(targets[start : start + MARKERS_AT_ONCE])
                 if wanted():
                     places = ((topic_id, target[1]) for target, topic_id in some.items())
-                    codes.update(zip(places, await self._send(node_id, ended, some), strict=True))
+                    codes.update(zip(places, await self._send(node_id, ended, some, wanted), strict=True))
 
         def missing() -> dict[_Place, Topic]:
             return {
@@ -143,10 +144,12 @@ class Markers:
                 leaders.setdefault(row.leader, []).append(((topic.name, index, row.leader_epoch), topic_id))
         return leaders
 
-    async def _send(self, node_id: int, ended: TransactionEnded, ids: dict[_Target, UUID]) -> list[ErrorCode]:
+    async def _send(
+        self, node_id: int, ended: TransactionEnded, ids: dict[_Target, UUID], wanted: Callable[[], bool]
+    ) -> list[ErrorCode]:
         targets, topic_ids = list(ids), list(ids.values())
         if self._links is None or self._membership is None or node_id == self._metadata.node_id:
-            return await self._write_all(ended, targets, topic_ids)
+            return await self._write_all(ended, targets, topic_ids, wanted)
         if self._metadata.image.nodes.level < KEPT_TOPICS_LEVEL:
             topic_ids = []
         number = self._membership.epoch, next(self._numbers)
@@ -162,11 +165,28 @@ class Markers:
         if request.number <= self._newest.get(peer.node_id, (-1, -1)):
             raise RivvenError("a later call has overtaken this one", ErrorCode.REQUEST_TIMED_OUT)
         self._newest[peer.node_id] = request.number
-        return [msgpack.encode(await self._write_all(request.ended, request.targets, request.topic_ids))]
+
+        def is_newest() -> bool:
+            return self._newest[peer.node_id] == request.number
+
+        codes = await self._write_all(request.ended, request.targets, request.topic_ids, is_newest)
+        return [msgpack.encode(codes)]
 
     async def _write_all(
-        self, ended: TransactionEnded, targets: list[_Target], topic_ids: list[UUID]
+        self,
+        ended: TransactionEnded,
+        targets: list[_Target],
+        topic_ids: list[UUID],
+        wanted: Callable[[], bool],
     ) -> list[ErrorCode]:
+        # The wait for a log's first use can outlast the call, and a retry can overtake it. So all waiting
+        # comes before the last look at `wanted`. The logs are open by then, and the next try does not wait.
+        for topic, index, _ in targets:
+            await self._replicas.wait_to_open(topic, index)
+            with suppress(RivvenError):  # `write` meets the same error, and reports it.
+                self._replicas.leader(topic, index, kept=True).check_online()
+        if not wanted():
+            return [ErrorCode.REQUEST_TIMED_OUT] * len(targets)
         ids = dict(zip(targets, topic_ids, strict=False))
         return await asyncio.gather(*(self.write(ended, *target, ids.get(target)) for target in targets))
 

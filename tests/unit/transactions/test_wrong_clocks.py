@@ -112,7 +112,7 @@ async def test_future_dated_transaction_ends_although_its_topic_was_deleted():
         SimpleNamespace(image=image, node_id=1), None, None, None, None, ManualClock(TODAY_MS), None
     )
 
-    async def send(_node_id, _ended, targets):
+    async def send(_node_id, _ended, targets, _wanted):
         reached.extend(targets.values())
         return [ErrorCode.NONE]
 
