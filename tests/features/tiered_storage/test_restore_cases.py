@@ -9,11 +9,15 @@ from functools import partial
 import pytest
 
 from rivven.features.tiered_storage.backup.inspection import LISTED_MAX
+from rivven.protocol import messages as m
+from rivven.shards.live_records import INDEX_AFTER_MIN
+from rivven.shards.sharding import shard_of
 from rivven_client.admin import path
 from rivven_client.failures import ClientFailed
 from tests.conformance.client import Client
 from tests.conformance.keys_commands import KeysCommand
 from tests.conformance.sharing import ACCEPT, RELEASE, Sharer, configure
+from tests.conformance.transactional import Transactional, settled, stable_offset, worst
 from tests.features.bridges.sites import Site
 from tests.features.tiered_storage.backups import (
     AGE,
@@ -170,6 +174,50 @@ def test_restored_share_group_resumes_and_skips_no_new_record(node, tmp_path):
             while b"new" not in got:
                 got += [value for value, _ in member.wait()]
             assert got == [*left, b"new"]
+
+
+def test_groups_return_through_an_index_that_lists_capped_deleted_and_split_offsets(node, tmp_path):
+    groups = ("idle", "ahead", "deleted", "committed", "aborted", "hanging")
+    # Group ids in one partition, so that one index lists them all and one transaction holds back the upload.
+    named = {group: next(in_first_shard(group)) for group in (*groups, "busy")}
+    create_topics(node)
+    produce(node.connection(), "orders", ORDERS)
+    with Client(node.connection()) as client:
+        for group in groups:
+            assert client.commit(named[group], "orders", 10_000 if group == "ahead" else 1) == 0
+        wait_for_backup(node)
+        producers = {name: Transactional(client, name) for name in ("committed", "aborted", "hanging")}
+        for name in ("committed", "aborted"):
+            assert producers[name].init() == producers[name].send_offset(named[name], "orders", 2) == 0
+        for _ in range(INDEX_AFTER_MIN):
+            assert client.commit(named["busy"], "orders", 3) == 0
+        assert worst(settled(client, 2, m.DeleteGroupsRequest(groups_names=[named["deleted"]]))) == 0
+        for _ in range(20):  # More bytes than may still wait below, so the deletion is in the bucket.
+            assert client.commit(named["busy"], "orders", 3) == 0
+        hanging = producers["hanging"]
+        assert hanging.init() == hanging.send_offset(named["hanging"], "orders", 2) == 0
+        assert producers["committed"].end() == producers["aborted"].end(False) == 0
+    until(lambda: status(node)["waiting_bytes"] < 1_000, why=lambda: status(node))
+    node.stop()
+    come_back(node, tmp_path)
+    with Client(node.connection()) as client:
+        found = {group: stable_offset(client, name, "orders") for group, name in named.items()}
+    assert found == {
+        "idle": 1,
+        "ahead": len(ORDERS),
+        "deleted": -1,
+        "committed": 2,
+        "aborted": 1,
+        "hanging": 1,
+        "busy": 3,
+    }
+    assert node.metric('rivven_coordinator_load_records_total{topic="__consumer_offsets"') < INDEX_AFTER_MIN
+
+
+def in_first_shard(prefix):
+    shards = FEW_PARTITIONS["offsets.topic.num.partitions"]
+    names = (f"{prefix}-{number}" for number in range(100))
+    return (name for name in names if shard_of(name, shards) == 0)
 
 
 def test_a_restore_after_a_rotation_needs_the_new_keyring_and_may_change_the_region(remote, tmp_path):
