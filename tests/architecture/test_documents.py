@@ -84,14 +84,14 @@ def pages_of(book: str) -> list[Path]:
 @pytest.mark.parametrize(
     ("book", "settings"), [("manual", "mkdocs.yml"), ("contributors", "mkdocs-contributors.yml")]
 )
-def test_navigation_of_a_book_has_each_of_its_pages_once(book: str, settings: str) -> None:
+def test_navigation_of_each_docs_book_lists_its_pages_once(book: str, settings: str) -> None:
     listed = navigated(yaml.safe_load((ROOT / settings).read_text(encoding="utf-8"))["nav"])
     written = [page.relative_to(DOCS).as_posix() for page in pages_of(book)]
     assert sorted(listed) == sorted(written), f"`nav` in {settings} needs one line for each page"
 
 
 @pytest.mark.parametrize(("book", "name"), [("manual", "index.md"), ("contributors", "internals/index.md")])
-def test_index_of_a_book_links_each_of_its_pages(book: str, name: str) -> None:
+def test_index_of_each_docs_book_links_all_its_pages(book: str, name: str) -> None:
     """A link to a folder counts for all its pages, which only the ADRs use."""
     index = DOCS / name
     links = re.findall(r"\]\(([^)#]+)", index.read_text(encoding="utf-8"))
@@ -127,7 +127,7 @@ def test_manual_site_rewrites_links_to_repository_files_outside_the_docs(written
     assert for_site(written, docs / "start/install.md", docs) == shown
 
 
-def test_link_into_the_other_book_is_refused_if_its_anchor_is_no_heading() -> None:
+def test_link_into_the_other_docs_book_is_refused_if_its_anchor_is_no_heading() -> None:
     docs = DOCS.resolve()
     page = docs / "DESIGN.md"
     shown = for_site("[pauses](operate/speed.md#pauses)", page, docs)

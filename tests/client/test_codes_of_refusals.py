@@ -39,7 +39,7 @@ def test_admin_api_sends_codes_for_unknown_routes_methods_and_fields(broker):
     assert unknown.fields == {"query.colour": "UNKNOWN_FIELD"}
 
 
-def test_missing_right_is_named_in_the_facts(broker):
+def test_denial_error_names_the_missing_right_in_its_facts(broker):
     with Client(broker.connection()) as admin:
         user = admin.create_user()
     problem = web_of(broker).as_user(user).get("/v1/users").json

@@ -187,7 +187,7 @@ def test_broker_fixture_works_when_installed_into_an_empty_environment(tmp_path:
     run_tests(project, files, "0", python)
 
 
-def test_test_broker_exits_with_its_parent_process_however_the_parent_ends(tmp_path: Path) -> None:
+def test_fixture_broker_exits_with_its_parent_process_however_the_parent_ends(tmp_path: Path) -> None:
     code = (
         "import os, signal; from rivven.testing import Broker\n"
         "print(Broker().start().bootstrap_servers, flush=True)\n"
@@ -207,7 +207,7 @@ def test_test_broker_exits_with_its_parent_process_however_the_parent_ends(tmp_p
         socket.create_connection((host, int(port)), 5)
 
 
-def test_test_broker_stays_available_to_an_interrupted_test() -> None:
+def test_fixture_broker_stays_available_to_an_interrupted_test() -> None:
     code = (
         "import os, signal; from rivven.testing import Broker\n"
         "signal.signal(signal.SIGINT, signal.default_int_handler)\n"  # A background job inherits SIG_IGN.
@@ -255,7 +255,7 @@ def leave_nothing() -> None:
 
 
 @pytest.mark.nightly
-def test_test_brokers_share_only_a_launcher_that_exits_with_the_last_broker() -> None:
+def test_fixture_brokers_share_only_a_launcher_that_exits_with_the_last_broker() -> None:
     code = """
 import os
 from rivven.testing import Broker
@@ -311,7 +311,7 @@ def test_testing_module_imports_without_pytest_or_a_kafka_client() -> None:
     subprocess.run([sys.executable, "-c", code], check=True, timeout=60)
 
 
-def test_test_broker_user_has_only_the_permissions_it_was_given() -> None:
+def test_fixture_broker_user_has_only_the_permissions_it_was_given() -> None:
     from rivven_client import ClientFailed, Connection, FailureKind, Profile
     from rivven_client.producing import RecordWriter
 
@@ -329,7 +329,7 @@ def test_test_broker_user_has_only_the_permissions_it_was_given() -> None:
         assert len(broker.records("t")) == 1
 
 
-def test_test_broker_with_invalid_arguments_explains_the_error_and_leaves_nothing(
+def test_fixture_broker_with_invalid_arguments_explains_the_error_and_leaves_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))

@@ -318,7 +318,7 @@ def test_aiokafka_notices_an_injected_rebalance(broker: Broker) -> None:
     assert len(first) == 1
 
 
-def test_test_broker_reset_removes_all_injected_faults(broker: Broker) -> None:
+def test_fixture_broker_reset_removes_all_injected_faults(broker: Broker) -> None:
     fault = broker.fails("Produce", "NOT_LEADER_OR_FOLLOWER")
     broker.slow(60)
     broker.throttled(60)
@@ -352,7 +352,7 @@ def test_unknown_fault_name_is_refused_with_the_closest_match(broker: Broker) ->
 
 
 @pytest.mark.slow
-def test_test_broker_can_simulate_an_expiring_certificate() -> None:
+def test_fixture_broker_can_simulate_an_expiring_certificate() -> None:
     with Broker(topics=["t"], tls=True) as broker:
         reasons: list[str] = []
         settings = {**broker.settings_for("confluent"), **QUICK}
@@ -376,7 +376,7 @@ def test_test_broker_can_simulate_an_expiring_certificate() -> None:
         open_to_all.reset()
 
 
-def test_test_broker_can_simulate_an_expiring_login() -> None:
+def test_fixture_broker_can_simulate_an_expiring_login() -> None:
     with Broker(topics=["t"], **SECURE) as broker:
         lasting = broker.settings_for("confluent", "ann", expires_in=600)
         assert "pw" not in lasting.values()

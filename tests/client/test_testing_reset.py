@@ -143,7 +143,7 @@ def seen_by_clients(wire):
     ]
 
 
-def test_test_broker_reset_leaves_no_state_of_any_kind(broker, wire):
+def test_fixture_broker_reset_leaves_no_state_of_any_kind(broker, wire):
     for module in pkgutil.walk_packages(rivven.__path__, "rivven."):
         if module.name.endswith((".service", ".coordinator")):
             importlib.import_module(module.name)
@@ -171,7 +171,7 @@ def test_test_broker_reset_leaves_no_state_of_any_kind(broker, wire):
 
 
 @pytest.mark.parametrize("protocol", ["classic", "consumer"])
-def test_test_broker_reset_removes_a_running_consumers_group_and_offsets(broker, wire, protocol):
+def test_fixture_broker_reset_removes_a_running_consumers_group_and_offsets(broker, wire, protocol):
     wire.produced("jobs", b"1")
     own = {"group.id": "g", "group.protocol": protocol, "auto.offset.reset": "earliest"}
     consumer = Consumer(broker.settings_for("confluent") | own | {"enable.auto.commit": False})
@@ -182,7 +182,7 @@ def test_test_broker_reset_removes_a_running_consumers_group_and_offsets(broker,
     assert wire.committed("g", "jobs").committed_offset == -1
 
 
-def test_test_broker_records_stop_at_the_last_stable_offset(broker, wire, tmp_path):
+def test_fixture_broker_records_stop_at_the_last_stable_offset(broker, wire, tmp_path):
     file = tmp_path / "client.properties"
     file.write_text("".join(f"{name}={value}\n" for name, value in broker.settings_for("confluent").items()))
 
@@ -245,7 +245,7 @@ def test_broker_fixtures_of_wider_scopes_are_shared_and_stop_with_their_scope(tm
 
 
 @pytest.mark.slow
-def test_test_broker_accepts_a_single_string_as_one_topic_or_one_action():
+def test_fixture_broker_accepts_a_single_string_as_one_topic_or_one_action():
     with Broker(
         topics="orders", users={"ann": "secret"}, allow={"ann": {"topic:orders": "produce"}}
     ) as broker:

@@ -213,7 +213,7 @@ def test_documented_pytest_example_for_schemas_passes(broker):
     names["test_a_schema_is_registered"](broker)
 
 
-def test_test_broker_has_a_registry_per_namespace_that_reset_empties():
+def test_fixture_broker_has_a_registry_per_namespace_that_reset_empties():
     with Broker(users={"root": "pw"}, tenants=["acme/prod", "zeta"]) as broker:
         places = [None, "acme/prod", "zeta/default"]
 

@@ -37,7 +37,7 @@ def values(broker, namespace):
     return [record.value for record in broker.records("orders", namespace=namespace)]
 
 
-def test_test_broker_gives_each_namespace_its_own_topic_of_the_same_name(broker):
+def test_fixture_broker_gives_each_namespace_its_own_topic_of_the_same_name(broker):
     with broker.assert_produces("orders", namespace="acme/prod"):
         write(broker.settings_for("confluent", "alice@acme/prod"), b"of acme")
     write(broker.settings_for("confluent", namespace="zeta/prod", expires_in=600), b"of zeta")
@@ -45,7 +45,7 @@ def test_test_broker_gives_each_namespace_its_own_topic_of_the_same_name(broker)
     assert found == [[b"of acme"], [b"of zeta"], [], []]
 
 
-def test_test_broker_enforces_a_tenant_quota(broker):
+def test_fixture_broker_enforces_a_tenant_quota(broker):
     client = AdminClient(broker.settings_for("confluent", namespace="acme/prod"))
     client.create_topics([NewTopic("third")])["third"].result(60)
     with pytest.raises(KafkaException, match="quota topics=3") as refused:
@@ -53,7 +53,7 @@ def test_test_broker_enforces_a_tenant_quota(broker):
     assert refused.value.args[0].code() == KafkaError.POLICY_VIOLATION
 
 
-def test_test_broker_reset_removes_what_a_tenant_created(broker):
+def test_fixture_broker_reset_removes_what_a_tenant_created(broker):
     inside = broker.connection("acme/prod")
     write(broker.settings_for("confluent", namespace="acme/prod"), b"left")
     put_user(inside, "bob", "a password", ("SCRAM-SHA-256",), 4096)
@@ -63,7 +63,7 @@ def test_test_broker_reset_removes_what_a_tenant_created(broker):
     assert list_rules(inside, [{}]) == values(broker, "acme/prod") == []
 
 
-def test_test_broker_refuses_unknown_users_and_invalid_tenant_definitions(broker):
+def test_fixture_broker_refuses_unknown_users_and_invalid_tenant_definitions(broker):
     with pytest.raises(ValueError, match="without a user 'alice@acme/test'"):
         broker.settings_for("confluent", "alice@acme/test")
     with pytest.raises(ValueError, match="'user' is none of"):

@@ -59,12 +59,12 @@ def test_reworded_problem_and_older_nodes_problem_give_the_same_code(code: str) 
     assert new.fields == old.fields
 
 
-def test_unknown_field_is_told_apart_from_invalid_value() -> None:
+def test_failure_code_distinguishes_unknown_field_from_invalid_value() -> None:
     failure = failure_for(json.loads(PROBLEMS["INVALID_FIELDS"].body()))
     assert failure.fields == {"body.lift": "UNKNOWN_FIELD", "body.rules": "INVALID_VALUE"}
 
 
-def test_problem_with_a_code_is_not_recognised_by_its_text() -> None:
+def test_api_problem_with_a_code_is_not_recognised_by_its_text() -> None:
     assert failure_for(json.loads(Problem(404, "there is no such page").body())).code == "HTTP_404"
 
 
@@ -91,14 +91,14 @@ def test_kafka_error_gets_the_most_specific_code(message: str, code: str, facts:
     assert failure.facts == {**facts, "about": "orders"}
 
 
-def test_code_survives_pickling() -> None:
+def test_client_failure_code_survives_pickling() -> None:
     failure = ClientFailed("no", FailureKind.INVALID, code="A", facts={"topic": "t"}, fields={"body.a": "B"})
     copy = pickle.loads(pickle.dumps(failure))
     assert type(copy) is Refused
     assert (copy.code, copy.facts, copy.fields) == ("A", {"topic": "t"}, {"body.a": "B"})
 
 
-def test_count_without_names_is_recognised_by_its_detail_or_in_older_trails_by_its_reason() -> None:
+def test_audit_count_without_names_is_recognised_by_detail_or_in_older_trails_by_reason() -> None:
     assert is_counted_together("other words", {"counted_together": True})
     assert is_counted_together("counted together: more names", {})
     assert not is_counted_together("a role permits it", {"count": 2})
