@@ -19,6 +19,11 @@ be replayed. It names that log and says how far it has come (`MarkedLog`), unles
     "RVDE" | version u16 | log id 16 | synced u64 | needless u64 | CRC-32C of the three u32 | zeros to 64
     then per partition:
     topic id 16 | partition i32 | durable end i64 | bytes kept aside i64 | zeros 24 | CRC-32C of these u32
+
+The event loop owns both files' contents in memory (`CheckpointManager`, `DurableEnds`). When a commit round
+begins, it hands a copy of the bytes to the commit thread. That thread writes `durable-ends` only after the
+round's syncs, and a checkpoint's recovery points come from earlier rounds. So after a crash both files may
+lag behind the logs, but neither calls a batch durable that is not.
 """
 
 from __future__ import annotations
@@ -168,7 +173,11 @@ class CheckpointedLog(Protocol):
 
 
 class CheckpointManager:
-    """Writes a log directory's checkpoint file. Only the event loop calls it.
+    """Writes a log directory's checkpoint file, as a member of commit rounds. Only the event loop calls it.
+
+    A log that has changed is in `moved` until a round begins, then in `_saving` until that round ends. Only
+    then does the log learn that its entry is durable. Likewise a caller of `save` moves from `_waiting` to
+    `_served`, so that no round which began before the call can answer it.
 
     `table` has all partitions, including those that are not open yet.
     """
@@ -179,7 +188,7 @@ class CheckpointManager:
         self._threads = threads
         self._committer: Committer | None = None
         self.moved: dict[CheckpointedLog, None] = {}
-        """The logs that the next checkpoint covers already."""
+        """The logs that have changed, and whose entries the next checkpoint takes anew."""
         self._saving: list[tuple[CheckpointedLog, CheckpointEntry]] = []
         self._waiting: list[Waiter] = []
         self._served: list[Waiter] = []
@@ -260,6 +269,7 @@ class CheckpointManager:
         self._end()
 
     def sync_failed(self, error: OSError) -> None:
+        """Wake all waiters without an error. They find their logs offline, as the directory has failed."""
         self._served += self._waiting
         self._waiting = []
         self._end()
@@ -327,9 +337,9 @@ _FREE_END = bytes(END_ENTRY_BYTES)
 
 
 class MarkedLog(NamedTuple):
-    """The write-ahead log that a start must replay.
+    """The write-ahead log that a start must replay, as `durable-ends` names it.
 
-    The numbers tell an earlier copy of that log, even one that comes with its own witness.
+    The frame numbers expose an older copy of that log, even if it comes with a matching witness file.
     """
 
     log_id: bytes
@@ -364,6 +374,7 @@ class DurableEnds:
         """
         self._free: list[int] = []
         self._freed: set[int] = set()
+        """The positions of removed entries whose removal may not be durable yet."""
         self._changed: tuple[int, int] | None = None
         """The byte range of `_image` that is not yet written to the file."""
         self._refused = False
@@ -374,6 +385,7 @@ class DurableEnds:
         for slot in range(_head.size, len(image), END_ENTRY_BYTES):
             name = bytes(image[slot : slot + _END_AT])
             whole = crc32c(image[slot : slot + _CRC_AT]) == _crc.unpack_from(image, slot + _CRC_AT)[0]
+            # An entry with a wrong checksum is free or torn. Its partition then has no known end.
             if whole and name not in self._slots:
                 self._slots[name] = slot
             else:
@@ -458,6 +470,10 @@ class DurableEnds:
         self._freed.clear()
 
     def _saving(self, slots: Iterable[int]) -> Job:
+        """Returns a job that writes and syncs the entries at these positions, as they are now.
+
+        Position 0 is the header, which has the size of an entry.
+        """
         entries = {slot: bytes(self._image[slot : slot + END_ENTRY_BYTES]) for slot in slots}
 
         def job() -> None:
@@ -532,10 +548,12 @@ class DurableEnds:
             _log.warning("%s: not synced: %s", self._path, error)
 
     def _touch(self, first: int, last: int) -> None:
+        """Let the next commit round write the entries from position `first` to position `last`."""
         end, changed = last + END_ENTRY_BYTES, self._changed
         self._changed = (first, end) if changed is None else (min(changed[0], first), max(changed[1], end))
 
     def _add(self, name: bytes) -> int:
+        """Give a partition a free or a new entry, and return its position."""
         slot = self._slots[name] = self._free.pop() if self._free else len(self._image)
         self._image[slot : slot + END_ENTRY_BYTES] = name.ljust(END_ENTRY_BYTES, b"\0")
         return slot

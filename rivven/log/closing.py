@@ -117,6 +117,7 @@ def _save(files: Files, contents: Saved, checkpoint_path: str, checkpoint: bytes
 
     Runs on a thread, after that thread's earlier jobs. Raises OSError.
     """
+    # For many files one syncfs is faster. Where there is none, they are synced one by one after all.
     together = len(contents) >= SYNCFS_FROM
     for path, content in contents:
         file = write_whole(files, path, content)

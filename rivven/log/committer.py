@@ -220,6 +220,7 @@ class Committer:
                 for directory in plan.directories:
                     with_retries(partial(self._files.sync_directory, directory))
             if files:
+                # Wait for a running `sync_beside`, which may get the error of a write that we cover.
                 with self._beside:
                     pass
             # After another caller has got the kernel's error, this round's syncs prove nothing.

@@ -1,7 +1,25 @@
 """A log directory with its lock, identity, checkpoint, partitions and free space.
 
-`open` blocks and runs at start-up; afterwards everything belongs to the event loop. Partitions live in
-`partitions/<topic id>-<partition>`; only the metadata knows names, so partitions are removed only on request.
+Partitions live in `partitions/<topic id>-<partition>`. Only the metadata knows the topics, so a partition is
+opened and removed only on request.
+
+Life of a directory
+-------------------
+1. `open` blocks. It takes the lock, reads the checkpoint, removes its clean mark, and replays the write-ahead
+   log. Afterwards everything belongs to the event loop.
+2. `open_partitions` creates a log, recovers it after a crash, or after a clean shutdown only notes its
+   numbers. A log that cannot be recovered goes offline alone.
+3. A failed sync takes the directory and all its logs offline until a restart (`_failed`).
+4. `close` writes the clean mark, but only if no partition still waits for its recovery.
+
+Why a crash is safe
+-------------------
+- The clean mark is gone before any log changes, so every crash is followed by a recovery.
+- A partition that the checkpoint or `durable-ends` shows to have had records is never created anew. If its
+  directory is missing, recovery reports the loss.
+- A deletion renames the partition's directory durably, and removes the files later. A start removes the rest.
+- A deleted replica can come back to this node under the same path. Before it does, `open_partitions` waits
+  until no thread, saved offset or copy in the write-ahead log refers to the old one.
 """
 
 from __future__ import annotations
@@ -73,7 +91,9 @@ class _StartState(NamedTuple):
     ends: DurableEnds
     clean: bool
     synced: bool
+    """Whether this start has synced the whole file system, so that recovery need not sync each file."""
     one_disk: bool
+    """Whether `partitions` is on the same file system as the directory itself."""
 
 
 class LogDirectory:
@@ -98,6 +118,7 @@ class LogDirectory:
         self._lock = lock
         self._logs: dict[PartitionKey, PartitionLog] = {}
         self._present: set[str] = set(context.files.list(context.partitions_path))
+        """The names of the partitions' directories, whether their logs are open or not."""
         self._names = removal.DirectoryNames(context.partitions_path)
         self._half_removed: list[str] = []
         """Partitions whose deletion an earlier process began."""
@@ -140,6 +161,7 @@ class LogDirectory:
                 committer.sync_failed(synced, error)
 
         files = SyncGuardedFiles(files, sync_failed)
+        # The reserve is for freeing a full disk, so ordinary appends to segments must not use it up.
         records: Files = files
         if reserve is not None:
             records, files = ReservedFiles(files, reserve, contents=False), ReservedFiles(files, reserve)
@@ -256,6 +278,7 @@ class LogDirectory:
             created = created or new
             saved = None if new else self._keeper.table.get((topic_id, partition))
             log = PartitionLog(self._context, topic_id, partition, config, saved or NEVER_SAVED)
+            # Only a clean shutdown's checkpoint entry can be trusted without reading the files.
             if not new and (saved is None or not self.was_clean):
                 found.append(log)
             else:
@@ -295,8 +318,10 @@ class LogDirectory:
         context, deleted = self._context, dict(self._deleted)
         if not deleted:
             return
+        # A truncation or a swap runs to its end even after the deletion, and uses the replica's path.
         if any(log and log.loaded and (log.truncating or log.loaded.replacing) for log in deleted.values()):
             await context.settled()
+        # Each thread runs its jobs in order, so an empty job waits for all earlier ones.
         for worker in (context.writer, context.janitor):
             await on_worker(context.threads, worker, lambda: None)
         await self._keeper.save()
@@ -344,6 +369,7 @@ class LogDirectory:
         return log
 
     async def _take_away(self, topic_id: UUID, partition: int, suffix: str) -> None:
+        """Close a partition's log, drop its saved offsets, and durably rename its directory with `suffix`."""
         log = self._logs.pop((topic_id, partition), None)
         if self._context.replicated:
             self._deleted[topic_id, partition] = log
@@ -367,6 +393,7 @@ class LogDirectory:
         self._context.wal.when_forgotten(lap, partial(self._forgotten, (topic_id, partition), lap))
 
     def _forgotten(self, key: PartitionKey, lap: int, failure: StorageFailed | None) -> None:
+        """Called when the write-ahead log has no more copies of a deleted partition, or has failed."""
         if failure is None and self._logged.get(key) == lap:
             del self._logged[key]
 
@@ -430,6 +457,7 @@ class LogDirectory:
             )
 
     def _make_directory(self, topic_id: UUID, partition: int, config: TopicConfig) -> bool:
+        """Create the directory of a partition that is new. Returns False if the partition has existed."""
         name = f"{topic_id}-{partition}"
         if name in self._present:
             return False
@@ -468,6 +496,7 @@ class LogDirectory:
             raise StorageFailed("the broker's log directory is offline")
 
     def _failed(self, error: OSError) -> None:
+        """Take the directory and all its logs offline, after a failed sync or write."""
         self.failure = str(error)
         self._context.durable_ends.close()
         self._context.wal.stop()

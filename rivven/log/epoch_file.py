@@ -78,8 +78,10 @@ def rebuild_epochs(headers: Iterable[BatchHeader], saved: CheckpointEntry, names
     it. The last batch has no successor, and needs other evidence that the epoch may have risen.
     """
     had_file = saved.leader_epoch > 0 or EPOCHS_NAME in names
+    # Without a trace of an epoch file, everything below the recovery point has epoch 0.
     since = 0 if had_file else saved.recovery_point
     entries = [(0, 0)]
+    # `single` means that only one batch so far vouches for the newest entry.
     first, single = None, False
     for header in headers:
         epoch = header.leader_epoch
@@ -87,6 +89,7 @@ def rebuild_epochs(headers: Iterable[BatchHeader], saved: CheckpointEntry, names
             first = header.base_offset
         if header.base_offset < since:
             continue
+        # The same epoch confirms that entry. A plausible lower one shows that its batch was damaged.
         if single and entries[-2][0] <= epoch <= entries[-1][0]:
             single = False
             if epoch < entries[-1][0]:
@@ -95,6 +98,7 @@ def rebuild_epochs(headers: Iterable[BatchHeader], saved: CheckpointEntry, names
             entries.append((epoch, header.base_offset))
             single = True
     epoch, start = entries[-1]
+    # Neither a later batch nor the checkpoint confirms the newest epoch.
     if single and epoch > saved.leader_epoch:
         checkpoint_lost = saved.log_start_offset < 0
         may_have_risen = had_file or checkpoint_lost or len(entries) > 2 or cut_names(names)

@@ -1,9 +1,23 @@
 """Reading one partition's log by offset and by time.
 
-The newest batches come from `hot_tail`, and bytes in the page cache are read on the event loop. All others
-come from the segment's `ByteSource`, on the directory's reader threads. A read is repeated when its segment
-was replaced meanwhile. A search by time uses the time index to find one batch, which is opened off the loop.
-A batch whose records do not decode is the client's own data and is skipped.
+A read by offset takes the cheapest source that has the batches:
+
+1. `hot_tail`, the newest batches in memory.
+2. The page cache, on the event loop (`read`). It returns None rather than wait for the disk.
+3. The segment's `ByteSource`, on one of the directory's reader threads (`read_cold`).
+
+A search by time uses the time index to find one batch, whose records are decoded off the loop. A batch whose
+records do not decode is the client's own data and is skipped.
+
+Races and damage
+----------------
+A thread works on a copy of the list of segments, while the event loop may delete, compact or truncate them.
+Such a segment is marked `retired`. Back on the loop, `read_cold` checks that mark first and reads again, so
+that it neither returns stale records nor takes a replaced file for a damaged one.
+
+An index is only a hint. The batch that it points to must have the last offset that the entry names (`indexed`
+below, or -1 if there is nothing to check). Otherwise the index is dropped and rebuilt. A damaged batch takes
+the log offline, whereas an I/O error or an unavailable key only fails the read.
 """
 
 from __future__ import annotations
@@ -59,6 +73,7 @@ SKIPPED_BATCHES_MAX = 100
 batch, or wrong timestamps in headers, where the index narrows the search to a few kilobytes."""
 
 Place = tuple[int, int, int]
+"""The offset, timestamp and leader epoch of the record that a search by time has found."""
 T = TypeVar("T")
 
 
@@ -106,6 +121,7 @@ class LogReader:
             if not end:  # An empty segment may have no file.
                 position, indexed = 0, -1
                 continue
+            # Another source than the local file may block, so it is left to `read_cold`.
             if segment.source is not None:
                 return None
             try:
@@ -114,6 +130,7 @@ class LogReader:
                     segment, file.read_cached(SEGMENT_HEADER_BYTES, 0)
                 ):
                     return None
+                # Only plain bytes without given-up ranges can be sent straight from the file.
                 if spans and segment.sealed is None and not segment.holes and (real := os_file(file)):
                     span_of = partial(self._span, real, upper_bound)
                     found = find_span(
@@ -135,12 +152,15 @@ class LogReader:
             if found.result is not None:
                 return self._remember(loaded, segment, found, upper_bound)
             position, indexed = 0, -1
+        # These segments have no such batch. If there are more, a thread searches them.
         return request.nothing if number + LOOP_SEGMENTS_MAX >= len(loaded.segments) else None
 
     def _span(self, file: OsFile, upper_bound: int, size: int, position: int) -> Buffer | None:
+        """Returns a `FileSpan` for these bytes, or None unless they are cached and the file can be lent."""
         if not file.is_cached(size, position) or (loan := self._context.cache.lend(file)) is None:
             return None
         store = self._store
+        # A truncation below this offset must copy the file, or the unsent bytes would change.
         store.shared_end = max(store.shared_end, upper_bound)
         return cast(Buffer, FileSpan(store, loan, position, size))
 
@@ -217,6 +237,7 @@ class LogReader:
         return b"".join([await self._load_aborted(loaded, index) for index in indexes])
 
     async def _load_aborted(self, loaded: LoadedLog, index: AbortedIndex) -> bytearray:
+        """Returns the entries of an index of aborted transactions: from memory, its file, or a rebuild."""
         context = self._context
         try:
             if index.entries is None:
@@ -280,6 +301,7 @@ class LogReader:
         return loaded
 
     def _unreadable(self, segment: Segment, error: Exception) -> StorageFailed:
+        """Returns the client's error for a failed read. Damage also takes the log offline."""
         if isinstance(error, BatchDamaged | FrameRefused) and not self._store.deleted:
             self._store.take_offline(f"{segment.data.path}, {error}")
         else:
@@ -327,6 +349,7 @@ class LogReader:
         return (offset, timestamp, self._store.epoch_for_offset(offset)) if offset < upper_bound else None
 
     async def _on_thread(self, search: partial[CandidateBatch | None]) -> CandidateBatch | None:
+        """Runs a search by time on a reader thread. Raises KAFKA_STORAGE_ERROR."""
         store = self._store
         loaded = store.usable()
         context = self._context
@@ -436,6 +459,7 @@ def _drop_wrong_index(context: LogContext, loaded: LoadedLog, segment: Segment) 
 
 
 def _keep_indexes(context: LogContext, loaded: LoadedLog, segments: list[Segment]) -> None:
+    """Counts the indexes that a search may have loaded towards the memory for indexes."""
     for segment in segments:
         if segment is not loaded.active:
             context.index_memory.touch(segment)
@@ -480,6 +504,7 @@ def _first_batch(
 def _first_in(
     context: LogContext, segment: Segment, timestamp: int, start: int, upper_bound: int, index: SegmentIndex
 ) -> CandidateBatch | None:
+    """The segment's first batch with offsets in `start..upper_bound` that may reach the timestamp."""
     earlier = index.time_before(timestamp)
     if earlier is not None:
         _check_time(context, segment, index, earlier)

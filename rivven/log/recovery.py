@@ -88,6 +88,8 @@ def recover(files: Files, cache: FileCache, plan: OpenPlan) -> OpenedPartition:
 
 
 class _Recovery:
+    """One recovery of one partition. `kept` always means the segments that stay in the log."""
+
     def __init__(self, files: Files, cache: FileCache, plan: OpenPlan) -> None:
         self._files = files
         self._cache = cache
@@ -104,10 +106,14 @@ class _Recovery:
         """The recovery point. Segments wholly below it are not scanned."""
         known = plan.durable_end
         self._durable_end = None if known is None else max(known, self._point)
+        """The offset below which nothing may be missing, or None if `durable-ends` has lost it."""
         self._cut_bytes = 0
         self._risen: LeaderEpochs | None = None
+        """The leader epochs after `_raise_epoch`. One recovery raises the epoch at most once."""
         self._names_before = list(self._names)
+        """The directory's files before this recovery made any cut file."""
         self._epoch_seen = False
+        """Whether a scanned batch has an epoch above 0, so that a missing epoch file must be rebuilt."""
         self._epoch_runs: list[list[int]] = []
         """Runs of batches with one epoch after the recovery point: epoch, start, first and last offset."""
 
@@ -182,6 +188,7 @@ class _Recovery:
         return epochs
 
     def _note_epoch(self, header: BatchHeader, start: int) -> None:
+        """Add a scanned batch to `_epoch_runs`. `start` is the offset after the previous batch."""
         runs = self._epoch_runs
         if runs and runs[-1][0] == header.leader_epoch:
             runs[-1][-1] = header.last_offset
@@ -194,6 +201,7 @@ class _Recovery:
         return not names and self._files.size(f"{self._directory}/{NOTES_NAME}") == 0 if self._names else True
 
     def _check_beginning(self, segments: list[Segment]) -> None:
+        """Raises PartitionDamaged if durable segments are missing at the log's start."""
         start = self._notes.past_given_up(self._start)
         if segments and start < segments[0].base_offset and self._was_durable(start, segments):
             # Retention makes the new log start durable before it removes anything.
@@ -437,6 +445,7 @@ def _end_in_file(files: Files, cache: FileCache, segment: Segment) -> int:
 
     Raises BatchDamaged and OSError.
     """
+    # Try the index's last entry first. If it does not fit the file, read from the first byte.
     for last_offset, position in (*_last_entry(files, segment), (NOT_INDEXED, 0)):
         end = segment.base_offset
         try:

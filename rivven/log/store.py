@@ -1,8 +1,37 @@
 """What one partition has on disk: its segments with their indexes, its epochs, producers and notes.
 
-After a clean shutdown a store is only a few numbers until it is first used; then its directory is opened
-(`LoadedLog`). `writer.LogWriter` adds to it and `reader.LogReader` reads it. Its offsets are in this order:
-`log_start <= recovery_point <= durable_end <= written_end <= log_end`.
+`writer.LogWriter` adds to a store, and `reader.LogReader` reads it.
+
+Offsets
+-------
+    log_start_offset <= recovery_point <= durable_end <= written_end <= log_end_offset
+
+- Below `recovery_point`, recovery need not scan: the batches and the indexes of full segments are synced.
+- Below `durable_end`, the batches survive a power failure. Below `written_end`, they are in the files.
+- Up to `log_end_offset`, they have their offsets, but may still wait in the write queue.
+
+The *notes* (`partition_notes`) tell recovery which missing offsets are no loss: those below the log start,
+the gaps that compaction leaves, and the ranges that an operator has *given up* in a repair.
+
+States
+------
+| state      | shown by         | meaning                                                                  |
+|------------|------------------|--------------------------------------------------------------------------|
+| not open   | `loaded` is None | only the numbers of a clean shutdown are known; the first use opens it   |
+| open       | `loaded`         | it can be read and appended to                                           |
+| truncating | `truncating`     | `usable` raises; a truncation that cuts files ends with a new `loaded`   |
+| offline    | `offline_reason` | `usable` raises until the broker restarts                                |
+| deleted    | `deleted`        | `usable` raises for good; a new replica may have the same path           |
+
+The event loop owns the state, and any of it may change during an await. A segment that leaves the log is
+marked `retired`, so that a read which ran on a thread meanwhile can tell that its result is stale. Files are
+renamed and removed on the janitor thread, which runs its jobs in order.
+
+Why a crash is safe
+-------------------
+- Deleting: a segment is removed only after a checkpoint with a log start beyond it is durable.
+- Replacing (compaction, re-encryption, erasure): the write-ahead log forgets the old segments, the notes
+  allow the new gaps, and only then one rename switches the files (`compaction.swap`).
 """
 
 from __future__ import annotations
@@ -61,7 +90,9 @@ class FullSegment:
         self.end_offset = end_offset
         self.snapshot = snapshot
         self.submitted = False
+        """Whether the janitor thread has the job of saving the segment's indexes and snapshot."""
         self.failed = False
+        """Whether that job has failed. The next roll tries again."""
 
 
 class LoadedLog:
@@ -95,6 +126,7 @@ class LoadedLog:
         self.segments = segments
         self.producers = producers
         self.producer_ages: Ages | None = None
+        """How long each producer has been idle, for its expiry."""
         self.epochs = epochs
         self.unsaved_epochs: tuple[int, int] | None = None
         """The offset from which the epoch file may differ from `epochs`, and the newest epoch in that
@@ -111,9 +143,11 @@ class LoadedLog:
         self.notes_saved = True
         """False while a change of the notes is being saved, or after saving it failed."""
         self.directory_dirty = False
+        """Whether a file was created or removed, so that the next round must sync the directory."""
         self.finishing: list[FullSegment] = []
         """The full segments that are not completely written yet, in offset order."""
         self.positions: dict[int, tuple[Segment, int]] = {}
+        """Where recent reads have ended, by their next offset. A read from there needs no index."""
         self.saved_recovery_point = 0
         """The recovery point in the checkpoint on disk."""
         self.saved_start = 0
@@ -150,6 +184,7 @@ class LoadedLog:
             segment, position = known
             if segment is self.segments[number]:
                 return number, position, -1
+            # The last read ended with the previous segment, so this one begins at the first byte.
             if number and segment is self.segments[number - 1]:
                 return number, 0, -1
         segment = self.segments[number]
@@ -343,6 +378,7 @@ class LogStore:
     def checkpoint_entry(self) -> CheckpointEntry:
         """What the directory's checkpoint should say about this log."""
         unsaved = None if self.loaded is None else self.loaded.unsaved_epochs
+        # Until the log's owner has set `high_watermark`, the saved value must be carried over.
         committed = -1
         if self.context.replicated:
             owned = self.high_watermark is not _nothing_committed
@@ -579,6 +615,7 @@ class LogStore:
         """Use these notes at once and wait until they are durable. Raises KAFKA_STORAGE_ERROR."""
         loaded.notes, loaded.notes_saved = notes, False
         await self.save_file(partial(partition_notes.save, notes=notes), "write notes")
+        # If the notes have changed again meanwhile, only the save of that later change counts.
         loaded.notes_saved = loaded.notes_saved or notes is loaded.notes
 
     def begin_epoch(self, epoch: int, offset: int) -> None:
@@ -591,12 +628,14 @@ class LogStore:
         self.context.epoch_saver.note(self)
 
     def epochs_to_save(self) -> LeaderEpochs | None:
+        """The leader epochs if the epoch file lacks some and may be written now, or else None."""
         loaded = self.loaded
         if loaded is None or self.deleted or self.truncating or not self.online:
             return None
         return loaded.epochs if loaded.unsaved_epochs else None
 
     def epochs_saved(self, epochs: LeaderEpochs) -> None:
+        """Note that these epochs are durable. That counts only if no other epoch has begun meanwhile."""
         if self.loaded is not None and self.loaded.epochs is epochs:
             self.loaded.unsaved_epochs = None
             self.context.checkpoints.note(self)
@@ -643,7 +682,10 @@ class LogStore:
         return freed
 
     def forget_aborted(self, offset: int) -> None:
-        """Remove the indexes that end below an offset, because no aborted record is left there."""
+        """Remove the indexes of aborted transactions that end below `offset`.
+
+        The caller knows that no aborted record is left there.
+        """
         if self.deleted or self.truncating or self.loaded is None or self.transactions is None:
             return
         if gone := self.transactions.forget_below(offset):
@@ -661,7 +703,7 @@ class LogStore:
             self.context.threads.post(partial(self.note_kept, size))
 
     def note_kept(self, size: int) -> None:
-        """Note the size of the cut files."""
+        """Note the total size of the cut files, in which recovery and truncation keep what they remove."""
         if not self.deleted and (noted := self.context.durable_ends.get(self.key)) is not None:
             self.context.durable_ends.put(self.key, noted._replace(kept_bytes=size))
 
@@ -750,6 +792,7 @@ class LogStore:
     async def _replace(
         self, loaded: LoadedLog, replaced: Sequence[Segment], prepared: PreparedSegment
     ) -> bool:
+        """Carry out a swap that `replace_segments` has checked. Returns whether it was completed."""
         context = self.context
         # A swap must be finished once it is begun. One left behind would replace newer segments.
         files = PatientFiles(context.files, context.cache)
@@ -778,6 +821,7 @@ class LogStore:
             context.log_error(f"{self!r}: segments are not exchanged: {error}")
             return False
         except OSError as error:
+            # Once the swap may be committed, memory and disk may disagree, and only a restart mends that.
             if error.errno in NO_SPACE and _is_uncommitted(context.files, prepared):
                 context.log_error(f"{self!r}: no room to exchange segments, the old ones stay: {error}")
             elif not self.deleted:  # deletion renames the directory under us
@@ -788,6 +832,7 @@ class LogStore:
         return True
 
     def _switch(self, loaded: LoadedLog, replaced: Sequence[Segment], prepared: PreparedSegment) -> Segment:
+        """Put the new segment in place of the old ones in memory, after the swap is committed on disk."""
         new = Segment(self.path, prepared.base_offset, prepared.size_bytes)
         new.only_sealed = self.context.only_sealed(self.topic_id)
         new.max_timestamp = UNKNOWN_TIMESTAMP
@@ -806,6 +851,7 @@ class LogStore:
 
 
 def _nothing_committed() -> int:
+    """The high watermark of a log that has no owner yet."""
     return 0
 
 

@@ -1,13 +1,37 @@
 """Writing one partition's log: appending as leader or follower, rolling, syncing and truncating.
 
-A batch gets its offsets and its file position at once. It is written on the event loop unless it is large,
-the disk is slow, or its file is being synced (such a write has stalled for 126 ms). In those cases it waits
-in the `WriteQueue`. After a failed write the file is truncated to the last whole batch, and all later appends
-are rolled back. A small batch that was written is also copied into the write-ahead log, if there is one. The
-round then syncs that instead of the segment.
+The way of a batch
+------------------
+Each step moves one of the log's ends (see `store`) past the batch:
+
+| step    | end              | what has happened                                                          |
+|---------|------------------|----------------------------------------------------------------------------|
+| placed  | `log_end_offset` | it has its offsets and file position, and the index and producers know it  |
+| written | `written_end`    | it is in the segment's file, but perhaps only in the page cache            |
+| durable | `durable_end`    | a commit round (`committer`) has synced the file, or the write-ahead log   |
+
+A batch is placed at once. It is written on the event loop unless it is large, the disk is slow, or its file
+is being synced (such a write has stalled for 126 ms). In those cases it waits in the `WriteQueue`, and so do
+all batches behind it. A small batch that was written is also copied into the write-ahead log, if there is
+one. The round then syncs that instead of the segment.
 
 An encrypted log whose key is unavailable refuses appends. Batches are encrypted on the event loop right
 before they are written, because encryption holds the GIL and a second thread would only add waiting.
+
+Threads
+-------
+The event loop owns all state. The writer thread writes queued batches, the commit thread syncs, and the
+janitor thread saves the indexes of full segments and truncates files. Each posts its result to the loop.
+
+Why failures and crashes are safe
+---------------------------------
+- After a failed write the file is truncated to the last whole batch, and all later appends are rolled back.
+  None of them was acknowledged. If that truncation fails, the whole directory goes offline.
+- A round covers only what was written when it began (`begin_sync`), and only its success moves `durable_end`.
+- The recovery point stays below a full segment until its index and producer snapshot are saved. Until then,
+  recovery rebuilds both from the batches.
+- A truncation first has the write-ahead log forget its copies, then lowers the durable end on disk, and only
+  then cuts the files. So a crash in between neither replays the removed batches nor reports them as lost.
 """
 
 from __future__ import annotations
@@ -137,7 +161,9 @@ class LogWriter:
         """
         self._flush_timer: Cancellable | None = None
         self._sync_target = 0
+        """The written end when this log's last round began. The round's success makes it `durable_end`."""
         self._unsynced_records = 0
+        """The records written since then. They are counted only if flush.messages is above 1."""
         self.syncing = False
         """Whether the running round syncs this log, which could block a write on the event loop."""
 
@@ -161,6 +187,8 @@ class LogWriter:
             self._context.check_room(store.path, internal=internal)
         if header.producer_id >= 0 and (sent := loaded.producers.check(header)) is not None:
             return Appended(sent.base_offset, sent.last_offset, sent.timestamp, True)
+        # This runs for every batch, so it reads the header by position (1 is the length, 6 the last offset
+        # delta), and builds the result without the NamedTuple's slower constructor.
         base, stamped = store.log_end_offset, -1
         if store.config.message_timestamp_type == "LogAppendTime":
             patch_log_append_time(batch, now_ms)
@@ -172,11 +200,15 @@ class LogWriter:
     def _place(
         self, loaded: LoadedLog, batch: memoryview, header: BatchHeader, base: int, stamped: int, now_ms: int
     ) -> None:
-        """Write or queue a batch whose bytes are final. `stamped` is its log append time, or -1."""
+        """Write or queue a batch whose bytes are final, and add it to the log's state in memory.
+
+        `stamped` is its log append time, or -1. This is one function because it runs for every batch.
+        """
         store, context, queue = self._store, self._context, self._queue
         _, length, _, _, _, attributes, delta, _, timestamp, producer_id, _, _, count = header
         marker = read_marker(batch, 0, header) if attributes & CONTROL else None
         config, segment, last, size = store.config, loaded.segments[-1], base + delta, length + 12
+        # Choose the segment. Within the bounds that `_continues` has cached, no roll can be due.
         known, known_config, position_max, offset_max, began_ms, roll_ms = self._room
         if not (
             segment is known
@@ -186,6 +218,9 @@ class LogWriter:
             and began_ms <= now_ms < roll_ms
         ):
             segment, size = self._make_room(loaded, size, last, now_ms)
+        # Queue the batch if it would overtake another, if a follower is collecting one fetch for a single
+        # write, or if the write could stall the event loop. A direct write raises before the batch is noted
+        # below, so it needs no rollback.
         queued = None
         if (
             queue.busy
@@ -200,6 +235,7 @@ class LogWriter:
         else:
             self._write(loaded, batch, segment, size, last + 1)
         segment.note(last, size, timestamp if stamped < 0 else stamped, config.index_interval_bytes)
+        # Update the producer's state. A queued batch keeps the previous entry, for `batches_failed`.
         old = None
         if producer_id >= 0:
             if marker is None:
@@ -215,6 +251,7 @@ class LogWriter:
         loaded.touched = True
         if queued is None:
             segment.written_position = segment.end_position
+            # The queue does the same for its batches: see `write_all` and `batches_written`.
             if timestamp < 0:
                 date_file(context, segment)
             self._wrote(loaded, last + 1, count)
@@ -237,6 +274,10 @@ class LogWriter:
         return segment, size
 
     def _hold_until_durable(self, loaded: LoadedLog, end: int) -> None:
+        """Hold acknowledgements back until the log is durable up to `end`, where transactional data ends.
+
+        This matters only with relaxed flushing, where other records are acknowledged once they are written.
+        """
         transactions = loaded.producers.with_transactions()
         transactions.held_at, transactions.strict_end = self._store.acknowledgeable_end, end
 
@@ -306,6 +347,7 @@ class LogWriter:
             self._note_dirty(loaded, segment, file)
 
     def began_lap(self, lap: int) -> None:
+        """Remember the newest lap of the write-ahead log that has a copy of this log's bytes."""
         self._store.wal_lap = lap
 
     def _note_dirty(self, loaded: LoadedLog, segment: Segment, file: File | None) -> None:
@@ -319,7 +361,7 @@ class LogWriter:
             loaded.dirty[segment] = None
 
     def _wrote(self, loaded: LoadedLog, written_end: int, record_count: int) -> None:
-        """Note that the file now holds everything below `written_end`."""
+        """Note that the file now holds everything below `written_end`, and ask for a sync if one is due."""
         store = self._store
         store.written_end = written_end
         if store.written_listener is not None:
@@ -328,6 +370,7 @@ class LogWriter:
         if config.flush_messages == 1:
             self._context.committer.mark_dirty(self)
             return
+        # Relaxed flushing: sync after flush.messages records, for transactional data, or after flush.ms.
         self._unsynced_records += record_count
         transactions = loaded.producers.transactions
         if self._unsynced_records >= config.flush_messages or (
@@ -379,6 +422,7 @@ class LogWriter:
         count, position, total, new_epochs = 0, 0, len(batches), False
         try:
             while position < total:
+                # Header fields by position: 0 base offset, 1 length, 2 epoch, 5 attributes, 6 offset delta.
                 header = parse_header(batches, position)
                 base, following = header[0], position + header[1] + 12
                 if following > total:
@@ -387,17 +431,20 @@ class LogWriter:
                     raise CorruptBatch("the CRC-32C of a replicated batch does not match")
                 if not end <= base <= base + header[6] <= end + RELATIVE_OFFSET_MAX:
                     raise OffsetOutOfRange(f"a batch at offset {base} cannot follow offset {end}")
+                # The queue writes nothing while it gathers, so it is released before each await.
                 if (count := count + 1) % REPLICA_BATCHES_PER_TURN == 0:
                     queue.release()
                     await asyncio.sleep(0)
                 if base > end:
                     queue.release()
                     await self._allow_gap(header, end, now_ms)
+                # Check the end for each batch: a write that failed meanwhile may have lowered it.
                 loaded, batch = self._ending_at(end), batches[position:following]
                 if epochs or header[2] != store.leader_epoch:
                     new_epochs = True
                     self._follow_epochs(batch, header, end, epochs)
                 if following < total:
+                    # More batches follow, and one system call shall write them all.
                     queue.gathering = True
                 stamped = header.max_timestamp if header[5] & LOG_APPEND_TIME else -1
                 self._place(loaded, batch, header, base, stamped, now_ms)
@@ -512,7 +559,9 @@ class LogWriter:
                     if isinstance(error, BatchDamaged):
                         store.take_offline(f"{tail[0].data.path}, {error}")
                     raise StorageFailed(f"{tail[0].data.path}: {error}") from error
+                # A replay of the write-ahead log must not bring the removed batches back.
                 await context.wal.forget(store.wal_lap, hurry=True)
+                # Check after the awaits, during which the log start and the high watermark may have moved.
                 self._check_cut(loaded, min(offset, cut.end_offset))
                 await self._cut(loaded, tail, cut)
         finally:
@@ -530,6 +579,11 @@ class LogWriter:
         return store.log_end_offset
 
     def _check_cut(self, loaded: LoadedLog, end: int) -> None:
+        """Raise unless the log may be truncated to `end`.
+
+        A truncation that would remove committed records, or reach a range that a repair gave up, also takes
+        the log offline.
+        """
         store = self._store
         if end < store.log_start_offset:
             raise OffsetOutOfRange(f"offset {end} is below the log start {store.log_start_offset}")
@@ -604,6 +658,7 @@ class LogWriter:
         header = segment.sealed
         if header is None or not isinstance(header, SegmentHeader):
             if not config.encryption_enabled:
+                # Only a plain segment's bounds are cached. A sealed one needs the checks of its key below.
                 position_max = min(config.segment_bytes, position + segment.index_room)
                 self._room = segment, config, position_max, offset_max, began_ms, began_ms + age_max
             return not config.encryption_enabled
@@ -704,6 +759,7 @@ class LogWriter:
                 self._submit(loaded, full)
 
     def _submit(self, loaded: LoadedLog, full: FullSegment) -> None:
+        """Have the janitor thread save a full segment's indexes and producer snapshot."""
         index = full.segment.index
         assert index is not None
         full.submitted = True
@@ -732,6 +788,7 @@ class LogWriter:
     def _finished(
         self, loaded: LoadedLog, full: FullSegment, aborted: list[AbortedIndex], error: OSError | None
     ) -> None:
+        """Take the result of `_submit`. After a success, the recovery point may pass the segment."""
         if error is not None:
             if not self._store.deleted:
                 # The recovery point stays below this segment, and the next roll tries again.
@@ -813,6 +870,7 @@ class LogWriter:
             active.index.cut(active.end_position, self._store.log_end_offset - active.base_offset)
 
     def _remove_new(self, loaded: LoadedLog, segment: Segment) -> None:
+        """Remove a segment that was created for batches which could not be written."""
         self._store.forget(loaded, [segment])
         loaded.directory_dirty = True
         try:
@@ -846,6 +904,7 @@ class LogWriter:
             name = self.name = self.name or name_of(store.key)
             plan.ends[name] = end
         context.wal.count(size)
+        # A write-ahead log would have saved this further sync. Enough such cases start one.
         if plan.files and not self._heavy and store.config.flush_messages == 1:
             context.wal.missed()
         self.syncing = True
@@ -861,7 +920,10 @@ class LogWriter:
             plan.directories.append(store.path)
 
     def note_durable_end(self, plan: SyncPlan) -> None:
-        """Have `durable-ends` say what only frames of the write-ahead log have said."""
+        """Have this round record the log's durable end in `durable-ends`.
+
+        Until now, only frames of the write-ahead log may have recorded that end.
+        """
         if not self._store.deleted:
             plan.ends.setdefault(self.name, self._store.durable_end)
 

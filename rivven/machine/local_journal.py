@@ -1,15 +1,27 @@
-"""A journal in one local file: the metadata of a single node, sealed when it is given a key.
+"""A journal in one local file: the metadata of a single node, sealed (encrypted) when it is given a key.
 
-It uses `Files` and the directory's committer; `journal_frames` and `journal_sealing` define the bytes. One
-append is one frame, so it is atomic. Each frame holds the `durable end`, the position up to which the file
-was on stable storage when the frame was written. After each commit an empty frame (a mark) repeats it. If a
-start finds an unreadable frame that a later frame calls durable, the file is damaged and refused. Otherwise
-the frame is the torn end of an unacknowledged write, which is cut off and kept in a side file.
+`journal_frames` and `journal_sealing` define the bytes. With a key, a plain file is read once more and then
+replaced by a sealed one, unless it must be sealed already. Without a key, a sealed file is refused.
 
-With a key a plain file is read once more and then replaced by a sealed one, unless it must be sealed already.
-Without a key a sealed file is refused.
+Terms
+-----
+- One append is one *frame*, which has a checksum, so an append is atomic.
+- Each frame holds the *durable end*: the position up to which the file was synced when the frame was written.
+- A *mark* is an empty frame after each commit. It only repeats the new durable end.
 
-All writing happens on the commit thread, inside commit rounds; the event loop only hands over payloads.
+Threads
+-------
+The event loop collects appends in `_pending`. When a commit round begins they move to `_round`, the commit
+thread writes and syncs them, and `synced` hands them out. After `load`, only that thread writes the file.
+
+Why a crash is safe
+-------------------
+- If a start finds an unreadable frame that a later frame calls durable, the file is damaged and refused.
+  Otherwise the frame is the torn end of an unacknowledged write, which is cut off and kept in a side file.
+- After a full disk, the round's frames are durably cut off before their appends fail. Any other error fails
+  the whole directory.
+- Compaction encodes a snapshot while appends go on to the old file and to `_since`. Then it holds appends
+  back (`_switching`), writes both to a new file, and renames that over the old one.
 """
 
 from __future__ import annotations
@@ -91,12 +103,14 @@ class LocalJournal(Journal):
         """The file position of the next frame. Owned by the commit thread after `load`."""
         self._ahead = Ahead()
         self._durable = 0
+        """The position up to which the file is synced."""
         self._base = 0
         """The size after the last rewrite. A start does not know how much of the file is history, so it is 0
         then. Otherwise a node that restarts often would never rewrite."""
         self._pending: list[tuple[bytes, _Append]] = []
         self._pending_bytes = 0
         self._round: list[_Append] = []
+        """The appends that the running commit round writes."""
         self._round_error: OSError | None = None
         """The disk-full error of a truncated round. The commit thread sets it, and the loop reads it later.
         """
@@ -109,7 +123,7 @@ class LocalJournal(Journal):
     # -- opening ---------------------------------------------------------------------------------------------
 
     async def load(self) -> AsyncIterator[JournalRecord]:
-        """All records. Raises JournalCorrupt (file, position, reason) or OSError."""
+        """Yield all records, and cut off a torn end. Raises JournalCorrupt or OSError."""
         self._remove_leftover()
         there = self._files.exists(self._path)
         if not there and self._was_sealed:
@@ -143,6 +157,7 @@ class LocalJournal(Journal):
         self._ahead.keep(self._file, self._end)
 
     def _form_of(self, data: bytes) -> Form:
+        """Whether the file is plain or sealed, by its header. Raises JournalCorrupt if it may not be used."""
         if data[:4] != MAGIC or len(data) < len(FILE_HEADER):
             raise JournalCorrupt(f"{self._path}: position 0: not a metadata journal")
         version = data[4]
@@ -204,6 +219,7 @@ class LocalJournal(Journal):
         _log.warning("%s: was plain, is sealed from now on", self._path)
 
     def _cut(self, data: bytes) -> None:
+        """Cut off the torn end, after saving its bytes in a side file."""
         assert self._file is not None
         side = f"{self._path}.cut"
         _log.warning("%s: cut %d unfinished bytes at %d", self._path, len(data) - self._end, self._end)
@@ -282,7 +298,10 @@ class LocalJournal(Journal):
                 future.set_exception(error)
 
     def _write_round(self, payloads: Sequence[bytes]) -> None:
-        """Write and fsync frames on the commit thread. Errors truncate, and all but a full disk raise."""
+        """Write and sync a round's frames, on the commit thread.
+
+        A failed write is cut off again. A full disk only fails the round's appends; other errors are raised.
+        """
         assert self._file is not None
         frames = _framed(self._form, payloads, self._end, self._durable)
         try:
@@ -363,6 +382,7 @@ class LocalJournal(Journal):
         self._threads.post(partial(self._switched, fatal, done))
 
     def _switched(self, fatal: OSError | None, done: asyncio.Future[None]) -> None:
+        """Back on the event loop after `_switch`: let the waiting appends go on, or fail the directory."""
         self._base = self._end
         self._since = None
         self._switching = False

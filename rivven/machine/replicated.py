@@ -5,6 +5,11 @@ has applied an entry of its own term and so knows all earlier decisions. A comma
 is applied with the term in which it was decided. If a later term gets there first, it never happened.
 
 The machine must answer each command in its own outcome, and must have no deadlines.
+
+A command's entry waits in `_decided` until the Raft member takes it (`propose`), and then in `_proposed`
+until it is applied. The error of a command that does not get that far tells the caller what is known:
+`NotLeading` if it certainly had no effect, and `CommitUnknown` if its entry may still be committed. Whenever
+a decision is dropped, so is the speculative machine, which has applied it.
 """
 
 from __future__ import annotations
@@ -83,6 +88,7 @@ class ReplicatedRunner(Generic[M]):
         """Called with the old state machine after a snapshot has replaced it, except during the start."""
         self._speculative: M | None = None
         self._copying: tuple[M, Iterator[Any]] | None = None
+        """While `lead` builds the speculative machine: that machine, and the events that it still lacks."""
         self._applied_term = 0
         self._decided: list[_Proposal] = []
         self._proposed: deque[_Proposal] = deque()
@@ -112,6 +118,7 @@ class ReplicatedRunner(Generic[M]):
         except RivvenError as error:
             reply = error.with_traceback(None)
         if not self._decided:
+            # An empty entry, whose commit proves that this node still led when it decided.
             self._decided.append(_Proposal(self._applied_term, (), b""))
         self._decided[-1].replies.append((future, reply))
         self._wake_member()
@@ -222,7 +229,7 @@ class ReplicatedRunner(Generic[M]):
         return map(self.committed.encode, self.committed.snapshot())
 
     def give_up(self, reason: str) -> None:
-        """Stop waiting for the entries that this node has proposed."""
+        """Fail all waiting commands. Those whose entries were proposed get CommitUnknown with this reason."""
         self._drop_decided()
         while self._proposed:
             self._proposed.popleft().answer(CommitUnknown(f"{reason}; the change may have happened"))

@@ -9,6 +9,13 @@ and everybody else reads it. The runner has no effects of its own; listeners sta
 
 Replies leave in the order of their commands. A reply without events still waits for the commits before it,
 because it may describe a state that depends on them.
+
+If the journal fails, the speculative machine has seen decisions that will never be committed. It is rebuilt
+from the committed one, and every waiting command fails. So no reply ever describes a state that a restart
+would not find.
+
+A *ticket* is the number of a command that waits for its reply. The machine may answer it in the outcome of a
+later command, as when a join waits for the other members. The event loop owns all state.
 """
 
 from __future__ import annotations
@@ -56,7 +63,7 @@ def moment_of(clock: Clock) -> Moment:
 
 
 class _Decision:
-    """One decided command on its way to commit."""
+    """One decided command on its way to the commit. `durable` is its append, or None if it has no events."""
 
     __slots__ = ("durable", "events", "replies")
 
@@ -188,6 +195,7 @@ class Runner(Generic[M]):
     # -- deciding --------------------------------------------------------------------------------------------
 
     def _decide(self, command: Any, ticket: int | None) -> None:
+        """Let the speculative machine decide a command. `ticket` is None for a `Wake`, which has no reply."""
         now = moment_of(self._clock) if self._timed else self._clock.now_ms()
         try:
             outcome = self._speculative.decide(command, ticket, now)
@@ -213,6 +221,7 @@ class Runner(Generic[M]):
             self._reply(outcome.replies)
 
     def _journal_events(self, outcome: Outcome) -> None:
+        """Append an outcome's events, and apply them to the speculative machine. Raises EntryRefused."""
         if self._refusal is not None:
             return  # its ticket fails together with the refused one
         encode = self._speculative.encode
@@ -359,6 +368,7 @@ class Runner(Generic[M]):
     # -- time ------------------------------------------------------------------------------------------------
 
     def _schedule(self, wake_at: int) -> None:
+        """Wake the machine at this steady time, unless a timer will do so earlier."""
         if not self._running or (self._timer is not None and self._timer_at <= wake_at):
             return
         self._cancel_timer()

@@ -182,6 +182,9 @@ def check_inline(batch: memoryview, header: BatchHeader, rules: RecordRules, roo
 
     Raises InvalidRecord and TimestampOutOfRange.
     """
+    # This runs for every batch, so the header is read by position: 12 is the count, 5 the attributes. The
+    # fast check comes first. If it says LOOK_CLOSER, only a batch of few records gets the full check here,
+    # because that is a Python loop on the event loop.
     count = header[12]
     if count > FAST_RECORDS_MAX:
         return None
@@ -200,6 +203,7 @@ def check_inline(batch: memoryview, header: BatchHeader, rules: RecordRules, roo
     ):
         return None
     else:
+        # Bound the inflating that a client can cause with few bytes.
         if len(batch) < _SMALL_BYTES:
             room = room[: len(batch) * INLINE_RATIO_MAX]
         try:

@@ -1,8 +1,22 @@
 """Changes the manifest of one partition during one leadership, fenced by conditional writes.
 
-A new leader first writes its epoch into the manifest head. From then on every write of an earlier leader
-fails, however late it arrives. A write that timed out may also be applied later. So the next change reads the
-head again, and adopts it if it carries this writer's id.
+Terms
+-----
+- A *piece* is an object with a run of batches. The *manifest* lists a partition's pieces: the newest in its
+  *head*, and older ones in *pages*, which the head lists. Only the head is ever overwritten.
+- An object is *doomed* once it has left the manifest. It is deleted after `DELETE_DELAY_SECONDS`.
+- A *sweep* compares the bucket's listing with the manifest, and dooms the objects that are not listed.
+
+Why races and crashes are safe
+------------------------------
+- Each write of the head is conditional on the ETag that was read last. A new leader first writes its epoch
+  and id into the head. From then on every write of an earlier leader fails, however late it arrives.
+- Pieces and pages get new random names, and are uploaded before the one write of the head that lists them. A
+  crash in between leaves only unlisted objects, which the next sweep finds.
+- A write that timed out may still be applied later. So the next change reads the head again, and adopts it if
+  it carries this writer's id.
+
+Everything runs on the event loop, and `_changing` admits one change at a time.
 """
 
 from __future__ import annotations
@@ -58,6 +72,7 @@ class HeadWriter(Archive):
         self._current = False
         """True if `head` was written by this writer, and no write has failed since."""
         self._refusals = 0
+        """How often in a row the server refused a write of the head although its ETag had not changed."""
         self._swept = False
         """True if this writer's last sweep found no object missing, and nothing was written since."""
         self._lock = asyncio.Lock()
@@ -80,6 +95,7 @@ class HeadWriter(Archive):
 
     @asynccontextmanager
     async def _changing(self) -> AsyncIterator[None]:
+        """Holds the lock for one change, after making sure that `head` is current and this writer's own."""
         async with self._lock, self.store.changing:
             self._check_open()
             for attempts_left in reversed(range(0 if self._current else ATTEMPTS_MAX)):
@@ -92,6 +108,7 @@ class HeadWriter(Archive):
             yield
 
     async def _take(self) -> None:
+        """Reads the head, and writes this writer's id into it unless it is there already."""
         exists = await self.load()
         if self.head.writer != self._writer:
             await self._write(self.head if exists else replace(self.head, swept_ms=self.store.clock.now_ms()))
@@ -119,6 +136,7 @@ class HeadWriter(Archive):
             raise Fenced(f"a leader of epoch {found.epoch} has taken the partition's manifest")
 
     async def _write(self, head: ManifestHead) -> None:
+        """Replaces the head, if the bucket still has the one that was read last."""
         counter, generation = self.head.counter + 1, self.store.check_writable().generation
         head = replace(head, generation=generation, epoch=self.epoch, writer=self._writer, counter=counter)
         content = await self.keys.sign(encode_head(head))
@@ -128,6 +146,7 @@ class HeadWriter(Archive):
             self._etag = await self.store.put_if(self.folder + HEAD_NAME, content, self._etag)
             self.head = head
         except (Conflict, NoVerdict) as error:
+            # The write may have been applied all the same, and only the head in the bucket can tell.
             etag = self._etag
             await self.load()
             if self.head != head:
@@ -141,6 +160,7 @@ class HeadWriter(Archive):
         self.store.faults.clear(f"{self.folder}*")
 
     def _name(self, offset: int) -> str:
+        """A name for a new object. Its random part keeps any two uploads from sharing a key."""
         return f"{offset:020d}-{self.epoch}-{self.store.random_bytes(8).hex()}"
 
     async def _put(self, span: ManifestEntry, *parts: bytes | bytearray | memoryview) -> None:
@@ -160,6 +180,7 @@ class HeadWriter(Archive):
         def within(span: ManifestEntry) -> bool:
             return start <= span.base_offset and span.end_offset <= end
 
+        # Pages are immutable, so those that the range touches are read and written anew.
         before = [page for page in head.pages if page.end_offset <= start]
         touched = [page for page in head.pages if page.end_offset > start and page.base_offset < end]
         after = head.pages[len(before) + len(touched) :]
@@ -172,6 +193,7 @@ class HeadWriter(Archive):
         old += head.pieces if in_head else ()
         kept = sorted([*(piece for piece in old if not within(piece)), *new], key=lambda p: p.base_offset)
         size = self.store.sizes.page_pieces
+        # The newest pieces stay in the head, at least one and at most a page of them. Full pages move out.
         paged = max(0, len(kept) - 1) // size * size if in_head else len(kept)
         pages = [await self._put_page(kept[at : at + size]) for at in range(0, paged, size)]
         pieces = tuple(kept[paged:]) if in_head else head.pieces
@@ -184,6 +206,7 @@ class HeadWriter(Archive):
         return page
 
     def _doom(self, keys: Sequence[str]) -> None:
+        """Schedules the deletion of objects that the manifest does not list."""
         if keys:
             self.doomed.append((self.store.clock.monotonic() + DELETE_DELAY_SECONDS, keys))
         for key in keys:
@@ -200,7 +223,11 @@ class HeadWriter(Archive):
             await self.sweep()
 
     def day_is_over(self) -> bool:
-        """Whether the daily work is due. It outlasts leaders, so it goes by dates. Too early does no harm."""
+        """Whether the daily sweep is due.
+
+        The time of the last sweep must outlast a leadership, so it is a date in the head. If a wrong clock
+        makes a sweep come early, that does no harm.
+        """
         return not 0 <= self.store.clock.now_ms() - self.head.swept_ms < SWEEP_INTERVAL_MS
 
     async def sweep(self) -> tuple[set[str], set[str]]:

@@ -1,4 +1,16 @@
-"""The leader's side of a partition's remote log: uploads, retention and the log start offset."""
+"""The leader's side of a partition's remote log: uploads, retention and the log start offset.
+
+The *remote log* is the run of pieces that the manifest lists, from `start` to `end`. `head_writer` explains
+those terms, and why each change of the manifest is atomic and fenced. This module decides the changes.
+
+- Only stable records are uploaded: committed, durable, and not part of an open transaction.
+- The local log *fits* if it has the same history as the remote log below `end`. After an unclean election it
+  may not. Nothing is uploaded then, because the bucket would hold two histories as one.
+- The log start offset is saved in the manifest, and pieces that lie wholly below it are dropped with the same
+  write.
+
+One `RemoteLog` serves one leadership, on the event loop. `features.tiered_storage.service` drives it.
+"""
 
 from __future__ import annotations
 
@@ -51,7 +63,11 @@ class RemoteLog(HeadWriter):
         self.reader = RemoteReader(self, log.context.opener)
         self._log_start = log_start
         self._inherited_end = log.log_end_offset
+        """The local log's end when this leadership began."""
         self._fitted = False
+        """Whether the local log was found to fit after the takeover. From then on only this leader
+        uploads.
+        """
         self._differs_at = LONG_MAX
         """An offset at which the bucket's batch differs from the local log's; LONG_MAX if none is known."""
         self._asked_start = 0
@@ -65,6 +81,9 @@ class RemoteLog(HeadWriter):
         self.reader.close()
 
     def _check(self, found: ManifestHead | None) -> None:
+        """Also raises Missing if records would lie in neither tier, between the head's end and the local
+        start.
+        """
         super()._check(found)
         start = max(self._log_start(), self._asked_start, 0 if found is None else found.end)
         if start < self.log.log_start_offset:
@@ -74,6 +93,9 @@ class RemoteLog(HeadWriter):
     # -- consistency of the local and the remote log ---------------------------------------------------------
 
     async def load(self) -> bool:
+        """Reads the head. Before the takeover, it also compares the last uploaded batch with the local
+        one.
+        """
         exists = await super().load()
         if not self.taken and (theirs := self.head.last_batch) is not None:
             await self.log.wait_to_open()
@@ -107,7 +129,10 @@ class RemoteLog(HeadWriter):
             self._check(self.head)
 
     async def cut_back(self) -> None:
-        """Unlists the pieces that diverge from the local log. Only for a log that is complete on disk."""
+        """Drops from the manifest the pieces that diverge from the local log.
+
+        Call it only if the local log has all of the partition's records.
+        """
         async with self._changing():
             if self.fits():
                 return
@@ -154,6 +179,7 @@ class RemoteLog(HeadWriter):
         return self._has(self.store.sizes.piece_bytes, start, bound)
 
     def _has(self, size: int, start: int, end: int) -> bool:
+        """Whether the local log has about `size` bytes or more between two offsets."""
         return self.log.reader.bytes_available(start, end, size) >= size
 
     async def upload(self, flush: bool = False) -> bool:
@@ -268,6 +294,7 @@ class RemoteLog(HeadWriter):
         if config.retention_bytes >= 0:  # Uncommitted records may be truncated, so they do not count.
             committed = max(head.end, log.committed_end)
             local = await bytes_from(log, head.end) - await bytes_from(log, committed)
+        # `local` counts only what is not uploaded yet, so that no record counts twice.
         excess = head.size + local - config.retention_bytes
         before_ms = self.store.clock.expiry_ms() - config.retention_ms
 

@@ -1,7 +1,35 @@
-"""A node's work on the running orders: first its replicas, and then the bucket, as leader.
+"""A node's work on erasure orders: it removes the listed records from its replicas, then from the bucket.
 
-Nothing but the orders is stored, so a restart begins by reading the listed offsets again. A node also erases
-for each complete order whose certificate it lacks, which cleans a disk that comes back from before the order.
+Terms
+-----
+- An *order* lists the offsets that must go (`cluster.metadata.erasure_orders`). A *part* (`OrderedRange`) is
+  one order's list for one partition.
+- A *report* tells the metadata how clean this node is for one order. `erasure_rules` completes the order when
+  every node that has held its topics reports BUCKET.
+- The *layout* is a digest of the epochs of an order's partitions and nodes. A report counts only while its
+  layout is the current one, since an election, a move or a restart may bring a record back.
+- A *round* gives each tenant one *turn*, in which the node works on that tenant's orders and reports on them.
+
+States of a report
+------------------
+| `clean` | reached when                                                                                |
+|---------|---------------------------------------------------------------------------------------------|
+| NOTHING | (the node still has, or may have, a listed record)                                          |
+| DISKS   | all its replicas are clean (`replica`), and no other directory holds the order's partitions |
+| BUCKET  | all nodes report DISKS, and the objects of the partitions that it leads are clean too       |
+
+Each turn builds its reports anew. It assumes the next state, and each partition that is not there yet lowers
+it again (`_note`). The bucket comes last, because a replica that is not clean could upload a record again.
+
+A report's `problem` says what the order waits for. Its `failure` says why the order can never be certified.
+
+Why a crash is safe
+-------------------
+A node stores no progress, so a restart begins by reading the listed offsets again, and rewrites only what
+still has one. It stores an order's certificate only after it has itself found the records gone. It works on
+each complete order whose certificate it lacks, which cleans a disk that comes back from before the order.
+
+One task on the event loop owns all state. The metadata may change at each of its awaits.
 """
 
 from __future__ import annotations
@@ -73,7 +101,7 @@ _log = logging.getLogger("rivven.erasure")
 
 @dataclass(slots=True)
 class _Work:
-    """What a node keeps between rounds about one partition."""
+    """What a node keeps between rounds about one partition: its progress, and its backoff after an error."""
 
     replica: ReplicaErasure
     objects: ObjectErasure | None = None
@@ -83,13 +111,14 @@ class _Work:
 
 
 Reports = dict[str, ErasureReport]
+"""The reports that a turn is building, by the key of their order."""
 _WorkKey = tuple[PartitionKey, int]
 """A partition, and the period of `TOGETHER_MS` in which its orders started, or -1 unless it is compacted."""
 _Parts = dict[_WorkKey, list[OrderedRange]]
 
 
 class Eraser:
-    """Runs on the event loop. `store` is None on a node without a bucket."""
+    """Carries out erasure orders on one node. `store` is the bucket, or None if the node has none."""
 
     def __init__(
         self,
@@ -113,6 +142,7 @@ class Eraser:
         self._confirmed: set[str] = set()
         """The orders whose records this process has found gone from its disk."""
         self._surveyed: set[str] = set()
+        """The waiting orders that `_refuse_formerly_compacted` has checked already."""
         self._changed = asyncio.Event()
         metadata.on_commit(self._committed)
 
@@ -125,6 +155,7 @@ class Eraser:
             self._changed.set()
 
     async def run(self) -> None:
+        """Runs rounds until cancelled. While no order concerns this node, only a commit starts one."""
         pause = PAUSE_SECONDS
         while True:
             self._changed.clear()
@@ -156,10 +187,12 @@ class Eraser:
         return bool(by_tenant)
 
     async def _due(self) -> list[ErasureOrder]:
+        """The running orders that this node must confirm, and the complete ones that it has not."""
         due = []
         async for order in pausing(self._family.in_state("running", "complete"), ORDERS_PER_PAUSE):
             image, status = self._metadata.image, self._family.status.get(order.key)
             if status is not None and status.state == "running":
+                # A single node has no list of nodes, and confirms every order.
                 if not image.nodes.by_id or self._node_id in erasure_rules.nodes_of(order, image):
                     due.append(order)
             elif order.key not in self._confirmed and not await self._shelf.has(order.key):
@@ -167,7 +200,7 @@ class Eraser:
         return due
 
     async def _refuse_formerly_compacted(self) -> None:
-        """Fails a waiting order at once, before anything is removed."""
+        """Fails each waiting order on a topic that `was_compacted`, before any record is removed."""
         waiting = self._family.in_state("waiting")
         for order in [order for order in waiting if order.key not in self._surveyed]:
             async for key, part in pausing(self._parts(order, ErasureStatus(order.key))):
@@ -185,7 +218,9 @@ class Eraser:
     # -- a turn ----------------------------------------------------------------------------------------------
 
     async def _turn(self, orders: list[ErasureOrder]) -> set[_WorkKey]:
-        """Works on one tenant's orders and reports on them. Returns the keys of `_work` that it needs."""
+        """Works on one tenant's orders and reports on them. Returns the keys of `_work` that are still
+        needed.
+        """
         throttle, reports, parts = self._tools.throttle, {}, defaultdict(list)
         async for order in pausing(orders, ORDERS_PER_PAUSE):
             # The layout is taken first. If it changes during the work, the report does not count.
@@ -222,6 +257,7 @@ class Eraser:
         return key in self._family.status and self._family.status[key].state == "running"
 
     def _is_live(self, key: str) -> bool:
+        """Whether the order may still remove records: it has started, and was not abandoned or dropped."""
         return key in self._family.status and self._family.status[key].state in ("running", "complete")
 
     def _parts(
@@ -232,6 +268,7 @@ class Eraser:
                 yield (topic.topic_id, each.partition), OrderedRange(order.key, topic, each, status)
 
     def _partition(self, key: PartitionKey) -> Partition | None:
+        """This node's open replica, or None. A new topic with the same name does not count."""
         topic = self._metadata.image.topics_by_id.get(key[0])
         partition = None if topic is None else self._replicas.partition(topic.name, key[1])
         return partition if partition is not None and partition.topic_id == key[0] else None
@@ -246,6 +283,7 @@ class Eraser:
     # -- the disk --------------------------------------------------------------------------------------------
 
     async def _clean_disk(self, parts: _Parts, reports: Reports, has_time: Callable[[], bool]) -> None:
+        """Erases from this node's replicas, and lowers the reports of the orders that have records left."""
         hosted = set()
         async for (key, period), own in pausing(parts.items()):
             if not self._row_says(key):
@@ -262,6 +300,7 @@ class Eraser:
             left = 0 if clean else replica.left_bytes()
             _note(reports, own, DISKS if clean else NOTHING, problem, replica.done_bytes, left)
             _note_failures(reports, own, replica)
+        # A former or a damaged replica keeps its records until its directory is removed.
         if any(report.clean for report in reports.values()):
             others = await other_directories(self._replicas.directory.context, hosted)
             for (key, _), own in parts.items() if others else ():
@@ -290,6 +329,7 @@ class Eraser:
     # -- the bucket ------------------------------------------------------------------------------------------
 
     async def _clean_bucket(self, parts: _Parts, reports: Reports, has_time: Callable[[], bool]) -> None:
+        """Erases from the objects of the partitions that this node leads, for orders that left all disks."""
         async for report in pausing(list(reports.values())):
             if report.clean and self._disks_are_clean(report):
                 reports[report.key] = replace(report, clean=BUCKET)
@@ -305,6 +345,7 @@ class Eraser:
             self._await_former_folders(key[0], own, reports)
 
     def _disks_are_clean(self, own: ErasureReport) -> bool:
+        """Whether the order runs and all nodes report DISKS for it. `own` is this node's newest report."""
         family = self._family
         if not self._is_running(own.key):
             return False
@@ -316,6 +357,7 @@ class Eraser:
     async def _clean_objects(
         self, work: _Work, own: list[OrderedRange], reports: Reports, has_time: Callable[[], bool]
     ) -> None:
+        """As leader, erases the records of the parts `own` from one partition's objects in the bucket."""
         partition, store, left = work.replica.partition, self._store, 0
         if store is None and partition.remote is None:
             _note_bucket(reports, own, reached=False)
@@ -328,6 +370,7 @@ class Eraser:
                 if not (clean := await objects.erase(has_time)):
                     left = await objects.left_bytes()
                 return clean
+            # Nothing uploads this partition now, so objects from an earlier time cannot be rewritten.
             from rivven.remote.manifest import topic_folder
 
             assert store is not None
@@ -349,6 +392,7 @@ class Eraser:
         _note_failures(reports, own, work.replica)
 
     def _objects(self, work: _Work, own: list[OrderedRange]) -> ObjectErasure:
+        """Returns the work on the partition's objects. It starts over for a new leadership or order."""
         from rivven.features.erasure.objects import ObjectErasure  # Only a broker with a bucket needs this.
 
         replica = work.replica
@@ -373,8 +417,11 @@ class Eraser:
         return work.objects
 
     def _await_former_folders(self, topic_id: UUID, own: list[OrderedRange], reports: Reports) -> None:
-        """A deleted topic, or one whose tiering was turned off, has a folder that the sweeper empties twice.
-        An order with a wait that is shorter than the time between both sweeps relies on the first."""
+        """Keeps the reports below BUCKET until the sweeper has emptied the topic's former folders.
+
+        A deleted topic, or one whose tiering was turned off, has a folder that the sweeper empties twice. An
+        order whose wait is shorter than the time between both sweeps relies on the first.
+        """
         for folder in self._metadata.image.of(RemoteFolders).given_up.values():
             if folder.topic_id == topic_id:
                 _note_bucket(reports, own, reached=self._store is not None)
@@ -385,13 +432,17 @@ class Eraser:
 
 
 def _at(part: OrderedRange, text: str) -> str:
+    """Prefixes a text with the partition, named as its tenant knows it. An empty text stays empty."""
     return text and f"{local(part.topic.name)}-{part.range.partition}: {text}"
 
 
 def _note(
     reports: Reports, parts: list[OrderedRange], clean: int, problem: str, done: int = 0, left: int = 0
 ) -> None:
-    """Adds a partition's result to its orders' reports, which keep their first problem."""
+    """Adds a partition's result to the reports of its orders.
+
+    A report is only as clean as its least clean partition, and keeps the first problem that it was given.
+    """
     for part in parts:
         old = reports[part.key]
         reports[part.key] = replace(
@@ -404,6 +455,7 @@ def _note(
 
 
 def _note_failures(reports: Reports, parts: list[OrderedRange], replica: ReplicaErasure) -> None:
+    """Adds to each order's report why this replica keeps the order from ever being certified, if it does."""
     for part in parts:
         if not part.certifies or reports[part.key].failure:
             continue
@@ -417,6 +469,7 @@ def _note_failures(reports: Reports, parts: list[OrderedRange], replica: Replica
 
 
 def _note_bucket(reports: Reports, parts: list[OrderedRange], *, reached: bool) -> None:
+    """Notes whether the bucket could be checked. One partition that could not decides for the whole order."""
     for part in parts:
         if reports[part.key].bucket != "unreached":
             reports[part.key] = replace(reports[part.key], bucket="checked" if reached else "unreached")

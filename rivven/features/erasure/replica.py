@@ -1,4 +1,33 @@
-"""Erases the records of all due orders from one replica, and says what keeps it from being clean."""
+"""Erases the records of some orders from one replica, and says what keeps the replica from being clean.
+
+`eraser` calls this module, and explains orders, parts and turns. `log.erasure` does the file work.
+
+Terms
+-----
+- A record is *listed* if an order names its offset. Another record that is found at a listed offset is a
+  *stranger*, for example after an unclean election. A stranger is never removed, and fails the order.
+- The *floor* is the log start at the time of the search. The search could not see the records below it, which
+  may still be in the first segment's file. So they are all removed too.
+- A replica is *clean* when none of its files has a listed record or one below the floor, and it cannot fetch
+  one later, because it has committed everything that was searched.
+- The *claim* is the partition's entry in `Tools.claims`. It keeps compaction and re-encryption away, which
+  could otherwise put a copy of an old segment in place after the erasure.
+
+Two ways to erase
+-----------------
+- From an ordinary topic, `_remove` rewrites each segment that has a listed record.
+- From a compacted topic, removing a key's newest value would revive an older one. So the client writes
+  tombstones, and `_compact` forces compaction until neither the values nor the tombstones are left.
+
+Both end with `remove_leftovers`, for the copies outside the segments.
+
+Why it is safe
+--------------
+`erase` has three outcomes: the replica is clean, the turn is over, or it raises (`NotYet` if it must wait). A
+crash leaves either the old segment or its copy (`log.compaction.swap`), and loses only the memory of what was
+read. That memory belongs to one `LoadedLog`. A truncation or a new copy of the replica replaces that object,
+and then everything is read again. All state belongs to the event loop.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +60,7 @@ WAS_COMPACTED = (
 
 
 class OrderedRange(NamedTuple):
-    """One order's part in one partition."""
+    """The records that one erasure order lists in one partition. `key` is the order's key."""
 
     key: str
     topic: ErasedTopic
@@ -40,11 +69,12 @@ class OrderedRange(NamedTuple):
 
     @property
     def certifies(self) -> bool:
-        """Whether a certificate depends on this work. Otherwise it only removes what it can."""
+        """Whether the order may still get a certificate. If not, the node only removes what it can."""
         return self.status.open and not self.status.failure
 
     @property
     def end(self) -> int:
+        """The offset up to which the partition was searched, also by the later check of compacted keys."""
         return max(self.range.end, self.range.checked_end)
 
 
@@ -59,6 +89,7 @@ class Tools(NamedTuple):
 
 
 def lists_of(parts: Sequence[OrderedRange]) -> tuple[bytes, ...]:
+    """The packed lists (`log.erasure.listed`) of all records and tombstones that these parts name."""
     return tuple(each for part in parts for each in (part.range.records, part.range.tombstones) if each)
 
 
@@ -79,6 +110,7 @@ class ReplicaErasure:
         self.compacted = any(part.topic.compacted for part in parts)
         self._tools = tools
         self.strangers: set[int] = set()
+        """The listed offsets at which another record was found than the order names."""
         self._search = Search(0, lists_of(parts), strangers=self.strangers)
         self.done_bytes = 0
         self._read: LoadedLog | None = None
@@ -90,7 +122,11 @@ class ReplicaErasure:
         """What the last forced compaction was to change, when the next may try, and the pause until then."""
 
     def follows(self, parts: Sequence[OrderedRange]) -> bool:
-        """Goes on with these parts and returns True, unless one is new, so that all must be read again."""
+        """Continues with the current state of these parts, and returns True.
+
+        Returns False if a part is new or has grown. The caller must then start over, because the segments
+        that were read were not searched for its records.
+        """
         known = {part.key: part.range for part in self._parts}
         if any(known.get(part.key) != part.range for part in parts):
             return False
@@ -99,10 +135,12 @@ class ReplicaErasure:
 
     @property
     def is_clean(self) -> bool:
+        """Whether `erase` has succeeded, and the log was not truncated or replaced since."""
         log = self.partition.log
         return self._clean and log.loaded is self._read and log.online and not log.truncating
 
     def left_bytes(self) -> int:
+        """The size of the segments that must still be read, for the order's progress."""
         log = self.partition.log
         if self.is_clean or not self.partition.online or log.truncating:
             return 0
@@ -122,7 +160,10 @@ class ReplicaErasure:
         return ""
 
     async def erase(self, has_time: Callable[[], bool]) -> bool:
-        """Returns True if the replica is clean, or False after its turn. Raises RivvenError, OSError."""
+        """Erases while `has_time` allows. Returns whether the replica is clean.
+
+        Raises NotYet if it must wait for something, and other RivvenErrors and OSError for failures.
+        """
         if self.is_clean:
             return True
         partition, claims = self.partition, self._tools.claims
@@ -156,6 +197,7 @@ class ReplicaErasure:
         return True
 
     def _lack(self, part: OrderedRange) -> str:
+        """Why this replica cannot vouch for all offsets of a part, or "" if it can."""
         partition, log = self.partition, self.partition.log
         if log.stable_end(log.committed_end) < part.end:
             return "the replica has not committed all that was searched, or a transaction is open there"
@@ -173,6 +215,7 @@ class ReplicaErasure:
         return ""
 
     async def _remove(self, log: PartitionLog, has_time: Callable[[], bool]) -> bool:
+        """Rewrites the segments that have listed records. Returns False if the turn ends first."""
         shared = log.context.replicated or self.partition.remote
         for segment in list(self._search.unread(log)):
             if not self._may_remove_by_offset(log):
@@ -190,7 +233,12 @@ class ReplicaErasure:
         return True
 
     def _may_remove_by_offset(self, log: PartitionLog) -> bool:
-        """If the topic has become compacted, removing a key's newest value would revive an older one."""
+        """Whether listed records may be removed although the topic's policy can have changed.
+
+        If the topic has become compacted, removing a key's newest value would revive an older one. An order
+        that could be certified then waits, and a failing one stops. Only complete orders go on, because the
+        other replicas have removed their records already.
+        """
         if log.config.compacted and any(part.certifies for part in self._parts):
             raise NotYet("the topic has become compacted since the search")
         return not (log.config.compacted and any(part.status.open for part in self._parts))
@@ -226,15 +274,18 @@ class ReplicaErasure:
         return False
 
     async def _first_listed(self, log: PartitionLog) -> Sighting | None:
+        """The first listed record or tombstone that is still in the log, or None."""
         for segment in list(self._search.unread(log)):
             if found := await self._tools.segments.find(log, segment, self._search):
                 return found
         return None
 
     def _check_expired(self, log: PartitionLog, found: Sighting) -> None:
+        """Raises NotYet unless what compaction has left is a tombstone that another pass may drop."""
         if not found.tombstone:
             raise NotYet(f"offset {found.offset} is still its key's newest value; write the tombstones again")
         expiry_ms = self._tools.clock.expiry_ms()
+        # A horizon further ahead than the topic's retention allows is not waited for.
         if expiry_ms < found.horizon_ms <= expiry_ms + log.config.delete_retention_ms + SKEW_MS:
             raise NotYet(
                 f"the values are gone, and the tombstones stay until {timestamp(found.horizon_ms)}"
@@ -242,6 +293,10 @@ class ReplicaErasure:
             )
 
     async def _force(self, log: PartitionLog, end: int, state: object, *, again: bool) -> None:
+        """Runs a compaction pass over the log up to `end`. With `again`, it runs even without new records.
+
+        Raises NotYet during the pause that follows a pass which has left `state` unchanged.
+        """
         tools, began = self._tools, self._tools.clock.monotonic()
         last, retry_at, pause = self._last_pass
         if state == last and began < retry_at:

@@ -3,6 +3,25 @@
 The metadata and the object `fence` hold the same random token, which the cluster replaces whenever it changes
 the bucket. An old copy of the disks therefore finds an unknown token. A clone of an idle cluster knows the
 token, so a starting node first sets `knocked` in the object, and a running cluster answers with a new token.
+
+Terms
+-----
+- To *advance* is to commit a new token in the metadata, and then write it to the object with a conditional
+  write. In this order, the true cluster knows every token that the object can have, also after a crash.
+- A change of the bucket is *covered* once a token was made after it was permitted. Every copy from before the
+  change is then fenced.
+
+States of a node
+----------------
+| state      | may write | begins when                                                                       |
+|------------|-----------|-----------------------------------------------------------------------------------|
+| starting   | no        | the process starts                                                                |
+| admitted   | yes       | the object has a token that this cluster made after the start (see `_look`)       |
+| superseded | no        | the object has an unknown token, is damaged, or belongs to a restored cluster     |
+
+An admitted node writes only within `LEASE_SECONDS` of reading the object, and reads it before each deletion.
+A knock must stay unanswered for twice that time, so the copy that takes over begins after that lease has
+ended. A superseded node keeps reading, and starts over when it finds a token that it knows.
 """
 
 from __future__ import annotations
@@ -150,6 +169,9 @@ class Fence:
                     await self._advance()
 
     async def _look(self) -> None:
+        """Reads the fence object, and admits this node, knocks or advances the token, as its content
+        requires.
+        """
         began = self._now()
         if self._first_number is None:
             await self._catch_up()
@@ -162,6 +184,7 @@ class Fence:
             # A running cluster replaces a deleted fence object, so wait for it as after a knock.
             may_advance = self.admitted or bool(etag) or not self._tokens.newest.number or self._waited(None)
         elif self.admitted or mark.number > self._first_number:
+            # This copy is the running one. If another has knocked, a new token answers it.
             if not mark.knocked:
                 self._admit(began)
                 return
@@ -170,6 +193,7 @@ class Fence:
             may_advance = True  # This process holds the directory lock, so the mark's writer has exited.
         else:
             if not mark.knocked:
+                # The token is known but old, so the cluster that wrote it may still run elsewhere.
                 await self._write(mark := replace(mark, knocked=True), etag)
             may_advance = self._waited(mark)
         if may_advance:
@@ -177,6 +201,7 @@ class Fence:
                 await self._advance()
 
     def _waited(self, mark: FenceMark | None) -> bool:
+        """Whether the object has had this content, or been missing, for `ANSWER_SECONDS`."""
         if self._waiting is None or self._waiting[0] != mark:
             self._waiting = mark, self._now()
         return self._now() - self._waiting[1] >= ANSWER_SECONDS

@@ -1,9 +1,20 @@
 """Runs tiered storage for the partitions that this node leads: manifest takeover, uploads and retention.
 
-A partition has a task only while it has work, so a bucket outage blocks nothing but those tasks.
+The life of a leadership
+------------------------
+1. `_review` notices the election, at a change of role or at the next tick, and creates a `LedPart`.
+2. `_take_over` fences earlier leaders in the manifest, and checks that the local log continues the remote
+   one. Only then, or for reading while the bucket is not writable, does the replica get its `RemotePart.log`.
+3. `_keep_up` applies retention and uploads, whenever something is due.
+4. `_review` notices that the leadership has ended, and closes the remote log, so that its writes fail.
 
-A backup follows its log's start and applies no retention of its own. It may hold records that compaction has
-dropped, which would count against `retention.bytes`.
+A partition has a task only while it has work, and never two, so a bucket outage blocks nothing but those
+tasks. The leadership can end at any await, which is why the steps call `_check_current`. After a failure, the
+work begins again from the manifest, with a backoff. All state belongs to the event loop.
+
+With *tiering*, old records are only in the bucket (`two_tiers`). With only a *backup*, the local log has them
+all. A backup follows its log's start and applies no retention of its own. It may hold records that compaction
+has dropped, which would count against `retention.bytes`.
 """
 
 from __future__ import annotations
@@ -46,6 +57,7 @@ WAITED_TRIES = 4
 KEY_TRIES = 6
 """The failures after which a missing key is reported. The replicas have then had seconds to get it."""
 KEYS = " (keys)"
+"""Added to a partition's folder, this names the fault of a missing key apart from its other faults."""
 FENCED_TRIES = 8
 """The failures after which fencing is reported: the leader is then not just late to learn of a successor."""
 
@@ -147,6 +159,9 @@ class Tiering:
     # -- leaderships -----------------------------------------------------------------------------------------
 
     def _review(self, partition: Partition) -> None:
+        """Ends or begins the partition's `LedPart` as its leadership requires, and starts work that is
+        due.
+        """
         led, part = self.led.get(partition), partition.remote
         if led is not None and not self._is_current(led):
             led.part.let_go()
@@ -165,6 +180,7 @@ class Tiering:
         return partition.online and partition.elected(self._node_id)
 
     def _is_current(self, led: LedPart) -> bool:
+        """Whether the leadership, the log and the remote part for which `led` was made are still in force."""
         partition, remote = led.partition, led.remote
         same = partition.remote is led.part and partition.log is remote.log
         if self._stop_at > -math.inf and partition.row is not None and partition.row.leader < 0:
@@ -208,6 +224,7 @@ class Tiering:
             led.working = False
 
     def _failed(self, led: LedPart, error: Exception) -> None:
+        """Schedules the next attempt, and reports an error that has lasted too long to be a passing one."""
         if not self._is_current(led):
             return
         led.remote.log.tell_progress()  # The followers may have to stop deleting local segments.
@@ -245,6 +262,7 @@ class Tiering:
         if not remote.fits() and partition.waits_for_head:
             await self._begin_anew(led)
             return
+        # There was an unclean election after the last uploaded record was written.
         overthrown = partition.row is not None and partition.row.unclean_epoch > remote.epoch_for(
             remote.end - 1
         )
@@ -255,6 +273,7 @@ class Tiering:
             part.log = None
             await remote.advance_start(remote.start)  # Reports the fault, and raises.
             return
+        # Compaction may have passed the remote end while the backup was off: see `LedPart.compacted_end`.
         if partition.log.config.compacted and not part.two_tiers and remote.start < remote.end:
             context = partition.log.context
             load = partial(load_first_dirty_offset, context.files, partition.log.path)
@@ -267,7 +286,10 @@ class Tiering:
             self._replicas.review(partition)
 
     async def _begin_anew(self, led: LedPart) -> None:
-        """Restarts the log at the remote end: the bucket's committed records beat an out-of-sync replica."""
+        """Replaces the local log by an empty one that starts at the remote end.
+
+        The bucket has committed records, which count for more than those of a replica that was out of sync.
+        """
         partition, remote = led.partition, led.remote
         _log.warning(
             "%s begins anew at offset %d, where its remote part ends; its log had %d..%d",
@@ -281,9 +303,11 @@ class Tiering:
         self._review(partition)
 
     async def _keep_up(self, led: LedPart) -> None:
+        """Applies retention and uploads pieces until nothing more is due."""
         part, remote, log = led.part, led.remote, led.remote.log
         await log.wait_to_open()
         began, flush = self._clock.monotonic(), self._flush_due(led)
+        # A flush has a fixed goal, or a busy partition would upload small pieces without end.
         goal = 0
         if flush and remote.end < log.log_end_offset:
             log.usable()
@@ -311,12 +335,14 @@ class Tiering:
         return uploaded
 
     async def _follow_head(self, led: LedPart) -> None:
+        """Raises the replica's log start offset to the manifest's, as far as its records are committed."""
         self._check_current(led)
         start = min(led.remote.start, led.remote.log.committed_end)
         if start > led.part.saved_start:
             await led.part.follow_start(start)
 
     async def _expire(self, led: LedPart) -> None:
+        """Applies retention to the remote log, and does the deletions and the daily work that are due."""
         remote, log = led.remote, led.remote.log
         led.part.retention_due = False  # After a failure, uploads continue until the next retention pass.
         await remote.expire()
@@ -332,11 +358,13 @@ class Tiering:
 
 
 def _copies(led: LedPart) -> bool:
+    """Whether the partition uploads records, which remote.log.copy.disable turns off for a tiered topic."""
     config = led.remote.log.config
     return not (config.remote_storage_enable and config.remote_log_copy_disable)
 
 
 def _behind(led: LedPart) -> bool:
+    """Whether the bucket lacks committed records or the newest log start offset."""
     part = led.part
     if not _copies(led):
         return False

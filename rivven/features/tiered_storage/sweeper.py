@@ -60,10 +60,14 @@ class Sweeper:
         return self._metadata.image.of(RemoteFolders)
 
     async def _sweep(self, seen: set[tuple[UUID, int]]) -> None:
+        """Empties the abandoned folders that are due. `seen` has those that were known before the last
+        pause.
+        """
         store, image = self._store, self._metadata.image
         folders = dict(self._folders.given_up)
         ages = self._ages.of((folder.swept_ms for folder in folders.values()), store.clock.expiry_ms())
         for key, folder in folders.items():
+            # Both the age that was measured here and the date must say that the sweep is due.
             waited = folder.due(folder.swept_ms + max(0, ages[folder.swept_ms]))
             if key in seen and waited and folder.due(store.clock.now_ms()):
                 if self.needed is not None and await self.needed(*key):
@@ -71,12 +75,14 @@ class Sweeper:
                 # A cluster that was restored from this one may still have the topic.
                 await store.claim(image.cluster_id, image.of(Identifiers).generation)
                 keys = await store.list(topic_folder(*key))
+                # The heads go first, so that no manifest ever lists a deleted piece.
                 heads = [key for key in keys if key.endswith(f"/{HEAD_NAME}")]
                 for some in filter(None, (heads, sorted(set(keys).difference(heads)))):
                     await store.delete(some)
                 await self._metadata.submit(NoteSweep(*key))
 
     async def _survey(self) -> None:
+        """Reports the bucket's folders that belong to no topic. They are never deleted."""
         store = self._store
         if store.clock.monotonic() < self._survey_at:
             return

@@ -1,10 +1,24 @@
 """The background task that compacts partitions. It alternates between topics, dirtiest partition first.
 
-The task plans on the event loop, rewrites in a worker process, and asks the log to swap each new segment in;
-appends and reads never wait for it. A topic whose pass takes long moves to a second lane with its own worker,
-so that it delays no quick pass. A partition whose data is damaged is not touched again until restart; any
-other failure is logged, counted and left for a later round. This module must not decide about records or file
-names.
+Terms
+-----
+- The log below its *first dirty offset* has only the last record of each key. The rest is *dirty*.
+- A *pass* compacts one partition. It maps the keys of the dirty part, then rewrites the segments in *groups*,
+  each of which becomes one segment.
+- A *lane* is a worker process that runs one pass at a time. Topics begin in the quick lane. A topic whose
+  pass takes long moves to the long lane, so that it delays no quick pass, and returns after a short one.
+- A *claim* reserves a partition, so that re-encryption and erasure do not rewrite it at the same time.
+
+The task plans on the event loop, rewrites in a worker process, and asks the log to swap each new segment in.
+Appends and reads never wait for it. `plan` chooses the segments, `batch` the records, and `swap` the files.
+
+Why a crash is safe
+-------------------
+Each group is swapped in atomically, and in the order of offsets, so no tombstone goes before the values that
+it deletes. The first dirty offset is saved after the last swap. An interrupted pass is therefore repeated.
+
+A partition whose data is damaged is not touched again until restart. Any other failure is logged, counted and
+left for a later round.
 """
 
 from __future__ import annotations
@@ -208,9 +222,10 @@ class Compactor:
         return await self._first_dirty_offset(log, log.path)
 
     async def force(self, log: CleanableLog, *, again: bool) -> bool:
-        """Runs a pass whatever the dirty ratio, and `again` also without new records, to drop tombstones.
+        """Runs a pass whatever the dirty ratio. With `again` it runs even without new records, so that
+        expired tombstones are dropped.
 
-        The caller holds the claim. Returns whether a pass ran to its end.
+        The caller holds the partition's claim. Returns whether a pass ran to its end.
         """
         first_dirty = await self.compacted_end(log)
         view = None if log in self._uncleanable else self._view(log)
@@ -231,6 +246,7 @@ class Compactor:
         return self._long if self._quick is None or topic_id in self._slow_topics else self._quick
 
     async def _clean_next(self, lane: _Lane) -> bool:
+        """Compact the partition that this lane should take next. Returns whether a pass ran to its end."""
         chosen = await self._choose(lane)
         if chosen is None:
             return False
@@ -250,6 +266,7 @@ class Compactor:
         return finished
 
     async def _pass(self, lane: _Lane, log: CleanableLog, view: CleanableView, plan: CleaningPlan) -> bool:
+        """Run one pass, and deal with its failure. Returns whether it ran to its end."""
         try:
             async with lane.alone:
                 return await self._clean(lane, log, view, plan)
@@ -269,6 +286,8 @@ class Compactor:
         return False
 
     async def _choose(self, lane: _Lane) -> tuple[CleanableLog, CleanableView, CleaningPlan] | None:
+        """Choose and claim the lane's next partition, or return None if no partition needs a pass."""
+        # The long lane only has the slow topics, unless it is the only lane.
         if lane is self._long and self._quick is not None and not self._slow_topics:
             return None
         now = self._clock.monotonic()
@@ -287,6 +306,7 @@ class Compactor:
                 continue
             plan = plan_cleaning(view, await self._first_dirty_offset(log, view.directory), expiry_ms)
             if plan is not None:
+                # Topics that have had no recent turn come first, then urgent plans, then the dirtiest.
                 rank = -self._gives_way_until.get(log.topic_id, now), plan.urgent, plan.dirty_ratio
                 if best is None or rank > best[0]:
                     best = rank, log

@@ -63,6 +63,7 @@ def read_frames(
     passed = 0
     chunk_bytes = min(max(request.max_bytes, READ_BYTES_MIN), CHUNK_BYTES_MAX) + FRAME_OVERHEAD_BYTES
     while position + FRAME_CLEAR_BYTES <= end:
+        # `position` is the chunk's place in the file, and `at` a frame's place in the chunk.
         chunk = read(min(chunk_bytes, end - position, limit), position)
         if chunk is None or len(chunk) < FRAME_CLEAR_BYTES:
             return None
@@ -75,6 +76,7 @@ def read_frames(
             wants = last >= request.offset
             if wants and size - FRAME_OVERHEAD_BYTES > request.max_bytes and not request.at_least_one:
                 return SegmentRead(request.nothing, position + at)
+            # The chunk ends inside this frame, so read the whole frame as the new chunk.
             if at + size > len(chunk):
                 whole = read(size, position + at) if size <= limit else None
                 if whole is None or len(whole) < size:
@@ -84,6 +86,7 @@ def read_frames(
                 return _take(memoryview(chunk), at, position, request, frames_max, seal)
             if passed == passed_max:
                 return None
+            # Decrypting proves the offsets by which the frame is skipped.
             open_at(seal, position + at, memoryview(chunk)[at : at + size])
             passed += 1
             at += size

@@ -88,6 +88,7 @@ async def mark_if_only_sealed(keys: MarkKeys, topic_id: UUID, logs: Sequence[Par
 
     Raises RivvenError when the mark cannot be stored.
     """
+    # No plain segment may begin between the check of a log and the mark.
     with keys.plain_held_back(topic_id):
         for log in logs:
             if not await _all_sealed(log):
@@ -110,6 +111,7 @@ async def _all_sealed(log: PartitionLog) -> bool:
         loaded = log.usable()
         if loaded.replacing:
             return False
+        # A plain file that was removed must not come back after a crash, so its removal is synced first.
         for _ in range(ROUNDS):
             if loaded.directory_dirty:
                 context.committer.mark_dirty(log.writer)
@@ -117,6 +119,7 @@ async def _all_sealed(log: PartitionLog) -> bool:
                 break
             await context.committer.round_end()
         held = [segment for segment in loaded.segments if segment.end_position]
+        # `sealed` is None for a plain segment, and UNREAD until the file's header has been read.
         if any(segment.sealed is None for segment in held):
             return False
         unread = [segment for segment in held if segment.sealed is UNREAD]

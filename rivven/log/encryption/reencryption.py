@@ -1,8 +1,19 @@
 """The background task that rewrites a topic's old segments, plain ones too, under its newest key.
 
-The segments' headers show which work is left, so a crash loses only the work on the current segment. A worker
-process copies each segment in chunks at a limited rate, and the log swaps the copy in. This module must not
-create keys, and never writes plaintext.
+The steps for a topic
+---------------------
+1. `request` stores the request in the key store, so that it survives a restart.
+2. Each *stale* segment, one that is not under the newest key, is rewritten. A worker process copies it in
+   parts at a limited rate, and the log swaps the copy in (`compaction.swap`). The partition is claimed
+   meanwhile, which keeps compaction and erasure away.
+3. The older topic keys are forgotten, except those that a file on disk still names.
+4. An encrypted topic is marked as having only sealed segments (`only_sealed`).
+5. The request is cleared.
+
+No progress is stored: the segments' headers show which work is left. So a crash loses only the work on the
+current segment, and since the request is cleared last, every other step is repeated.
+
+The task runs on the event loop. It must not create topic keys, and never writes plaintext.
 """
 
 from __future__ import annotations

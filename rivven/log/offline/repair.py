@@ -1,12 +1,21 @@
 """Finds the lost parts of a partition offline and records them as given up (`rivven log repair`).
 
-A partition that lacks acknowledged records stays offline until an operator decides. Giving up moves no data:
-the partition's notes list the file ranges or offsets that readers skip. The calls block, and the broker must
-be stopped.
+A partition that lacks acknowledged records stays offline until an operator decides. The calls block, and the
+broker must be stopped.
 
-A write-ahead log is replayed too. The losses are searched in a view of that result, and noted before the
-replay, so a repair that is interrupted leaves no hole that a start would not know of. A lost frame does not
-say whose records it had: every partition without a later frame may have lost its newest ones.
+Terms
+-----
+- A *loss* is a damaged range of a file, or a range of offsets that no file has. Damage beyond the durable end
+  is no loss, because those records were never acknowledged, and recovery cuts them.
+- To *give up* a loss moves no data: the partition's notes list the bytes and offsets that readers skip.
+- A *doubt* comes from a lost frame of the write-ahead log. Such a frame does not say whose records it had, so
+  every partition without a later frame may have lost its newest ones.
+- In a cluster, a replica that the damaged write-ahead log may have hurt is *fenced* instead. It starts
+  offline, and is copied again from another replica.
+
+A repair has two steps. `Repair.losses` changes no log: it searches a view of the files as they would be after
+a replay of the write-ahead log. `Repair.give_up` then saves the notes first and replays last, so a repair
+that is interrupted leaves no hole that a start would not know of.
 """
 
 from __future__ import annotations
@@ -60,7 +69,9 @@ class Loss(NamedTuple):
 
 
 class Doubt(NamedTuple):
-    """A partition that may have lost acknowledged records from `first_offset` on, with lost frames."""
+    """A partition whose acknowledged records from `first_offset` on may have been in lost frames of the
+    write-ahead log.
+    """
 
     path: str
     first_offset: int
@@ -289,6 +300,7 @@ class Repair:
         return identity is None or identity.member
 
     def _notes_in(self, directory: str, known: Known) -> PartitionNotes:
+        """The partition's notes. Lost ones are made anew, which needs the log start. Raises ValueError."""
         notes = partition_notes.load(self._files, directory)
         if notes is None:
             names = self._files.list(directory)
@@ -324,6 +336,7 @@ class Repair:
             self._replay(self.wal)
 
     def _replay(self, wal: WalSurvey) -> None:
+        """Fence the replicas, begin a new epoch for the other doubts, and then replay the write-ahead log."""
         files, partitions = self._files, f"{self._root}/partitions"
         present = (_key_of(name) for name in files.list(partitions) if "." not in name)
         ends = load_or_begin(files, f"{self._root}/{ENDS_NAME}", present, logged=True)
@@ -352,7 +365,7 @@ class Repair:
 
 
 def _begin_epoch(files: Files, doubt: Doubt) -> None:
-    """Lost offsets will be given out again. The new epoch tells consumers so, as it does after a cut."""
+    """Begin a new leader epoch, which tells consumers that the lost offsets will be given out again."""
     epochs = read_epochs(files, doubt.path)
     if epochs is None and (doubt.saved_epoch > 0 or files.exists(f"{doubt.path}/{EPOCHS_NAME}")):
         return  # Recovery rebuilds the lost file from the batches.
@@ -361,7 +374,7 @@ def _begin_epoch(files: Files, doubt: Doubt) -> None:
 
 
 class _LossSearch:
-    """Searches the segments in order for losses."""
+    """Searches a partition's segments for losses. Call `segment` for each, in the order of offsets."""
 
     def __init__(self, files: Files, directory: str, notes: PartitionNotes, known: Known) -> None:
         self._files = files
@@ -370,7 +383,9 @@ class _LossSearch:
         self._durable_end = known.durable_end
         self._batch_end = batch_end(known.durable_end, known.saved.log_start_offset)
         self.expected = notes.past_given_up(notes.log_start_offset)
+        """The offset at which the next batch should begin."""
         self._before = NO_SEGMENT
+        """The base offset of the last segment that was searched."""
         self.losses: list[Loss] = []
 
     def segment(self, base: int, following: int | None) -> bool:
@@ -379,6 +394,7 @@ class _LossSearch:
         file = self._files.open(path, "read")
         size = file.size()
         holes = self._notes.holes_in(base, file)
+        # An earlier repair has given up the whole file.
         if (0, size) in holes:
             ends = [part.next_offset for part in self._notes.given_up if part.segment == base]
             self.expected = max(self.expected, *ends)
@@ -400,6 +416,7 @@ class _LossSearch:
             return True
         position = SEGMENT_HEADER_BYTES if sealed else 0
         bound = following or self._batch_end
+        # Each iteration scans up to the next damage, records that loss, and resumes at the next whole batch.
         while position < size:
             # After a permitted gap: the batch's position, the offset before the gap, the earliest next one.
             gap: tuple[int, int, int] | None = None
@@ -413,6 +430,8 @@ class _LossSearch:
                             # Either of the two batches may have the wrong offset, so both go.
                             self.expected, resume = gap[1], position
                             raise BatchDamaged(gap[0], f"is out of order with the next batch: {reason}")
+                        # If the batch fits between its neighbours, it is sound and offsets before it are
+                        # lost.
                         behind = next_whole(FileSource(file), position, size, expected, sealed=sealed)
                         limit = end if behind is None else behind[1].base_offset
                         if not expected <= found <= header.last_offset < limit:
@@ -431,6 +450,7 @@ class _LossSearch:
                 if self._cut_by_recovery(following if found_whole is None else self.expected):
                     return False
                 if found_whole is None:
+                    # The rest of the file is lost. A header without any batch goes with it.
                     start = 0 if sealed and at <= SEGMENT_HEADER_BYTES else at
                     self._lose(path, damage.reason, _part(file, base, start, size, self.expected, end))
                     self.expected = end
@@ -442,7 +462,10 @@ class _LossSearch:
         return True
 
     def _cut_by_recovery(self, whole_behind: int | None) -> bool:
-        """Whether no record from the expected offset on was acknowledged, so that recovery cuts them all."""
+        """Whether no record from the expected offset on was acknowledged, so that recovery cuts them all.
+
+        `whole_behind` is None if nothing intact follows the damage. That decides if the durable end is lost.
+        """
         if self._durable_end is None:
             return whole_behind is None
         return self.expected >= self._durable_end

@@ -225,15 +225,18 @@ class _Partition:
         if isinstance(self._files, ReplayedFiles) and (lacking := self._files.lacking_bytes(path)):
             report.add(path, None, f"{lacking} bytes are only in the write-ahead log")
         holes = self.notes.holes_in(base, file)
-        if (0, size) in holes:
+        if (0, size) in holes:  # A repair has given up the whole file.
             return expected
         if base < expected:
             report.add(path, None, f"begins at {base}, the one before reaches {expected}", damage=True)
         elif base > expected:
+            # A gap that the notes allow is no damage. It still gets a hint if it is from before gaps were
+            # noted, because a loss would look the same there.
             accepted = self.notes.explains(self._before, expected, base)
             if not accepted or base <= self.notes.gaps_noted_from:
                 report.add(path, None, f"offsets {expected} to {base - 1} are missing", damage=not accepted)
         self._before = base
+        # The indexes are checked against these three lists.
         positions: list[int] = []
         last_offsets: list[int] = []
         timestamps: list[int] = []
@@ -253,6 +256,7 @@ class _Partition:
                 last_offsets.append(header.last_offset)
                 timestamps.append(header.max_timestamp)
                 if not sealed:
+                    # Sealed records cannot be read without a key, so only their checksums are verified.
                     self._check_records(path, position, header, stored)
         except BatchDamaged as damage:
             report.add(path, damage.position, damage.reason, damage=True)

@@ -1,4 +1,9 @@
-"""Rebuilds a partition's local log from its objects in the bucket, during a restore."""
+"""Rebuilds a partition's local log from its objects in the bucket, during a restore.
+
+A partition is either downloaded (`Download`), or gets an empty log that begins at the remote end
+(`begin_after`). The backup of each partition ends at its own moment, so two things are mended: transactions
+that lack their marker (`SplitTransactions`), and group offsets beyond the restored end (`GroupOffsets`).
+"""
 
 from __future__ import annotations
 
@@ -51,11 +56,14 @@ class GroupOffsets:
         """By record key: the record that corrects or deletes a group's offset."""
 
     def see(self, record: Record) -> None:
+        """Takes the next record of the offsets topic, and notes the correction that it needs, if any."""
         assert record.key is not None
+        # Only a key's newest record counts.
         self.capped.pop(record.key, None)
         stored = charged(JournalRecord(record.key, record.value), *read_headers(record))
         match event := stored_records.decode(stored):
             case OffsetStored(_, topic, partition, committed):
+                # A consumer group's committed offset.
                 if (end := self._ends(committed.topic_id or topic, partition)) is None:
                     self.capped[record.key] = record._replace(value=None)
                 elif committed.offset > end:
@@ -63,12 +71,14 @@ class GroupOffsets:
                         record, replace(event, committed=replace(committed, offset=end, leader_epoch=-1))
                     )
             case ShareStored(_, (topic_id, int(partition)), Window() as window):
+                # A share group's window of delivered records.
                 if window.end > (end := self._ends(topic_id, partition) or 0):
                     runs = tuple(
                         run._replace(end=min(run.end, end)) for run in window.runs if run.first < end
                     )
                     self._cap(record, replace(event, value=Window(end, -1, runs)))
             case ShareStored(_, (topic_id, int(partition), _), bytes(page)):
+                # A page of a share group's waiting jobs.
                 end = self._ends(topic_id, partition) or 0
                 if (kept := page_of(job for job in jobs_of(page) if job.offset < end)) != page:
                     self._cap(record, replace(event, value=kept))

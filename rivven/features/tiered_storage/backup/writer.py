@@ -1,9 +1,17 @@
 """Uploads a node's key store, the metadata and a heartbeat to the bucket. `Tiering` uploads the records.
 
-Each generation writes its own folder, so an old cluster that has not noticed a restore harms nothing.
+Every few seconds a *round* uploads what has changed. Each node uploads its own key store, and the controller
+the metadata snapshot. The round ends with the node's *heartbeat*, which tells a restore up to which time the
+backup is complete, and whether the node still runs. Every object has a readable *label* that describes it.
 
-A key store is not uploaded if it lacks the only copy of a remote key that its backup has. It lies on its own
-disk, which the fencing token does not cover.
+Why it is safe
+--------------
+- A restore begins a new *generation* of the cluster. Each generation writes its own folder, so an old cluster
+  that has not noticed a restore harms nothing.
+- Key stores and snapshots are replaced by conditional writes, so a late request cannot undo a newer one.
+- The order within `upload` keeps the backup restorable after each single write.
+- A key store is not uploaded if it lacks the only copy of a remote key that its backup has. It lies on its
+  own disk, which the fencing token does not cover.
 """
 
 from __future__ import annotations
@@ -105,6 +113,7 @@ class BackupWriter:
         return max(0, self._now_ms() - self.complete_ms) / 1000 if self.complete_ms else math.inf
 
     def _committed(self, events: tuple[Any, ...]) -> None:
+        # Uploads themselves advance the fence, so counting that event would cause uploads without end.
         if not all(isinstance(event, AuditHeadKept | FenceAdvanced) for event in events):
             self._changes, self._changed_index = self._changes + 1, self._metadata.index
         if any(isinstance(event, TopicDeleted | FolderGivenUp | ImageReplaced) for event in events):
@@ -112,6 +121,7 @@ class BackupWriter:
 
     @property
     def _controls(self) -> bool:
+        """Whether this node is a single node, or the controller with a valid lease."""
         own = self._membership
         return own is None or (own.controller == own.node_id and own.leased)
 
@@ -276,6 +286,9 @@ class BackupWriter:
         return sealed + objects.tag_of(sealed, secret)
 
     async def _upload_metadata(self, secret: bytes, *, even_as_follower: bool) -> None:
+        """Uploads the metadata snapshot. A follower does so only if told to, and if the bucket's is too
+        old.
+        """
         key, changes, needed = objects.snapshot_key(self._generation), self._changes, self._changed_index
         found, etag = await self._stored(key, SnapshotLabel)
         if not self._controls:
@@ -345,14 +358,15 @@ class BackupWriter:
             folders = await self._store.bucket.folders("")
         if objects.snapshot_key(self._generation) not in contents.snapshots:
             return
-        image = (
-            self._metadata.image
-        )  # The image must be no older than the listing, or a new member would be unknown.
+        # The image must be no older than the listing, or a new member would be unknown.
+        image = self._metadata.image
         members = {node.member for node in image.nodes.by_id.values()} or {0}
         stores = {objects.store_key(self._generation, member) for member in members}
         kept = {objects.heartbeat_key(self._generation, node) for node in image.nodes.by_id}
         kept |= {*stores, objects.heartbeat_key(self._generation, self._metadata.node_id)}
         kept.add(objects.snapshot_key(self._generation))
+        # A former key store stays while it has a remote key that no current one has, or while it names an
+        # existing folder of a topic that the metadata does not know.
         needed = {key for state in image.of(RemoteKeys).by_topic.values() for key in state.holders}
         needed.difference_update(
             *(contents.stores[key].remote_keys for key in stores & contents.stores.keys())
