@@ -133,7 +133,6 @@ nav:
       - reference/metrics.md
       - reference/limits.md
       - reference/alerts.md
-      - reference/debug.md
       - reference/cluster.md
       - reference/bridges.md
       - reference/bucket.md

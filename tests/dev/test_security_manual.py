@@ -174,13 +174,13 @@ def lines() -> list[tuple[str, str]]:
 
 
 def command_of(words: list[str]) -> tuple[click.Command, list[str]]:
-    """The command the words begin with, and the words after it."""
+    """The command the words begin with, and the words after it. An unknown command is a `UsageError`."""
     command: click.Command = cli
-    while words and isinstance(command, click.Group):
-        found = command.get_command(click.Context(command), words[0])
-        if found is None:
-            break
-        command, words = found, words[1:]
+    while words and isinstance(command, click.Group) and not words[0].startswith("-"):
+        # Unlike `get_command`, this knows that `erase TOPIC` is short for `erase records TOPIC`.
+        _, found, words = command.resolve_command(click.Context(command), words)
+        assert found is not None
+        command = found
     return command, words
 
 
@@ -189,8 +189,6 @@ def test_security_pages_use_only_existing_commands_and_options() -> None:
     assert len(seen) > 60
     for page, line in seen:
         command, rest = command_of(shlex.split(line.replace("...", ""))[1:])
-        is_group = isinstance(command, click.Group)
-        assert not (is_group and rest and not rest[0].startswith("-")), f"{page}: {line}"
         known = {
             option for parameter in command.params for option in (*parameter.opts, *parameter.secondary_opts)
         }

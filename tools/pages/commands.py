@@ -24,7 +24,7 @@ GUIDES: Final = {
     "apply": "operate/apply.md",
     "export": "operate/apply.md#export",
     "doctor": "operate/troubleshooting.md",
-    "debug": "reference/debug.md",
+    "debug": "operate/troubleshooting.md#change-log-levels",
     "bench": "operate/speed.md#measure-your-cluster",
     "log": "operate/repair.md",
     "rules": "secure/masking.md",
