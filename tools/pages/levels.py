@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from pathlib import Path
 from typing import Final, NamedTuple
 
-from tools.pages.limits import sources
+BROKER: Final = Path(__file__).resolve().parents[2] / "rivven"
 
 
 class Feature(NamedTuple):
@@ -158,7 +159,7 @@ _TABLE: Final = re.compile(
 def with_levels(page: str) -> str:
     """Returns the text of the page with a fresh table between its two marks."""
     before, after = _TABLE.split(page)
-    table = levels_table(text for _, text in sources("rivven"))
+    table = levels_table(path.read_text(encoding="utf-8") for path in BROKER.rglob("*.py"))
     return f"{before}\n{table}\n{after}"
 
 
