@@ -57,7 +57,7 @@ class UserInfo(BaseModel):
     source: str = Field(description="file or metadata; a file's users are changed there.")
     mechanisms: dict[str, int] = Field(description="SCRAM mechanisms with their iterations.")
     super_user: bool = Field(
-        description="The first administrator, who may do everything; authorization.super_users is apart."
+        description="The first administrator, who may do all but erase; authorization.super_users is apart."
     )
 
 
