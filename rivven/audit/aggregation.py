@@ -65,7 +65,10 @@ SUBJECTS_MAX: Final = 10_000
 KEYS_MAX: Final = 50_000
 """The most distinct kinds of decisions counted in a period. Reaching it ends the period early.
 
-As many are counted by the hour, nine tenths of them for one principal. The rest are counted by the minute.
+As many are counted by the hour.
+
+Pool (Connections and requests): kinds of steady use that the audit trail counts by the hour. Refusal: none:
+further kinds are counted by the minute. Share: nine tenths. Kept in: audit.aggregation.
 """
 
 SEEN_MAX: Final = 100_000
