@@ -52,7 +52,7 @@ from rivven.log.identity import IDENTITY_NAME, DirectoryRefused, lock_directory,
 from rivven.log.offline.replayed import ReplayedFiles
 from rivven.log.partition_files import NEVER_SAVED, UNKNOWN, was_thinned
 from rivven.log.partition_notes import NO_SEGMENT, GivenUp, PartitionNotes
-from rivven.log.scanning import BatchDamaged, next_whole, scan, scan_headers
+from rivven.log.scanning import BatchDamaged, Hole, next_whole, scan, scan_headers
 from rivven.log.segment import base_offset_of, segment_path
 from rivven.log.segment_kind import header_in
 from rivven.log.wal_format import WAL_NAMES
@@ -414,6 +414,13 @@ class _LossSearch:
             self._lose(path, damage.reason, _part(file, base, 0, size, base, end))
             self.expected = end
             return True
+        return self._batches(file, base, following, end, holes, sealed=sealed)
+
+    def _batches(
+        self, file: File, base: int, following: int | None, end: int, holes: tuple[Hole, ...], *, sealed: bool
+    ) -> bool:
+        """Search the batches of a segment that should reach the offset `end`. Returns as `segment` does."""
+        path, size = segment_path(self._directory, base), file.size()
         position = SEGMENT_HEADER_BYTES if sealed else 0
         bound = following or self._batch_end
         # Each iteration scans up to the next damage, records that loss, and resumes at the next whole batch.
