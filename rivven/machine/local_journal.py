@@ -7,7 +7,7 @@ Terms
 -----
 - One append is one *frame*, which has a checksum, so an append is atomic.
 - Each frame holds the *durable end*: the position up to which the file was synced when the frame was written.
-- A *mark* is an empty frame after each commit. It only repeats the new durable end.
+- A *mark* is an empty frame after each commit and each rewrite. It only repeats the new durable end.
 
 Threads
 -------
@@ -398,10 +398,17 @@ class LocalJournal(Journal):
     # -- files -----------------------------------------------------------------------------------------------
 
     def _write_file(self, path: str, payloads: Sequence[bytes]) -> tuple[Form, File, int]:
-        """A whole journal file, durable under its name; returns it with its form and its end."""
+        """Durably write a whole journal file under this name. Returns its form, the open file and its
+        size.
+        """
         form: Form = Plain() if self._key is None else self._key.new_form()
         position = len(form.header)
         frames = _framed(form, payloads, position, 0)
+        if payloads:
+            # Without a mark, a start would take damage in these frames for a torn end and cut them off.
+            # The mark may call them durable already, because the file gets its name only after its sync.
+            end = position + len(frames)
+            frames += _framed(form, (NO_RECORDS,), end, end)
         return form, self._replace(path, (form.header, frames)), position + len(frames)
 
     def _replace(self, path: str, parts: Sequence[bytes]) -> File:

@@ -13,7 +13,6 @@ is written. To the others it looks like a node that is down.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 from collections import deque
 from collections.abc import Callable, Iterable
@@ -385,9 +384,6 @@ class RaftMember:
         journal = self._journal
         if self._running:
             await journal.compact(quorum_journal.pieces(self._node.records()), journal.committed_index)
-            # Without a later frame, damage in the new file would be taken for a torn end and cut off.
-            with contextlib.suppress(JournalFailed):
-                await journal.append([])
         self._rewrite_due = False
         self._rewritten_at = self._now
 

@@ -207,6 +207,37 @@ async def test_journal_rewrite_replaces_the_file_and_keeps_concurrent_appends(
     assert await disk.reopen(crash=5) == records("s1", "s2", "s3", "meanwhile", "late")
 
 
+async def assert_damage_in_the_last_record_is_refused(disk: Disk) -> None:
+    content = bytearray(disk.files.content(PATH))
+    mark_bytes = 20 if disk.key is None else 48
+    content[-mark_bytes - 1] ^= 0x10
+    disk.files.put(PATH, bytes(content))
+    with pytest.raises(JournalCorrupt, match="a committed frame is damaged"):
+        await disk.reopen()
+    assert disk.files.content(PATH) == content
+
+
+async def test_flipped_bit_in_a_journal_that_was_just_rewritten_is_refused_and_not_cut_off(
+    disk: Disk,
+) -> None:
+    await disk.commit("a")
+    compaction = asyncio.ensure_future(
+        disk.journal.compact(iter(records("s1", "s2")), disk.journal.committed_index)
+    )
+    for _ in range(5):
+        await asyncio.sleep(0)
+        disk.threads.run_until_idle()
+    await compaction
+    await disk.journal.close()
+    await assert_damage_in_the_last_record_is_refused(disk)
+
+
+async def test_flipped_bit_in_a_journal_that_was_just_sealed_is_refused_and_not_cut_off() -> None:
+    disk = await plain_disk_with_a_cut()
+    assert await disk.reopen() == records("a", "b", "c")
+    await assert_damage_in_the_last_record_is_refused(disk)
+
+
 async def test_journal_compaction_becomes_due_although_each_broker_run_adds_little(disk, monkeypatch) -> None:
     monkeypatch.setattr(local_journal, "COMPACTION_BYTES_MIN", 1000)
     for number in range(30):
