@@ -124,8 +124,9 @@ def _save(files: Files, contents: Saved, checkpoint_path: str, checkpoint: bytes
         if not together:
             file.sync()
     if not (together and files.sync_all(root)):
-        for path, _ in contents if together else ():
-            files.open(path, "write").sync()
+        if together:
+            for path, _ in contents:
+                files.open(path, "write").sync()
         for directory in {path.rpartition("/")[0] for path, _ in contents}:
             files.sync_directory(directory)
     replace(files, checkpoint_path, checkpoint)

@@ -348,7 +348,8 @@ class LogDirectory:
         to the new directory before the log start offset is saved there.
         """
         self._check_online()
-        was_plain, keep = old.plaintext_history, not old.online and old.key not in self.damaged
+        was_plain = old.plaintext_history
+        keep = not old.online and old.key not in self.damaged
         await self._context.wal.forget(old.wal_lap, hurry=True)  # A replica that is kept must be whole.
         await self._take_away(*old.key, removal.DAMAGED_SUFFIX if keep else removal.DELETED_SUFFIX)
         if keep:

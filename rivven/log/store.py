@@ -562,8 +562,9 @@ class LogStore:
     def drop_decrypted(self) -> None:
         """Drop the decrypted data and the keys of sealed segments."""
         self.drop_tail()
-        for segment in self.loaded.segments if self.loaded is not None else ():
-            segment.seal = None
+        if self.loaded is not None:
+            for segment in self.loaded.segments:
+                segment.seal = None
 
     def open_tail(self) -> HotTail | None:
         """Returns the cache of the newest batches, or None if the log may not have one now."""

@@ -608,10 +608,8 @@ class LogWriter:
             store.drop_decrypted()
             store.forget(loaded, loaded.segments)
             files = PatientFiles(context.files, context.cache)
-            shared, store.shared_end = (
-                cut.end_offset < store.shared_end,
-                min(store.shared_end, cut.end_offset),
-            )
+            shared = cut.end_offset < store.shared_end
+            store.shared_end = min(store.shared_end, cut.end_offset)
             job = partial(cut_and_reopen, files, context.cache, plan, tail, cut, shared=shared)
             opened = await on_worker(context.threads, context.janitor, job)
         except (OSError, StorageFailed) as error:

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from operator import attrgetter
-from typing import Final
+from typing import Final, NamedTuple
 
 from rivven.errors import NotLeaderOrFollower, RivvenError, StorageFailed
 from rivven.log.aborted import Aborted
@@ -58,6 +58,21 @@ class Extent:
         return self.blocks[number - 1].end if number else self.origin
 
 
+class _Load(NamedTuple):
+    """A running download, and the callbacks of the fetches that wait for it."""
+
+    task: asyncio.Task[None]
+    wakes: set[Wake]
+
+
+class _Failure(NamedTuple):
+    """A failed download. It is remembered until a parked fetch has had time to come back for it."""
+
+    error: RivvenError
+    expires_at: float
+    expires_at_once_seen: float
+
+
 class Extents:
     """A partition's cached extents. Valid for one leadership, in which an offset's batch never changes."""
 
@@ -65,16 +80,16 @@ class Extents:
         self._archive = archive
         self._closed = False
         self._loaded: list[Extent] = []
-        self._loads: dict[int, tuple[asyncio.Task[None], set[Wake]]] = {}
-        self._failed: dict[int, tuple[RivvenError, float, float]] = {}
-        """Failed downloads by offset: (error, expiry after a reader has seen it, expiry now in force)."""
+        self._loads: dict[int, _Load] = {}
+        self._failed: dict[int, _Failure] = {}
+        """The failed downloads, by the offset that was asked for."""
 
     def ready(self, offset: int, wake: Wake) -> bool:
         """Whether `find` would finish at once. If not, starts a download that calls `wake` when it ends."""
         if self._closed or self._at(offset) is not None or self._failure(offset) is not None:
             return True
         if (load := self._begin(offset)) is not None:
-            load[1].add(wake)
+            load.wakes.add(wake)
         return False
 
     async def find(self, offset: int, wake: Wake | None) -> Extent | None:
@@ -83,14 +98,15 @@ class Extents:
             if self._closed:
                 raise NotLeaderOrFollower
             if (error := self._failure(offset)) is not None:
-                self._failed[offset] = error, (until := self._failed[offset][1]), until
+                failed = self._failed[offset]
+                self._failed[offset] = failed._replace(expires_at=failed.expires_at_once_seen)
                 raise StorageFailed(f"the remote part of this partition cannot be read: {_reason(error)}")
             if (load := self._begin(offset)) is None:
                 raise StorageFailed("too many reads from the bucket are waiting")
             if wake is not None:
-                load[1].add(wake)
+                load.wakes.add(wake)
                 return None
-            await asyncio.wait([load[0]])
+            await asyncio.wait([load.task])
         return extent
 
     def read_ahead(self, extent: Extent, end: int, *, goes_on: bool) -> None:
@@ -121,17 +137,17 @@ class Extents:
         return self._loaded[at] if at < len(self._loaded) and self._loaded[at].start <= offset else None
 
     def _failure(self, offset: int) -> RivvenError | None:
-        if offset in self._failed and self._failed[offset][2] <= asyncio.get_running_loop().time():
+        if offset in self._failed and self._failed[offset].expires_at <= asyncio.get_running_loop().time():
             del self._failed[offset]
-        return self._failed[offset][0] if offset in self._failed else None
+        return self._failed[offset].error if offset in self._failed else None
 
-    def _begin(self, offset: int, width: int = 0) -> tuple[asyncio.Task[None], set[Wake]] | None:
+    def _begin(self, offset: int, width: int = 0) -> _Load | None:
+        """Starts the download for an offset unless it runs. Returns None if too many are waiting."""
         if offset not in self._loads:
-            if (
-                task := self._archive.store.cache.spawn(partial(self._run, offset, width or EXTENT_BYTES))
-            ) is None:
+            task = self._archive.store.cache.spawn(partial(self._run, offset, width or EXTENT_BYTES))
+            if task is None:
                 return None
-            self._loads[offset] = task, set()
+            self._loads[offset] = _Load(task, set())
         return self._loads[offset]
 
     async def _run(self, offset: int, width: int) -> None:
@@ -144,10 +160,11 @@ class Extents:
         finally:
             if error is not None:
                 now = asyncio.get_running_loop().time()
-                self._failed[offset] = error, now + FAILED_SECONDS[0], now + FAILED_SECONDS[1]
+                seen_seconds, unseen_seconds = FAILED_SECONDS
+                self._failed[offset] = _Failure(error, now + unseen_seconds, now + seen_seconds)
                 if len(self._failed) > FAILURES_REMEMBERED_MAX:
                     del self._failed[next(iter(self._failed))]
-            for wake in self._loads.pop(offset)[1]:
+            for wake in self._loads.pop(offset).wakes:
                 wake()
 
     async def _load(self, offset: int, width: int) -> None:
@@ -155,6 +172,8 @@ class Extents:
         piece = await archive.piece_at(offset)
         if piece is None or piece.base_offset > offset:
             raise StorageFailed(f"no piece has the offset {offset}")  # Below the new log start offset.
+        # A small piece is downloaded whole, with its footer. For a large one the footer comes first, to find
+        # the blocks.
         footer = await archive.footer(piece) if piece.size > EXTENT_BYTES else None
         first, stop = (0, 0) if footer is None else _blocks_around(footer, offset, width)
         start = footer.blocks[first - 1].end_offset if footer is not None and first else piece.base_offset

@@ -24,7 +24,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from typing import Any
 from uuid import UUID
 
@@ -98,13 +98,14 @@ class HeadWriter(Archive):
         """Holds the lock for one change, after making sure that `head` is current and this writer's own."""
         async with self._lock, self.store.changing:
             self._check_open()
-            for attempts_left in reversed(range(0 if self._current else ATTEMPTS_MAX)):
-                try:
-                    await self._take()
-                    break
-                except Conflict:
-                    if not attempts_left:
-                        raise
+            if not self._current:
+                for attempts_left in reversed(range(ATTEMPTS_MAX)):
+                    try:
+                        await self._take()
+                        break
+                    except Conflict:  # An earlier leader's write has come in between.
+                        if not attempts_left:
+                            raise
             yield
 
     async def _take(self) -> None:
@@ -150,7 +151,8 @@ class HeadWriter(Archive):
             etag = self._etag
             await self.load()
             if self.head != head:
-                self._refusals += isinstance(error, Conflict) and self._etag == etag
+                if isinstance(error, Conflict) and self._etag == etag:
+                    self._refusals += 1
                 if self._refusals >= ATTEMPTS_MAX:
                     message = "the server refuses to replace the head, although its ETag matches"
                     self.store.faults.report(f"{self.folder}*", "conflict", message)
@@ -188,9 +190,13 @@ class HeadWriter(Archive):
         old: list[Piece] = []
         for page in touched:
             # Deleting all records of a lost page must work without reading it. The sweep finds its pieces.
-            with suppress(*(Missing, Altered) if within(page) else ()):
+            try:
                 old += await self.entries(page)
-        old += head.pieces if in_head else ()
+            except (Missing, Altered):
+                if not within(page):
+                    raise
+        if in_head:
+            old += head.pieces
         kept = sorted([*(piece for piece in old if not within(piece)), *new], key=lambda p: p.base_offset)
         size = self.store.sizes.page_pieces
         # The newest pieces stay in the head, at least one and at most a page of them. Full pages move out.

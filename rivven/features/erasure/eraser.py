@@ -39,7 +39,7 @@ import logging
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import UUID
 
 from msgspec.structs import replace
@@ -83,18 +83,25 @@ if TYPE_CHECKING:
     from rivven.remote.store import RemoteStore
 
 TURN_SECONDS = 5
-"""A tenant's turn ends with the segment or piece in which it has used this many seconds of the rate."""
-PAUSE_SECONDS, PAUSE_SECONDS_LONGEST = 0.2, 10.0
-"""The pause between rounds. It doubles while they have little to do, and a commit ends it."""
-FAILURE_SECONDS, FAILURE_SECONDS_LONGEST = 1.0, 300.0
-"""The backoff of a partition after an error, as each attempt may copy a segment in vain."""
-SETTLE_SECONDS_LEAST, SETTLE_SECONDS = 2.0, 600.0
+"""The length of a tenant's turn, measured in bytes: this many seconds at the erasure's rate. The turn ends
+after the segment or piece that uses them up.
+"""
+PAUSE_SECONDS = 0.2
+PAUSE_SECONDS_LONGEST = 10.0
+"""The pause between rounds doubles up to this while they have little to do. A metadata commit ends it."""
+FAILURE_SECONDS = 1.0
+FAILURE_SECONDS_LONGEST = 300.0
+"""A partition's backoff after an error doubles up to this, as each attempt may copy a segment in vain."""
+SETTLE_SECONDS_LEAST = 2.0
+SETTLE_SECONDS = 600.0
 """How long replaced objects stay in the bucket: as long as the order has waited, within these bounds."""
 TOGETHER_MS = 600_000
-"""Only orders of one such period share a compaction. Else each would wait for the next one's tombstones."""
+"""Orders on a compacted topic are worked on together only if they started in the same period of this length.
+Otherwise a stream of orders would make each wait for the tombstones of the next.
+"""
 
 ORDERS_PER_PAUSE = 2
-"""An order may name 5,000 partitions, and every round goes through them all."""
+"""A round yields to the event loop after this many orders, because one may name 5,000 partitions."""
 
 _log = logging.getLogger("rivven.erasure")
 
@@ -108,6 +115,14 @@ class _Work:
     error: str = ""
     retry_at: float = 0.0
     backoff: float = 0.0
+
+
+class _Attempt(NamedTuple):
+    """The result of one attempt to erase from a replica, or from a partition's objects in the bucket."""
+
+    clean: bool
+    problem: str = ""
+    """What the work waits for. It is empty if the work is done, or only the turn is over."""
 
 
 Reports = dict[str, ErasureReport]
@@ -159,23 +174,27 @@ class Eraser:
         pause = PAUSE_SECONDS
         while True:
             self._changed.clear()
-            spent, due = self._tools.throttle.spent, True
+            throttle = self._tools.throttle
+            spent_before = throttle.spent
+            due = True  # A round that fails is repeated.
             try:
                 due = await self._round()
             except (RivvenError, OSError) as error:
                 _log.debug("erasure is tried again: %s", error)
-            busy = self._tools.throttle.spent - spent >= self._tools.throttle.rate
+            busy = throttle.spent - spent_before >= throttle.rate  # It has done a second's work.
             pause = PAUSE_SECONDS if busy else min(2 * pause, PAUSE_SECONDS_LONGEST)
-            await asyncio.sleep(PAUSE_SECONDS)
+            await asyncio.sleep(PAUSE_SECONDS)  # Even a stream of commits must not cause a stream of rounds.
             await wait_for_event(self._changed, pause if due else None)
-            pause = PAUSE_SECONDS if self._changed.is_set() else pause
+            if self._changed.is_set():
+                pause = PAUSE_SECONDS
 
     async def _round(self) -> bool:
         """Gives each tenant a turn. Returns whether any order still concerns this node."""
         await self._refuse_formerly_compacted()
-        by_tenant, used = defaultdict(list), set()
+        by_tenant = defaultdict(list)
         for order in await self._due():
             by_tenant[tenant_of(realm_of(order.prefix))].append(order)
+        used: set[_WorkKey] = set()
         for orders in by_tenant.values():
             used |= await self._turn(orders)
         self._work = {key: work for key, work in self._work.items() if key in used}
@@ -190,7 +209,8 @@ class Eraser:
         """The running orders that this node must confirm, and the complete ones that it has not."""
         due = []
         async for order in pausing(self._family.in_state("running", "complete"), ORDERS_PER_PAUSE):
-            image, status = self._metadata.image, self._family.status.get(order.key)
+            image = self._metadata.image
+            status = self._family.status.get(order.key)
             if status is not None and status.state == "running":
                 # A single node has no list of nodes, and confirms every order.
                 if not image.nodes.by_id or self._node_id in erasure_rules.nodes_of(order, image):
@@ -221,7 +241,9 @@ class Eraser:
         """Works on one tenant's orders and reports on them. Returns the keys of `_work` that are still
         needed.
         """
-        throttle, reports, parts = self._tools.throttle, {}, defaultdict(list)
+        throttle = self._tools.throttle
+        reports: Reports = {}
+        parts: _Parts = defaultdict(list)
         async for order in pausing(orders, ORDERS_PER_PAUSE):
             # The layout is taken first. If it changes during the work, the report does not count.
             layout = erasure_rules.layout_of(order, self._metadata.image)
@@ -231,12 +253,15 @@ class Eraser:
             reports[order.key] = ErasureReport(order.key, self._node_id, layout, DISKS)
             for key, part in self._parts(order, status):
                 if part.topic.lacks_tombstones and key[0] in self._metadata.image.topics_by_id:
+                    # Compaction can remove nothing until the client has written its tombstones.
                     reports[order.key] = replace(reports[order.key], clean=NOTHING)
                 else:
-                    parts[key, status.started_ms // TOGETHER_MS if part.topic.compacted else -1].append(part)
+                    period = status.started_ms // TOGETHER_MS if part.topic.compacted else -1
+                    parts[key, period].append(part)
         until = throttle.spent + TURN_SECONDS * throttle.rate
 
         def has_time() -> bool:
+            # The turn ends if one of its orders is abandoned, so that no more of its records are removed.
             return throttle.spent < until and all(self._is_live(key) for key in reports)
 
         await self._clean_disk(parts, reports, has_time)
@@ -270,13 +295,18 @@ class Eraser:
     def _partition(self, key: PartitionKey) -> Partition | None:
         """This node's open replica, or None. A new topic with the same name does not count."""
         topic = self._metadata.image.topics_by_id.get(key[0])
-        partition = None if topic is None else self._replicas.partition(topic.name, key[1])
+        if topic is None:
+            return None
+        partition = self._replicas.partition(topic.name, key[1])
         return partition if partition is not None and partition.topic_id == key[0] else None
 
     def _row_says(self, key: PartitionKey, *, leader: bool = False) -> bool:
         """Whether the metadata makes this node a host of the partition, or its leader."""
-        if (topic := self._metadata.image.topics_by_id.get(key[0])) is None or not topic.rows:
-            return topic is not None
+        topic = self._metadata.image.topics_by_id.get(key[0])
+        if topic is None:
+            return False
+        if not topic.rows:  # A single node hosts and leads every partition.
+            return True
         row = topic.rows[key[1]]
         return self._node_id == row.leader if leader else self._node_id in row.hosts
 
@@ -296,35 +326,42 @@ class Eraser:
             if work is None or work.replica.partition is not partition or not work.replica.follows(own):
                 work = self._work[key, period] = _Work(ReplicaErasure(partition, own, self._tools))
             replica = work.replica
-            clean, problem = await self._attempt(work, replica.erase, has_time)
-            left = 0 if clean else replica.left_bytes()
-            _note(reports, own, DISKS if clean else NOTHING, problem, replica.done_bytes, left)
+            attempt = await self._attempt(work, replica.erase, has_time)
+            if attempt.clean:
+                _note(reports, own, DISKS, "", replica.done_bytes)
+            else:
+                _note(reports, own, NOTHING, attempt.problem, replica.done_bytes, replica.left_bytes())
             _note_failures(reports, own, replica)
         # A former or a damaged replica keeps its records until its directory is removed.
         if any(report.clean for report in reports.values()):
             others = await other_directories(self._replicas.directory.context, hosted)
-            for (key, _), own in parts.items() if others else ():
+            if not others:
+                return
+            for (key, _), own in parts.items():
                 if (name := directory_name(key)) in others:
                     _note(reports, own, NOTHING, others[name])
 
     async def _attempt(
         self, work: _Work, step: Callable[[Callable[[], bool]], Awaitable[bool]], has_time: Callable[[], bool]
-    ) -> tuple[bool, str]:
-        """Returns whether a step is done, and else what it waits for. An error's text is only logged."""
+    ) -> _Attempt:
+        """Runs one step of a partition's erasure, unless the partition is in its backoff after an error.
+
+        An error's own text is only logged, because it may name paths, and tenants read the reports.
+        """
         clock = self._tools.clock
         if clock.monotonic() < work.retry_at:
-            return False, work.error
+            return _Attempt(clean=False, problem=work.error)
         try:
-            return await step(has_time), ""
+            return _Attempt(clean=await step(has_time))
         except NotYet as waits:
-            return False, waits.message
+            return _Attempt(clean=False, problem=waits.message)
         except (RivvenError, OSError) as error:
             work.backoff = min(max(2 * work.backoff, FAILURE_SECONDS), FAILURE_SECONDS_LONGEST)
             work.retry_at = clock.monotonic() + work.backoff
-            damaged = isinstance(error, CorruptMessage)
-            work.error = f"{'a batch is damaged' if damaged else 'it failed'}; the node's log says more"
+            cause = "a batch is damaged" if isinstance(error, CorruptMessage) else "the erasure failed"
+            work.error = f"{cause}; the node's log says more"
             _log.warning("erasure in %r is tried again: %s", work.replica.partition, error)
-            return False, work.error
+            return _Attempt(clean=False, problem=work.error)
 
     # -- the bucket ------------------------------------------------------------------------------------------
 
@@ -358,7 +395,9 @@ class Eraser:
         self, work: _Work, own: list[OrderedRange], reports: Reports, has_time: Callable[[], bool]
     ) -> None:
         """As leader, erases the records of the parts `own` from one partition's objects in the bucket."""
-        partition, store, left = work.replica.partition, self._store, 0
+        partition = work.replica.partition
+        store = self._store
+        left = 0
         if store is None and partition.remote is None:
             _note_bucket(reports, own, reached=False)
             return
@@ -379,15 +418,9 @@ class Eraser:
                 raise NotYet("the bucket has a backup that is not kept up; turn it on again, or delete it")
             return True
 
-        clean, problem = await self._attempt(work, step, has_time)
-        _note(
-            reports,
-            own,
-            BUCKET if clean else DISKS,
-            problem,
-            work.objects.done_bytes if work.objects else 0,
-            left,
-        )
+        attempt = await self._attempt(work, step, has_time)
+        done = work.objects.done_bytes if work.objects else 0
+        _note(reports, own, BUCKET if attempt.clean else DISKS, attempt.problem, done, left)
         _note_bucket(reports, own, reached=True)
         _note_failures(reports, own, work.replica)
 
@@ -423,12 +456,15 @@ class Eraser:
         order whose wait is shorter than the time between both sweeps relies on the first.
         """
         for folder in self._metadata.image.of(RemoteFolders).given_up.values():
-            if folder.topic_id == topic_id:
-                _note_bucket(reports, own, reached=self._store is not None)
-                for part in own if self._store is not None else ():
-                    order = self._family.orders.get(part.key)
-                    if not folder.swept_ms or order is None or order.wait_ms >= SECOND_SWEEP_MS:
-                        _note(reports, [part], DISKS, "a former folder in the bucket is not emptied yet")
+            if folder.topic_id != topic_id:
+                continue
+            _note_bucket(reports, own, reached=self._store is not None)
+            if self._store is None:
+                continue  # This node has no bucket to wait for. The report says that it was not reached.
+            for part in own:
+                order = self._family.orders.get(part.key)
+                if not folder.swept_ms or order is None or order.wait_ms >= SECOND_SWEEP_MS:
+                    _note(reports, [part], DISKS, "a former folder in the bucket is not emptied yet")
 
 
 def _at(part: OrderedRange, text: str) -> str:

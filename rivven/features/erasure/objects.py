@@ -1,6 +1,15 @@
 """Erases the records of some orders from a partition's objects in the bucket. Only its leader does this.
 
-It begins when every replica is clean, so no later upload brings a record back.
+It begins when every replica is clean, so no later upload brings a record back. `remote.head_writer` explains
+pieces and the manifest. The steps are:
+
+1. For a compacted topic, upload all pieces again from the compacted local log.
+2. Download each piece that may have a listed record, and replace it by a copy without those.
+3. List the objects that the manifest no longer names, and wait `settle_seconds`.
+4. Delete them, and list the bucket again. If another old object has appeared, go back to step 3.
+
+Nothing is stored. After a crash or an election the new leader begins again, and step 3 finds the old objects
+in the bucket's listing.
 """
 
 from __future__ import annotations
@@ -90,8 +99,14 @@ class ObjectErasure:
         return first or bool(self._search.between(piece.base_offset, piece.end_offset))
 
     async def _next_piece(self) -> None:
-        """Replaces the next piece that must be. The following call downloads its replacement to check it."""
-        remote, began, read = self.remote, self._clock.monotonic(), []
+        """Reads the next piece that may have a listed record, and replaces it if it does.
+
+        The following call downloads the replacement to check it. After the last piece, this lists the old
+        objects.
+        """
+        remote = self.remote
+        began = self._clock.monotonic()
+        read: list[Piece] = []
 
         async def change(piece: Piece, data: memoryview) -> Resealed | None:
             read.append(piece)
@@ -103,25 +118,34 @@ class ObjectErasure:
             old = self._of_the_search((found - listed).union(*(keys for _, keys in remote.doomed)))
             self._replaced = Replaced(old, listed, self._clock.monotonic() + self._settle_seconds)
             return
-        if new == read[0]:
-            self._offset, self.done_bytes = new.end_offset, self.done_bytes + new.size
+        if new == read[0]:  # The piece needed no change.
+            self._offset = new.end_offset
+            self.done_bytes += new.size
         await self._throttle.spend(read[0].size, began)
 
     async def _without_listed(self, piece: Piece, data: memoryview) -> Resealed | None:
-        remote, log, search = self.remote, self.remote.log, self._search
+        """Returns the piece's batches without the records that must go, or None if it has none of them."""
+        remote = self.remote
+        log = remote.log
+        search = self._search
         sealed = piece.sealed is not None or log.config.encryption_enabled
         target = sealed_target(self._keys, *log.key, "") if sealed else plain_target("")
         start = SEGMENT_HEADER_BYTES if sealed else 0
         first = 0 if piece.base_offset <= remote.start else piece.base_offset
         # A restored log ends with the bucket's last batch.
         wanted = search.floor, search.between(first, piece.end_offset), (remote.end - 1,)
-        source, stays, at, changed = self._source(piece), bytearray(), 0, False
+        source = self._source(piece)
+        stays = bytearray()
+        at = 0
+        changed = False
+        # Each job of the worker process gets whole blocks, about `part_bytes` of them.
         for block in (await remote.footer(piece)).blocks:
             if block.end - at >= self._throttle.part_bytes or block.end == len(data):
                 part = bytes(data[at : block.end]), source, piece.position + at, target, start + len(stays)
                 kept, lost, strangers = await self._workers.run("erase_batches", *part, wanted)
                 stays += kept
-                at, changed = block.end, changed or lost
+                at = block.end
+                changed = changed or lost
                 search.strangers.update(strangers)
         if not changed:
             return None
@@ -147,7 +171,11 @@ class ObjectErasure:
         self._done = True
 
     def _of_the_search(self, keys: set[str]) -> set[str]:
-        """Leaves out what a busy topic keeps replacing: later pieces, and pages, which hold no records."""
+        """Those of these objects that may hold searched offsets.
+
+        Later pieces are left out, because a busy topic keeps replacing them, and so are pages, which hold no
+        records.
+        """
         pieces = (key for key in keys if not key.endswith(".page"))
         bases = {key: key.removeprefix(self.remote.folder)[:_NAME_DIGITS] for key in pieces}
         return {key for key, base in bases.items() if not base.isdecimal() or int(base) < self._end}

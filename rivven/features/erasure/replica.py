@@ -49,8 +49,11 @@ from rivven.log.erasure.segments import NotYet, Search, SegmentEraser, Throttle
 from rivven.log.partition_log import PartitionLog
 from rivven.log.store import LoadedLog
 
-PASS_SECONDS, PASS_SECONDS_LONGEST = 1.0, 600.0
-"""The pause after a forced compaction that changed nothing. It doubles each time, as a pass reads it all."""
+PASS_SECONDS = 1.0
+PASS_SECONDS_LONGEST = 600.0
+"""The pause after a forced compaction that changed nothing doubles up to this, as each pass reads the whole
+log.
+"""
 
 
 WAS_COMPACTED = (
@@ -88,6 +91,15 @@ class Tools(NamedTuple):
     clock: Clock
 
 
+class _ForcedPass(NamedTuple):
+    """The last compaction pass that an erasure has forced."""
+
+    state: object
+    """What the pass was to change. If that is the same afterwards, the pass has achieved nothing."""
+    retry_at: float
+    pause_seconds: float
+
+
 def lists_of(parts: Sequence[OrderedRange]) -> tuple[bytes, ...]:
     """The packed lists (`log.erasure.listed`) of all records and tombstones that these parts name."""
     return tuple(each for part in parts for each in (part.range.records, part.range.tombstones) if each)
@@ -118,8 +130,7 @@ class ReplicaErasure:
         self._clean = False
         self._tombstone: Sighting | None = None
         """The first tombstone that was found. Nothing is read again until it expires."""
-        self._last_pass: tuple[object, float, float] = None, 0.0, 0.0
-        """What the last forced compaction was to change, when the next may try, and the pause until then."""
+        self._last_pass = _ForcedPass(state=None, retry_at=0.0, pause_seconds=0.0)
 
     def follows(self, parts: Sequence[OrderedRange]) -> bool:
         """Continues with the current state of these parts, and returns True.
@@ -130,7 +141,8 @@ class ReplicaErasure:
         known = {part.key: part.range for part in self._parts}
         if any(known.get(part.key) != part.range for part in parts):
             return False
-        self._parts, self._search.lists = parts, lists_of(parts)
+        self._parts = parts
+        self._search.lists = lists_of(parts)
         return True
 
     @property
@@ -150,9 +162,13 @@ class ReplicaErasure:
         """Why the order can never be certified, or "". Call it after `erase`."""
         partition = self.partition
         # A former leader's uncommitted records lie at the offsets of others until it has truncated them.
-        strangers = self.strangers if self.is_clean else None
-        if strangers and (ours := strangers.intersection(listed.offsets(b"".join(lists_of([part]))))):
-            return f"offset {min(ours)} holds another record than at the search, which stays; search again"
+        # So strangers count only once the replica is clean.
+        if self.is_clean and self.strangers:
+            ours = self.strangers.intersection(listed.offsets(b"".join(lists_of([part]))))
+            if ours:
+                return (
+                    f"offset {min(ours)} holds another record than at the search, which stays; search again"
+                )
         if not part.topic.compacted and was_compacted(partition):
             return WAS_COMPACTED
         if partition.leads and partition.online and partition.log_end_offset < part.end:
@@ -166,7 +182,8 @@ class ReplicaErasure:
         """
         if self.is_clean:
             return True
-        partition, claims = self.partition, self._tools.claims
+        partition = self.partition
+        claims = self._tools.claims
         await partition.log.wait_to_open()
         log = partition.log
         if not partition.online:
@@ -174,7 +191,8 @@ class ReplicaErasure:
         if log.key in claims:
             raise NotYet("the replica is being compacted or re-encrypted")
         if (loaded := log.usable()) is not self._read:
-            self._read, self._clean = loaded, False
+            self._read = loaded
+            self._clean = False
             self.strangers.clear()
             self._search.clean.clear()
         # Judge this before reading: a replica that is behind may copy a record that is sought meanwhile.
@@ -186,19 +204,26 @@ class ReplicaErasure:
         self._search.floor = floor
         claims.add(log.key)
         try:
-            if not await (self._compact(log, has_time) if self.compacted else self._remove(log, has_time)):
+            if self.compacted:
+                finished = await self._compact(log, has_time)
+            else:
+                finished = await self._remove(log, has_time)
+            if not finished:
                 return False
             await remove_leftovers(log)
         finally:
             claims.discard(log.key)
-        if behind or partition.log is not log or log.usable() is not loaded:
-            raise NotYet(behind or "the replica was truncated meanwhile")
+        if behind:
+            raise NotYet(behind)
+        if partition.log is not log or log.usable() is not loaded:
+            raise NotYet("the replica was truncated meanwhile")
         self._clean = True
         return True
 
     def _lack(self, part: OrderedRange) -> str:
         """Why this replica cannot vouch for all offsets of a part, or "" if it can."""
-        partition, log = self.partition, self.partition.log
+        partition = self.partition
+        log = partition.log
         if log.stable_end(log.committed_end) < part.end:
             return "the replica has not committed all that was searched, or a transaction is open there"
         if partition.log_start_offset < part.range.start:
@@ -216,14 +241,14 @@ class ReplicaErasure:
 
     async def _remove(self, log: PartitionLog, has_time: Callable[[], bool]) -> bool:
         """Rewrites the segments that have listed records. Returns False if the turn ends first."""
-        shared = log.context.replicated or self.partition.remote
+        has_other_copies = log.context.replicated or self.partition.remote
         for segment in list(self._search.unread(log)):
             if not self._may_remove_by_offset(log):
                 break
             if not has_time():
                 return False
             size = segment.written_position
-            if shared and segment.holes and segment.base_offset >= log.log_start_offset:
+            if has_other_copies and segment.holes and segment.base_offset >= log.log_start_offset:
                 # A rewrite would drop the note of the lost range, which `_lack` must keep seeing.
                 if await self._tools.segments.find(log, segment, self._search):
                     raise NotYet("a segment has a range that a repair gave up; trim the topic past it")
@@ -239,15 +264,21 @@ class ReplicaErasure:
         that could be certified then waits, and a failing one stops. Only complete orders go on, because the
         other replicas have removed their records already.
         """
-        if log.config.compacted and any(part.certifies for part in self._parts):
+        if not log.config.compacted:
+            return True
+        if any(part.certifies for part in self._parts):
             raise NotYet("the topic has become compacted since the search")
-        return not (log.config.compacted and any(part.status.open for part in self._parts))
+        return not any(part.status.open for part in self._parts)
 
     # -- compacted topics ------------------------------------------------------------------------------------
 
     async def _compact(self, log: PartitionLog, has_time: Callable[[], bool]) -> bool:
-        """Compacts the log past the tombstones, and again when they expire. Only compaction knows which older
-        values of a key this replica holds, so nothing is removed by offset but what lies below the start."""
+        """Compacts the log past the tombstones, and again when they expire. Returns False if the turn ends
+        first.
+
+        Only compaction knows which older values of a key this replica holds. So nothing is removed by offset,
+        except what lies below the log start.
+        """
         tools = self._tools
         end = min(max(part.end for part in self._parts), log.log_end_offset)
         if self._tombstone is not None and log.config.compacted:
@@ -259,10 +290,13 @@ class ReplicaErasure:
                 await tools.segments.erase(log, segment, hidden)
             reached = max(hidden.floor, await tools.compactor.compacted_end(log))
             # A copy of a log that was compacted to its end cannot be compacted again.
-            whole = reached >= end or not log.size_bytes or log.tombstones_end >= max(1, log.high_watermark())
-            found = await self._first_listed(log) if whole else None
-            if whole and found is None:
-                return True
+            exhausted = log.tombstones_end >= max(1, log.high_watermark())
+            past_tombstones = reached >= end or not log.size_bytes or exhausted
+            found = None
+            if past_tombstones:
+                found = await self._first_listed(log)
+                if found is None:
+                    return True
             if not log.config.compacted:
                 if not any(part.certifies for part in self._parts):
                     return True
@@ -270,7 +304,7 @@ class ReplicaErasure:
             self._tombstone = found if found is not None and found.tombstone else None
             if found is not None:
                 self._check_expired(log, found)
-            await self._force(log, end, (reached, found), again=whole)
+            await self._force(log, end, (reached, found), again=past_tombstones)
         return False
 
     async def _first_listed(self, log: PartitionLog) -> Sighting | None:
@@ -297,18 +331,20 @@ class ReplicaErasure:
 
         Raises NotYet during the pause that follows a pass which has left `state` unchanged.
         """
-        tools, began = self._tools, self._tools.clock.monotonic()
-        last, retry_at, pause = self._last_pass
-        if state == last and began < retry_at:
+        tools = self._tools
+        began = tools.clock.monotonic()
+        last = self._last_pass
+        unchanged = state == last.state
+        if unchanged and began < last.retry_at:
             if log.tombstones_end >= log.high_watermark():  # It must rise with each drop, and cannot.
                 raise NotYet("compaction drops no further tombstone until the partition gets one more record")
             raise NotYet("compaction waits for min.compaction.lag.ms, a transaction, an upload or room")
         await log.close_segments(end)
         size = log.size_bytes
+        pause = PASS_SECONDS
         if log.context.accepting and await tools.compactor.force(log, again=again):
             self.done_bytes += size
             await tools.throttle.spend(size, began)
-            pause = min(2 * pause, PASS_SECONDS_LONGEST) if state == last else PASS_SECONDS
-        else:
-            pause = PASS_SECONDS
-        self._last_pass = state, tools.clock.monotonic() + pause, pause
+            if unchanged:
+                pause = min(2 * last.pause_seconds, PASS_SECONDS_LONGEST)
+        self._last_pass = _ForcedPass(state, tools.clock.monotonic() + pause, pause)

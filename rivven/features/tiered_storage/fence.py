@@ -118,8 +118,10 @@ class Fence:
 
     async def stop(self) -> None:
         """Advances the token once more, ahead of the last uploads: a stopping cluster loses its quorum."""
-        clustered, self._warned = bool(self._metadata.image.nodes.by_id), True
-        self._changes += clustered
+        clustered = bool(self._metadata.image.nodes.by_id)
+        self._warned = True  # Metadata that does not answer deserves no warning during a stop.
+        if clustered:
+            self._changes += 1  # This stands for the last uploads.
         with suppress(TimeoutError, RivvenError):
             async with asyncio.timeout(STOP_SECONDS + (2 * GAP_SECONDS if self._store.pace.limited else 0)):
                 await self._cover(self._changes)
@@ -207,7 +209,8 @@ class Fence:
         return self._now() - self._waiting[1] >= ANSWER_SECONDS
 
     def _admit(self, confirmed_at: float) -> None:
-        self.admitted, self._waiting = not self.superseded, None
+        self.admitted = not self.superseded
+        self._waiting = None
         self._confirmed_at = max(self._confirmed_at, confirmed_at)
 
     async def _advance(self) -> None:
@@ -221,7 +224,8 @@ class Fence:
             token = self._store.random_bytes(16).hex()
             newest: FenceAdvanced = await self._submit(AdvanceFence(mark.token if mark else "", token))
             # A committed token that has not reached the bucket is written first. A copy may know that token.
-            goal = goal or newest.number + (newest.token != token)
+            if not goal:
+                goal = newest.number if newest.token == token else newest.number + 1
             if (mark is None or mark.token == newest.previous) and (owner := self._store.owner):
                 with suppress(Conflict):
                     new = FenceMark(
@@ -276,7 +280,9 @@ class Fence:
         return None, got.etag  # The mark is from before a restore, or from the prefix's former owner.
 
     def _refuse(self, why: str) -> NotWritable:
-        self.admitted, self.superseded, self._waiting = False, True, None
+        self.admitted = False
+        self.superseded = True
+        self._waiting = None
         self._first_number = self._tokens.newest.number
         message = f"{why}, so this node writes and deletes nothing there"
         self._store.faults.report(FENCE_KEY, "superseded", message)

@@ -138,8 +138,9 @@ def _learn_all(cache: FileCache, segments: Sequence[Segment]) -> bool:
 
 def _refuse_plain(log: PartitionLog) -> None:
     """Refuse plain segments from now on. One that appeared between check and mark is a forgery."""
-    loaded = log.loaded
-    for segment in () if loaded is None else loaded.segments:
+    if log.loaded is None:
+        return
+    for segment in log.loaded.segments:
         segment.only_sealed = True
         if segment.sealed is None and segment.end_position:
             log.take_offline(f"{segment.data.path}, {PlainRefused(segment.data.path)}")

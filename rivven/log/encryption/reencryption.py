@@ -302,10 +302,11 @@ class Reencryptor:
         if log.deleted or not log.size_bytes:
             return
         found = await self._headers(log, self._segments(log))
-        stale = [progress for progress in found if not self._is_current(log, progress[1])]
+        stale = [(segment, header) for segment, header in found if not self._is_current(log, header)]
         if not stale:
             return
-        await log.close_segments(stale[-1][0].base_offset + 1)
+        newest_stale, _ = stale[-1]
+        await log.close_segments(newest_stale.base_offset + 1)
         closed = {segment.base_offset: segment for segment in log.closed_segments()}
         for segment, header in stale:
             whole = closed.get(segment.base_offset)
@@ -327,7 +328,8 @@ class Reencryptor:
         """Copy one segment and put the copy in its place; False if the log changed meanwhile."""
         new, _ = self._keys.create(log.topic_id, log.partition)
         path = swap.cleaned_path(log.path, segment.base_offset, new.incarnation.hex())
-        source, target = fields_of(segment, header, self._keys), (path, new.encode(), self._keys.export(new))
+        source = fields_of(segment, header, self._keys)
+        target = path, new.encode(), self._keys.export(new)
         done, left = progress.done_bytes, progress.left_bytes
         try:
             size = await self._copy(source, target, progress)
@@ -396,9 +398,9 @@ class Reencryptor:
                 (segment, read_segment_header(context.files, segment, topic_id, partition))
                 for segment in segments
             ]
-            for progress, header in found:
+            for segment, header in found:
                 if header is None and self._keys.only_sealed(topic_id):
-                    raise forged(progress)
+                    raise forged(segment)
             return found
 
         return await on_worker(context.threads, context.readers, job) if segments else []

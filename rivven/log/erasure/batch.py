@@ -19,7 +19,9 @@ from rivven.records.record import RecordSpan
 
 
 class Sighting(NamedTuple):
-    """A record that is still there. `horizon_ms` is its batch's delete horizon, or -1."""
+    """A record that must be erased but is still in the log. `horizon_ms` is its batch's delete horizon, or
+    -1.
+    """
 
     offset: int
     tombstone: bool
@@ -38,7 +40,7 @@ class Erasing:
         self._offsets = sorted({offset for offset, _ in self._records})
         self._needed = frozenset(needed)
         self.end = max(floor, self._offsets[-1] + 1 if self._offsets else 0)
-        """No batch from this offset on is concerned."""
+        """The offset from which no record has to be erased."""
         self.strangers: list[int] = []
         """The listed offsets that hold another record than the listed one."""
 
@@ -55,7 +57,9 @@ class Erasing:
         return None
 
     def kept_of(self, batch: memoryview, header: BatchHeader) -> memoryview | bytearray | None:
-        """Returns what stays of a batch: the same object if all does. Raises CorruptMessage."""
+        """Returns the batch without the erased records: the same object if it has none, and None if the batch
+        is dropped. Raises CorruptMessage.
+        """
         if not self._concerns(header):
             return batch
         if header.last_offset >= self._floor:
@@ -68,10 +72,12 @@ class Erasing:
         return emptied(header) if header.last_offset in self._needed else None
 
     def _concerns(self, header: BatchHeader) -> bool:
+        """Whether the batch may have a record that must go, judged by its header."""
         first = self._listed_from(header.base_offset)
         has_listed = first is not None and first <= header.last_offset
         if header.is_control:
-            self.strangers += [header.base_offset][:has_listed]
+            if has_listed:  # A transaction's marker lies where the search saw a record.
+                self.strangers.append(header.base_offset)
             return False
         return header.record_count > 0 and (has_listed or header.base_offset < self._floor)
 
@@ -80,10 +86,13 @@ class Erasing:
         return self._offsets[at] if at < len(self._offsets) else None
 
     def _doomed(self, header: BatchHeader, body: bytes) -> Iterator[RecordSpan]:
+        """Yields the records that must go. A listed record is recognised by its offset and its timestamp."""
         try:
             for span in batch_spans(header, body):
-                offset, timestamp = header.base_offset + span.offset_delta, header.max_timestamp
-                if not header.log_append_time:
+                offset = header.base_offset + span.offset_delta
+                if header.log_append_time:
+                    timestamp = header.max_timestamp
+                else:
                     timestamp = header.base_timestamp + span.timestamp_delta
                 # Some clients report every negative timestamp as -1.
                 same = (offset, timestamp) in self._records or (offset, max(timestamp, -1)) in self._records

@@ -1,7 +1,11 @@
 """Finds listed records in a log's segments, and replaces a segment by a copy without them.
 
-A worker process reads and writes at a limited rate. The caller holds the partition's claim, so that neither
-compaction nor re-encryption puts a copy of the old segment in place afterwards.
+A record must go if an order lists it, or if it lies below the search's `floor` (`features.erasure.replica`
+has the terms). A worker process reads and writes in parts, at a limited rate. The copy is swapped in as
+compaction's are, so a crash leaves the old segment or the new one. The result is then read again.
+
+The caller holds the partition's claim, so that neither compaction nor re-encryption puts a copy of the old
+segment in place afterwards. Retention and truncation go on, which is why `retired` is checked after awaits.
 """
 
 from __future__ import annotations
@@ -67,7 +71,9 @@ class Search:
         return b"".join(listed.between(each, start, end) for each in self.lists)
 
     def unread(self, log: PartitionLog) -> Iterator[Segment]:
-        """The segments that may hold something. The bytes that a repair gave up might too."""
+        """The segments that may hold a record that must go, including all with bytes that a repair gave
+        up.
+        """
         loaded = log.usable()
         for number, segment in enumerate(loaded.segments):
             base, end = segment.base_offset, loaded.end_of(number, log.log_end_offset)
@@ -78,7 +84,10 @@ class Search:
 
 
 class SegmentEraser:
-    """Runs on the event loop. Its methods raise NotYet, other RivvenErrors, and OSError."""
+    """Searches segments for listed records, and rewrites them without those.
+
+    It runs on the event loop. Its methods raise NotYet, other RivvenErrors, and OSError.
+    """
 
     def __init__(
         self, workers: Workers, keys: RewritingKeys | None, clock: Clock, throttle: Throttle
@@ -90,7 +99,7 @@ class SegmentEraser:
         self._copies = count()
 
     async def erase(self, log: PartitionLog, segment: Segment, search: Search) -> None:
-        """Rewrites a segment if it must be, and reads the result again."""
+        """Rewrites a segment if it has records that must go, and reads the result again to verify it."""
         if segment.holes or await self.find(log, segment, search):
             await self._rewrite(log, segment, search)
             loaded = log.usable()
@@ -98,20 +107,26 @@ class SegmentEraser:
                 raise NotYet("a rewritten segment still has a listed record")
 
     async def find(self, log: PartitionLog, segment: Segment, search: Search) -> Sighting | None:
-        """Reads a segment's file. If nothing must go, the segment counts as clean from now on."""
-        loaded, base = log.usable(), segment.base_offset
+        """Returns the segment's first record that must go. If there is none, the segment is not read
+        again.
+        """
+        loaded = log.usable()
+        base = segment.base_offset
         if segment.retired:
             raise NotYet("a segment was replaced meanwhile")
         end = min(loaded.end_of(loaded.number_of(base), LONG_MAX), log.written_end)
         active = end == log.written_end
         stored = ClosedSegment(base, end, segment.data.path, segment.written_position, holes=segment.holes)
         parts = [part for each in search.lists if (part := listed.between(each, base, end))]
-        position, over = 0, not (stored.size_bytes and (parts or base < search.floor))
-        if not over and base >= search.floor:
+        position = 0
+        over = not (stored.size_bytes and (parts or base < search.floor))
+        if not over and base >= search.floor:  # Nothing before the first listed offset has to be read.
             position = await self._position_of(log, segment, min(map(listed.first_offset, parts)))
         source = None if over else await self._source(log, stored)
         while not over:
-            began, before, wanted = self._clock.monotonic(), position, (search.floor, b"".join(parts), ())
+            began = self._clock.monotonic()
+            before = position
+            wanted = search.floor, b"".join(parts), ()
             position, over, found, strangers = await self._workers.run(
                 "find_listed", source, position, self._throttle.part_bytes, wanted
             )
@@ -152,6 +167,7 @@ class SegmentEraser:
         if closed is None or segment.retired:
             raise NotYet("a segment is not committed to its end yet")
         source = await self._source(log, closed)
+        # The mark comes first, so that the gaps are not taken for a loss if their notes get lost.
         await log.save_file(_mark_erased, "mark the erasure")
         path = swap.cleaned_path(log.path, base, f"e{next(self._copies)}")
         sealed = source[4] is not None or log.config.encryption_enabled
@@ -161,7 +177,8 @@ class SegmentEraser:
         position = written = 0
         try:
             while True:
-                began, before = self._clock.monotonic(), position
+                began = self._clock.monotonic()
+                before = position
                 position, written = await self._workers.run(
                     "erase_part", source, position, target, written, self._throttle.part_bytes, wanted
                 )
@@ -184,7 +201,11 @@ def _mark_erased(files: Files, directory: str) -> None:
 
 
 def last_offsets(log: PartitionLog) -> set[int]:
-    """The last offsets of the batches that a producer's sequence or a consumer's way to the end needs."""
+    """The last offsets of the batches that must stay, if only as empty ones.
+
+    A producer's last batch keeps its sequence number, and without the log's last batch a consumer would never
+    reach the end offset.
+    """
     ends = log.log_end_offset, log.committed_end, log.stable_end(log.high_watermark())
     producers = (entry.batches[-1].last_offset for _, entry in log.usable().producers if entry.batches)
     return {*(end - 1 for end in ends), *producers}

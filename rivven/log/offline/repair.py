@@ -373,6 +373,17 @@ def _begin_epoch(files: Files, doubt: Doubt) -> None:
     save_epochs(files, doubt.path, epochs.continued(epochs.current + 1, doubt.first_offset))
 
 
+class _Gap(NamedTuple):
+    """A permitted gap before the last scanned batch. It may also come from a damaged base offset."""
+
+    position: int
+    """The position of the batch after the gap."""
+    first_offset: int
+    """The first offset that is missing."""
+    earliest_next: int
+    """The offset at which the next batch could begin if there were no gap."""
+
+
 class _LossSearch:
     """Searches a partition's segments for losses. Call `segment` for each, in the order of offsets."""
 
@@ -425,18 +436,18 @@ class _LossSearch:
         bound = following or self._batch_end
         # Each iteration scans up to the next damage, records that loss, and resumes at the next whole batch.
         while position < size:
-            # After a permitted gap: the batch's position, the offset before the gap, the earliest next one.
-            gap: tuple[int, int, int] | None = None
+            gap: _Gap | None = None
             resume = 0
             try:
                 for at, header, stored in scan(FileSource(file), position, size, sealed=sealed, holes=holes):
                     position = at + len(stored)
                     found, expected = header.base_offset, self.expected
                     if reason := offset_fault(self._notes, base, expected, bound, header):
-                        if gap is not None and gap[2] <= found < expected:
+                        if gap is not None and gap.earliest_next <= found < expected:
                             # Either of the two batches may have the wrong offset, so both go.
-                            self.expected, resume = gap[1], position
-                            raise BatchDamaged(gap[0], f"is out of order with the next batch: {reason}")
+                            self.expected = gap.first_offset
+                            resume = position
+                            raise BatchDamaged(gap.position, f"is out of order with the next batch: {reason}")
                         # If the batch fits between its neighbours, it is sound and offsets before it are
                         # lost.
                         behind = next_whole(FileSource(file), position, size, expected, sealed=sealed)
@@ -447,7 +458,7 @@ class _LossSearch:
                     self.expected = header.last_offset + 1
                     gap = None
                     if found > expected and found > (earliest := self._notes.past_given_up(expected)):
-                        gap = at, earliest, earliest + self.expected - found
+                        gap = _Gap(at, earliest, earliest + self.expected - found)
                 return True
             except BatchDamaged as damage:
                 at = damage.position

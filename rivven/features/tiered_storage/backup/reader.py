@@ -114,7 +114,9 @@ class OpenedBackup:
         """Returns those remote keys of a topic that the providers can unwrap. Blocks."""
         found: dict[bytes, TopicKey] = {}
         for stored in filter(None, (store.topics.get(topic_id) for store in self.stores)):
-            for provider in self._providers if set(stored.remote_ids) - found.keys() else ():
+            if not set(stored.remote_ids) - found.keys():
+                continue  # This store has no further key, so no provider need be asked.
+            for provider in self._providers:
                 try:
                     found |= {
                         key.key_id: key for key in remote_keys_in(stored, provider, self.image.cluster_id)

@@ -178,9 +178,12 @@ class BackupWriter:
             if self._earlier_ms is None:
                 self._earlier_ms = (await objects.read_contents(self._store.bucket)).complete_ms
             if (now := self._store.clock.monotonic()) - self._renewed_at >= RENEWAL_SECONDS:
-                self._renewed_at, self._uploaded, self._changes = now, None, self._changes + 1
+                self._renewed_at = now
+                self._uploaded = None
+                self._changes += 1
             await self.upload(with_metadata=True, stopping=stopped)
-            self._saved_ms = began_ms if self._saved_changes == self._changes else self._saved_ms
+            if self._saved_changes == self._changes:
+                self._saved_ms = began_ms
             self._store.faults.clear(_SUBJECT)
         except RivvenError as error:
             failed = True
@@ -258,8 +261,11 @@ class BackupWriter:
 
     def _check_no_key_is_lost(self, old: StoreLabel, new: StoreLabel) -> None:
         """Raises StorageFailed if an outdated key store would overwrite a remote key's only copy."""
-        image, dropped = self._metadata.image, set(old.remote_keys).difference(new.remote_keys)
-        for state in image.remote_keys.values() if dropped else ():
+        dropped = set(old.remote_keys).difference(new.remote_keys)
+        if not dropped:
+            return
+        image = self._metadata.image
+        for state in image.remote_keys.values():
             for key_id in dropped.intersection(state.holders):
                 last = set(state.holders[key_id]) <= {new.member} and round_of(key_id) >= state.oldest_round
                 if last and (topic := image.topics_by_id.get(state.topic_id)):
