@@ -95,7 +95,7 @@ def read_batches(
         while at + _FRAME_BYTES <= available:
             base, length, delta = _frame.unpack_from(chunk, at)
             if length < _LENGTH_MIN:
-                raise BatchDamaged(position + at, f"batch length {length} is impossible")
+                raise BatchDamaged(position + at, f"the stored batch length {length} is impossible")
             if base + delta >= offset:
                 return _take(read, chunk, at, position, request, limit)
             at += length + _LENGTH_AFTER
@@ -178,7 +178,7 @@ def _take(
         if after > stop or following + delta >= upper_bound:
             break
         if length < _LENGTH_MIN:
-            raise BatchDamaged(chunk_position + end, f"batch length {length} is impossible")
+            raise BatchDamaged(chunk_position + end, f"the stored batch length {length} is impossible")
         end = after
         next_offset = following + delta + 1
     taken = memoryview(chunk)[at:end]

@@ -143,13 +143,13 @@ def load_table(path: str, payload: bytes, flags: int = 0) -> CheckpointTable:
     """Parse a checkpoint's payload. Raises FramedFileDamaged for a truncated or duplicate entry."""
     table = CheckpointTable(replicated=bool(flags & REPLICATED_FLAG))
     if len(payload) % table.layout.size:
-        raise FramedFileDamaged(path, "an entry is cut")
+        raise FramedFileDamaged(path, "the checkpoint's last entry is cut short")
     for fields in table.layout.iter_unpack(payload):
         if fields[0] == bytes(16):
             continue
         key = (UUID(bytes=fields[0]), fields[1])
         if key in table:
-            raise FramedFileDamaged(path, f"two entries for {key[0]}-{key[1]}")
+            raise FramedFileDamaged(path, f"has two entries for partition {key[0]}-{key[1]}")
         table.put(key, CheckpointEntry(*fields[2:]))
     return table
 

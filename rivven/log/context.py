@@ -306,7 +306,7 @@ class LogContext:
     def seal_of(self, header: SegmentHeader) -> Seal:
         """Returns the header and cipher of a segment. Thread-safe. Raises KeyUnavailable, FrameRefused."""
         if self.keys is None:
-            raise KeyUnavailable("the records are sealed and this broker has no keys")
+            raise KeyUnavailable("the records are encrypted, and this broker has no keys")
         return Seal(header, self.keys.sealer(header))
 
     def only_sealed(self, topic_id: UUID) -> bool:

@@ -44,7 +44,7 @@ class LeaderEpochs:
         if self._epochs and epoch <= self._epochs[-1]:
             if epoch == self._epochs[-1]:
                 return
-            raise ValueError(f"leader epoch {epoch} after {self._epochs[-1]}")
+            raise ValueError(f"leader epoch {epoch} cannot follow epoch {self._epochs[-1]}")
         while self._starts and self._starts[-1] >= start_offset:
             self._starts.pop()
             self._epochs.pop()
@@ -102,5 +102,5 @@ class LeaderEpochs:
 def decode_epochs(payload: bytes) -> LeaderEpochs:
     """Decode the payload of an epoch file. Raises ValueError if it is malformed."""
     if len(payload) % _entry.size:
-        raise ValueError("an epoch entry is cut")
+        raise ValueError("the last entry of the leader epochs is cut short")
     return LeaderEpochs(tuple(_entry.iter_unpack(payload)))

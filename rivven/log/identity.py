@@ -157,7 +157,7 @@ def read_identity(files: Files, name: str) -> DirectoryIdentity | None:
         fields = json.loads(content)
         version = fields["format"]
         if not isinstance(version, int):
-            raise TypeError("format is not a number")
+            raise TypeError("the field `format` is not a number")
         if version > FORMAT:
             raise DirectoryTooNew(
                 f"{name} has format {version}, newer than {FORMAT}, the newest this version reads",

@@ -126,7 +126,7 @@ def notes_of(files: Files, plan: OpenPlan, names: list[str]) -> tuple[PartitionN
             plan.directory,
             0,
             "where the log starts is not known, as its checkpoint and its notes are gone; "
-            "`rivven log repair` takes it from you",
+            "name it with `rivven log repair --log-start`",
         )
     thinned = plan.compacted or was_thinned(names)
     gaps_noted_from = max(plan.saved.recovery_point, plan.saved.log_end_offset) if thinned else 0

@@ -188,11 +188,13 @@ def encode(notes: PartitionNotes) -> bytes:
 def decode(path: str, payload: bytes) -> PartitionNotes:
     """Decode the payload of a `partition-notes` file. Raises FramedFileDamaged."""
     if len(payload) < _head.size:
-        raise FramedFileDamaged(path, "is too short")
+        raise FramedFileDamaged(path, "is too short to hold the partition's notes")
     log_start, gaps_from, reaches, given_up = _head.unpack_from(payload)
     middle = _head.size + reaches * _reach.size
     if len(payload) != middle + given_up * _given_up.size:
-        raise FramedFileDamaged(path, f"does not hold {reaches} reaches and {given_up} parts given up")
+        raise FramedFileDamaged(
+            path, f"has the wrong size for {reaches} compacted segments and {given_up} lost ranges"
+        )
     return PartitionNotes(
         log_start,
         gaps_from,

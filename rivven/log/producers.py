@@ -151,7 +151,7 @@ class Producers:
             raise _fenced(producer_id, epoch, entry)
         if marker.coordinator_epoch < (known := entry.transaction.coordinator_epoch):
             raise SequenceRefused(
-                f"coordinator epoch {marker.coordinator_epoch} is fenced by {known}",
+                f"transaction coordinator epoch {marker.coordinator_epoch} is fenced by {known}",
                 ErrorCode.TRANSACTION_COORDINATOR_FENCED,
             )
 
@@ -267,7 +267,7 @@ class Producers:
             position = self.with_transactions().restore(payload) if flags & WITH_TRANSACTIONS else 0
             self._restore_entries(payload, position)
         except struct.error:
-            raise ValueError("a producer entry is cut") from None
+            raise ValueError("an entry of the producer snapshot is cut short") from None
         if self.transactions:
             for producer_id, entry in self:
                 if entry.in_transaction:
@@ -293,7 +293,7 @@ class Producers:
                     position += state_bytes + _entry.size
             end = position + count * _batch.size
             if count > WINDOW_BATCHES or end > size:
-                raise ValueError("a producer's batches are cut")
+                raise ValueError("a producer's list of batches in the producer snapshot is cut short")
             batches = tuple(starmap(SentBatch, _batch.iter_unpack(payload[position:end])))
             state = NO_TRANSACTION
             if state_bytes:

@@ -296,7 +296,7 @@ class LogReader:
         loaded = store.usable()
         if not store.log_start_offset <= offset <= store.log_end_offset:
             raise OffsetOutOfRange(
-                f"offset {offset} is not in {store.log_start_offset}..{store.log_end_offset}"
+                f"offset {offset} is not in the log's range {store.log_start_offset}..{store.log_end_offset}"
             )
         return loaded
 

@@ -132,7 +132,11 @@ class _Recovery:
         if log_end < durable_end:
             path = kept[-1].data.path if kept else self._directory
             position = kept[-1].written_position if kept else 0
-            raise PartitionDamaged(path, position, f"ends at offset {log_end}, {durable_end} was durable")
+            raise PartitionDamaged(
+                path,
+                position,
+                f"the log ends at offset {log_end}, but everything below {durable_end} was durable",
+            )
         log_start = max(self._start, kept[0].base_offset if kept else 0)
         if log_start > log_end:  # With relaxed flushing, records were deleted beyond what survived the crash.
             self._remove(kept)
@@ -292,7 +296,7 @@ class _Recovery:
             file.forget_cached(segment.end_position)
             expected, damage = self._scan(segment, file, size, expected, until=None)
             if damage is None and size and segment.end_position == 0:
-                damage = BatchDamaged(0, "a header without a batch")
+                damage = BatchDamaged(0, "the encrypted segment has a header without a batch")
         segment.written_position = segment.end_position
         segment.first_append_ms = min(segment.first_timestamp, self._plan.now_ms)
         if damage is not None:
@@ -460,7 +464,7 @@ def _end_in_file(files: Files, cache: FileCache, segment: Segment) -> int:
         except BatchDamaged:
             if last_offset == NOT_INDEXED:
                 raise
-    raise AssertionError("the beginning of a segment fits any index")
+    raise AssertionError("reading a segment from its beginning must find its end or raise")
 
 
 def _last_entry(files: Files, segment: Segment) -> list[tuple[int, int]]:

@@ -40,7 +40,9 @@ async def delete_records_before(log: PartitionLog, offset: int) -> int:
         await log.context.epoch_saver.flush()
     loaded = log.usable()
     if offset > log.committed_end or offset < 0:
-        raise OffsetOutOfRange(f"offset {offset} is not in {log.log_start_offset}..{log.committed_end}")
+        raise OffsetOutOfRange(
+            f"offset {offset} is not in the committed range {log.log_start_offset}..{log.committed_end}"
+        )
     log.advance_start(offset)
     if offset == log.log_end_offset and loaded.active.end_position and not loaded.replacing:
         # The active segment, possibly the only one, has no live records left and is removed too.

@@ -125,10 +125,10 @@ def _seal_of(file: File, source: SourceSegment) -> Seal | None:
         raise CorruptMessage(f"{source.path} at position 0: {error.message}") from None
     if header is None:
         if source.key is not None:
-            raise CorruptMessage(f"{source.path} at position 0: the header of a sealed segment is gone")
+            raise CorruptMessage(f"{source.path} at position 0: the header of an encrypted segment is gone")
         return None
     if source.key is None:
-        raise KeyUnavailable(f"{source.path} is sealed and its key is not at hand")
+        raise KeyUnavailable(f"{source.path} is encrypted, and the worker was not given its key")
     return Seal(header, DataKey(source.key, header.algorithm))
 
 
@@ -145,7 +145,7 @@ def _checked(stored: memoryview, position: int, seal: Seal | None) -> tuple[memo
         batch = memoryview(b"".join(open_frame(seal.sealer, seal.header, position, stored)))
     header = parse_header(batch)
     if not crc_matches(batch, 0, header):
-        raise CorruptBatch("CRC-32C does not match")
+        raise CorruptBatch("the batch's CRC-32C does not match")
     return batch, header
 
 
@@ -155,7 +155,7 @@ def seal_for(target: Target) -> Seal | None:
         return None
     header = parse_segment_header(target.header)
     if header is None:
-        raise StorageFailed("a new segment's header is not that of a sealed one")
+        raise StorageFailed("a new encrypted segment was given a header that is not valid")
     return Seal(header, DataKey(target.key, header.algorithm))
 
 

@@ -154,9 +154,11 @@ class _Window:
         size = header.size_bytes + self.overhead
         stored = self.bytes(position, size)
         if len(stored) < size:
-            raise BatchDamaged(position, f"a batch of {size} bytes with {len(stored)} bytes left")
+            raise BatchDamaged(
+                position, f"a batch of {size} bytes is cut short: only {len(stored)} bytes left"
+            )
         if check_crc and not (frame_intact(stored) if self._sealed else crc_matches(stored, 0, header)):
-            raise BatchDamaged(position, "CRC-32C does not match")
+            raise BatchDamaged(position, "the batch's CRC-32C does not match")
         return header, stored
 
     def header(self, position: int) -> BatchHeader:
@@ -171,5 +173,5 @@ class _Window:
         size = header.size_bytes + self.overhead
         if size > self._end - position:
             left = self._end - position
-            raise BatchDamaged(position, f"a batch of {size} bytes with {left} bytes left")
+            raise BatchDamaged(position, f"a batch of {size} bytes is cut short: only {left} bytes left")
         return header

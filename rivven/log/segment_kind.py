@@ -73,7 +73,7 @@ def header_in(content: Buffer, path: str) -> SegmentHeader | None:
     if header is not None:
         partition = f"{header.topic_id}-{header.partition}"
         if path.split("/")[-2:-1] != [partition]:
-            raise SegmentRefused(0, f"was sealed for partition {partition}")
+            raise SegmentRefused(0, f"the segment was encrypted for partition {partition}, not for this one")
     return header
 
 

@@ -39,7 +39,7 @@ def check_room_for_copy(files: Files, directory: str, segment: Segment) -> None:
     """Check for room to copy the segment, as truncating shared pages requires. Raises OSError before the log
     changes, so that the follower can retry later and the copy does not fill other partitions' disk."""
     if files.free_bytes(directory) < segment.end_position:
-        raise OSError(errno.ENOSPC, f"the cut needs room for {segment.end_position} bytes")
+        raise OSError(errno.ENOSPC, f"truncating the log needs room for {segment.end_position} bytes")
 
 
 def cut_and_reopen(

@@ -684,7 +684,7 @@ class LogWriter:
             self._context.log_error(
                 f"{store!r}: no plain segment is begun, as the topic is only sealed or is checked for that"
             )
-            raise StorageFailed("the key store does not say yet that the topic may have plain segments")
+            raise StorageFailed("the key store does not yet allow unencrypted segments for this topic")
         try:
             if segment.end_position or last_offset - segment.base_offset > RELATIVE_OFFSET_MAX:
                 segment = self._roll(loaded, now_ms)

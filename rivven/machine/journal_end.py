@@ -25,14 +25,16 @@ def check(files: Files, path: str, size: int) -> None:
     try:
         found = framed_file.read(files, path + SUFFIX, _MAGIC, _VERSION)
     except (FramedFileDamaged, FormatTooNew) as error:
-        raise JournalCorrupt(f"{error}; without this file the end is not checked") from None
+        raise JournalCorrupt(
+            f"{error}; remove that file to start without checking the journal's length"
+        ) from None
     if found is None:
         return
     end = int.from_bytes(found[1])
     if size < end:
         raise JournalCorrupt(
-            f"{path}: has {size} bytes, {end} at the last shutdown;"
-            f" remove {path}{SUFFIX} for one from a backup"
+            f"{path}: has {size} bytes, but had {end} at the last shutdown;"
+            f" if you have restored it from a backup, remove {path}{SUFFIX}"
         )
 
 

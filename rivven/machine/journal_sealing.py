@@ -81,12 +81,14 @@ class JournalKey:
     def form_of(self, content: bytes) -> SealedForm:
         """The form of a file that begins with `content`. Raises SealedHeaderRefused, FrameRefused."""
         if len(content) < SEALED_HEADER_BYTES:
-            raise SealedHeaderRefused("the header is cut short")
+            raise SealedHeaderRefused("the encrypted journal's header is cut short")
         _, version, algorithm, _, incarnation, wrapped = _header.unpack_from(content)
         if crc32c(content[: _header.size]) != _crc.unpack_from(content, _header.size)[0]:
-            raise SealedHeaderRefused("the CRC-32C of the header does not match")
+            raise SealedHeaderRefused("the CRC-32C of the journal's header does not match")
         if algorithm not in ALGORITHMS.values():
-            raise SealedHeaderRefused(f"sealed with algorithm {algorithm}, which this version does not know")
+            raise SealedHeaderRefused(
+                f"the journal is encrypted with algorithm {algorithm}, which this version does not know"
+            )
         binding = _binding.pack(version, incarnation)
         key = self._sealer.open(wrapped[:NONCE_BYTES], wrapped[NONCE_BYTES:WRAPPED_KEY_BYTES], binding)
         return SealedForm(content[:SEALED_HEADER_BYTES], binding, DataKey(key, algorithm))

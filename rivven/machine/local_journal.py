@@ -163,7 +163,9 @@ class LocalJournal(Journal):
         version = data[4]
         if version == PLAIN_VERSION:
             if self._was_sealed:
-                raise JournalCorrupt(f"{self._path}: is plain, though it was sealed before: was it replaced?")
+                raise JournalCorrupt(
+                    f"{self._path}: is not encrypted, though it was before: was it replaced?"
+                )
             return Plain()
         if version != SEALED_VERSION:
             raise JournalCorrupt(
@@ -171,7 +173,7 @@ class LocalJournal(Journal):
                 f" this version reads up to {SEALED_VERSION}"
             )
         if self._key is None:
-            raise JournalCorrupt(f"{self._path}: is sealed, and there is no key to open it with")
+            raise JournalCorrupt(f"{self._path}: is encrypted, and there is no key to decrypt it")
         try:
             return self._key.form_of(data)
         except (SealedHeaderRefused, FrameRefused) as error:
@@ -238,7 +240,9 @@ class LocalJournal(Journal):
         if self._failure is not None:
             raise JournalFailed(self._failure.message)
         if self._form.exhausted:
-            raise JournalFailed("the journal's key has sealed as often as it may; it is being rewritten")
+            raise JournalFailed(
+                "the journal's key has reached its usage limit; retry when the journal is rewritten"
+            )
         payload = payload_of(records)
         if (
             len(payload) > journal_frames.PAYLOAD_BYTES_MAX
@@ -346,7 +350,7 @@ class LocalJournal(Journal):
     async def compact(self, records: Iterable[JournalRecord], index: int) -> None:
         """See `Journal.compact`. A full disk leaves the old file in place; raises JournalFailed otherwise."""
         if self._round or self._pending or self._since is not None:
-            raise RuntimeError("compact with appends in flight")
+            raise RuntimeError("the journal cannot be compacted while appends are in flight")
         if index != self.committed_index:
             return
         self._since = []

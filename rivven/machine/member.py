@@ -201,7 +201,9 @@ class RaftMember:
         So it begins only when such a majority and every added voter have caught up.
         """
         if not voters or voters & learners or 0 in voters | learners:
-            raise ValueError("a quorum needs a voter, and each member has one role and an id above 0")
+            raise ValueError(
+                "a quorum needs a voter, no member may be both voter and learner, and ids must be above 0"
+            )
         now = self.status()
         if not self._runner.leads or now.changing:
             return False
@@ -412,7 +414,7 @@ async def found(journal: LocalJournal, member_id: int, records: Iterable[Journal
     """
     try:
         if await quorum_journal.load(journal):
-            raise quorum_journal.corrupt("it already belongs to a quorum")
+            raise quorum_journal.corrupt("it is not empty, so this node already belongs to a quorum")
         for piece in quorum_journal.pieces(founded(member_id, await _encode(records))):
             await journal.append([piece])
     finally:

@@ -36,7 +36,7 @@ async def load(journal: Journal) -> Records:
     parts: list[bytes] = []
     async for key, value in journal.load():
         if key is None or value is None or len(key) != 1 or key[0] > FIRST | LAST:
-            raise corrupt("a record is of a kind that this version does not know")
+            raise corrupt("a journal record is of a kind that this version does not know")
         if key[0] & FIRST:
             parts = []
         parts.append(value)

@@ -160,14 +160,14 @@ def parse_header(buf: BytesLike, pos: int = 0) -> BatchHeader:
     record count are impossible.
     """
     if pos + HEADER_BYTES > len(buf):
-        raise CorruptBatch("fewer bytes than a batch header")
+        raise CorruptBatch("the data has fewer bytes than a batch header")
     header = _new_header(HEADER.unpack_from(buf, pos))
     if header[3] != MAGIC:
         raise CorruptBatch(f"batch magic {header[3]} is not {MAGIC}")
     if header[1] < HEADER_BYTES - _LENGTH_AFTER or header[1] > BATCH_BYTES_MAX - _LENGTH_AFTER:
         raise CorruptBatch(f"batch length {header[1]} is impossible")
     if header[6] < 0 or header[12] < 0 or header[0] < 0:
-        raise CountsImpossible("negative base offset, last offset delta or record count")
+        raise CountsImpossible("a batch has a negative base offset, last offset delta or record count")
     return header
 
 

@@ -184,7 +184,7 @@ def _snappy_blocks(data: memoryview, limit: int) -> tuple[list[tuple[int, memory
             if total + size > limit:
                 raise _too_large(limit)
             if size > _SNAPPY_RATIO_MAX * len(block):
-                raise RecordsUnreadable("snappy: a block is too short for what it says to hold")
+                raise RecordsUnreadable("snappy: a block is too short for the size that it announces")
             blocks.append((total, block))
             total += size
     except cramjam.DecompressionError as error:

@@ -36,4 +36,4 @@ def read_marker(buf: BytesLike, pos: int, header: BatchHeader) -> Marker:
         commit, value = _COMMITS.get(record.key or b""), record.value or b""
         if commit is not None and len(value) == _value.size and (epoch := _value.unpack(value)[1]) >= 0:
             return Marker(commit, epoch)
-    raise RecordsUnreadable("a control batch that is not a transaction's marker")
+    raise RecordsUnreadable("the control batch is not a transaction's marker")

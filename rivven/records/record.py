@@ -113,7 +113,7 @@ def spans(
     """
     size = len(body)
     if count * RECORD_BYTES_MIN > size:
-        raise RecordsUnreadable("fewer bytes than the record count needs")
+        raise RecordsUnreadable("the batch has fewer bytes than the record count needs")
     end = 0
     previous = -1
     try:
@@ -150,7 +150,7 @@ def spans(
     except IndexError:
         raise RecordsUnreadable("the records end inside a record") from None
     if end != size:
-        raise RecordsUnreadable("bytes after the last record")
+        raise RecordsUnreadable("the batch has extra bytes after the last record")
 
 
 def _nullable(body: bytes, position: int, end: int) -> tuple[int, int]:
@@ -177,12 +177,12 @@ def check_headers(body: bytes, position: int, end: int) -> None:
         for _ in range(count):
             name_start, at = _nullable(body, at, end)
             if name_start < 0:
-                raise RecordsUnreadable("a header without a name")
+                raise RecordsUnreadable("a record has a header without a name")
             _, at = _nullable(body, at, end)
     except IndexError:
         raise RecordsUnreadable("the records end inside a record") from None
     if at != end:
-        raise RecordsUnreadable("bytes after a record's headers")
+        raise RecordsUnreadable("there are extra bytes after a record's headers")
 
 
 def header_sizes(body: bytes, span: RecordSpan) -> Iterator[tuple[int, int]]:
@@ -212,7 +212,7 @@ def _headers(body: bytes, position: int, end: int) -> list[tuple[str, bytes | No
         try:
             name = body[name_start:at].decode()
         except UnicodeDecodeError:
-            raise RecordsUnreadable("a header name that is not UTF-8") from None
+            raise RecordsUnreadable("a record has a header name that is not UTF-8") from None
         value_start, at = _nullable(body, at, end)
         headers.append((name, body[value_start:at] if value_start >= 0 else None))
     return headers

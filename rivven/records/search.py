@@ -98,7 +98,7 @@ def _search(
     for position, header in batches:
         try:
             if not crc_matches(data, position, header):
-                raise RecordsUnreadable("the checksum is wrong")
+                raise RecordsUnreadable("the batch's checksum is wrong")
             body = batch_body(data, position, header)
             inflated += len(body)
             spans, room = _matching(header, body, wanted, decoder), wanted.limit - len(messages)
@@ -139,7 +139,7 @@ def whole_records(
         if first >= end or (only is not None and not any(first <= offset < end for offset in only)):
             continue
         if not crc_matches(data, position, header):
-            raise RecordsUnreadable("the checksum is wrong")
+            raise RecordsUnreadable("the batch's checksum is wrong")
         body = batch_body(data, position, header)
         for span in batch_spans(header, body):
             offset = header.base_offset + span.offset_delta

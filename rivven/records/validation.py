@@ -115,14 +115,14 @@ def validate_produce(
         if attributes & TRANSACTIONAL and (not transactional or producer < 0):
             raise InvalidRecord("a transactional batch needs a transactional id and a producer id")
     if count != last_delta + 1 or count == 0:
-        raise InvalidRecord(f"{count} records with a last offset delta of {last_delta}")
+        raise InvalidRecord(f"a batch cannot have {count} records with a last offset delta of {last_delta}")
     if base_offset:
         raise InvalidRecord(f"the base offset of a produced batch is {base_offset} instead of 0")
     # Without idempotence sarama and kafkajs send a sequence and no producer id: it means nothing.
     if producer != -1 and (not 0 <= producer < LOCAL_PRODUCER_IDS or epoch < 0 or sequence < 0):
         if producer >= LOCAL_PRODUCER_IDS:
             raise InvalidRecord(f"producer id {producer} is not one that this cluster gives out")
-        raise InvalidRecord("a producer id without a valid epoch and sequence")
+        raise InvalidRecord("the batch has a producer id without a valid epoch and sequence")
     return tuple.__new__(BatchHeader, fields)  # Skips the slow Python constructor.
 
 
@@ -132,14 +132,16 @@ def _refuse_framing(records: memoryview) -> NoReturn:
     if size > 16 and records[16] != MAGIC:
         raise InvalidRecord(f"record format {records[16]} is not accepted, only {MAGIC}")
     if size < HEADER_BYTES:
-        raise InvalidRecord("a produced partition needs exactly one record batch")
+        raise InvalidRecord("a produce request needs exactly one record batch for each partition")
     try:
         parse_header(records)
     except CountsImpossible as error:
         if crc32c(records[_CRC_AT:]) != int.from_bytes(records[_CRC_AT - 4 : _CRC_AT]):
             raise
         raise InvalidRecord(error.message) from None  # The CRC matches, so a retry would not help.
-    raise InvalidRecord("a produced partition needs exactly one record batch, whole")
+    raise InvalidRecord(
+        "a produce request needs exactly one record batch for each partition, and no part of it cut off"
+    )
 
 
 def _check_attributes(attributes: int, api_version: int) -> None:

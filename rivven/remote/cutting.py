@@ -54,7 +54,7 @@ async def cut_piece(log: PartitionLog, start: int, bound: int, limit: int) -> Pi
     try:
         sealed, position, data, blocks, exhausted = await on_worker(context.threads, context.readers, read)
         if not blocks and not exhausted and bound == segment_end:
-            raise BatchDamaged(position, "a batch reaches beyond its segment")
+            raise BatchDamaged(position, "a batch reaches beyond the end of its segment file")
     except (BatchDamaged, CorruptBatch, OSError) as error:
         if segment.retired:
             return None

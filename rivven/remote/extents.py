@@ -151,7 +151,9 @@ class Extents:
         return self._loads[offset]
 
     async def _run(self, offset: int, width: int) -> None:
-        error: RivvenError | None = StorageFailed("an unexpected error")
+        error: RivvenError | None = StorageFailed(
+            "the download from the bucket failed with an unexpected error"
+        )
         try:
             await self._load(offset, width)
             error = None
@@ -171,7 +173,9 @@ class Extents:
         archive, cache = self._archive, self._archive.store.cache
         piece = await archive.piece_at(offset)
         if piece is None or piece.base_offset > offset:
-            raise StorageFailed(f"no piece has the offset {offset}")  # Below the new log start offset.
+            raise StorageFailed(
+                f"no object in the bucket has the offset {offset}"
+            )  # Below the new log start offset.
         # A small piece is downloaded whole, with its footer. For a large one the footer comes first, to find
         # the blocks.
         footer = await archive.footer(piece) if piece.size > EXTENT_BYTES else None

@@ -134,7 +134,7 @@ def pack(magic: bytes, value: object) -> bytes:
 def unpack(key: str, content: bytes, magic: bytes, kind: type[T], digest: bytes | None = None) -> T:
     """Decodes a manifest object. Raises Altered if it is damaged, of another type, or fails `digest`."""
     if digest is not None and sha256(content).digest() != digest:
-        raise Altered(f"{key} is not what the manifest lists")
+        raise Altered(f"the object {key} does not match its checksum in the manifest")
     try:
         return msgspec.msgpack.decode(framed_file.decode(key, content, magic, VERSION)[1], type=kind)
     except StorageFailed as error:
@@ -152,7 +152,7 @@ def decode_head(folder: str, content: bytes) -> ManifestHead:
     key = folder + HEAD_NAME
     head = unpack(key, content, HEAD_MAGIC, ManifestHead)
     if head.folder != folder:
-        raise Altered(f"{key} was written for {head.folder[:100]!r}")
+        raise Altered(f"the manifest {key} was written for {head.folder[:100]!r}")
     spans = (*head.pages, *head.pieces)
     if spans:
         covered = spans[0].base_offset <= head.start < spans[0].end_offset and _tiled(spans, head.end)
@@ -193,4 +193,4 @@ def _check_headers(key: str, pieces: Sequence[Piece]) -> None:
     except RivvenError:
         whole = False
     if not whole:
-        raise Altered(f"{key} lists a piece with a malformed header")
+        raise Altered(f"the manifest {key} lists an object with a malformed header")

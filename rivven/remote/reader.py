@@ -99,7 +99,7 @@ class RemoteReader:
                     view, start, end, request, len(data), THREAD_FRAMES_MAX, seal, passed_max=len(data)
                 )
             if found is None:
-                raise BatchDamaged(start, "a batch is cut off")
+                raise BatchDamaged(start, "a batch in the bucket's object is cut off")
         except KeyUnavailable:  # A re-encryption may have replaced the piece during its download.
             self.forget(extent.start, extent.end)
             raise

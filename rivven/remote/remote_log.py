@@ -88,7 +88,9 @@ class RemoteLog(HeadWriter):
         start = max(self._log_start(), self._asked_start, 0 if found is None else found.end)
         if start < self.log.log_start_offset:
             state = "is missing" if found is None else f"ends at offset {found.end}"
-            raise Missing(f"the head {state}, but the local log begins at {self.log.log_start_offset}")
+            raise Missing(
+                f"the manifest's head {state}, but the local log begins at {self.log.log_start_offset}"
+            )
 
     # -- consistency of the local and the remote log ---------------------------------------------------------
 
@@ -125,7 +127,9 @@ class RemoteLog(HeadWriter):
         self._check_open()
         with self.store.reporting("", self.folder):
             if not self.fits():
-                raise LogDiverged(f"the local log does not continue the bucket's, which ends at {self.end}")
+                raise LogDiverged(
+                    f"the local log does not continue the log in the bucket, which ends at offset {self.end}"
+                )
             self._check(self.head)
 
     async def cut_back(self) -> None:

@@ -71,7 +71,9 @@ class S3Bucket:
         require_boto3()
         if config.ca_path is not None and not config.ca_path.is_file():
             reason = f"storage.remote.ca_path: {config.ca_path}: there is no such file"
-            raise StartFailed(reason, "name a file of authorities in PEM", ExitCode.CONFIG)
+            raise StartFailed(
+                reason, "name a PEM file with the certificates of the trusted CAs", ExitCode.CONFIG
+            )
         self._prefix = config.prefix
         self._at_aws = (urlsplit(config.endpoint_url or "//.amazonaws.com").hostname or "").endswith(
             ".amazonaws.com"
@@ -174,7 +176,7 @@ class S3Bucket:
 
         try:
             if process.closed:
-                raise OSError("the broker stops")
+                raise OSError("the request to the bucket was cancelled, as the broker stops")
             (error, value), data = await on_worker(self._threads, worker, ask)
         except OSError as lost:
             error, value = "NoVerdict", f"the worker process failed: {lost}"
@@ -218,7 +220,7 @@ class _S3Process:
                 return receive(link, into)
             except BlockingIOError:
                 process.kill()
-                raise OSError(f"it was silent for {seconds:.0f} s") from None
+                raise OSError(f"the S3 worker process was silent for {seconds:.0f} s") from None
 
     def close(self) -> None:
         with self._lock:
@@ -234,7 +236,7 @@ class _S3Process:
 
     def _started(self) -> tuple[subprocess.Popen[bytes], socket.socket]:
         if self.closed:
-            raise OSError("the broker stops")
+            raise OSError("the request to the bucket was cancelled, as the broker stops")
         if self._running is None or self._running[0].poll() is not None:
             self._end()
             # The settings appear on the worker's command line. They hold only references to secrets.

@@ -28,7 +28,7 @@ def receive(link: socket.socket, into: memoryview | None = None) -> tuple[Any, A
     rest = into[:body_size]
     while rest:
         if not (count := link.recv_into(rest, 0, socket.MSG_WAITALL)):
-            raise ConnectionError("the other process has ended")
+            raise ConnectionError("the connection between the broker and its S3 worker process has ended")
         rest = rest[count:]
     return fields, into[:body_size]
 
@@ -38,6 +38,6 @@ def _exactly(link: socket.socket, size: int) -> bytes:
     data = b""
     while len(data) < size:
         if not (more := link.recv(size - len(data), socket.MSG_WAITALL)):
-            raise ConnectionError("the other process has ended")
+            raise ConnectionError("the connection between the broker and its S3 worker process has ended")
         data += more
     return data

@@ -47,7 +47,7 @@ class NoKeys:
 
     async def admit(self, header: SegmentHeader | None) -> bytes:
         if header is not None:
-            raise KeyUnavailable("a sealed segment needs a remote key")
+            raise KeyUnavailable("an encrypted segment cannot be uploaded without the topic's remote key")
         return b""
 
     async def sign(self, content: bytes) -> bytes:
@@ -55,11 +55,11 @@ class NoKeys:
 
     async def verify(self, stored: bytes) -> bytes:
         if signer_of(stored) is not None:
-            raise KeyUnavailable("the manifest is signed, and there are no keys here")
+            raise KeyUnavailable("the manifest is signed, and this node has no keys to verify it")
         return stored
 
     def sealer(self, header: SegmentHeader) -> Sealer:
-        raise KeyUnavailable("the piece is sealed, and there are no keys here")
+        raise KeyUnavailable("the object in the bucket is encrypted, and this node has no keys")
 
 
 def signed(content: bytes, topic_id: UUID, partition: int, key_id: bytes, tag: Tag) -> bytes:

@@ -93,9 +93,11 @@ async def read_owner(bucket: Bucket) -> tuple[OwnerMark | None, str | None]:
     except Missing:
         return None, None
     except (ValueError, RecursionError):
-        raise ForeignPrefix(f"the object {OWNER_KEY} is not the mark of a cluster") from None
+        raise ForeignPrefix(f"the bucket's object {OWNER_KEY} is damaged: it names no cluster") from None
     if owner.version != VERSION:
-        raise ForeignPrefix(f"the object {OWNER_KEY} has format {owner.version}, and {VERSION} is known")
+        raise ForeignPrefix(
+            f"the object {OWNER_KEY} has format {owner.version}, but this version reads {VERSION}"
+        )
     return owner, got.etag
 
 
@@ -162,7 +164,7 @@ class RemoteStore:
         mine = OwnerMark(cluster_id, generation)
         while (seen := await self.check_owner(cluster_id, generation))[0] != mine:
             if not self.permitted():
-                raise NotWritable("the bucket has not passed its probe")
+                raise NotWritable("the bucket has not passed its probe of reads and writes yet")
             try:
                 await self._put_if(OWNER_KEY, msgspec.json.encode(mine), seen[1])
             except Conflict:

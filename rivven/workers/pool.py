@@ -146,7 +146,7 @@ class WorkerPool:
         done.
         """
         if self._closed:
-            raise WorkerFailed("the workers are stopped")
+            raise WorkerFailed("the broker's worker processes are stopped")
         if name not in JOBS:
             raise KeyError(name)
         who = whose_turn()
@@ -165,7 +165,7 @@ class WorkerPool:
         """Run a function that rarely holds the interpreter lock on a thread of this process. It finishes even
         if the waiter is cancelled."""
         if self._closed:
-            raise WorkerFailed("the workers are stopped")
+            raise WorkerFailed("the broker's worker processes are stopped")
         threads = LoopThreads(asyncio.get_running_loop())
         if self._threads is None:
             self._threads = threads.worker("opener", OPENER_THREADS)
@@ -178,7 +178,7 @@ class WorkerPool:
         if self._threads is not None:
             self._threads.close()
         while (taken := self._jobs.take()) is not None:
-            _fail(taken[1], WorkerLost("the workers are stopped"))
+            _fail(taken[1], WorkerLost("the broker's worker processes are stopped"))
             self._jobs.done(taken[0])
 
     async def _serve(self) -> None:
@@ -216,7 +216,7 @@ class WorkerPool:
             failure = WorkerLost(f"the worker process was lost in {job.name}")
             _log.error("%s: %s", failure, error or type(error).__name__)
         except asyncio.CancelledError:
-            _fail(job, WorkerLost("the workers are stopped"))
+            _fail(job, WorkerLost("the broker's worker processes are stopped"))
             if process is not None:
                 await process.end()
             raise
@@ -302,7 +302,7 @@ class _Process:
                     return
                 code = await self._process.wait()
         except TimeoutError:
-            raise OSError(f"it did not answer within {JOB_SECONDS_MAX:.0f} s") from None
+            raise OSError(f"the worker process did not answer within {JOB_SECONDS_MAX:.0f} s") from None
         raise OSError(f"it ended by signal {-code}" if code < 0 else f"it ended with exit code {code}")
 
     @classmethod
@@ -326,12 +326,12 @@ class _Process:
         """Send one framed request, return the answer. Raises OSError or EOFError when the process is gone."""
         writer, reader = self._process.stdin, self._process.stdout
         if writer is None or reader is None:
-            raise EOFError("no pipes")
+            raise EOFError("the worker process has no pipes for its input and output")
         writer.write(request)
         await writer.drain()
         (length,) = length_prefix.unpack(await reader.readexactly(length_prefix.size))
         if length > FRAME_BYTES_MAX:
-            raise OSError(f"an answer of {length} bytes")
+            raise OSError(f"the worker process sent an oversized answer of {length} bytes")
         succeeded, value = unframe(await reader.readexactly(length))
         return succeeded, value
 

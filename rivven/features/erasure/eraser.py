@@ -415,7 +415,9 @@ class Eraser:
             assert store is not None
             era = self._metadata.image.of(RemoteFolders).era(partition.topic_id)
             if await store.list(f"{topic_folder(partition.topic_id, era)}{partition.index}/"):
-                raise NotYet("the bucket has a backup that is not kept up; turn it on again, or delete it")
+                raise NotYet(
+                    "the bucket has a backup that is no longer updated; turn it on again, or delete it"
+                )
             return True
 
         attempt = await self._attempt(work, step, has_time)

@@ -156,7 +156,7 @@ class ObjectErasure:
         if (header := piece.sealed) is None:
             return plain_target("")
         if self._keys is None:
-            raise KeyUnavailable("the topic's objects are sealed, and this node has no storage.encryption")
+            raise KeyUnavailable("the topic's objects are encrypted, and this node has no storage.encryption")
         return "", piece.header, self._keys.export(header)
 
     async def _delete(self, replaced: Replaced) -> None:
@@ -166,7 +166,7 @@ class ObjectErasure:
         listed, found = await self.remote.sweep()
         if left := self._of_the_search(found - listed - replaced.listed):
             self._replaced = Replaced(left, listed, self._clock.monotonic() + self._settle_seconds)
-            raise NotYet("the bucket still lists an old object")
+            raise NotYet("the bucket still lists an old object that the erasure must delete")
         self.remote.reader.forget(0, self._end)  # A download of an old piece may have ended meanwhile.
         self._done = True
 

@@ -251,7 +251,7 @@ class ReplicaErasure:
             if has_other_copies and segment.holes and segment.base_offset >= log.log_start_offset:
                 # A rewrite would drop the note of the lost range, which `_lack` must keep seeing.
                 if await self._tools.segments.find(log, segment, self._search):
-                    raise NotYet("a segment has a range that a repair gave up; trim the topic past it")
+                    raise NotYet("a segment has records that a repair gave up; trim the topic past them")
             else:
                 await self._tools.segments.erase(log, segment, self._search)
             self.done_bytes += size
@@ -267,7 +267,7 @@ class ReplicaErasure:
         if not log.config.compacted:
             return True
         if any(part.certifies for part in self._parts):
-            raise NotYet("the topic has become compacted since the search")
+            raise NotYet("the topic has become compacted since the search for the records")
         return not any(part.status.open for part in self._parts)
 
     # -- compacted topics ------------------------------------------------------------------------------------
@@ -300,7 +300,7 @@ class ReplicaErasure:
             if not log.config.compacted:
                 if not any(part.certifies for part in self._parts):
                     return True
-                raise NotYet("the topic is no longer compacted")
+                raise NotYet("the topic is no longer compacted, so its tombstones erase nothing")
             self._tombstone = found if found is not None and found.tombstone else None
             if found is not None:
                 self._check_expired(log, found)
@@ -338,7 +338,9 @@ class ReplicaErasure:
         if unchanged and began < last.retry_at:
             if log.tombstones_end >= log.high_watermark():  # It must rise with each drop, and cannot.
                 raise NotYet("compaction drops no further tombstone until the partition gets one more record")
-            raise NotYet("compaction waits for min.compaction.lag.ms, a transaction, an upload or room")
+            raise NotYet(
+                "compaction waits for min.compaction.lag.ms, an open transaction, an upload or disk space"
+            )
         await log.close_segments(end)
         size = log.size_bytes
         pause = PASS_SECONDS

@@ -152,7 +152,9 @@ class ErasureService:
         except (OSError, ValueError, LookupError, TypeError):
             raise StorageFailed("this node cannot read the certificate; ask another one") from None
         if content is None or not all(_sees(call, call.stored(name)) for name in names):
-            raise not_found("no such order; a node keeps only the old certificates of its own time")
+            raise not_found(
+                "no such order; if it is an old one, ask a node that was in the cluster when it ended"
+            )
         return Raw(content)
 
     async def key(self) -> ErasureKey:
@@ -167,7 +169,9 @@ class ErasureService:
         await self._catch_up()
         order = self._family.orders.get(_key_of(call, call.path["id"]))
         if order is None or not seen(_sees(call, topic.name) for topic in order.topics):
-            raise not_found("no such order; a node keeps only the old certificates of its own time")
+            raise not_found(
+                "no such order; if it is an old one, ask a node that was in the cluster when it ended"
+            )
         return order
 
     def _info(self, call: AdminRequest, order: ErasureOrder) -> OrderInfo:
@@ -226,7 +230,7 @@ class ErasureService:
 def _key_of(call: AdminRequest, order_id: str) -> str:
     """An id is unique only within a namespace, so that a tenant learns nothing by guessing ids."""
     if not re.fullmatch("[0-9a-f]{32}", order_id):  # It becomes part of a file's name.
-        raise InvalidRequest("an order's id has 32 hex digits")
+        raise InvalidRequest("an erasure order's id must have 32 hex digits")
     return f"{call.prefix.rstrip('/').rpartition('.')[2] or 0}-{order_id}"
 
 

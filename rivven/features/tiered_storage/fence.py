@@ -267,11 +267,13 @@ class Fence:
         try:
             mark = json.decode(got.data, type=FenceMark)
         except (ValueError, RecursionError):
-            raise self._refuse("the object is damaged") from None
+            raise self._refuse("the bucket's fence object is damaged") from None
         if mark.version != VERSION:
-            raise self._refuse(f"the object has format {mark.version}, and {VERSION} is known")
+            raise self._refuse(
+                f"the fence object has format {mark.version}, but this version reads {VERSION}"
+            )
         if (owner := store.owner) is None:
-            raise NotWritable("the prefix is not this cluster's")
+            raise NotWritable("the bucket's prefix does not belong to this cluster")
         if (mark.cluster_id, mark.generation) == (owner.cluster_id, owner.generation):
             return mark, got.etag
         await store.check_owner(owner.cluster_id, owner.generation)
@@ -290,7 +292,7 @@ class Fence:
 
     async def _write(self, mark: FenceMark, etag: str | None) -> None:
         if not self._store.permitted():
-            raise NotWritable("the bucket has not passed its probe")
+            raise NotWritable("the bucket has not passed its probe of reads and writes yet")
         with self._store.reporting("replacing the fence"):
             await self._store.pace.write([FENCE_KEY], partial(self._put, mark, etag))
 

@@ -237,7 +237,7 @@ class RemoteKeyManager:
         if topic is None or not _hosts(topic, self._metadata.node_id if request.back_up else peer.node_id):
             raise KeyUnavailable("only the replicas of a topic keep its remote key")
         if request.key_id not in self.stored(topic.topic_id):
-            raise KeyUnavailable("it does not have the key")
+            raise KeyUnavailable("the node that was asked does not have the key")
         if request.back_up:
             await self._copies.renew()
             return [b""]

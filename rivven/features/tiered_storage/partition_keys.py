@@ -48,7 +48,7 @@ class PartitionKeys:
     @property
     def _manager(self) -> RemoteKeyManager:
         if self._known_manager is None:
-            raise KeyUnavailable("the topic's objects are sealed, and this node has no storage.encryption")
+            raise KeyUnavailable("the topic's objects are encrypted, and this node has no storage.encryption")
         return self._known_manager
 
     @property
@@ -137,7 +137,9 @@ class PartitionKeys:
             await self._manager.make(self._topic_id)
         while not (usable := self._usable(from_round)):
             if (pause := next(self._pauses, None)) is None:
-                raise KeyUnavailable("the remote key waits for all in-sync replicas, and for most replicas")
+                raise KeyUnavailable(
+                    "the remote key waits until all in-sync replicas and a majority of all replicas have it"
+                )
             await asyncio.sleep(pause)
         if self._used != usable[-1]:
             await self._manager.back_up(usable[-1])

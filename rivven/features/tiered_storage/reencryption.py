@@ -127,7 +127,7 @@ class Resealer:
         if partition.remote is None:
             if await (archive := self._archive_of(partition)).load():
                 raise StorageFailed(
-                    f"{archive.folder} is not kept up; turn the backup on, or delete that folder"
+                    f"{archive.folder} is no longer updated; turn the backup on, or delete that bucket folder"
                 )
             return
         remote = partition.remote.readable()

@@ -248,7 +248,7 @@ class Tiering:
     async def _take_over(self, led: LedPart) -> None:
         partition, part, remote = led.partition, led.part, led.remote
         if await self._use_folder(partition.topic_id) != part.era:
-            raise Fenced("the remote part of the topic was given up")
+            raise Fenced("the topic was deleted, or its storage in the bucket was turned off")
         self._check_current(led)
         part.writer = remote
         try:

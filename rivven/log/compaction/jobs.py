@@ -47,7 +47,7 @@ class _Running:
 
 
 def _give_up(*_: object) -> None:
-    raise JobTooLong("the time of the pass is over")
+    raise JobTooLong("the compaction pass has exceeded its time limit")
 
 
 _passes: dict[str, _Running] = {}

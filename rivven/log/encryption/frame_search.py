@@ -98,7 +98,7 @@ def _frame_at(chunk: Buffer, at: int, chunk_position: int) -> tuple[int, int, in
     """Returns the frame's (base offset, last offset, size in bytes). Raises BatchDamaged."""
     beginning, size, base, length, delta = _clear.unpack_from(chunk, at)
     if beginning != _BEGINNING or size != length + _LENGTH_AFTER + FRAME_OVERHEAD_BYTES:
-        raise BatchDamaged(chunk_position + at, "no frame begins here")
+        raise BatchDamaged(chunk_position + at, "no frame of an encrypted batch begins at this position")
     return base, base + delta, size
 
 

@@ -189,16 +189,20 @@ def parse_segment_header(content: Buffer) -> SegmentHeader | None:
     if bytes(content[:4]) != SEGMENT_MAGIC:
         return None
     if len(content) < SEGMENT_HEADER_BYTES:
-        raise CorruptBatch("the header of a sealed segment is cut short")
+        raise CorruptBatch("the header of an encrypted segment is cut short")
     _, version, algorithm, _, length, topic_id, partition, incarnation, key_id, wrapped = (
         _segment.unpack_from(content)
     )
     if _crc.unpack_from(content, _segment.size)[0] != crc32c(bytes(content[: _segment.size])):
         raise CorruptBatch("the CRC-32C of the segment's header does not match")
     if version != FORMAT_VERSION or length != SEGMENT_HEADER_BYTES:
-        raise SealedTooNew(f"sealed in format {version}, this version reads {FORMAT_VERSION}")
+        raise SealedTooNew(
+            f"the segment is encrypted in format {version}, this version reads {FORMAT_VERSION}"
+        )
     if algorithm not in ALGORITHMS.values():
-        raise SealedTooNew(f"sealed with algorithm {algorithm}, which this version does not know")
+        raise SealedTooNew(
+            f"the segment is encrypted with algorithm {algorithm}, which this version does not know"
+        )
     return SegmentHeader(algorithm, UUID(bytes=topic_id), partition, incarnation, key_id, wrapped)
 
 
@@ -258,15 +262,15 @@ def _joined(batch: memoryview) -> bytes:
 def parse_frame(content: Buffer, at: int) -> tuple[BatchHeader, int]:
     """Returns the batch header (without CRC) and frame size. Needs FRAME_CLEAR_BYTES. Raises CorruptBatch."""
     if len(content) - at < FRAME_CLEAR_BYTES:
-        raise CorruptBatch("a frame is cut short")
+        raise CorruptBatch("an encrypted batch's frame is cut short")
     magic, version, _, _, size, _ = _frame.unpack_from(content, at)
     if magic != FRAME_MAGIC:
-        raise CorruptBatch("no frame begins here")
+        raise CorruptBatch("no frame of an encrypted batch begins at this position")
     if version != FORMAT_VERSION:
-        raise CorruptBatch(f"a frame of format {version}, this version reads {FORMAT_VERSION}")
+        raise CorruptBatch(f"an encrypted batch has format {version}, this version reads {FORMAT_VERSION}")
     header = parse_header(content, at + _FRAME_HEADER_BYTES)
     if header.size_bytes + FRAME_OVERHEAD_BYTES != size:
-        raise CorruptBatch(f"a frame of {size} bytes holds a batch of {header.size_bytes}")
+        raise CorruptBatch(f"an encrypted frame of {size} bytes claims a batch of {header.size_bytes} bytes")
     return header, size
 
 
@@ -315,4 +319,6 @@ class DataKey:
         try:
             return self._aead.decrypt(nonce, sealed, associated)
         except InvalidTag:
-            raise FrameRefused("sealed bytes do not open with this key at this place") from None
+            raise FrameRefused(
+                "encrypted data cannot be decrypted: the key is wrong, or the data was changed or moved"
+            ) from None

@@ -42,7 +42,7 @@ async def remove_leftovers(log: PartitionLog) -> None:
     if any(
         name not in bases and name not in spent and not _WITHOUT_RECORDS.fullmatch(name) for name in names
     ):
-        raise NotYet("the partition's directory has a file that the broker did not make, or is changing")
+        raise NotYet("the partition's directory has a temporary file, or a file that the broker did not make")
 
 
 def _remove(files: Files, directory: str, names: Collection[str]) -> None:

@@ -104,7 +104,7 @@ class SegmentEraser:
             await self._rewrite(log, segment, search)
             loaded = log.usable()
             if await self.find(log, loaded.segments[loaded.number_of(segment.base_offset)], search):
-                raise NotYet("a rewritten segment still has a listed record")
+                raise NotYet("a rewritten segment still has a record that must be erased")
 
     async def find(self, log: PartitionLog, segment: Segment, search: Search) -> Sighting | None:
         """Returns the segment's first record that must go. If there is none, the segment is not read
@@ -113,7 +113,7 @@ class SegmentEraser:
         loaded = log.usable()
         base = segment.base_offset
         if segment.retired:
-            raise NotYet("a segment was replaced meanwhile")
+            raise NotYet("a segment was replaced during the erasure, which will try again")
         end = min(loaded.end_of(loaded.number_of(base), LONG_MAX), log.written_end)
         active = end == log.written_end
         stored = ClosedSegment(base, end, segment.data.path, segment.written_position, holes=segment.holes)
@@ -132,7 +132,7 @@ class SegmentEraser:
             )
             await self._throttle.spend(position - before, began)
             if segment.retired or log.usable() is not loaded:
-                raise NotYet("a segment was replaced meanwhile")
+                raise NotYet("a segment was replaced during the erasure, which will try again")
             if found is not None:
                 return Sighting(*found)
             search.strangers.update(strangers)
@@ -165,7 +165,7 @@ class SegmentEraser:
         await log.close_segments(base + 1)
         closed = next((each for each in log.closed_segments() if each.base_offset == base), None)
         if closed is None or segment.retired:
-            raise NotYet("a segment is not committed to its end yet")
+            raise NotYet("a segment cannot be rewritten until all its records are committed")
         source = await self._source(log, closed)
         # The mark comes first, so that the gaps are not taken for a loss if their notes get lost.
         await log.save_file(_mark_erased, "mark the erasure")
@@ -188,7 +188,7 @@ class SegmentEraser:
             # Without a timestamp the copy inherits its file's time, which retention may go by.
             prepared = swap.PreparedSegment(base, closed.end_offset, written, -1, path, sealed)
             if segment.retired or not await log.replace_segments([base], prepared):
-                raise NotYet("a segment was replaced meanwhile")
+                raise NotYet("a segment was replaced during the erasure, which will try again")
         except (OSError, RivvenError):
             await on_worker(context.threads, context.janitor, partial(swap.discard, context.files, path))
             raise

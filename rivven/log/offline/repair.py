@@ -190,7 +190,7 @@ def batch_at(files: Files, directory: str, base: int, position: int) -> Loss:
     for at, header, stored in scan(FileSource(file), position, file.size(), sealed=sealed):
         part = _part(file, base, at, at + len(stored), header.base_offset, header.last_offset + 1)
         return Loss(path, "one batch", part)
-    raise BatchDamaged(position, "the segment ends here")
+    raise BatchDamaged(position, "no batch begins at this position, because the segment ends before it")
 
 
 class Repair:
@@ -246,7 +246,7 @@ class Repair:
     def name_start(self, log_start: int) -> None:
         """Set the log start of a single partition that has lost it. Raises ValueError."""
         if len(self._partitions) != 1:
-            raise ValueError("a log start is named for one partition: give its directory")
+            raise ValueError("--log-start applies to one partition: give that partition's directory")
         self._log_start = log_start
 
     def losses(self, position: int | None) -> list[Loss]:
@@ -315,7 +315,9 @@ class Repair:
             # The notes of gaps may be lost, and older versions wrote none.
             notes = PartitionNotes(log_start, max(bases, default=0) if was_thinned(names) else 0)
         elif self._log_start is not None:
-            raise ValueError(f"{directory}: its notes say that the log starts at {notes.log_start_offset}")
+            raise ValueError(
+                f"{directory}: --log-start is not needed, as the log starts at {notes.log_start_offset}"
+            )
         return notes
 
     @property
@@ -447,7 +449,9 @@ class _LossSearch:
                             # Either of the two batches may have the wrong offset, so both go.
                             self.expected = gap.first_offset
                             resume = position
-                            raise BatchDamaged(gap.position, f"is out of order with the next batch: {reason}")
+                            raise BatchDamaged(
+                                gap.position, f"the batch is out of order with the next batch: {reason}"
+                            )
                         # If the batch fits between its neighbours, it is sound and offsets before it are
                         # lost.
                         behind = next_whole(FileSource(file), position, size, expected, sealed=sealed)

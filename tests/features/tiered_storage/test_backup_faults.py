@@ -230,7 +230,7 @@ def test_cluster_is_restored_onto_fewer_nodes_from_one_nodes_keyring(seaweed, re
         kept = [lose_disks(cluster[node_id], tmp_path / f"keyring-{node_id}") for node_id in (1, 2, 3)]
         cluster.secret_path.write_text(execute([RIVVEN, "cluster", "secret"]).stdout)
 
-        assert "would not found a cluster" in refused(restore(cluster[2], "--keyring", kept[2]), 3)
+        assert "needs a node that founds a cluster" in refused(restore(cluster[2], "--keyring", kept[2]), 3)
         assert restore(cluster[1], "--keyring", kept[2]).facts["other_nodes"] == [2, 3]
         cluster.start(1, 2)
         removed = rivven_as(cluster[1], None, "cluster", "remove", "3", "--force", "--yes")

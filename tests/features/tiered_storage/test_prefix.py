@@ -46,7 +46,7 @@ def test_lost_bucket_head_is_not_replaced_and_only_deleted_topics_are_swept(tmp_
         pieces = seaweed.keys(folder)
 
         broker.start()
-        broker.until(lambda: "the head is missing, but the local log begins at" in broker.logged())
+        broker.until(lambda: "the manifest's head is missing, but the local log begins at" in broker.logged())
         broker.until(lambda: alerts(broker, "missing_object") == 1)
         with Client(broker.connection("sasl_plaintext")) as client:
             assert client.fetch(topic, 0).error_code == ErrorCode.KAFKA_STORAGE_ERROR

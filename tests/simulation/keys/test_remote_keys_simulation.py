@@ -53,7 +53,7 @@ async def reported_first(self, topic, key_id):
 WITHOUT_A_RULE = {
     "joining": ((RemoteKeyState, "may_join", lambda *_: True), "lacks a key"),
     "all synced replicas": ((RemoteKeyState, "usable", held_by_most), "lacks a key"),
-    "most replicas": (
+    "majority of all replicas": (
         (RemoteKeyState, "usable", lambda self, topic, index, nodes: self.needed(topic.rows[index], nodes)),
         "only copy",
     ),

@@ -184,7 +184,7 @@ async def a_vanished_head_stops_uploads_until_its_records_are_deleted(world):
     await move(world, 2, 1, 3)
     await fill(world)
     await asyncio.sleep(2)
-    assert any("the head is missing" in alarm for alarm in world.alarms)
+    assert any("the manifest's head is missing" in alarm for alarm in world.alarms)
     assert (world.leader().log_start_offset, world.leader().local_start_offset) == (0, 9)
     assert await world.leader().delete_records(9) == 9
     await world.until(lambda: world.leader().local_start_offset == 18, 30)

@@ -148,7 +148,7 @@ async def test_plaintext_journal_in_place_of_an_encrypted_one_is_refused(home: H
     await home.close()
     shutil.copy(other.data / METADATA_JOURNAL, home.data / METADATA_JOURNAL)
     await home.open()
-    with pytest.raises(Exception, match="sealed before"):
+    with pytest.raises(Exception, match="though it was before"):
         await home.write_metadata(b"more")
 
 

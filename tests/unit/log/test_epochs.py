@@ -50,7 +50,7 @@ def test_leader_epochs_never_decrease() -> None:
     epochs = LeaderEpochs(EPOCHS)
     epochs.assign(5, 40)
     assert epochs.entries == list(EPOCHS)
-    with pytest.raises(ValueError, match="after"):
+    with pytest.raises(ValueError, match="cannot follow"):
         epochs.assign(4, 40)
 
 

@@ -112,7 +112,7 @@ def test_any_changed_byte_of_a_sealed_segment_is_damage_with_file_and_position(f
 def test_sealed_segment_without_its_header_is_damage_and_not_a_plain_segment(files: CrashFiles) -> None:
     source = write(files, batches(3))
     files.put("/d/s", bytes(4) + files.content("/d/s")[4:])
-    with pytest.raises(CorruptMessage, match="header of a sealed segment is gone"):
+    with pytest.raises(CorruptMessage, match="header of an encrypted segment is gone"):
         read(files, source)
 
 
@@ -123,13 +123,13 @@ def test_sealed_frames_that_were_moved_or_use_another_key_are_refused(files: Cra
     stored = files.content("/d/s")
     head, one, two = stored[:128], stored[128 : 128 + size], stored[128 + size :]
     files.put("/d/s", head + two + one)
-    with pytest.raises(CorruptMessage, match="position 128: sealed bytes do not open"):
+    with pytest.raises(CorruptMessage, match="position 128: encrypted data cannot be decrypted"):
         read(files, source)
     files.put("/d/s", HEADER._replace(incarnation=b"j" * 16).encode() + one + two)
-    with pytest.raises(CorruptMessage, match="do not open"):
+    with pytest.raises(CorruptMessage, match="cannot be decrypted"):
         read(files, source)
     files.put("/d/s", stored)
-    with pytest.raises(CorruptMessage, match="do not open"):
+    with pytest.raises(CorruptMessage, match="cannot be decrypted"):
         read(files, replace(source, key=bytes(32)))
     assert read(files, source) == content
 
@@ -138,13 +138,13 @@ def test_sealed_frame_whose_batch_fails_its_own_checksum_is_damage(files: CrashF
     broken = bytearray(batches(1)[0])
     broken[-1] ^= 1
     source = write(files, [bytes(broken)])
-    with pytest.raises(CorruptMessage, match="position 128: CRC-32C does not match"):
+    with pytest.raises(CorruptMessage, match="position 128: the batch's CRC-32C does not match"):
         read(files, source)
 
 
 def test_a_sealed_segment_is_not_read_without_its_key(files: CrashFiles) -> None:
     source = replace(write(files, batches(1)), key=None)
-    with pytest.raises(KeyUnavailable, match="/d/s is sealed"):
+    with pytest.raises(KeyUnavailable, match="/d/s is encrypted"):
         read(files, source)
 
 

@@ -75,11 +75,11 @@ def test_sealed_segment_of_another_partition_is_refused_and_never_truncated(
     header = header_in(content, SEGMENT)
     assert header is not None
     foreign = header._replace(**changed).encode() + content[START:]  # type: ignore[arg-type]
-    with pytest.raises(SegmentRefused, match="was sealed for partition"):
+    with pytest.raises(SegmentRefused, match="was encrypted for partition"):
         header_in(foreign, SEGMENT)
     files.put(SEGMENT, foreign)
     with broker(files, config=SEALED, keys=KEYS) as b:
-        assert not b.log.online and "was sealed for partition" in str(b.log.offline_reason)
+        assert not b.log.online and "was encrypted for partition" in str(b.log.offline_reason)
         assert files.content(SEGMENT) == foreign
 
 
@@ -213,5 +213,5 @@ def test_header_scan_of_a_sealed_segment_reports_a_damaged_frame() -> None:
     content = bytearray(files.content(SEGMENT))
     content[START + SIZE] ^= 1
     files.put(SEGMENT, bytes(content))
-    with pytest.raises(BatchDamaged, match="no frame begins here"):
+    with pytest.raises(BatchDamaged, match="no frame of an encrypted batch begins"):
         list(headers_from(FileCache(files, 10), Segment(DIRECTORY, 0, len(content))))

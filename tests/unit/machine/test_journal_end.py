@@ -43,7 +43,7 @@ async def test_journal_shorter_than_at_its_clean_stop_is_refused_and_left_unchan
         with pytest.raises(JournalCorrupt, match=PATH) as caught:
             await closed.reopen()
         if length >= closed.header_bytes:
-            assert f"has {length} bytes, {end} at the last shutdown" in str(caught.value)
+            assert f"has {length} bytes, but had {end} at the last shutdown" in str(caught.value)
         assert closed.files.content(PATH) == content[:length]
     closed.files.restart()
     closed.files.remove(PATH)

@@ -303,7 +303,10 @@ async def test_sealed_journal_file_shows_no_record_and_a_plain_one_does(sealed: 
 async def test_sealed_journal_is_refused_and_left_unchanged_without_its_key(sealed: Disk) -> None:
     await sealed.commit("a")
     content = sealed.files.content(PATH)
-    for key, reason in ((None, "is sealed"), (JournalKey(bytes(32), "aes-256-gcm"), "do not open")):
+    for key, reason in (
+        (None, "is encrypted"),
+        (JournalKey(bytes(32), "aes-256-gcm"), "cannot be decrypted"),
+    ):
         sealed.key = key
         sealed.files.restart()
         with pytest.raises(JournalCorrupt, match=reason):
@@ -335,7 +338,7 @@ async def test_sealed_journal_frame_that_was_moved_or_is_from_another_file_is_re
     for damaged in (moved, content[:SEALED_HEADER_BYTES] + theirs[SEALED_HEADER_BYTES:]):
         sealed.files.put(PATH, damaged)
         sealed.files.restart()
-        with pytest.raises(JournalCorrupt, match=r"position \d+: sealed bytes do not open"):
+        with pytest.raises(JournalCorrupt, match=r"position \d+: encrypted data cannot be decrypted"):
             await sealed.open()
 
 
@@ -399,7 +402,7 @@ async def test_plain_journal_in_place_of_a_sealed_one_is_refused(sealed: Disk) -
     sealed.files.put(PATH, forged.files.content(PATH))
     sealed.files.restart()
     sealed.was_sealed = True
-    with pytest.raises(JournalCorrupt, match="sealed before"):
+    with pytest.raises(JournalCorrupt, match="though it was before"):
         await sealed.open()
     assert sealed.files.content(PATH) == forged.files.content(PATH)
 
@@ -424,7 +427,7 @@ async def test_journal_key_near_its_use_limit_asks_for_a_rewrite_and_at_the_limi
     await sealed.commit("3")
     assert sealed.journal.compaction_due
     await sealed.commit("4")
-    with pytest.raises(JournalFailed, match="sealed as often"):
+    with pytest.raises(JournalFailed, match="reached its usage limit"):
         sealed.journal.append(records("refused"))
     before = sealed.files.content(PATH)[:SEALED_HEADER_BYTES]
     compaction = asyncio.ensure_future(

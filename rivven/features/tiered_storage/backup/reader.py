@@ -66,7 +66,9 @@ class OpenedBackup:
                 self.stores.append(opened)
         self.stores.sort(key=lambda store: (store.label.generation, store.label.taken_ms), reverse=True)
         if not self.stores:
-            raise KeksMissing(f"the metadata needs {self._named(list(self.contents.stores.values()))}")
+            raise KeksMissing(
+                f"decrypting the metadata needs {self._named(list(self.contents.stores.values()))}"
+            )
         key = objects.snapshot_key(snapshot.generation)
         stored = (await self._bucket.get(key, 0, objects.OBJECT_BYTES_MAX)).data
         try:
@@ -81,7 +83,7 @@ class OpenedBackup:
             file = json.decode(label.bootstrap)
             wrapped = WrappedKey(str(file["provider"]), str(file["kek"]), b64decode(file["wrapped"]))
         except (ValueError, KeyError, TypeError):
-            raise Altered(f"{key} is not what was written") from None
+            raise Altered(f"the backup object {key} is not what was written") from None
         for provider in self._providers:
             try:
                 secret = bytearray(provider.unwrap(wrapped, KeyContext(cluster_id).metadata()))
@@ -165,7 +167,7 @@ class RestoredKeys:
         return self._keys[key_id]
 
     async def admit(self, header: SegmentHeader | None) -> bytes:
-        raise KeyUnavailable("a restore uploads no pieces")
+        raise KeyUnavailable("a restore must not upload records to the bucket")
 
     async def sign(self, content: bytes) -> bytes:
         if self._signer is None:

@@ -147,7 +147,11 @@ def _check_node(config: Config) -> None:
     cluster = config.cluster
     if cluster and cluster.join and cluster.join[0] != (cluster.listener.advertised or cluster.listener.bind):
         hint = "restore the first node of that list, or remove cluster.join here"
-        raise StartFailed("by its cluster.join, this node would not found a cluster", hint, ExitCode.CONFIG)
+        raise StartFailed(
+            "a restore needs a node that founds a cluster, but cluster.join makes this one join another",
+            hint,
+            ExitCode.CONFIG,
+        )
     check_empty(config)
 
 

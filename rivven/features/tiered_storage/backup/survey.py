@@ -190,7 +190,7 @@ class BucketCheck:
             key, size = archive.key(piece), piece.size + piece.footer_size
             with self._finding(key, topic):
                 if sizes.get(key, size) != size:
-                    raise Altered(f"it has {sizes[key]} bytes instead of {size}")
+                    raise Altered(f"the object has {sizes[key]} bytes instead of {size}")
                 await check(piece)
             self.objects, self.bytes = self.objects + 1, self.bytes + size
             if not go_on() and piece.end_offset < archive.end:

@@ -165,7 +165,7 @@ def test_encrypted_frame_moved_within_its_segment_is_refused() -> None:
 
 
 def test_damaged_encrypted_frame_takes_the_partition_offline_with_file_and_position() -> None:
-    for where, reason in ((-1, "CRC-32C does not match"), (START, "no frame begins here")):
+    for where, reason in ((-1, "CRC-32C does not match"), (START, "no frame of an encrypted batch begins")):
         keys = StaticSegmentKeys()
         with broker(config=SEALED, keys=keys) as b:
             b.commit(batch_of(b"1"))

@@ -429,7 +429,7 @@ def test_no_plain_segment_is_begun_while_the_topic_has_the_only_sealed_mark(
     b = reopened()
     b.open(0).update_config(PLAIN)
     names = b.files.list(DIRECTORY)
-    with pytest.raises(StorageFailed, match="does not say yet"):
+    with pytest.raises(StorageFailed, match="does not yet allow"):
         b.append(batch_of(b"plain"))
     assert b.files.list(DIRECTORY) == names and b.log.online
     keys.marked.clear()

@@ -93,9 +93,9 @@ def test_nonces_of_sealed_frames_do_not_repeat() -> None:
 def test_malformed_sealed_frame_is_refused() -> None:
     frame = bytes(seal_batch(DataKey(bytes(32), 1), header_of(), 128, batch_of(b"x")))
     for damaged, reason in (
-        (b"xxxx" + frame[4:], "no frame begins"),
+        (b"xxxx" + frame[4:], "no frame of an encrypted batch begins"),
         (frame[:4] + b"\x09" + frame[5:], "format 9"),
-        (frame[:8] + b"\x00\x00\x10\x00" + frame[12:], "holds a batch of"),
+        (frame[:8] + b"\x00\x00\x10\x00" + frame[12:], "claims a batch of"),
         (frame[:50], "cut short"),
     ):
         with pytest.raises(CorruptBatch, match=reason):

@@ -160,7 +160,7 @@ def test_log_verify_reports_a_segment_of_another_partition_as_damage(sealed: Cra
     sealed.make_directory(other)
     sealed.put(SEGMENT.replace(DIRECTORY, other), sealed.content(SEGMENT))
     report = verify(sealed, ROOT)
-    assert any("was sealed for partition" in finding.reason for finding in report.findings)
+    assert any("was encrypted for partition" in finding.reason for finding in report.findings)
 
 
 def test_log_dump_of_a_sealed_segment_shows_headers_and_no_records(sealed: CrashFiles) -> None:
