@@ -30,12 +30,16 @@ _CURES = {
 
 def space_findings(session: CliSession, find_nodes: Callable[[], NodeFinder]) -> Iterator[CheckFinding]:
     """Warns of each node whose trail threatens to fill its volume."""
+    from rivven_client.own_rights import may
+
     if not session.connection.profile.admin_url:
         return
+    if not may(session.connection, "describe", "cluster"):
+        return  # Asking anyway would leave a denial in the trail.
     try:
         heads = find_nodes().ask(lambda _, admin: rest.audit_head(admin))
     except ClientFailed:
-        return  # A tenant or an ordinary user may not ask, and other checks name a node that does not answer.
+        return  # A tenant may not ask, and other checks name a node that does not answer.
     for node, head in sorted(heads.items()):
         space = head.get("space")  # Nodes of 0.5.0 and older do not measure it.
         if space and space["warning"]:
