@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from rivven_client.audit_chain import CHANGES, END, LOGINS, REQUESTS, TrailGaps, time_of
-from rivven_client.audit_uses import IMPLIED, UNKNOWN_RESOURCE, TrailUses
+from rivven_client.audit_uses import ANYBODY, IMPLIED, UNKNOWN_RESOURCE, TrailUses
 from rivven_client.calls import Item
 
 USED, UNUSED, CANNOT_TELL = "used", "unused", "cannot tell"
 
 _ONLY_CONNECTED = "it had an open session, whose listings are not recorded"
+_MAYBE_CONNECTED = "it may have had an open session: some sessions were counted without their names"
 _UNRECORDED = ("describe", "rbac-")
 """These actions also filter listings, which leaves no line."""
 
@@ -131,7 +132,7 @@ class AccessJudge:
         actions = [action for each in allows for action in each["actions"]]
         if actions and all(action.startswith(_UNRECORDED) for action in actions):
             absent = holder.startswith("user:") and holder != "user:*" and holder not in self._uses.users
-            if not absent or holder in self._uses.connected or self._gaps_end[LOGINS]:
+            if not absent or self._uses.may_have_connected(holder) or self._gaps_end[LOGINS]:
                 return "it may have shown names in a listing, which is not recorded"
         return ""
 
@@ -153,6 +154,8 @@ class AccessJudge:
                 doubt = "a transform needs it"
             elif self._uses.unnamed_tokens.get(owner, "") >= made:
                 doubt = "some of its owner's requests are recorded without their token"
+            elif not doubt and self._uses.connected_unnamed & {owner, ANYBODY}:
+                doubt = _MAYBE_CONNECTED
             row = {
                 "kind": "token",
                 "namespace": token.get("namespace", "").partition("/")[2],
@@ -167,6 +170,8 @@ class AccessJudge:
             marks = ["super user"] * user["super_user"] + ["disabled"] * (not user["enabled"])
             last, made = self._uses.users.get(who, ""), self._uses.changed.get(who, "")
             doubt = _ONLY_CONNECTED if who in self._uses.connected else ""
+            if not doubt and self._uses.may_have_connected(who):
+                doubt = _MAYBE_CONNECTED
             state = self._state(last, doubt, made, [REQUESTS, LOGINS], dated=user["source"] == "metadata")
             yield {"kind": "user", "namespace": "", "holder": who, "name": ", ".join(marks)} | state
 

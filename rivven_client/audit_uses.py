@@ -33,6 +33,9 @@ IMPLIED = {
 UNKNOWN_RESOURCE = "?"
 """Stands for the resource of a decision whose line does not name it."""
 
+ANYBODY = ""
+"""Stands for the principal of a count that does not name one."""
+
 _TEXT_CHARACTERS = 1_024
 _PLAIN_ENGINES = ("acl", "rbac", "super-users")
 _ROLE_OF_RULE = re.compile(r"role:([^ ]+)|ALLOW .* for Role:([^ ]+) from [^ ]+$")
@@ -112,6 +115,8 @@ class TrailUses:
         """When a principal last acted in a line that does not say with which token."""
         self.connected: set[str] = set()
         """The principals and tokens that had an open session. Its listings leave no line."""
+        self.connected_unnamed: set[str] = set()
+        """The principals, or `ANYBODY`, that had a session which was counted without its token."""
         self.lacks_groups = False
         self.by_policy: set[str] = set()
         """The principals and groups that a policy has allowed something, perhaps for a role of theirs."""
@@ -133,6 +138,9 @@ class TrailUses:
     def had_sessions(self, sessions: Iterable[tuple[str, int]]) -> None:
         self.connected.update(name for name, since_ms in sessions if time_of(since_ms) < self.until)
 
+    def may_have_connected(self, principal: str) -> bool:
+        return principal in self.connected or ANYBODY in self.connected_unnamed
+
     def take(self, trail: str, event: TrailEvent) -> None:
         at, kind, details = event.timestamp, event.event_type, event.details
         if at < self.since:
@@ -146,6 +154,8 @@ class TrailUses:
             token = details.get("credential_id") if details.get("credential") == "token" else ""
             since_ms = int(details.get("connected_at_ms", 0))
             self.had_sessions((str(name), since_ms) for name in (event.principal, token))
+            if is_counted_together(event.reason, details) and time_of(since_ms) < self.until:
+                self.connected_unnamed.add(event.principal or ANYBODY)
         self._part = None
         if "counted_since" in details:
             self._part = _part_in_period(details, self.since, self.until)

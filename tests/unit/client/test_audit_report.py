@@ -520,3 +520,40 @@ def test_audit_count_without_names_leaves_group_grants_of_the_user_undecided():
 def test_audit_count_without_names_leaves_roles_undecided_if_a_policy_decided(engine, state):
     membership = grant("role", "", "user:ann", "role:readers")
     assert states(counted_without_names(engine=engine), membership) == [state]
+
+
+def session_counted_without_names(ended, connected=500, others=0):
+    """A trail with the end of ann's session. It shares its count with others if they are many."""
+    guard = FloodGuard(lambda: EPOCH_MS + 1000 * ended)
+    guard.measured(TrailBudget(bound_bytes=1_024, used_bytes=1_024, keep_ms=10**12))
+    details = {"credential": "token", "credential_id": "idle", "connected_at_ms": EPOCH_MS + 1000 * connected}
+    for who in [*(f"user:u{number}" for number in range(others)), "user:ann"]:
+        line = guard.admit(AuditEvent("session", "end", "session:1", principal=who, details=details))
+    assert line.reason == TOGETHER
+    assert bool(line.principal) == (not others)
+    fields = line.event_type, line.action, line.resource, line.result, line.principal, line.reason
+    return MadeUp().add(ended, *fields, details=line.details)
+
+
+def states_of_tokens_and_users(trail):
+    tokens = [token("idle"), token("other") | {"owner": "User:bob"}]
+    found = report(trail, tokens=tokens, users=[user("ann"), user("bob")])
+    return {(row["kind"], row["holder"]): row["state"] for row in found["tokens"] + found["users"]}
+
+
+@pytest.mark.parametrize("ended", [2_000, 200_000], ids=["in the period", "after it"])
+def test_session_counted_without_its_token_leaves_the_tokens_of_its_user_undecided(ended):
+    found = states_of_tokens_and_users(session_counted_without_names(ended))
+    assert found["token", "user:ann"] == "cannot tell"
+    assert found["token", "user:bob"] == found["user", "user:bob"] == "unused"
+
+
+@pytest.mark.parametrize("ended", [2_000, 200_000], ids=["in the period", "after it"])
+def test_session_counted_without_its_user_leaves_all_tokens_and_users_undecided(ended):
+    found = states_of_tokens_and_users(session_counted_without_names(ended, others=16))
+    assert set(found.values()) == {"cannot tell"}
+
+
+def test_session_counted_without_names_that_began_after_the_period_leaves_tokens_unused():
+    found = states_of_tokens_and_users(session_counted_without_names(200_000, connected=150_000))
+    assert set(found.values()) == {"unused"}
