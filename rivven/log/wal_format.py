@@ -1,8 +1,12 @@
 """The files of the write-ahead log. This module is pure, and all numbers are big endian.
 
-The first page of `wal-0` and `wal-1` is a framed file ("RVWL"). In version 1 it has only the salt::
+The first page of `wal-0` and `wal-1` has two framed files. Version 1 has only the first::
 
-    salt 16 | directory id 16 | log id 16 | number of the last retired frame u64
+    "RVWL": salt 16
+    "RVWI": directory id 16 | log id 16 | number of the last retired frame u64
+
+Release 0.5.0 reads just as many bytes as the first has. It would take a longer one for damage, and advise a
+repair that discards all frames. This way it finds a version that is too new.
 
 Frames follow, each padded to whole pages, so that no write touches a page of an earlier frame::
 
@@ -35,6 +39,7 @@ from rivven.log.segment import segment_path
 WAL_NAMES: Final = ("wal-0", "wal-1")
 WAL_MAGIC: Final = b"RVWL"
 WAL_VERSION: Final = 2
+IDS_MAGIC: Final = b"RVWI"
 
 WITNESS_NAME: Final = "log-witness"
 WITNESS_MAGIC: Final = b"RVLW"
@@ -45,10 +50,12 @@ PAGE_BYTES: Final = 4096
 SALT_BYTES: Final = 16
 LOG_ID_BYTES: Final = 16
 
-_header: Final = Struct(">16s16s16sQ")
+_ids: Final = Struct(">16s16sQ")
 _witness: Final = Struct(">16sQQ")
-_PAYLOAD_LENGTH: Final = slice(8, 12)
+_VERSION_FIELD: Final = slice(4, 6)
 _FRAMING_BYTES: Final = len(framed_file.encode(WAL_MAGIC, WAL_VERSION, b""))
+_SALT_END: Final = _FRAMING_BYTES + SALT_BYTES
+_IDS_END: Final = _SALT_END + _FRAMING_BYTES + _ids.size
 
 FRAME_HEAD: Final = Struct(">16sQII")
 _covered: Final = Struct(">16sQI")
@@ -89,16 +96,20 @@ class Witness(NamedTuple):
 
 
 def encode_header(header: WalHeader) -> bytes:
-    return framed_file.encode(WAL_MAGIC, WAL_VERSION, _header.pack(*header)).ljust(PAGE_BYTES, b"\0")
+    salt = framed_file.encode(WAL_MAGIC, WAL_VERSION, header.salt)
+    ids = framed_file.encode(
+        IDS_MAGIC, WAL_VERSION, _ids.pack(header.directory_id, header.log_id, header.retired)
+    )
+    return (salt + ids).ljust(PAGE_BYTES, b"\0")
 
 
 def decode_header(path: str, page: bytes) -> WalHeader:
     """Raises FramedFileDamaged and FormatTooNew."""
-    size = _FRAMING_BYTES + int.from_bytes(page[_PAYLOAD_LENGTH])
-    _, payload = framed_file.decode(path, page[:size], WAL_MAGIC, WAL_VERSION)
-    if len(payload) == SALT_BYTES:
-        return WalHeader(payload)
-    return WalHeader(*_header.unpack(payload))
+    _, salt = framed_file.decode(path, page[:_SALT_END], WAL_MAGIC, WAL_VERSION)
+    if int.from_bytes(page[_VERSION_FIELD]) == 1:
+        return WalHeader(salt)
+    _, ids = framed_file.decode(path, page[_SALT_END:_IDS_END], IDS_MAGIC, WAL_VERSION)
+    return WalHeader(salt, *_ids.unpack(ids))
 
 
 def encode_witness(witness: Witness) -> bytes:

@@ -51,8 +51,8 @@ _HINTS: Final = {
         "put the file back if it was moved. Or let `rivven log repair` replay the write-ahead log without it"
     ),
     WalProblem.NO_SEGMENT: (
-        "mount its volume, or move it back, and start again: the write-ahead log is kept. Only if it is gone"
-        " for good, let `rivven log repair` give up its records"
+        "mount its volume, or put back the folder that was last used, and start again: the write-ahead log is"
+        " kept. Only if that is gone for good, let `rivven log repair` give up the missing records"
     ),
 }
 

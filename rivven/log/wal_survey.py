@@ -23,6 +23,7 @@ each name the log that a start must replay, and say how far its frames must reac
 | frames without a witness                                             | refuses: NO_WITNESS                |
 | frames for a segment or partition that was deleted                   | skips them                         |
 | frames for a segment that is not there, although nothing deleted it  | refuses: NO_SEGMENT                |
+| frames for a segment that lacks what was synced before them          | refuses: NO_SEGMENT                |
 | a file or folder that cannot be read                                 | refuses with the OSError           |
 
 Release 0.5.0 wrote neither ids nor a witness. Its log is replayed if `durable-ends` asks for one or is
@@ -401,3 +402,6 @@ def _check_segments(files: Files, root: str, found: WalSurvey) -> None:
         return
     reason = "is missing, although it was not deleted and the write-ahead log has records for it"
     found.damage += (WalDamage(WalProblem.NO_SEGMENT, path, 0, reason) for path in targets.missing)
+    if not found.frames_lost:  # Otherwise the lost frames may have had the bytes that a segment lacks.
+        reason = "lacks bytes that were synced, so it is cut short or is an older copy"
+        found.damage += (WalDamage(WalProblem.NO_SEGMENT, path, 0, reason) for path in targets.too_short)

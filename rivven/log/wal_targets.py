@@ -8,6 +8,7 @@ tells the two apart, and the running broker leaves one: it renames a deleted seg
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
@@ -37,6 +38,18 @@ class Targets(NamedTuple):
     """Segments and partitions that are neither there nor proved deleted."""
     rewritten: list[str]
     """Segments that compaction or an erasure has replaced. Both wait until no frame has their bytes."""
+    too_short: list[str]
+    """Segments that lack bytes before an entry. Those were synced, unless an earlier entry has them."""
+
+
+@dataclass(slots=True)
+class _Logged:
+    """What the frames have of one segment."""
+
+    end_offset: int = 0
+    end_position: int = 0
+    synced_bytes: int = 0
+    """The position of the last entry that does not continue the one before it."""
 
 
 class Fit(Enum):
@@ -63,11 +76,16 @@ def is_deleted(files: Files, directory: str) -> bool:
 
 def check_targets(files: Files, root: str, frames: Sequence[WalFrame]) -> Targets:
     """Look for the segment of every entry. Raises FormatTooNew, and OSError if a folder cannot be read."""
-    ends: dict[bytes, dict[int, int]] = {}  # By partition and segment: the end offset of the last entry.
+    logged: dict[bytes, dict[int, _Logged]] = {}  # By partition and segment.
     for entry in entries_in(files, frames):
-        ends.setdefault(entry.name, {})[entry.base_offset] = entry.end_offset
-    targets = Targets([], [])
-    for name, segments in ends.items():
+        segments = logged.setdefault(entry.name, {})
+        segment = segments.get(entry.base_offset) or segments.setdefault(entry.base_offset, _Logged())
+        if entry.position != segment.end_position:
+            segment.synced_bytes = entry.position
+        segment.end_position = entry.position + len(entry.stored)
+        segment.end_offset = entry.end_offset
+    targets = Targets([], [], [])
+    for name, segments in logged.items():
         directory = directory_of(f"{root}/partitions", name)
         if files.exists(directory):
             _check_partition(files, directory, segments, targets)
@@ -76,17 +94,19 @@ def check_targets(files: Files, root: str, frames: Sequence[WalFrame]) -> Target
     return targets
 
 
-def _check_partition(files: Files, directory: str, ends: dict[int, int], targets: Targets) -> None:
+def _check_partition(files: Files, directory: str, segments: dict[int, _Logged], targets: Targets) -> None:
     notes = partition_notes.load(files, directory) or PartitionNotes()
-    for base_offset, end_offset in ends.items():
+    for base_offset, logged in segments.items():
         path = segment_path(directory, base_offset)
-        if end_offset <= notes.log_start_offset:
+        if logged.end_offset <= notes.log_start_offset:
             continue  # These records are deleted, whatever has become of their file.
         if not files.exists(path):
             if not files.exists(path + DELETED_SUFFIX):
                 targets.missing.append(path)
         elif notes.reaches.get(base_offset, base_offset) > base_offset:
             targets.rewritten.append(path)
+        elif files.size(path) < logged.synced_bytes:
+            targets.too_short.append(path)
 
 
 def fit_of(files: Files, root: str, frames: Sequence[WalFrame]) -> Fit:

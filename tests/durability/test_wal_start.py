@@ -11,6 +11,7 @@ from confluent_kafka import Producer
 from tests.interop.reference import Reference
 from tests.shipped.broker import RIVVEN, BrokerDidNotStart, ShippedBroker
 from tests.shipped.command import execute
+from tests.shipped.earlier import RELEASED, program_of
 from tests.shipped.wal import (
     WIDE,
     damage_record,
@@ -53,6 +54,11 @@ def test_refused_wal_start_loses_no_record_and_each_hint_leads_to_a_fix(tmp_path
         def refused(said):
             with pytest.raises(BrokerDidNotStart, match=said):
                 broker.start()
+
+        broker.program = program_of(RELEASED, tmp_path)
+        refused("wal-0: format 2 is newer than 1")
+        assert execute([broker.program, "log", "repair", data, "--yes"]).returncode
+        broker.program = RIVVEN
 
         (data / "partitions").rename(tmp_path / "volume")
         (data / "partitions").mkdir()

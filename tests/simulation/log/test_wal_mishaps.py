@@ -168,7 +168,7 @@ def _leftovers_unless_named(files, root):
 
 LOST = "is offline|was durable|an acknowledged batch is missing|is gone or changed|a loss would go unnoticed"
 RULES = {
-    "a missing segment needs a proof": (wal_survey, "check_targets", lambda *_: Targets([], []), LOST),
+    "a missing segment needs a proof": (wal_survey, "check_targets", lambda *_: Targets([], [], []), LOST),
     "frames are no leftovers": (wal_survey, "survey", _leftovers_unless_named, LOST),
     "the witness is saved": (wal, "_save_if_possible", lambda _: None, "unnoticed|an older log was taken"),
     "the frames must reach the witness": (

@@ -158,7 +158,7 @@ def test_lost_frames_of_the_older_wal_file_are_detected_although_the_newer_is_in
 
 def test_wal_of_a_newer_version_is_refused_as_newer() -> None:
     files = crashed()
-    header = framed_file.encode(WAL_MAGIC, WAL_VERSION + 1, bytes(SALT_BYTES + 3))
+    header = framed_file.encode(WAL_MAGIC, WAL_VERSION + 1, bytes(SALT_BYTES))
     files.put(WAL_PATHS[1], header.ljust(FILE_BYTES, b"\0"))
     before = contents(files)
     with pytest.raises(DirectoryTooNew, match="wal-1"):
@@ -199,6 +199,15 @@ def test_wal_frames_are_kept_while_their_segment_is_missing(path: str, written_b
     files.rename(path, "/elsewhere")
     assert "mount its volume" in refusal(files, "is missing, although it was not deleted")
     files.rename("/elsewhere", path)
+    assert counts_after_start(files) == ALL
+
+
+def test_frames_are_kept_while_an_older_copy_of_their_segment_is_in_its_place() -> None:
+    files = crashed()
+    right = copy_of(files, SEGMENT)
+    files.put(SEGMENT, b"")
+    assert "put back the folder" in refusal(files, "lacks bytes that were synced")
+    put_back(files, right)
     assert counts_after_start(files) == ALL
 
 
