@@ -60,7 +60,8 @@ _OF_DISKS = {
 _OF_PARTITIONS = {
     "offline": (
         "partitions without a leader",
-        "start their nodes, or accept a loss of records: rivven cluster elect --unclean --topic NAME",
+        "start their nodes; if those run, their logs say why. Or accept a loss of records:"
+        " rivven cluster elect --unclean --topic NAME",
     ),
     "under_replicated": ("partitions with a replica that is not in sync", "wait before you stop a node"),
     "moving": ("partitions that are being moved", "rivven cluster status --wait"),

@@ -253,7 +253,7 @@ def _outcome(facts: dict[str, Any]) -> str:
         return "Done: the next start of the broker serves the rest."
     return (
         "Done: start the node, which copies these replicas from their leaders. One that is the only in-sync"
-        " replica stays offline: stop the node then, and repair that partition's directory."
+        " replica stays offline: start all other nodes, and see what this node's log then advises."
     )
 
 

@@ -88,12 +88,23 @@ class Damage:
             for replica in failed:
                 self._reported[replica] = epoch
                 self._review(replica)
-            if last := [each for each in failed if each.row is not None and node_id in each.row.synced]:
-                _log.error(
-                    "%s: the only in-sync replica is offline. Stop this node and use `rivven log repair`, or"
-                    " accept the loss of an unclean election",
-                    named(last),
-                )
+            self._log_last_members(failed)
+
+    def _log_last_members(self, failed: list[Replica]) -> None:
+        """Tells the operator about offline replicas that nothing can replace without a decision."""
+        node_id = self._membership.node_id
+        last = {each: row for each in failed if (row := each.row) is not None and node_id in row.synced}
+        if not last:
+            return
+        advice = "Stop this node and use `rivven log repair`, which gives up what this replica lacks"
+        # After a common power failure, a node that has merely started late is such a replica.
+        if others := sorted({node for row in last.values() for node in without(row.comparable, (node_id,))}):
+            advice = (
+                f"The replicas on node {', '.join(map(str, others))} are outside the ISR, but may have more:"
+                " start those nodes and run `rivven cluster elect --unclean`. A `rivven log repair` here"
+                " gives up what this replica lacks, and may make them cut it off too"
+            )
+        _log.error("%s: the only in-sync replica is offline. %s", named(list(last)), advice)
 
     async def _repair(self, replicas: list[Replica]) -> None:
         for replica in replicas:

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from rivven.cluster.metadata import partition_state
 from rivven.cluster.metadata.nodes import LEVELS, UpgradeCluster
 from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow
-from rivven.cluster.metadata.placement import SettleRows
+from rivven.cluster.metadata.placement import ElectLeaders, SettleRows
 from rivven.cluster.replication import doubts
 from rivven.cluster.replication.doubts import ABSENT_SECONDS
 from rivven.log.checkpoint import CHECKPOINT_NAME, ENDS_NAME
@@ -248,5 +248,27 @@ def test_isr_member_with_a_full_disk_is_trusted_again_once_it_has_caught_up():
         await world.until(lambda: world.up[2].epoch)
         await world.check()
         assert not world.up[2].directory.accepting
+
+    Doubting().run(scenario)
+
+
+def test_the_last_member_that_is_offline_names_the_intact_replica_of_a_late_node(caplog):
+    async def scenario(world):
+        await world.begin((1, 2, 3))
+        segments = {node: world.segments(node)[0] for node in (1, 2)}
+        for node in world.ids:
+            world.kill(node, power=False)
+        for node, segment in segments.items():
+            world.disks[node].put(segment, b"")
+        world.fence(3)
+        await world.start(1)
+        await world.until(lambda: 1 in world.row().failed)
+        await world.start(2)
+        await world.until(
+            lambda: "The replicas on node 3 are outside the ISR, but may have more" in caplog.text
+        )
+        await world.start(3)
+        world.decide(ElectLeaders(((world.image.topics["t"].topic_id, 0),), unclean=True))
+        await world.check()
 
     Doubting().run(scenario)
