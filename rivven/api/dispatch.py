@@ -4,6 +4,21 @@ A connection calls `Dispatch.serve` once for each frame. This module must not de
 
 A request may name 200,000 things, and one thread serves everybody. Every loop over what a client sent
 therefore pauses when its time slice is over (`rivven.core.turns`).
+
+The way of a request
+--------------------
+A decoded request is a *call* (`KafkaRequest`), and a *row* is the entry of its API in `api.table`.
+
+    accept (decode, authorise) -> perform or start (handler) -> settle (quotas) -> encode
+
+| frame                            | way                                                                  |
+|----------------------------------|----------------------------------------------------------------------|
+| a repeated Produce or idle Fetch | served from `session.prepared`, without decoding (`api.prepared`)    |
+| any other short Produce          | `_decode` starts it at once, and a callback gets the response        |
+| everything else                  | the connection runs the coroutine `_answer`, which may pause or wait |
+
+A request is *long* if it cannot be decoded in one step. `accept` then raises LongRequest before it authorises
+anything, and `_accept_long` begins again with pauses.
 """
 
 from __future__ import annotations
@@ -131,7 +146,7 @@ class KafkaRequest(GatedRequest[Answer]):
         return item.name, item
 
     def denial(self, rule: Split, item: Any) -> ErrorCode:
-        """The error of a denied item."""
+        """The error code for an item that a `Split` rule has denied."""
         if self.context.api_version >= self.row.entities[rule.resource_type].ids_from:
             return self.context.names.denial(item.topic_id)
         return DENIED_CODES[rule.resource_type]
@@ -179,7 +194,8 @@ class Dispatch:
     """Serves Kafka requests by the API table. It holds no per-connection state."""
 
     prepares = True
-    """Whether repeated requests may skip `perform` and `start`."""
+    """Whether a connection's repeated requests may be served from `session.prepared`, without being decoded.
+    """
 
     def __init__(
         self,
@@ -220,6 +236,7 @@ class Dispatch:
         milliseconds for which a client that is over its quota must not be read.
         """
         prepared, known = session.prepared, False
+        # A prepared request skips `_opened`, so the checks of the login are repeated here.
         if (
             prepared is not None
             and prepared.subject is session.subject
@@ -286,7 +303,11 @@ class Dispatch:
         *,
         long: bool = False,
     ) -> tuple[Buffers | None, Lease | None]:
-        """Answer a frame. `call` is given if `accept` has taken it, and `long` if it has declined."""
+        """Answer a frame, and return the response with its memory lease.
+
+        `call` is given if `accept` has already decoded the frame. `long` says that `accept` has raised
+        LongRequest.
+        """
         if call is None:
             if session.expects_raw_token:  # After SaslHandshake v0, tokens come without a header.
                 return await self._raw_token(session, bytes(frame)), None
@@ -309,6 +330,7 @@ class Dispatch:
             if context.lease is not None:
                 context.lease.release()
             raise
+        # An idle consumer repeats its Fetch. Keep this answer, so that `serve` recognises the repetition.
         idle, context.idle = context.idle, None
         if idle is not None and answer and (prepared := self._prepared(call)):
             prepared.fetch = idle if idle.remember(frame, answer, mute) else None
@@ -349,6 +371,7 @@ class Dispatch:
                 call.request = ended.value
             else:
                 raise LongRequest
+        # Without a transactional id, the rule about that id is left out.
         if call.row.plain_rules and not call.request.transactional_id:
             call.rules = call.row.plain_rules
         if call.row.gated:
@@ -378,8 +401,11 @@ class Dispatch:
         return call
 
     def _opened(self, session: Session, frame: memoryview) -> tuple[KafkaRequest | None, int]:
-        """The call, not yet decoded, and the position of its body in the frame. Returns None for an
-        ApiVersions request that is too new."""
+        """Read a frame's header, and check that the session may send this API now.
+
+        Returns the call, whose body is not decoded yet, and the body's position in the frame. The call is
+        None for an ApiVersions request that is too new.
+        """
         (key, version, number, client_id), position = parse_request_header(frame)
         if key == _API_VERSIONS and version > APIS[ApiKey.API_VERSIONS].max:
             return None, position
@@ -522,8 +548,11 @@ class Dispatch:
         )
 
     async def _encode_long(self, call: KafkaRequest, response: Answer | None) -> Buffers | None:
-        """As `encode`, for an answer of any length, with pauses for others; the request is used up. None is
-        the answer of a Produce with acks=0."""
+        """Like `encode`, for a response of any length, with pauses for other clients.
+
+        It may empty the request and the response, so neither can be used afterwards. A Produce with acks=0
+        has the response None.
+        """
         if response is None:
             return None
         context = call.context

@@ -1,8 +1,21 @@
 """The gate that every request passes, whether it came over the Kafka protocol or the Admin API.
 
-It asks who the caller is (`access`) and whether the caller may do this (`authorize`). Then it records the
-intent, runs the handler and records the result (`perform`). It must not know a wire format: `api.dispatch`
-and `http.admin.dispatch` translate their protocol into a `GatedRequest`.
+The gate must not know a wire format: `api.dispatch` and `http.admin.dispatch` translate their protocol into a
+`GatedRequest`. Each API and route declares *rules* (`api.permissions`), which say what a caller needs.
+
+A request takes three steps, all on the event loop:
+
+1. `Gate.access` binds the request to its caller. Without a login, only an `Open` rule lets it pass.
+2. `Gate.authorize` applies the rules whose resources are known before the handler runs. A denied `Permission`
+   refuses the whole request, and the dispatcher then skips step 3. A `Split` removes only the denied items.
+3. `Gate.perform` runs the handler, which checks `Each` and `Filter` rules itself. If the handler never asks
+   for authorisation, its answer is replaced by a failure, so a forgotten check discloses nothing. A Produce
+   has no such rule, and its dispatcher starts the handler directly.
+
+Auditing a change
+-----------------
+The *intent* is stored before the handler runs, and the *result* after it. If the intent cannot be stored, the
+request is refused. So a crash can leave an intent without a result, but no change without an intent.
 """
 
 from __future__ import annotations
@@ -40,9 +53,11 @@ class GatedRequest(ABC, Generic[_Answer]):
 
     log: ClassVar[logging.Logger]
     access: Access
+    """Asks the authorizers on behalf of this request's caller."""
     rules: tuple[Rule, ...]
+    """The permissions that the API or route declares, in the order in which they are checked."""
     audited = True
-    """False if the request is known to have no `intents`."""
+    """False if the request is known to change nothing, so that `intents` need not be called."""
 
     @abstractmethod
     def resources(self, rule: Permission | Split) -> Iterable[tuple[str, object]]:
@@ -104,7 +119,11 @@ class Gate:
         return self._chain.wall
 
     def access(self, rule: Rule, subject: Subject | None, what: str) -> Access:
-        """The rights of a request whose first rule is `rule`. An open request has none, whoever sent it."""
+        """Return the object that decides what `subject` may do in a request whose first rule is `rule`.
+
+        A request that needs no login gets no permissions, whoever sent it. Any other raises NotAuthenticated
+        if there is no subject. `what` names the API or route in that error.
+        """
         if type(rule) is Open:
             return Access(None, self._chain)
         if subject is None:
@@ -112,20 +131,26 @@ class Gate:
         return Access(subject, self._chain)
 
     def authorize(self, request: GatedRequest[_Answer]) -> Generator[None, None, None]:
-        """Apply the row's rules in order. Yields after each decision, so that a long request can pause."""
+        """Apply the request's `Permission` and `Split` rules in order, and pass what is denied to
+        `request.deny`.
+
+        Yields after each decision, so that a long request can pause.
+        """
         access = request.access
         for rule in request.rules:
             if isinstance(rule, Split):
+                # A permission on the cluster may stand in for the permission on each item.
                 covered = rule.unless is not None and access.probe_cluster(rule.unless)
             elif isinstance(rule, Permission):
                 covered = False
             else:
-                continue
+                continue  # The handler checks `Each` and `Filter`. The other rules name no resource.
             allowed, denied = [], []
             # A request may name an existing topic by its id, and then the broker has found the name.
             by_id = rule.resource_type is _TOPIC and rule.operation is not _CREATE
             for name, item in request.resources(rule):
                 asked = rule.operation, rule.resource_type, name
+                # Not even that permission reaches into another namespace, or past an operator's policy.
                 spared = covered and request.coverable(name) and not access.vetoed(*asked)
                 if (
                     spared
@@ -157,6 +182,7 @@ class Gate:
             return await request.unrecorded(error)
         try:
             answer = await _handle(request)
+        # `_handle` turns errors into answers, so this is a cancellation. The change may have been made.
         except BaseException:
             for event in request.abandoned():
                 trail.event(event)
@@ -170,6 +196,7 @@ class Gate:
 
 
 async def _handle(request: GatedRequest[_Answer]) -> _Answer:
+    """Run the handler, and turn its errors into answers."""
     try:
         answer = await request.handle()
     except RivvenError as error:
@@ -178,6 +205,7 @@ async def _handle(request: GatedRequest[_Answer]) -> _Answer:
     except Exception as error:
         request.log.exception("unexpected error in %s", request)
         answer = await request.failure(error)
+    # Fail closed if the handler had to check permissions itself, and never asked.
     if (
         not request.access.used
         and any(isinstance(rule, Filter | Each) for rule in request.rules)

@@ -6,6 +6,16 @@ So a response keeps the request's order, and entries that are repeated, malforme
 audited. For names from elsewhere (sessions, listings, stored groups), the handler passes the names.
 
 The module is pure. Long work is a generator that yields where it can pause, for `TimeSlice.through`.
+
+Terms
+-----
+- A *row* is the entry of one API in `api.table`. A *part* is a structure inside a request.
+- A *stored* name has its namespace's prefix. The codec adds that prefix, so handlers see only stored names.
+- A rule is *covered* if the caller has the permission on the cluster that the rule's `unless` names. A name
+  is then *spared* its own check, unless it is in another namespace or an operator's policy forbids it.
+
+An error must not tell whether a topic exists that the caller may not describe. So a name is authorised before
+it is looked up, and the id of such a topic is answered like an unknown id.
 """
 
 from __future__ import annotations
@@ -69,15 +79,20 @@ class Names:
         return "" if self._translation is None else self._translation.prefix
 
     def owns(self, stored: str) -> bool:
-        """Whether a name belongs to the caller's namespace. A cluster permission covers only such names. All
-        other decisions pass the tenant isolation check, which tests the same."""
+        """Whether a stored name belongs to the caller's namespace.
+
+        A permission on the cluster covers only such names. It skips the authorizers, and with them the tenant
+        isolation check, so this method makes the same test.
+        """
         if self._translation is not None:
             return self._translation.owns(stored)
         # The first tenant may have come since the request began.
         return not (prefix_of(stored) and self._image().realms.last_number)
 
     def coverable(self, name: str) -> bool:
-        """Like `owns`, but also true for the empty name, which the handler rejects itself."""
+        """Whether a permission on the cluster can cover `name`: it is in the caller's namespace, or it is
+        empty, which the handler rejects itself.
+        """
         return not name or self.owns(name)
 
     def topics(self) -> Mapping[str, Topic]:
@@ -89,7 +104,7 @@ class Names:
         return {**image.of(Topics).in_namespace(translation.prefix), **imported}
 
     def kept_topics(self) -> list[str]:
-        """The stored names of the deleted topics that the caller's namespace keeps."""
+        """The stored names of the deleted topics in the caller's namespace that can still be restored."""
         return list(self._image().of(Topics).kept_in(self.prefix))
 
     @property
@@ -100,7 +115,9 @@ class Names:
         return image.topics_version, translation, imports and image.realms.version
 
     def export_of(self, stored: str) -> TopicExport | None:
-        """The export through which the caller reads a topic of another namespace, while both consent."""
+        """The export through which the caller reads a topic of another namespace. None unless the owner still
+        exports the topic and the caller's namespace still imports it.
+        """
         image = self._image()
         if self.prefix and stored in image.translation_for(self.prefix).aliases:
             return export_behind(image, realm_of(self.prefix), stored)
@@ -150,8 +167,9 @@ class Names:
         return (self._pinned or self._image()).topics.get(found) or ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
 
     def require(self, rule: Each, request: Message, *, once: bool = False) -> Generator[None, None, None]:
-        """Raises unless the caller has the right on every topic anywhere in the request. With `once`, they
-        are asked about in sorted order and without repeats."""
+        """Raise RivvenError unless the caller has the rule's permission on every topic anywhere in the
+        request. With `once`, the topics are checked in sorted order and without repeats.
+        """
         names = all_names(request, ENTITIES[_TOPIC])
         return self.require_stored(rule.operation, sorted(set(names)) if once else names)
 
@@ -163,11 +181,15 @@ class Names:
         return None if topic is None or topic.kept else topic
 
     def resolve(self, rule: Each, key: str | UUID) -> str | ErrorCode:
-        """The name of a topic that a session holds by name or by id, if the caller has the right."""
+        """Authorise a topic that is given by name or by id. Returns its stored name, or the error for the
+        client.
+        """
         covered = rule.unless is not None and self._covered(rule)
         if isinstance(key, str):
             allowed = (covered and self._spared(rule, _TOPIC, key)) or self._may(rule, _TOPIC, key)
             return key if allowed else ErrorCode.TOPIC_AUTHORIZATION_FAILED
+        # An unknown id is answered without asking an authorizer. The gate must not take that for a forgotten
+        # check.
         self._access.used = True
         topic = self.by_id(key)
         if topic is None:
@@ -181,7 +203,9 @@ class Names:
         return ErrorCode.UNKNOWN_TOPIC_ID if rule.operation is Operation.DESCRIBE else self.denial(key)
 
     def denial(self, topic_id: UUID) -> ErrorCode:
-        """The error of a denied id. Only a caller who may describe the topic learns that the id exists."""
+        """The error code for a denied topic id. Only a caller who may describe the topic learns that it
+        exists.
+        """
         topic = self.by_id(topic_id)
         if topic is None or not self._access.sees(Operation.DESCRIBE, _TOPIC, topic.name):
             return ErrorCode.UNKNOWN_TOPIC_ID
@@ -235,9 +259,11 @@ class Names:
         return self.owns(name)
 
     def _spared(self, rule: Each, kind: ResourceType, name: str) -> bool:
+        """Whether a permission on the cluster, if the caller has it, replaces the check of this name."""
         return self.coverable(name) and not self._access.vetoed(rule.operation, kind, name)
 
     def _may(self, rule: Each, kind: ResourceType, name: str, form: type[Action] = SentAction) -> bool:
+        """Ask the authorizers about one name, and audit the decision as far as `rule.audited` says."""
         if rule.audited == "all":
             return self._access.decide(rule.operation, kind, name, form).allowed
         ask = self._access.probe if rule.audited == "grants" else self._access.sees

@@ -65,7 +65,7 @@ TURN_BYTES = 1 << 20
 """Page-cached bytes read in one time slice: about 0.3 ms of copying, so others are not held up."""
 
 EMPTY_READS = 100
-"""How often one read goes on past an answer of only empty batches."""
+"""How often one read continues with the following batches when it has found only empty ones."""
 
 BUCKET_SECONDS = 8.0
 """The longest wait for the bucket. It is shorter than the console's timeout for a call to another node."""
@@ -77,6 +77,7 @@ _KEEP_PLAIN = ("producer", "uncompressed")
 """The values of compression.type that store an uncompressed batch as it is."""
 
 _Found = tuple[list[Buffer], int, list[Aborted] | None]
+"""The result of a read: the buffers, their total size, and the aborted transactions among them."""
 
 Opening = Callable[[], Awaitable[memoryview]]
 """Finishes the checks of a batch off the loop, and returns the batch to append. Raises RivvenError."""
@@ -107,9 +108,11 @@ class TopicHandles:
         self.gaps = SequenceGaps()
         self.producers = ProducerShares(replicas)
         self.room = memoryview(bytearray(INLINE_INFLATED_MAX))
+        """A scratch buffer into which small compressed batches are decompressed for their checks."""
         self.rules_of: Callable[[str], TopicDataRules | None] = lambda _topic: None
         """Returns the data rules of a topic by its stored name, or None if it has none."""
         self.commits = 0
+        """The number of calls of `outdate`. A handle that was made before the last one is stale."""
 
     def outdate(self) -> None:
         """Invalidate all cached handles. Call this after each metadata commit, including quota changes."""
@@ -163,11 +166,13 @@ class TopicHandle:
         self.owner = realm_of(name)
         """The namespace that owns the topic. Its data rules apply to every reader."""
         self._foreign = names is not None and not names.owns(name)
+        """Whether the topic belongs to another namespace than the caller's."""
         self.export = names.export_of(name) if names is not None and self._foreign else None
         """The export through which the caller reads a topic of another namespace."""
         self.rules = shared.rules_of(name) if names is not None and hosted else None
         """The rules on data that cover the topic, or None."""
         self._ruled = self.rules is not None and bool(self.rules.on_write)
+        """Whether a data rule validates, masks or inspects the topic's records on write."""
         self._checks, self._checks_ms = RecordRules(), -1
         """What the topic asks of each record that arrives in that millisecond."""
 
@@ -207,6 +212,7 @@ class TopicHandle:
             return [self._closed(index, topic_id) for index in indexes]
         if now_ms != self._checks_ms:
             self._checks, self._checks_ms = rules_for(config, shared.limits, now_ms), now_ms
+        # Ordinary batches are validated together here. A batch whose header is None needs `_examine`.
         if self._ruled or config.compression_type not in _KEEP_PLAIN:
             headers: Sequence[BatchHeader | None] = [None] * len(batches)
         else:
@@ -501,7 +507,9 @@ def _place(partition: Partition, found: tuple[int, int], bound: int) -> Place | 
 async def _past_empty(
     partition: Partition, found: _Found, bytes_max: int, committed_only: bool, wait: bool
 ) -> _Found:
-    """Reads on if `found` has only empty batches. kafkajs would ask for the same offset for ever."""
+    """Continue a read that has `found` only empty batches, on which kafkajs would ask for the same offset for
+    ever.
+    """
     for _ in range(EMPTY_READS):
         if any(isinstance(each, FileSpan) for each in found[0]) or parse_header(found[0][0]).record_count:
             break
@@ -550,6 +558,7 @@ async def _read_tiers(
 async def _read_local(
     partition: Partition, offset: int, bytes_max: int, committed_only: bool, at_least_one: bool, spans: bool
 ) -> _Found:
+    """Read from this node's log, with a pause after each `TURN_BYTES`."""
     start, bound, forgotten_end = offset, partition.high_watermark, 0
     transactions = partition.log.transactions if committed_only else None
     if transactions:
@@ -576,6 +585,8 @@ async def _read_local(
     aborted = None
     if transactions and buffers:
         log = partition.log
+        # The log may have been truncated during a pause. Its aborted transactions then do not fit the
+        # batches.
         if log.truncating or log.transactions is not transactions:
             raise NotLeaderOrFollower
         aborted, buffers = await log.reader.with_aborted(start, offset, buffers, forgotten_end)

@@ -9,6 +9,20 @@ them, would be lost when the right key store comes back.
 
 A topic that is empty when it gets its first keys is flagged `only_sealed`. The log begins no plain segment
 while that flag is set or being written, so the flag must be cleared first.
+
+States of a topic
+-----------------
+A topic is *settled* when its keys match its settings. `HeldTopics._settle` makes one attempt at that, and one
+background task repeats it for all topics that are `waiting`.
+
+| state      | recognised by                     | the next attempt                                    |
+|------------|-----------------------------------|-----------------------------------------------------|
+| no keys    | `stored` is None                  | creates keys, if the topic is to be encrypted       |
+| wrapped    | `stored`, but no `ring`           | has the provider unwrap the keys                    |
+| open       | `ring`                            | rewraps them, if `encryption.key` has changed       |
+| unreadable | `file_error`                      | reads the file again, and never replaces it         |
+| lost       | `keys_lost`                       | looks for the file again; `start_over` gives it up  |
+| wiped      | `wiped`, after a deletion or stop | does nothing                                        |
 """
 
 from __future__ import annotations
@@ -86,7 +100,9 @@ class HeldTopic:
     def __init__(self, topic_id: UUID, stored: StoredTopic | None = None, file_error: str = "") -> None:
         self.topic_id = topic_id
         self.stored = stored
+        """The wrapped keys, as the key store has them. None if it has none that can be read."""
         self.ring: TopicRing | None = None
+        """The unwrapped keys, or None while they are not in memory."""
         self.configured_key: str | None = None
         """The `encryption.key` that must wrap the topic's keys. None if new segments are not sealed."""
         self.writes_plain = False
@@ -96,6 +112,7 @@ class HeldTopic:
         self.file_error = file_error
         """Why the topic's key file cannot be used; empty if it can."""
         self.failure = ""
+        """Why the last attempt to get the topic's keys failed; empty after a success."""
         self.keys_lost = False
         """True if the topic has sealed segments, but this key store has none of its keys."""
         self.being_shredded = False
@@ -308,6 +325,7 @@ class HeldTopics:
                 await self.mark_only_sealed(topic, False)
             await self.open_ring(topic)
             key_name, stored, ring = topic.configured_key, topic.stored, topic.ring
+            # An encrypted topic either needs its first keys, or may have to move them to another key name.
             if key_name is not None and (stored is None or ring is None):
                 if topic.keys_lost:
                     raise KeyGone(

@@ -10,6 +10,17 @@ even with a live KEK. Nothing in it is readable by itself. Calls block.
     lock                       held while a process uses the store
 
 Every write is durable before it takes effect. A damaged file is reported by name and never replaced.
+
+Terms
+-----
+- A *KEK* (key encryption key) stays with the key provider. A *key name* stands for a series of KEKs, of which
+  the newest wraps (encrypts) new keys.
+- A *topic key* wraps the *data keys* of the topic's segments. Those are in the segments' headers, not here.
+- The *metadata key* encrypts the broker's secrets. `keys.bootstrap` keeps it, wrapped by a KEK.
+
+A file is replaced as a whole (`key_file.replace`), so a crash leaves its old or its new content. All keys of
+a topic are in one file, so no change of them spans two. `state` is written last when a store is created, and
+its presence tells a store from an empty mount point.
 """
 
 from __future__ import annotations
@@ -53,7 +64,9 @@ _SUFFIX: Final = ".keys"
 
 @dataclass(frozen=True, slots=True)
 class StoredTopic:
-    """The keys of one incarnation of a topic as stored. `key_ids` oldest first; the last is current."""
+    """The wrapped keys of one topic, as its file in the key store has them. `key_ids` and `created_ms` have
+    an entry for each key, and the last key encrypts new segments.
+    """
 
     topic_id: UUID
     key_name: str
@@ -113,6 +126,7 @@ class KeyStore:
         """Remove the keys of a topic durably. Raises KeyProviderError."""
         path = self._topic_path(topic_id)
         key_file.remove(self._files, path)
+        # A write that was interrupted may have left a copy of the keys.
         key_file.remove(self._files, f"{path}.tmp")
         self.changes += 1
 
@@ -249,6 +263,7 @@ def _topic_content(stored: StoredTopic) -> dict[str, Any]:
 
 
 def topic_of(content: dict[str, Any]) -> StoredTopic:
+    """Parse the JSON of a topic's key file. Raises ValueError, KeyError or TypeError if it is malformed."""
     keys = content["keys"]
     blob = b64decode(content["wrapped"], validate=True)
     wrapped = WrappedKey(str(content["provider"]), str(content["kek"]), blob)

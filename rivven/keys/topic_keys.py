@@ -3,6 +3,22 @@
 It runs on the event loop, but any thread may call `create`, `sealer` and `export`, which never wait. The
 provider opens a topic's keys once and they stay in memory, so an outage does not affect open topics. A change
 takes effect only once it is durable, and a key is dropped only after its successor is durable.
+
+Terms
+-----
+`keys.key_store` explains KEKs, topic keys and data keys. A *ring* is all keys of one topic. A *sealed*
+segment is encrypted, and a *plain* one is not. A *remote* key encrypts the topic's objects in the bucket.
+
+| operation | changes                                  | stored segments                             |
+|-----------|------------------------------------------|---------------------------------------------|
+| `renew`   | adds a topic key, which new segments use | keep their old key until they are rewritten |
+| `retire`  | drops old topic keys                     | must not use those keys any more            |
+| `rewrap`  | wraps each ring under its newest KEK     | are not touched                             |
+| `forget`  | removes a deleted topic's ring           | cannot be opened with this key store        |
+
+Each change holds the topic's lock, and replaces or removes the topic's one file in the key store. A crash
+therefore leaves the old ring or the new one, and no segment uses a key that only the new ring has before that
+ring is durable. `keys.held_topics` has the state of each topic, and retries the provider.
 """
 
 from __future__ import annotations
@@ -145,7 +161,9 @@ class TopicKeys:
         )
 
     def create(self, topic_id: UUID, partition: int) -> tuple[SegmentHeader, Sealer]:
-        """Header and sealer of a new segment, under the topic's newest key. Raises KeyUnavailable."""
+        """Make the header and the cipher of a new segment, with a new data key that the topic's newest key
+        wraps. Raises KeyUnavailable.
+        """
         header, sealer = self._ring(topic_id).create(topic_id, partition, self._algorithm, self._entropy)
         self._data_keys.put(header, sealer)
         return header, sealer
@@ -414,6 +432,7 @@ class TopicKeys:
         moved = int(await self._held.run(partial(self._metadata_key.rewrap, self._provider)))
         unchanged = 1 - moved
         failed: list[str] = []
+        # An operator may have gone back to a KEK that an earlier rewrap left.
         self._held.abandoned_keks -= set(newest.values())
 
         async def each(topic: HeldTopic) -> None:
@@ -430,6 +449,8 @@ class TopicKeys:
             on_progress(moved + unchanged + len(failed), len(topics) + 1)
 
         outage = await self._held.concurrently(topics, each)
+        # First bar the old KEKs from new wraps, then wait for the wraps under way. Only after both is it
+        # certain that a KEK which wraps nothing stays unused.
         self._held.abandoned_keks |= before - staying - set(newest.values()) - {self._metadata_key.kek_id}
         await self._wait_for_running_wraps()
         if outage is not None:
@@ -457,6 +478,9 @@ class TopicKeys:
                 continue
 
     async def _rewrap_topic(self, topic: HeldTopic, newest: Mapping[str, str]) -> bool:
+        """Wrap one topic's keys under the `newest` KEK of their key name. Returns False if there was nothing
+        to do.
+        """
         async with topic.lock:
             if topic.wiped or (topic.stored is None and not topic.file_error):
                 return False

@@ -3,6 +3,12 @@
 Decisions that answer a request are reported to the chain's observer. Those that only filter a listing are
 not, because they would flood the audit trail. `used` shows whether a filtering handler asked at all. Answers
 are not cached here, because only the engines know when they become stale.
+
+| method                          | the observer is told of | meant for                          |
+|---------------------------------|-------------------------|------------------------------------|
+| `decide`, `allowed`             | grants and denials      | the permission that a caller needs |
+| `probe`, `grants`, `grants_one` | grants only             | a check with another one behind it |
+| `sees`, `filter`, `vetoed`      | nothing                 | listings and repeated checks       |
 """
 
 from __future__ import annotations
@@ -26,10 +32,13 @@ class Access:
         self.subject = subject
         self._chain = chain
         self.used = False
+        """Whether this request has asked for authorisation. `api.gate` fails a handler that had to and did
+        not.
+        """
 
     @property
     def version(self) -> int:
-        """Increases whenever an earlier answer may have changed."""
+        """A number that increases whenever an earlier authorisation decision may have become stale."""
         return self._chain.version
 
     def allowed(self, operation: Operation, resource_type: ResourceType, name: str) -> bool:
@@ -49,7 +58,7 @@ class Access:
         return decision.allowed
 
     def sees(self, operation: Operation, resource_type: ResourceType, name: str) -> bool:
-        """Whether the operation is allowed. As with `filter`, the observer is not told."""
+        """Whether the subject may perform `operation` on the named resource. The decision is not audited."""
         self.used, subject = True, self.subject
         action = tuple.__new__(Action, (operation, resource_type, name))
         return subject is not None and self._chain.decide(subject, action).allowed
@@ -99,7 +108,9 @@ class Access:
     def decide(
         self, operation: Operation, resource_type: ResourceType, name: str, kind: type[Action] = Action
     ) -> Decision:
-        """The decision with its reason. `kind` is `SentAction` if the client has sent the name."""
+        """Decide about one action, and report the decision to the audit trail's observer. `kind` is
+        `SentAction` if the client has sent the resource's name itself.
+        """
         self.used = True
         subject = self.subject
         if subject is None:

@@ -73,7 +73,9 @@ class Action(NamedTuple):
 
 
 class SentAction(Action):
-    """An action whose name is in the client's request. Only such a denial tells its user nothing new."""
+    """An action on a resource whose name the client has sent itself, rather than an id that the broker
+    resolved. Showing the user such a denial reveals no name that the user did not know.
+    """
 
     __slots__ = ()
 

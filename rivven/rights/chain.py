@@ -1,14 +1,28 @@
-"""Combines the verdicts of all engines into one decision.
+"""Combines the verdicts of all authorisation engines (ACLs, roles, policies) into one decision.
 
-Super users pass first, as in Kafka. For others, any DENY refuses, otherwise any ALLOW grants, and no opinion
-at all refuses. The order of the engines does not matter. Finally, an allowed action must fit the token's
-scope, also for super users. An engine that fails or returns the wrong number of answers denies.
+A decision takes these steps:
 
-ERASE is the exception: super users are asked like others, and only engines with a true attribute
+1. The *wall*, which isolates tenants, may refuse. It applies to super users too.
+2. A super user is allowed without asking the engines, as in Kafka.
+3. For others, any DENY of an engine refuses, otherwise any ALLOW grants, and no opinion at all refuses. The
+   order of the engines does not matter. An engine that fails or returns the wrong number of answers denies.
+4. An allowed action must fit the *scope* of the subject's token, also for super users.
+
+ERASE is the exception to step 2: super users are asked like others. Only engines with a true attribute
 `grants_erase` can allow it, because they do so only by a grant that names it.
 
-Engines manage their own caches. If a stamp signals changes, the chain also caches the combined answer of its
-`steady` and `settled` engines. It asks the other engines every time.
+The cache
+---------
+The *stamp* is a value that changes with the rules, roles, users and policies. An engine is *lasting* if its
+answer to the same question holds until the stamp changes. It declares that by a true attribute:
+
+- `steady`: the answer depends on `Subject.key` (principal, address and groups).
+- `settled`: the answer depends on `Subject.session_key`, which adds how the subject connected.
+
+The chain caches the combined answer of its lasting engines, and asks the other engines every time. It
+compares the stamp before each lookup, and empties the cache on any change, so a revoked permission is never
+served from it. The wall, super users and scopes are not cached. Nothing here awaits, so the rules cannot
+change during a decision.
 """
 
 from __future__ import annotations
@@ -40,7 +54,7 @@ KNOWN_MAX = 65_536
 """The most cached decisions and subjects. Clients choose the names, so the cache needs a bound."""
 
 KNOWN_OF_ONE_MAX = 8_192
-"""Most cached decisions of one principal. A caller that invents names evicts only its own."""
+"""The most cached decisions of one subject. A caller that invents names evicts only its own decisions."""
 
 _ALLOW, _DENY, _ERASE = Verdict.ALLOW, Verdict.DENY, Operation.ERASE
 """Aliases that avoid an Enum member lookup, which runs Python code, on every decision."""
@@ -53,7 +67,9 @@ _NO_CEILING = Decision.deny("the scope of the token cannot be evaluated", engine
 
 
 class Ceiling(Protocol):
-    """What a token's scope lets through; the entries of a scope are those of `rbac.parse_scope`."""
+    """Checks actions against a token's scope, which limits what the engines may allow. A scope's entries have
+    the form that `rbac.parse_scope` reads.
+    """
 
     def permits(self, scope: tuple[str, ...], action: Action) -> Decision: ...
 
@@ -133,26 +149,35 @@ class AuthorizerChain:
             name for name, engine in self.engines.items() if getattr(engine, "steady", False)
         }
         self._pairs = tuple(sorted(self.engines.items(), key=lambda pair: pair[0] not in lasting))
+        """All engines with their names, the lasting ones first."""
+        # Without a stamp nothing would tell that an answer is stale, so no engine is cached.
         remembered = len(lasting) if stamp is not None else 0
         self._lasting, self._others = self._pairs[:remembered], self._pairs[remembered:]
         self._by_session = bool(settled)
+        """Whether the cache is keyed by `Subject.session_key` instead of `Subject.key`."""
         self._ceiling = ceiling
         self.wall: Barrier | None = None
         """The tenant isolation check. It may be set while requests run, and applies to those too."""
         self.veto = ""
-        """The engine whose denial of a resource overrides a cluster-wide permission that covers it."""
+        """The name of the engine whose denial of a resource overrides a permission on the cluster that covers
+        the resource. Empty if no engine has that power.
+        """
         self.remembering: Callable[[], None] | None = None
-        """Called before each new entry of the cache, by chains that share one bound."""
+        """A hook that is called before each new cache entry, so that several chains can share one size limit.
+        """
         self._stamp: Callable[[], Hashable] = stamp or tuple
         self._stamped: Hashable = self._stamp()
         self._version = 1
         self._known: dict[tuple[object, ...], dict[tuple[str, int], Decision]] = {}
+        """The cached decisions: by subject, and then by resource name and packed resource type and operation.
+        """
         self._known_count = 0
+        """The number of cached subjects and decisions, which `KNOWN_MAX` bounds."""
         self._engine_failed = engine_failed
 
     @property
     def version(self) -> int:
-        """Increases whenever an answer may have changed."""
+        """A number that increases whenever an earlier authorisation decision may have become stale."""
         self._refresh()
         return self._version
 
@@ -178,6 +203,8 @@ class AuthorizerChain:
 
     def authorize(self, subject: Subject, actions: Sequence[Action]) -> list[Decision]:
         """One decision per action, in order."""
+        # Only `decide` knows the wall, ERASE and the cache. Otherwise each engine gets all actions in one
+        # call.
         if len(actions) == 1 or self.wall is not None or any(each[0] is _ERASE for each in actions):
             return [self.decide(subject, action) for action in actions]
         passes = self.super_users.get(subject.key[0])
@@ -230,6 +257,7 @@ class AuthorizerChain:
             decision = passes
         else:
             known = self._recalled(subject, action) if self._lasting else None
+            # A cached denial is final. Any other cached answer can still be changed by an uncached engine.
             if known is not None and (not self._others or known.verdict is _DENY):
                 decision = known
             elif known is not None and known.verdict is _ALLOW:
@@ -243,7 +271,9 @@ class AuthorizerChain:
         return None if operation is _ERASE else self.super_users.get(subject.key[0])
 
     def vetoes(self, subject: Subject, action: Action) -> bool:
-        """Whether the engine `veto` denies the action."""
+        """Whether the engine that `veto` names, or the tenant isolation check, denies the action. Always
+        False for a chain without such an engine.
+        """
         if not self.veto:
             return False
         passed = action if self.wall is None else self.wall.passed(subject, action)
@@ -252,6 +282,7 @@ class AuthorizerChain:
         return self._ask(self.veto, self.engines[self.veto], subject, (passed,))[0].verdict is _DENY
 
     def _recalled(self, subject: Subject, action: Action) -> Decision:
+        """The combined answer of the lasting engines, from the cache if it is there."""
         if self._stamp() != self._stamped:
             self._refresh()
         who = subject.session_key if self._by_session else subject.key
@@ -264,7 +295,7 @@ class AuthorizerChain:
         decision = known.get(key)
         if decision is None:
             decision = self._combined(self._lasting, subject, action)
-            # Do not cache a denial caused by an engine's failure.
+            # A denial that names no rule may come from an engine's failure, and must not be cached.
             if (decision.verdict is not _DENY or decision.rule) and len(name) <= NAME_CHARACTERS_KEPT:
                 if len(known) >= KNOWN_OF_ONE_MAX:
                     self._known_count -= len(known)
@@ -280,6 +311,7 @@ class AuthorizerChain:
         return made
 
     def _count(self) -> None:
+        """Count a new cache entry. A full cache is emptied first."""
         if self.remembering is not None:
             self.remembering()
         if self._known_count >= KNOWN_MAX:
@@ -352,6 +384,7 @@ class AuthorizerChain:
     def _ask(
         self, name: str, engine: Authorizer, subject: Subject, actions: Sequence[Action]
     ) -> list[Decision]:
+        """Ask one engine about `actions`. If it raises or miscounts its answers, every action is denied."""
         try:
             answer = engine.authorize(subject, actions)
             whole = len(answer) == len(actions)
@@ -380,6 +413,7 @@ class AuthorizerChain:
         return answer if isinstance(known, Decision) else _no_answer(name)
 
     def _within(self, subject: Subject, action: Action, decision: Decision) -> Decision:
+        """Turn a grant into a denial if the scope of the subject's token does not include the action."""
         if not decision.allowed:
             return decision
         assert subject.scope is not None
@@ -391,7 +425,9 @@ class AuthorizerChain:
 
 
 def combine(decisions: Sequence[Decision]) -> Decision:
-    """Any DENY wins, else the first ALLOW, else a refusal that says why nobody allowed."""
+    """Combine the decisions of several engines. Any DENY wins, and otherwise the first ALLOW. If no engine
+    has an opinion, the result is a refusal with the reasons of all.
+    """
     if not decisions:
         return _NO_ENGINE
     granted = None
@@ -409,7 +445,9 @@ def combine(decisions: Sequence[Decision]) -> Decision:
 
 
 def _counted(engine: Authorizer, operation: Operation, decision: Decision) -> Decision:
-    """An engine's answer as it counts. An engine that is older than ERASE may allow whatever it is asked."""
+    """Return an engine's decision, but discard a grant of ERASE unless the engine declares `grants_erase`. An
+    engine that was written before that operation existed may allow whatever it is asked.
+    """
     if operation is _ERASE and decision.allowed and getattr(engine, "grants_erase", False) is not True:
         return _NOT_NAMED
     return decision

@@ -165,6 +165,7 @@ class Explainer:
         return Account(found, (), advice.remedies, advice.note, advice.warning)
 
     def _denials(self, found: Explanation) -> Iterator[Decision]:
+        """Yield each rule that denies the action. Only a token's scope can stand in a super user's way."""
         passes = self._chain.passes(found.subject, found.action.operation) is not None
         for name, decision in found.verdicts:
             if decision.verdict is not Verdict.DENY or (passes and name != SCOPE):
@@ -217,6 +218,7 @@ class Explainer:
         if subject.key[0] in self._chain.super_users:
             yield Effect(Verdict.ALLOW, WILDCARD, WILDCARD, WILDCARD, "super user")
         roles = self.roles_of(subject)
+        # Only configured engines are listed, because the stored rules of any other have no effect.
         if ACL in self._chain.engines:
             groups = [f"Group:{group}" for group in subject.groups]
             named = {subject.key[0], "User:*", *groups, *(f"Role:{role}" for role in roles)}
@@ -224,6 +226,7 @@ class Explainer:
                 if rule.principal in named:
                     yield _effect(rule, f"acl: {describe_rule(rule)}")
         if RBAC in self._chain.engines:
+            # A namespace and its tenant may both define a role of this name.
             for part in (part for role in roles for part in self._roles.parts_of(role)):
                 principal = f"Role:{part.name}"
                 for rule, place in rules_of(principal, part.permits, part.place, self._roles.in_namespace):
@@ -263,7 +266,9 @@ def _effect(rule: AclBinding, via: str) -> Effect:
 
 
 def policy_effects(policy: Policy) -> Iterator[Effect]:
-    """What a policy says by its scope, a line for each action; `via` tells whether conditions narrow it."""
+    """Yield a row for each action in the scope of a Cedar policy. A row's `via` says whether the policy has
+    further conditions.
+    """
     verdict = Verdict.ALLOW if policy.permits else Verdict.DENY
     words = {RESOURCES[kind]: word for kind, word in TYPE_WORDS.items()}
     where = policy.resource

@@ -2,6 +2,22 @@
 
 A rate quota is a token bucket that refills at this node's share of the quota. A sum, such as storage, is
 checked together with the other nodes' last reports. The clock is passed in, and the caller sends the reports.
+
+Terms
+-----
+- A *realm* is a tenant or a namespace. It has one `Meter` on each node.
+- A `Flow` counts one kind of usage, such as produced bytes. Requests only add to its total. The usage is
+  *charged* to the token buckets when the total reaches `Flow.until`, which spares most requests that work.
+- A `SharedRate` is the token bucket for one rate quota. A bucket with a negative level is in *debt*, and
+  clients are throttled until it has refilled.
+- A *sum* (`SUMS`) is an amount that a realm holds: `here` on this node, and `elsewhere` on all others.
+
+Reports and grants
+------------------
+Every `REPORT_S`, the caller sends `Meters.report` to the controller's `QuotaAllocator`, and passes the answer
+to `Meters.granted`. Figures are totals and not differences, and a meter stays `unreported` until a grant
+confirms its figures. So a lost report or grant loses no count. The other nodes' sums are as old as the last
+grant, so several nodes together can exceed such a quota briefly.
 """
 
 from __future__ import annotations
@@ -202,6 +218,7 @@ class Meter:
 
     @property
     def lineage(self) -> tuple[Meter, ...]:
+        """The meters whose quotas apply to this realm: its own and, for a namespace, its tenant's."""
         return (self,) if self.tenant is None else (self, self.tenant)
 
     @property
@@ -227,6 +244,7 @@ class Meter:
             self.meters.unreported.add(meter)
 
     def set(self, name: str, amount: float) -> None:
+        """Set this node's amount of one of the `SUMS`."""
         self.add(name, amount - self.here.get(name, 0))
 
     def refusal(self, name: str, more: float = 1) -> str | None:
@@ -276,9 +294,12 @@ class Meters:
         self.limited: set[Meter] = set()
         """The meters that have `rates`."""
         self.unreported: set[Meter] = set()
+        """The meters whose figures the controller may not have yet."""
         self.elsewhere: dict[int, Figures] = {}
+        """The other nodes' sums by realm number, also for realms that have no meter here yet."""
         self._closed: set[int] = set()
-        """The realms that were dropped, until the controller has been told."""
+        """The numbers of the realms that were dropped, until the controller has been told."""
+        # The name and version of the allocator that answered last. Without a name, a report has all meters.
         self._book, self._seen, self._reported_at = "", 0, now()
 
     def open(self, name: str, number: int, quotas: Mapping[str, float], tenant: Meter | None) -> Meter:
@@ -326,12 +347,14 @@ class Meters:
         """Apply the controller's grant: this node's new shares, and the other nodes' totals."""
         now = self.now()
         self._book, self._seen = grant.book, grant.version
+        # The controller has this report now. Figures that changed while it was on its way stay unreported.
         self._closed -= report.figures.keys()
         self.unreported = {
             meter
             for meter in self.unreported
             if meter.number not in report.figures or meter.reported != meter.figures()
         }
+        # Take the new shares. A rate that has long been idle is dropped, but never with a debt.
         for meter in list(self.limited):
             for quota, share in grant.shares.get(meter.number, {}).items():
                 if (rate := meter.rates.get(quota)) is not None:
@@ -340,6 +363,7 @@ class Meters:
                         del meter.rates[quota]
             if not meter.rates:
                 self.limited.discard(meter)
+        # A whole grant replaces the other nodes' sums, so a realm that it omits has none.
         nothing: dict[int, Figures] = {number: {} for number in self.elsewhere if grant.whole}
         for number, figures in (nothing | grant.elsewhere).items():
             self.elsewhere[number] = figures

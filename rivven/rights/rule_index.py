@@ -71,6 +71,8 @@ class RuleIndex:
             if allow_everyone_if_no_acl_found
             else None
         )
+        """The grant for a resource that no ACL covers. None unless `allow_everyone_if_no_acl_found` is set.
+        """
         self._no_match = Decision.no_opinion(f"no {engine} rule allows it", engine=engine)
         self._version: int | None = None
         self._bindings: Collection[AclBinding] | None = None
@@ -137,6 +139,7 @@ class RuleIndex:
         """
         bit = 1 << operation
         rules = self.index.of_type(view.principals, view.host, resource_type)
+        # Denials come first: one on every name ends the search, and the others may cancel single grants.
         denials = [r for r in rules if r.permission is Permission.DENY and DENIED_BITS[r.operation] & bit]
         for rule in denials:
             if rule.pattern_type is PatternType.LITERAL and rule.resource_name == WILDCARD:
@@ -148,6 +151,7 @@ class RuleIndex:
                 continue
             if _grants_something(rule, literal, prefixes):
                 return self._allowed_by(rule)
+        # No grant is left. `allow_everyone_if_no_acl_found` still allows a name that no ACL covers.
         if self._no_rules is None or resource_type is ResourceType.RULE:
             return self._no_match
         return self._no_match if self.index.covers_all(resource_type) else self._no_rules

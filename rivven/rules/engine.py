@@ -2,6 +2,16 @@
 
 Every call may raise SchemasLacking. The caller then supplies those schemas and calls again. On the event loop
 the caller passes `work_max`, a budget in decompressed bytes, and a call that exceeds it raises NeedsWorker.
+
+The engine handles a batch's header, checksum and compression. `walk_records` goes through its records,
+`payloads` chooses the walker for a key's or value's format, and `selection` tells which fields are masked.
+
+What cannot be understood never passes a mask. On write it is refused. On read it is *withheld*: a record is
+left out or replaced by a mark, and an unreadable batch is emptied. The batch keeps its offsets, so that the
+consumer moves on.
+
+A call collects the missing schemas that it meets, and raises SchemasLacking only at its end, so that one
+repetition can bring many. Its partial result is discarded. An engine is not thread-safe.
 """
 
 from __future__ import annotations
@@ -95,6 +105,7 @@ class RuleEngine:
         masked: list[BytesLike] = []
         done, complete = 0, True
         for at, header in _batches(data):
+            # The first batch is always masked, or the consumer would never advance.
             if masked and (done >= size_max or is_late()):
                 complete = False
                 break
@@ -151,6 +162,7 @@ class RuleEngine:
             records = body if records is None else records
             return _sealed(header, records, walker.kept), max(work, len(records))
         except (RecordsUnreadable, OutOfTime):
+            # The whole batch is withheld. Do not count the records twice that the walk had withheld already.
             walker.tally.withheld = before
             walker.tally.withhold(walker.rule, header.record_count)
             if walker.mark and not header.is_control:
@@ -166,6 +178,7 @@ class RuleEngine:
         return walker
 
     def _end(self) -> None:
+        """End a call. Raises SchemasLacking if it met schemas that were not supplied."""
         if self._catalog.lacking:
             raise SchemasLacking(tuple(self._catalog.lacking))
         self._catalog.end_call()
@@ -212,6 +225,7 @@ def _require_intact(batch: memoryview, header: BatchHeader) -> None:
 
 
 def _inflate(data: BytesLike, at: int, header: BatchHeader, work_max: int | None) -> bytes:
+    """Return a batch's decompressed records. Raises NeedsWorker if they exceed `work_max` bytes."""
     if work_max is None:
         return batch_body(data, at, header)
     if header.batch_length > work_max:
@@ -223,6 +237,7 @@ def _inflate(data: BytesLike, at: int, header: BatchHeader, work_max: int | None
 
 
 def _sealed(header: BatchHeader, records: bytes, count: int) -> bytearray:
+    """Build a batch of `count` encoded records with the offsets and codec of `header`, and a new checksum."""
     if not count:  # As after compaction: clients expect no codec in an empty batch.
         header = header._replace(attributes=header.attributes & ~CODEC_MASK)
     return seal_batch(header._replace(record_count=count), compress(header.codec, records))

@@ -1,4 +1,13 @@
-"""The replacements for masked values: a pattern with placeholders, or a keyed token."""
+"""The replacements for masked values: a pattern with placeholders, or a keyed token.
+
+A *mask pattern* is literal text with the placeholders `{first}`, `{last4}`, `{domain}` and `{token}`. A
+*token* is derived from a value and a secret key. Equal values get equal tokens, so masked data can still be
+joined. In a record's key every mask is a token, because a constant would make different keys equal.
+
+The walkers of the formats call a `Mask` for each selected value. One that cannot be replaced safely raises
+NotUnderstood, and its record is then refused or withheld. mypyc compiles this module, which is why it has
+`i64` counters and plain loops.
+"""
 
 from __future__ import annotations
 
@@ -72,6 +81,7 @@ class Tokenizer:
         self._number_key = hmac.digest(key, b"rivven number " + domain.encode(), "sha256") if key else b""
 
     def of(self, text: bytes) -> bytes:
+        """Return the token of a text: 128 bits of its HMAC, as 26 characters of base32."""
         if not self._key:
             raise NotUnderstood(_NO_KEY)
         return b32encode(hmac.digest(self._key, text, "sha256")[:16])[:26]
@@ -80,6 +90,8 @@ class Tokenizer:
         """Returns an integer token of the same sign that fits a type of `bits` bits. It is a permutation,
         because a hash this short would have collisions.
         """
+        # Each width permutes only the numbers from `least` on, which no smaller width holds. So the tokens of
+        # different widths cannot collide.
         negative, least = number < 0, 0
         number = ~number if negative else number
         for width in _WIDTHS if bits >= 32 else (bits - 1,):
@@ -115,6 +127,7 @@ class Growth:
         self.work_left: i64 = -1
         """The remaining work budget. Negative in a worker process, where there is no budget."""
         self.used: list[Mask] = []
+        """The masks whose `uses` are not in `matched` yet."""
         self.matched: dict[str, int] = {}
 
     def match(self, rule: str, count: int) -> None:
@@ -130,12 +143,14 @@ class Growth:
         return matched
 
     def spend(self, work: i64) -> None:
+        """Take `work` from the budget, if there is one. Raises NeedsWorker when it does not suffice."""
         if self.work_left >= 0:
             if work > self.work_left:
                 raise NeedsWorker
             self.work_left -= work
 
     def add(self, size: i64) -> None:
+        """Count bytes that a mask adds to the current record. Raises NotUnderstood beyond the limit."""
         self.added += size
         if self.added > RECORD_GROWTH_BYTES_MAX:
             raise NotUnderstood(f"masks would add more than {RECORD_GROWTH_BYTES_MAX} bytes to the record")
@@ -165,6 +180,7 @@ class Mask:
         reversed with the secret.
         """
         self.shows_part = "{" in pattern.replace(TOKEN_MASK, "")
+        """Whether the pattern reveals a part of the original value."""
         pieces: list[str] = [piece for piece in _PIECES.split(pattern) if piece] or [""]
         self._kinds = bytes([_PLACEHOLDERS.get(piece, _LITERAL) for piece in pieces])
         self._work: i64 = len(pieces) + TOKEN_WORK * pieces.count(TOKEN_MASK)
@@ -212,9 +228,11 @@ class Mask:
         return number.to_bytes(len(value), "big")
 
     def _piece(self, index: i64, text: bytes) -> bytes:
+        """Return what the pattern's piece number `index` becomes for the value `text`."""
         kind: i64 = self._kinds[index]
         if kind == _LITERAL:
             return self._pieces[index]
+        # A short value would be given away. `{last4}` needs nine characters, and `{first}` three.
         if kind == _LAST4:
             start = _before(text, len(text), 4)
             return text[start:] if _before(text, start, 4) > 0 else b""
@@ -225,6 +243,7 @@ class Mask:
 
 
 def _before(text: bytes, at: i64, characters: i64) -> i64:
+    """Return the position that lies `characters` UTF-8 characters before `at`, or 0 if there are fewer."""
     while at > 0 and characters > 0:
         at -= 1
         byte: i64 = text[at]
@@ -234,7 +253,7 @@ def _before(text: bytes, at: i64, characters: i64) -> i64:
 
 
 def _after(text: bytes, at: i64) -> i64:
-    """Where the character at `at` ends."""
+    """Return the position after the UTF-8 character that begins at `at`."""
     size: i64 = len(text)
     at += 1
     while at < size and text[at] & 0xC0 == 0x80:
@@ -250,8 +269,9 @@ def _domain(text: bytes) -> bytes:
     at = size
     while at > 0 and size - at <= _HOST_BYTES_MAX:
         byte: i64 = text[at - 1]
-        if byte == 64:
+        if byte == 64:  # @
             return text[at:]
+        # A host name has letters, digits, hyphens, dots and characters beyond ASCII.
         if not (97 <= byte | 32 <= 122 or 48 <= byte <= 57 or byte == 45 or byte == 46 or byte > 127):
             break
         at -= 1

@@ -74,6 +74,8 @@ class PayloadRules:
         self._part = "key" if keys else "value"
         self._validating: list[_Demand] = []
         self._masks: list[tuple[_Demand, MaskField]] = []
+        # Keep the rules that concern this part of a record. Keys are validated only if they have a registered
+        # schema, and are masked unless the rule says `key: clear`.
         masking: list[DataRule] = []
         for rule in rules:
             config = rule.config

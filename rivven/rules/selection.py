@@ -6,6 +6,21 @@ are created lazily and then kept, so a walker may cache results by schema node a
 Dotted paths, `metadata.tags` and the versions outside a rule's subjects select weakly: their mask pattern
 applies only to fields that would otherwise stay unmasked. Stored rules were written when these selected
 nothing, and a pattern such as `{last4}` must not replace the `****` that such a rule already gives.
+
+Terms
+-----
+- A `Selector` is one mask rule. It names fields in four ways: by a *name*, which matches at any depth; by a
+  JSON *pointer* (`/card/number`); by a *dotted path* (`card.number`); or by a *tag* in the schema.
+- An *identity* stands for one field across the versions of a schema, even if its name changes.
+- An `_Effect` is what one such entry does to a field that it matches.
+- A `_Cover` is what one rule does at one position. Children inherit it, so selecting an object masks all that
+  it holds.
+- A `_Step` is a node in the tree of pointers or dotted paths. A spot's steps are the paths that have matched
+  so far, and may go on below it.
+
+A spot is identified by its covers, one for each rule, and its steps. `Selection.below` is the only
+transition: it collects the effects on a child, applies them to the parent's covers, and advances the steps.
+Where there is doubt, more is masked: a field's other names and an array index can select, but never except.
 """
 
 from __future__ import annotations
@@ -73,8 +88,11 @@ class _Cover(NamedTuple):
     rest: bool
     """Whether the rule masks all fields but those in `except`, and this field is not among them."""
     pattern: str
+    """The mask pattern that the effects which are not weak have chosen."""
     weakly_selected: bool
     weak_pattern: str
+    """The mask pattern that all effects have chosen. It applies only where the field is selected just weakly.
+    """
 
 
 def _weak(effect: _Effect) -> _Effect:
@@ -82,6 +100,7 @@ def _weak(effect: _Effect) -> _Effect:
 
 
 def _covered(cover: _Cover, effect: _Effect) -> _Cover:
+    """Return `cover` with `effect` applied. A later effect's pattern replaces an earlier one's."""
     selects, pattern = effect.kind == _SELECTS, effect.pattern
     return _Cover(
         cover.selected or (selects and not effect.weak),
@@ -100,10 +119,14 @@ class _Step:
         self.next: dict[bytes, _Step] = {}
         self.effects: list[_Effect] = []
         self.selecting: _Step | None = None
+        """The cached copy of this step without `except` effects."""
         self.weak: _Step | None = None
+        """Like `selecting`, with all effects made weak."""
 
 
 class Spot:
+    """A state of the field selection: all positions in a value that the mask rules treat alike."""
+
     def __init__(self, selection: Selection, covers: tuple[_Cover, ...], steps: frozenset[_Step]) -> None:
         self.mask: Mask | None = selection.mask_of(covers)
         """The mask for a scalar at this field position, or None. A container's elements have their own."""
@@ -111,11 +134,14 @@ class Spot:
         self.steps = steps
         self._selection = selection
         self.pointed = {name for step in steps for name in step.next}
+        """The names of the children with which a pointer or a dotted path goes on."""
         self._bits: i64 = selection.name_bits
+        """A Bloom filter of the member names that any rule mentions here. See `_name_bit`."""
         for name in self.pointed:
             self._bits |= _name_bit(name, 0, len(name))
         self._members: dict[bytes, Spot] = {}
         self._other: Spot | None = None
+        """The spot that all members share whose names no rule mentions, so invented names take no memory."""
         self._item: Spot | None = None
 
     def field(self, names: tuple[str, ...], identities: tuple[str, ...]) -> Spot:
@@ -159,6 +185,7 @@ def _next(steps: list[_Step], names: list[bytes]) -> list[_Step]:
 
 
 def _other(by_identity: dict[str, list[bytes]], identities: tuple[str, ...], own: list[bytes]) -> list[bytes]:
+    """Return the names that a field has in other versions of its schema, without its `own` names."""
     return [name for each in identities for name in by_identity.get(each, []) if name not in own]
 
 
@@ -270,6 +297,9 @@ class Selection:
         step.effects.append(effect)
 
     def below(self, spot: Spot, names: list[bytes], identities: tuple[str, ...], item: bool) -> Spot:
+        """Return the spot of a child of `spot`: an array's item if `item`, or else the field with these
+        `names` and `identities`. A field that no rule mentions needs neither.
+        """
         effects = [effect for identity in identities for effect in self._by_identity.get(identity, [])]
         # Consumers resolve a renamed field, so each of its names in any version selects it. Only its names in
         # this schema can except it.
@@ -287,15 +317,18 @@ class Selection:
             indexed = [below for step in spot.steps for name, below in step.next.items() if name.isdigit()]
             steps += [self._without_exceptions(step, False) for step in indexed]
         effects += sorted([effect for step in steps for effect in step.effects], key=_order)
+        # A dotted path passes through arrays, so its steps stay in place for the items.
         steps += [step for step in spot.steps if item and step.dotted]
         covers = list(spot.covers)
         for effect in effects:
             covers[effect.selector] = _covered(covers[effect.selector], effect)
             if effect.kind != _NAMES_A_PATTERN:
                 self.reached.add((effect.selector, effect.kind == _EXCEPTS, effect.entry))
+        # A path that ends here has had its effect. Dropping its step lets more positions share one spot.
         return self._spot(tuple(covers), frozenset([step for step in steps if step.next]))
 
     def _selecting(self, names: list[bytes]) -> list[_Effect]:
+        """Return the effects of the entries with these names, without those of `except`."""
         return [each for name in names for each in self.by_name.get(name, []) if each.kind != _EXCEPTS]
 
     def _without_exceptions(self, step: _Step, weak: bool) -> _Step:
@@ -325,6 +358,7 @@ class Selection:
         return spot
 
     def keep_step(self) -> None:
+        """Count one more cached state or transition. Raises NotUnderstood beyond `STEPS_KEPT_MAX`."""
         self.steps_kept += 1
         if self.steps_kept > STEPS_KEPT_MAX:
             raise NotUnderstood("the rules select its fields in too many different ways")
@@ -339,6 +373,7 @@ class Selection:
         return spot
 
     def _pattern(self, index: int, cover: _Cover) -> str:
+        """Return the mask pattern of the rule number `index` for a field that it masks."""
         pattern = cover.weak_pattern
         if cover.selected or cover.rest:
             pattern = cover.pattern

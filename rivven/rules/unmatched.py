@@ -125,6 +125,8 @@ class _TopicFields:
         newest = every.intersection(self._given.newest)
         if not config.fields or config.except_ is not None or newest == every:
             return []
+        # Walk the older and the newest schemas with a selection each. A field that only the older ones have
+        # is probably renamed if the newest add an unmasked field with a similar name.
         old, new = (self._selection(config, [self._shapes[each] for each in ids]) for _ in range(2))
         former = set(self._paths(old, every - newest))
         added = [path for path in self._paths(new, newest) if path not in former and not _masks(new, path)]

@@ -322,9 +322,11 @@ class JsonWalker(Walker):
         return b"".join(parts)
 
     def _value(self, data: bytes, start: i64, spot: Spot, guide: Guide | None, depth: i64, field: str) -> i64:
+        """Check and mask the JSON value that begins at `start`, and return the position after it."""
         if guide is not None and guide.spot is not None:
             spot = guide.spot
         first: i64 = data[start]
+        # The first byte tells the type: a string, a container, null, or else a boolean or a number.
         if first == _QUOTE:
             end = self._after_text(data, start)
             if guide is not None and guide.base64_zero is not None:
@@ -342,6 +344,7 @@ class JsonWalker(Walker):
             if first == _OBJECT:
                 return self._object(data, start, spot, guide, depth + 1, field)
             return self._array(data, start, spot, guide, depth + 1, field)
+        # A selected null counts as a match, but stays as it is.
         if first == _LOWER_N:
             if spot.mask is not None:
                 spot.mask.count()

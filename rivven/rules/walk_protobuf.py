@@ -154,12 +154,15 @@ class ProtobufWalker(Walker):
         """
         if depth > NESTING_MAX:
             raise NotUnderstood(f"it is nested deeper than {NESTING_MAX} levels", name)
+        # The output begins with the first change. `done` is the masked form of the input up to `copied`. Once
+        # it is long it moves to `earlier`, because appending to it again and again would take quadratic time.
         done: bytes | None = None
         earlier: list[bytes] | None = None
         copied = at
         seen: set[_ProtoField] | None = set() if node.required else None
         while at < end:
             first = at
+            # Most tags and lengths are one byte, and are read here without a call.
             tag: i64 = data[at]
             at += 1
             if tag > 127:
@@ -170,12 +173,14 @@ class ProtobufWalker(Walker):
                 break
             number, wire, value = tag >> 3, tag & 7, at
             slot = node.listed[number] if number < node.size else node.slots.get(number)
+            # Each case moves `at` past the field, and sets `new` if the field's value is to be replaced.
             new: bytes | None = None
-            if slot is None:
+            if slot is None:  # The schema does not know the field.
                 at = self._skip(data, at, end, tag, depth, name)
                 inside = _after_number(data, value, at, _VARINT, name) if wire == _SIZED else value
                 new = self._opaque(data, inside, at, _UNKNOWN)
             elif wire == _SIZED and (slot.wire == _SIZED or slot.packable):
+                # At the end of the data, 128 leads into `_size`, which reports the missing length.
                 size: i64 = data[at] if at < end else 128
                 at += 1
                 if size > 127:
@@ -188,6 +193,7 @@ class ProtobufWalker(Walker):
             elif wire != slot.wire:
                 raise NotUnderstood("its wire type is not that of its type in the schema", slot.name)
             elif wire == _GROUP:
+                # A group has no length. It ends with a tag of the same number and the next wire type.
                 new = self._message(self._below(slot), data, at, end, depth + 1, tag + 1, slot.name)
                 at = self._at
             else:
@@ -202,6 +208,7 @@ class ProtobufWalker(Walker):
                     earlier, done = _appended(earlier, done), None
                 done = piece if done is None else done + piece
                 copied = at
+        # A group must have been closed, and every required field must have occurred.
         if closing != 0 or (seen is not None and len(seen) != node.required):
             raise _incomplete(node, seen, closing, name)
         self._at = at
@@ -210,12 +217,17 @@ class ProtobufWalker(Walker):
         return done if earlier is None or done is None else b"".join(_appended(earlier, done))
 
     def _sized(self, slot: _ProtoField, data: bytes, start: i64, end: i64, depth: i64) -> bytes | None:
+        """Check and mask a length-delimited field. Returns its new content, `_LEFT_OUT`, or None if it is
+        unchanged.
+        """
         kind = slot.kind
         if kind == _STRING or kind == _BYTES:  # noqa: SIM109 - compiled, `in` is slower
             if kind == _STRING and not is_utf8(data, start, end):
                 raise NotUnderstood("a string is not UTF-8", slot.name)
             mask = slot.mask
             if mask is None:
+                # The field is not selected, but a pattern may match in it, or it may hold JSON with selected
+                # fields.
                 if self._hook is None and not self._texts.may_select(data, start, end):
                     return None
                 return self._unselected(slot, data[start:end])

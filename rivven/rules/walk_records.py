@@ -157,6 +157,7 @@ class RecordWalker:
         return b"".join(parts)
 
     def _records(self, body: bytes, count: i64, matches: bool, escapes: bool, work_max: int | None) -> None:
+        """Apply the rules to each of a batch's `count` records, which must fill `body` exactly."""
         size: i64 = len(body)
         room: i64 = INFLATE_BYTES_MAX - size if work_max is None else _GROWTH_ON_LOOP * work_max
         index: i64 = 0
@@ -165,6 +166,7 @@ class RecordWalker:
             end = self._field_end(body, size)
             if end < 0:
                 raise _malformed()
+            # Searching raw bytes is cheap. Only a record that may match is inspected field by field.
             inspect = (matches or escapes) and self._suspect(body[start:end], matches)
             if inspect and work_max is not None:
                 self.tally.inspected += end - start
@@ -176,6 +178,7 @@ class RecordWalker:
                     self._record(body, start, end, inspect)
             except RecordRefused as refused:
                 self.tally.refuse(refused)
+                # One refusal rejects a written batch. The walk goes on only to report more of them.
                 if self._way == WRITING and len(self.tally.refusals) >= RECORD_ERRORS_MAX:
                     return
                 self._withhold(body, start, end)

@@ -1,4 +1,28 @@
-"""Runs the data rule engine: on the event loop for small uncompressed batches, otherwise in workers."""
+"""Runs the data rule engine: on the event loop for small uncompressed batches, otherwise in workers.
+
+Terms
+-----
+- A *plan* is all that the engine needs for one topic and one set of rules. Its *stamp* is the registry's
+  version and the secret for tokens. A plan with an old stamp is rebuilt.
+- A *shape* is a schema in the form that the engine walks. A *supply* hands one shape to an engine.
+- `work` names the job: "write", "scan", or "read" followed by the mark for withheld records, if any.
+
+Attempts
+--------
+An engine learns which schemas it needs only from the records. So `_run` repeats a job until it is done:
+
+| outcome   | meaning                               | next attempt                                 |
+|-----------|---------------------------------------|----------------------------------------------|
+| "done"    | the result is complete                | none                                         |
+| "lacking" | records name schemas that it has not  | with those shapes, or word that none exists  |
+| "heavy"   | the job is too much for the loop      | in a worker process                          |
+
+Repeating is safe, because an attempt changes neither the batch nor any metric. Only the last result is used.
+Workers keep engines only as a cache: each job carries its plan, so any worker can take any attempt.
+
+A failure never lets records pass unchecked or unmasked. It raises, and unless the data is at fault, the
+client gets an error that it retries.
+"""
 
 from __future__ import annotations
 
@@ -71,9 +95,14 @@ class _Prepared:
     def __init__(self, plan: TopicPlan) -> None:
         self.plan = plan
         self.runner: PlanRunner | None = None
+        """The engine for the event loop. None before it is built, and for good once it has proved too costly.
+        """
         self.loop_bytes = 0
+        """The most bytes that `runner` may process in one call."""
         self.shape_bytes = 0
+        """The size of the schema shapes that were offered to `runner` so far."""
         self.tried = not plan.light
+        """True if no `runner` is to be built any more: that was begun already, or the plan is too heavy."""
 
 
 class Enforcer:
@@ -96,13 +125,19 @@ class Enforcer:
         self._shapes_bytes = 0
         self._preparing = asyncio.Lock()
         self._quiet_until = 0.0
+        """The loop time before which no further failure is logged."""
 
     async def apply(self, topic: str, rules: tuple[DataRule, ...], work: str, data: Buffer) -> Any:
-        """Returns the result of `PlanRunner.run`. Failures not caused by the data raise a retriable error."""
+        """Apply `rules` to the batches in `data`, and return the plain tuple that `PlanRunner` makes for
+        `work`.
+
+        Raises RivvenError, with a retriable code unless the data is at fault.
+        """
         try:
             prepared = await self._prepared(topic, rules)
             result, unknown = await self._run(topic, prepared, work, data)
-            # This node's metadata may still lack a schema, or a subject's new version.
+            # This node's metadata may still lack a schema, or a subject's new version. So catch up and try
+            # again before records are withheld or refused (`result[1]`), or warned of (`result[2]`).
             if unknown or (work != "scan" and result[1]) or (work == "write" and result[2]):
                 await self._catch_up.wait(PREPARE_SECONDS_MAX)
                 this_turn().again()
@@ -132,6 +167,7 @@ class Enforcer:
         return seal_key(await self._secret.get(), owner_of(self._metadata.image, topic))
 
     async def _prepared(self, topic: str, rules: tuple[DataRule, ...]) -> _Prepared:
+        """Return the cached plan for these rules of a topic. It is built if it is missing or stale."""
         tokens = any(map(needs_tokens, rules))
         # The first sealed letter makes the secret. Readers must not wait for it.
         secret = self._secret.ready if tokens or needs_seals(self._metadata.image, topic, rules) else b""
@@ -170,8 +206,10 @@ class Enforcer:
             if state == "done":
                 return value, bool(unknown)
             supplies = await self._supplies(topic, plan, value, unknown, deadline)
+            # Records can name any number of invented ids. The consumer fetches the other batches later.
             if work.startswith("read") and len(unknown) > UNKNOWN_IDS_MAX:
                 data = data[: parse_header(data).size_bytes]
+            # No shape is built after `deadline`. The attempts with those that exist get as long again.
             if now() > deadline + PREPARE_SECONDS_MAX:
                 raise TimeoutError
 
@@ -192,6 +230,7 @@ class Enforcer:
     def _on_loop(
         self, prepared: _Prepared, supplies: Sequence[Supply], work: str, data: Buffer
     ) -> tuple[str, Any]:
+        """Make one attempt on the event loop, or return "heavy" if the job belongs in a worker."""
         prepared.shape_bytes += sum(len(shape or b"") for _, _, shape, _ in supplies)
         if prepared.shape_bytes > LIGHT_BYTES:
             prepared.runner = None
@@ -232,6 +271,7 @@ class Enforcer:
         return supplies
 
     def _keep(self, key: str, shape: bytes) -> None:
+        """Cache a shape as the most recently used, and evict the oldest beyond `SHAPES_BYTES_MAX`."""
         self._shapes_bytes += len(shape) - len(self._shapes.pop(key, b""))
         self._shapes[key] = shape
         while self._shapes_bytes > SHAPES_BYTES_MAX:

@@ -46,9 +46,14 @@ Supply = tuple[int | bytes, int, bytes | None, tuple[Any, ...]]
 
 
 class PlanRunner:
+    """Runs one encoded `RulePlan`. Its arguments and results are plain values, which can pass between
+    processes.
+    """
+
     def __init__(self, plan: bytes) -> None:
         self._engine = RuleEngine(msgpack.decode(plan, type=RulePlan))
         self.size = _ENGINE_BYTES + len(plan)
+        """An estimate of the engine's memory in bytes, for `KEPT_BYTES_MAX`."""
 
     def warm_up(self, work: str) -> None:
         """Imports modules and compiles patterns in advance, so that the first real call is fast."""

@@ -1,6 +1,14 @@
 """Warns of a mask's fields and tags that match nothing in its topics' schemas and newest records.
 
 The review uses only topics and schemas that the caller may describe, and records that the caller may read.
+
+A misspelt field masks nothing, and nothing else would show that. The review only advises: it refuses no rule.
+
+1. `_topics` finds the topics that the masks cover.
+2. `_comparison` gathers a topic's schemas and sampled records, and a worker process compares them with the
+   masks (`rules.unmatched`). A *miss* is a field, tag or `except` entry that matched nothing.
+3. `_compare` samples stored records only if the schemas leave a miss, or a mask might withhold records.
+4. `_MaskFindings` merges the results of a mask's topics into warnings.
 """
 
 from __future__ import annotations
@@ -130,6 +138,8 @@ class MaskReview:
         """Returns the masked topics that the caller may describe, even if only their subject exists."""
         call, image = self._call, self._kafka.metadata.image
         names = dict.fromkeys(topic for rule in masks for topic in rule.topics)
+        # A subject is named TOPIC-value, TOPIC-key or TOPIC-RECORD. One that begins with ":" is in another
+        # context.
         subjects: set[str] = set()
         async for some in this_turn().slices(list(self._view.own.subjects)):
             for subject in some:
@@ -138,12 +148,14 @@ class MaskReview:
                     subjects.add(topic)
                     if part != "value":
                         self._record_subjects.setdefault(topic, []).append(subject)
+        # The topics that a wildcard may cover come after the named ones, which `TOPICS_MAX` must not cut off.
         if any(name.endswith(WILDCARD) for name in names):
             existing = {topic.name for topic in await self._kafka.visible_topics(call)}
             names |= dict.fromkeys(sorted(existing | subjects))
         found = []
         async for some in this_turn().slices([name for name in names if not name.endswith(WILDCARD)], 50):
             for name in some:
+                # Keep a topic of this namespace if there is anything to compare its masks with.
                 stored, covering = stored_topic(call, name), cover.of(name)
                 imported = call.translation is not None and stored in call.translation.aliases
                 known = stored in image.topics or name in subjects or any(_mask(r).subjects for r in covering)
@@ -157,6 +169,7 @@ class MaskReview:
     async def _compare(self, topic: str, rules: Sequence[DataRule], given: Sequence[Record]) -> list[_Result]:
         """Compares masks with a topic's schemas, and if in doubt with its records. Raises RivvenError."""
         results = await self._compared(topic, rules, given)
+        # Records can show a field that no schema declares. Tags exist only in schemas.
         doubt = any(miss.kind != "tag" for each in results for miss in each.verdict.misses)
         exists = stored_topic(self._call, topic) in self._kafka.metadata.image.topics
         if not exists or not (doubt or self._may_withhold(topic, rules)):
@@ -169,6 +182,7 @@ class MaskReview:
             if sample.notes and not records:
                 raise InvalidRequest(sample.notes[0])
         except RivvenError:
+            # Without records the result from the schemas stands. If there is none, nothing was compared.
             if doubt and not any(each.basis for each in results):
                 raise
         if doubt and records:
@@ -209,6 +223,7 @@ class MaskReview:
         registry = self._view.own
         plan = TopicPlan(0, self._kafka.metadata.image, stored_topic(self._call, topic), tuple(rules), b"")
         comparison, has_schema = Comparison(), []
+        # Each mask is compared with all versions of the topic's own subjects and of those that it lists.
         for config in map(_mask, rules):
             subjects = [f"{topic}-value", f"{topic}-key", *config.subjects]
             ids = {name: registry.ids_of(in_context("", name)) for name in subjects}
@@ -218,6 +233,8 @@ class MaskReview:
             used = (each for name, each in ids.items() if config.key != "clear" or not name.endswith("-key"))
             comparison.newest += [each.id for name in subjects for each in registry.live(name)[-1:]]
             comparison.masks.append((config, tuple(sorted(set[int]().union(*used)))))
+        # The topic's records may use further schemas: those of TOPIC-RECORD subjects, and those in the
+        # sample.
         named = [subject for subject in self._record_subjects.get(topic, ()) if self._view.sees(subject)]
         others = {each for subject in named for each in registry.ids_of(subject)}
         for record in records:
@@ -262,6 +279,7 @@ class MaskReview:
                 raise InvalidRequest(f"its schemas have more than {SCHEMAS_BYTES_MAX >> 20} MiB")
             return schema
 
+        # The schemas that are compared must all be visible to the caller.
         async for some in this_turn().slices(first, 5):
             for schema_id in some:
                 if (schema := await add(schema_id)) is None:
@@ -272,6 +290,7 @@ class MaskReview:
                 relatives = plan.relatives(registry, schema)
                 siblings.update(relatives.siblings)
                 referenced.update(relatives.referenced)
+        # Their relatives only add names and tags, so one that the caller may not see is left out.
         async for some in this_turn().slices(sorted((siblings | referenced) - {*first}), 5):
             for schema_id in some:
                 await add(schema_id)
@@ -307,6 +326,7 @@ class _MaskFindings:
         self._skipped: dict[str, str] = {}
 
     def skip(self, topic: str, reason: str) -> None:
+        """Note that `topic` was not compared, and why. Only the first few are kept."""
         if len(self._skipped) < _SKIPPED_MAX:
             self._skipped[topic] = reason
 
@@ -326,6 +346,8 @@ class _MaskFindings:
                     yield _warning(*max(certain, key=lambda each: each[1].likeness), len(certain) - 1)
                 continue
             for result, miss in certain:
+                # The entry matches in another topic. Warn only of a likely typo, or of a named topic in which
+                # the mask selects nothing at all.
                 if miss.close or (result.topic in self.rule.topics and not result.verdict.selects):
                     yield _warning(result, miss, 0)
         for result in self.results:

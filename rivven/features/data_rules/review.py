@@ -63,10 +63,12 @@ class RuleReview:
         """Compiles each pattern alone, to locate a fault, and then each topic's patterns together."""
         places = {rule.name: place for place, rule in enumerate(rules) if patterns_of(rule)}
         searching = [rules[place] for place in places.values()]
+        # Each distinct set of patterns, with the place in the document that an error about it names.
         sets: dict[tuple[TextPattern, ...], str] = {}
         for rule in searching:
             for index, pattern in enumerate(patterns_of(rule)):
                 sets.setdefault((pattern,), f"rules.{places[rule.name]}.config.patterns.{index}")
+        # Patterns that compile alone can be too many or too large together.
         cover = TopicCover(searching)
         async for some in this_turn().slices(dict.fromkeys(t for rule in searching for t in rule.topics), 50):
             for topic in some:
@@ -92,6 +94,7 @@ class RuleReview:
         root, realm = (
             (metadata.root, metadata.realm) if isinstance(metadata, RealmMetadata) else (metadata, "")
         )
+        # Warnings about mirrors get a quarter of the room, so that they cannot crowd out the others.
         async for mirrors in this_turn().slices(mirror_warnings(root.image, realm, rules), 50):
             found += [
                 text for topic, text in mirrors if len(found) < WARNINGS_MAX // 4 and _sees(call, topic)
@@ -102,6 +105,7 @@ class RuleReview:
                 if len(found) < WARNINGS_MAX and (doubt := _doubt_about_topic(call, metadata, topic)):
                     found.append(f"rule {rule.name}: {doubt}")
         for rule in rules:
+            # An entry of `mask_patterns` says how a field is masked, and is easily mistaken for selecting it.
             if isinstance(rule.config, MaskField):
                 found += (
                     f"rule {rule.name}: mask_patterns names {key[:100]}, but that alone selects no field"

@@ -33,6 +33,8 @@ READ_SECONDS_MAX: Final = 0.5
 
 
 class TopicRules:
+    """The data rules of one topic: the `masks` for consumers, and the rules `on_write` for producers."""
+
     def __init__(self, enforcer: Enforcer, topic: str, rules: Sequence[DataRule]) -> None:
         """`topic` is the stored name, with its namespace's prefix."""
         self._enforcer = enforcer
@@ -62,6 +64,7 @@ class TopicRules:
         return await self._enforcer.seal_key(self._topic, self.masks + self.on_write)
 
     def report(self, subject: Subject, written: Written) -> None:
+        """Pass the outcome of a write to the metrics and the audit trail."""
         topic, reports = self._topic, self._enforcer.reports
         reports.matched(topic, written.counts)
         reports.found(subject, topic, written.findings)

@@ -1,6 +1,15 @@
 """Serves `rivven keys` on any node of a cluster: checks with peers, submits an order, and merges the results.
 
 A node acts only on a `KeyOrder` in the metadata. The calls between nodes just query checks and progress.
+
+Each node has its own key store and its own KEKs. It *claims* those KEKs in the metadata, so that no node
+destroys one that another needs. An *order* names an operation that every node must carry out on its own keys;
+`keys.cluster.worker` does that.
+
+Once an order is committed, it no longer depends on the request or on the node that took it. A node that is
+away does its part when it returns. Each question between nodes, and each answer, carries the sender's
+metadata index, and the receiver catches up to it first. So neither side acts on older metadata than the other
+has.
 """
 
 from __future__ import annotations
@@ -237,6 +246,7 @@ class ClusterKeys:
             if not any(have_keys.values()) and not self._metadata.topic_config(found).encryption_enabled:
                 raise without_keys(found)
             orders.append(order)
+        # All topics of this name have passed their checks. Only now is anything destroyed.
         for order in orders:
             await self._metadata.submit(GiveOrder(order))
         await self._ask("work", object)
@@ -283,6 +293,8 @@ class ClusterKeys:
         for node, task in asked.items():
             while not task.done() and node in self._metadata.image.nodes.alive:
                 await asyncio.wait([task], timeout=POLL_SECONDS)
+            # `cancel` succeeds only if the node died before it answered. Such a node is left out, as is one
+            # that cannot be reached.
             if not task.cancel() and not isinstance(task.result(), Unreachable | Unanswered):
                 answers[node] = task.result()
         for node, answer in answers.items():

@@ -17,6 +17,7 @@ from rivven.keys.operations import RewriteProgress
 
 
 def total_inventory(answers: Mapping[int, KeyInventory], image: MetadataImage) -> KeyInventory:
+    """Merge the nodes' inventories, given by node id. Topics that are deleted by now are left out."""
     uses: dict[UUID, dict[int, TopicKeyUse]] = {}
     for node, inventory in answers.items():
         for use in inventory.topics:
@@ -32,6 +33,8 @@ def _total_use(by_node: Mapping[int, TopicKeyUse], image: MetadataImage) -> Topi
     """Sums a topic's key use over nodes. Every node's newest key is counted under one node's key id."""
     uses = list(by_node.values())
     first = next((use for use in uses if use.newest), uses[0])
+    # Each node has its own topic keys. Without a common id, the data of other nodes would seem to need
+    # re-encryption.
     sealed: dict[str | None, Stored] = {}
     for use in uses:
         for key, stored in use.sealed.items():
@@ -54,6 +57,9 @@ def _total_use(by_node: Mapping[int, TopicKeyUse], image: MetadataImage) -> Topi
 def total_progress(
     answers: Mapping[int, list[RewriteProgress]], waiting: Iterable[RewriteProgress], image: MetadataImage
 ) -> list[RewriteProgress]:
+    """Sum each topic's re-encryption progress over the nodes. `waiting` has an entry for each node that has
+    not begun.
+    """
     by_topic: dict[UUID, list[RewriteProgress]] = {}
     for progress in waiting:
         by_topic.setdefault(progress.topic_id, []).append(progress)

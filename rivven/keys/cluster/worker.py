@@ -1,4 +1,13 @@
-"""Executes the cluster's key orders on this node, and reports each as done. Every step is idempotent."""
+"""Executes the cluster's key orders on this node, and reports each as done.
+
+An *order* (`KeyOrder`) is an operation on keys that every node must carry out, and a *part* is one node's
+share of it. An order stays due for this node until the metadata has its report. The report is submitted after
+the work, so a crash in between only repeats the work. A shredding is not repeated once its certificate is in
+the key store: that certificate is reported instead.
+
+`work` makes one pass over the due orders, and only one pass runs at a time. An order that fails is noted in
+`problems`, and `follow` tries it again after a growing delay.
+"""
 
 from __future__ import annotations
 
@@ -89,6 +98,7 @@ class OrderWorker:
                 self._changed.set()
 
     async def follow(self) -> None:
+        """Work for ever: after each relevant change of the metadata, and at least every `LOOK_SECONDS`."""
         delay = RETRY_SECONDS_MIN
         while True:
             await wait_for_event(self._changed, delay if self.problems else LOOK_SECONDS)
@@ -102,6 +112,7 @@ class OrderWorker:
             problems, rotation = {}, ""
             for order in self._orders.due(self._claims.member):
                 try:
+                    # Before the rotation has succeeded, a rewrap would leave the keys under the old KEK.
                     if order.operation == "rewrap" and rotation:
                         raise RivvenError(f"a rotation comes first: {rotation}")
                     await (self._erase(order) if order.operation == "shred" else self._change(order))
@@ -120,6 +131,9 @@ class OrderWorker:
                 _log.error("this node's keys and certificates are not up to date: %s", error)
 
     async def _change(self, order: KeyOrder) -> None:
+        """Carry out an order that destroys no KEK, and report it. If only the report fails, the work is not
+        repeated.
+        """
         if order.id not in self.results:
             try:
                 self.results[order.id] = await self._result(order)
@@ -171,6 +185,9 @@ class OrderWorker:
                 await self._topic_keys.set_rewriting(topic_id, False)
 
     async def _erase(self, order: KeyOrder) -> None:
+        """Carry out this node's part of a shredding, and report its certificate. A pending certificate is
+        reported once, and again when it is complete.
+        """
         member = self._claims.member
         own = part_id(order, member)
         if isinstance(order, TenantOrder):

@@ -2,6 +2,17 @@
 
 It runs the steps of `keys.shredding.steps`. A started erasure is finished even after a restart or any number
 of provider failures. The reason for a stall is logged, audited and shown until the erasure continues.
+
+An *erasure* is the record of one shredding. There are three ways in:
+
+- `shred`: a single node plans the erasure, and deletes the topic itself.
+- `shred_part`: a cluster has deleted the topic, and this node destroys its own keys. `rehearse` has checked
+  beforehand that it can.
+- `shred_tenant`: the keys of all topics of a deleted tenant are destroyed.
+
+Each holds the `exclusive` lock while it plans and stores the record. From then on `running` is set, which
+refuses another shredding. The steps run in a background task, so a request that ends early does not stop
+them.
 """
 
 from __future__ import annotations
@@ -148,6 +159,9 @@ class TopicShredding:
         return kept if kept and topic not in self._metadata.image.topics else [*kept, self.erasable(topic)]
 
     def erasable(self, topic: str) -> Topic:
+        """Return the topic with this stored name. Raises NotFound, or KeyOperationRefused if it may not be
+        deleted.
+        """
         found = self._metadata.image.find_topic(topic)
         if found is None:
             raise NotFound("there is no such topic")
@@ -158,6 +172,7 @@ class TopicShredding:
         return found
 
     async def check_shred(self, topic: str, *, accept_plaintext: bool) -> None:
+        """Raise the error with which `shred` would refuse this topic now. Nothing is destroyed."""
         if self.running is not None:
             raise self.busy()
         for found in self.erasables(topic):
@@ -185,6 +200,8 @@ class TopicShredding:
             raise self.busy()
         topic = found.known_as
         with self._exclusive(f"the shredding of {topic}"):
+            # Freeze before planning. Otherwise the keys could be wrapped by a KEK that the plan does not
+            # list.
             await self._topic_keys.freeze(found.topic_id)
             try:
                 erasure = await self._plan(found, principal, accept_plaintext)
@@ -265,6 +282,7 @@ class TopicShredding:
         await self._shredder.begin(erasure)
 
     async def _certificate(self, topic: str) -> bytes:
+        """Run the remaining steps in the background, and wait a limited time for the certificate."""
         task = self._tasks.spawn(self._try_to_finish(), "shredding")
         try:
             async with asyncio.timeout(SHRED_SECONDS_MAX):
@@ -299,6 +317,8 @@ class TopicShredding:
             raise without_keys(topic)
         configured = self._metadata.topic_config(topic).encryption_key
         self._check_keys_available((stored.key_name, configured, *stored.former_names, stored.wrapped.key_id))
+        # Destroying keys does not reach what was ever stored unencrypted: on this disk, in the bucket, or
+        # before a restore. The operator must accept each of these.
         known = await asyncio.to_thread(self._files.plain_segments, topic.topic_id)
         topic = self._metadata.image.topics_by_id.get(topic.topic_id, topic)  # Its name may have changed.
         partitions = [
@@ -347,6 +367,7 @@ class TopicShredding:
         return await self._keks_of(names, [OldKek(stored.key_name, stored.wrapped.key_id)])
 
     async def _keks_of(self, names: Sequence[str], used: Iterable[OldKek]) -> tuple[OldKek, ...]:
+        """Return the KEKs in `used`, and every KEK of these key names that is not destroyed yet."""
         known = await self._keks.known(await self._keks.described(names))
         found = {kek: name for kek, name in known.items() if name in names}
         return tuple(
@@ -408,6 +429,7 @@ def _plain_segments_text(partitions: Sequence[ErasedPartition]) -> str:
 
 
 def without_keys(topic: Topic) -> KeyOperationRefused:
+    """The error for an attempt to shred a topic that has no keys."""
     command = "delete" if topic.kept is None else f"purge {local(topic.known_as)}"
     return KeyOperationRefused(
         f"{topic.name} has no keys, so nothing can be destroyed: delete it with rivven topic {command}"

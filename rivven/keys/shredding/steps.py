@@ -1,7 +1,31 @@
-"""The steps that shred a topic. Each step can safely be repeated after a crash.
+"""The steps that shred a topic, or a tenant: they destroy every KEK that has ever wrapped its keys.
 
-A KEK is destroyed only after every key that is still needed has been found under another KEK, because a
-mistake here would make all data unreadable.
+Removing the topic's keys is not enough, because backups of the key store still hold them. But the *old KEKs*
+(key encryption keys) may also wrap the keys of other topics, which must move to a new KEK first.
+
+The `Erasure` record in the key store names the last completed step:
+
+| step      | what is true after it                                                        |
+|-----------|------------------------------------------------------------------------------|
+| PLANNED   | the old KEKs are listed, and the shredding can no longer be abandoned        |
+| DELETED   | the topic and its files are gone                                             |
+| FORGOTTEN | the topic's keys are gone from memory and from the key store                 |
+| RENEWED   | no old KEK that is still needed is the one that wraps new keys               |
+| REWRAPPED | no old KEK wraps a key in the key store                                      |
+| DESTROYED | the provider has destroyed each old KEK, or has named the date when it will  |
+
+Then the certificate is issued, and the record is removed.
+
+Why a crash is safe at every step
+---------------------------------
+- `begin` creates the new KEKs before it stores the record. A provider that refuses them therefore stops the
+  shredding while nothing is deleted yet.
+- A step is recorded only after it is done, and can be repeated. A KEK that is already gone counts as
+  destroyed.
+- Just before each KEK is destroyed, `_check_unused` confirms again that no old KEK wraps a key, because a
+  mistake here would make other topics unreadable.
+- If the key store is backed up to a bucket, that copy is renewed before a KEK is destroyed.
+- The certificate is stored before the record is removed, so a finished shredding always has one.
 """
 
 from __future__ import annotations
@@ -83,8 +107,9 @@ class Shredder:
         self._issue = issue
         self._clock = clock
         self.running: Erasure | None = None
+        """The record of the shredding under way, as it was last stored. None if there is none."""
         self.problem = ""
-        """Why the last attempt failed."""
+        """Why the last attempt to finish the shredding failed; empty if none did."""
 
     async def begin(self, erasure: Erasure) -> None:
         """Create the new KEKs and store the plan. After that the erasure always runs to completion. If the
@@ -199,6 +224,7 @@ class Shredder:
         self._check_unused()
 
     async def _destroy(self, erasure: Erasure) -> None:
+        """Destroy the old KEKs. Refused ones are tried again for as long as each round destroys another."""
         waiting = [kek.key_id for kek in erasure.old_keks if not kek.done]
         if waiting:  # Upload the key store first: its old backup needs these KEKs.
             await self._copies.renew()
