@@ -17,7 +17,7 @@ from crc32c import crc32c
 from rivven.records.batch import BytesLike, iterate_batches, parse_header, seal_batch
 
 ENTRIES_MAX = 16_384
-"""A segment is closed after this many aborts, so that an index takes at most 384 KiB."""
+"""A segment is closed after this many aborted transactions, so that their index takes at most 384 KiB."""
 
 _entry = Struct(">qqq")
 _summary = Struct(">qqqqqII")
@@ -114,7 +114,9 @@ class AbortedBatches:
 
 
 def emptied(aborted: Iterable[Aborted], batches: bytes) -> bytes:
-    """Replace the batches of these transactions by empty ones of no producer, at the same offsets."""
+    """Replace the batches of these aborted transactions by empty batches without a producer id, at the same
+    offsets.
+    """
     unwanted, result = AbortedBatches(sorted(aborted, key=_marker_offset)), bytearray()
     for at, header in iterate_batches(batches):
         if unwanted.find(header.producer_id, header.base_offset):

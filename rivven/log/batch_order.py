@@ -13,12 +13,16 @@ from rivven.records.batch import BatchHeader
 Fault = tuple[int, int, str]
 """Damage in a segment: the segment's base offset, the position in its file, and the reason."""
 Stray = tuple[int, Fault | None]
-"""The unexpected epoch of the latest batch, and the fault to report unless the next batch has the same
-epoch."""
+"""A leader epoch that only the latest batch has, although the epoch file names another, and the fault to
+report unless the next batch has that epoch too.
+"""
 
 
 def batch_end(durable_end: int | None, log_start: int) -> int:
-    """The durable end if a batch must end there, otherwise 0. At the log start it may lie inside a batch."""
+    """The offset below which a batch after a gap must end: the durable end, or 0 if there is no such bound.
+
+    A durable end that is not above the log start is no bound, because the start may lie inside a batch.
+    """
     return durable_end if durable_end is not None and durable_end > log_start else 0
 
 

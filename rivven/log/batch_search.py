@@ -19,11 +19,17 @@ ReadChunk = Callable[[int, int], Buffer | None]
 READ_BYTES_MIN = 16 << 10
 """The smallest read. Finding the batch of an offset takes up to an index interval and a header."""
 JOINED_BYTES_MAX = 4096
-"""Smaller batches are joined, because a buffer for each would cost more than copying them."""
+"""Batches below this size are joined into one buffer, because a buffer for each would cost more than copying
+them.
+"""
 SPAN_BYTES_MIN = 64 << 10
-"""Smaller ranges are copied, not sent as a `FileSpan`, which costs system calls and a send of its own."""
+"""A read of fewer bytes is copied into the response. Sending it from the file (`FileSpan`) would cost system
+calls and a send of its own.
+"""
 SPAN_BYTES_PER_BATCH = 32 << 10
-"""Batches below this average size are copied too, because a `FileSpan` costs a system call per header."""
+"""Batches with a smaller average size are copied into the response, because sending them from the file
+(`FileSpan`) costs a system call for each header.
+"""
 
 
 class IndexWrong(Exception):
@@ -38,7 +44,10 @@ _LENGTH_MIN = 49
 
 
 class ReadResult(NamedTuple):
-    """Whole batches as buffers, in order. An empty result has size 0 and the requested offset twice."""
+    """The whole batches that a read has found, as buffers in order.
+
+    If there are none, the size is 0, and both offsets are the requested one.
+    """
 
     buffers: list[Buffer]
     size: int

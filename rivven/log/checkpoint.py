@@ -346,7 +346,7 @@ class MarkedLog(NamedTuple):
     synced: int = 0
     """At least the frames up to this number were synced."""
     needless: int = 0
-    """The segments of the frames up to this number are synced."""
+    """Frames up to this number need no replay, because the segments that they were copied from are synced."""
 
 
 class Noted(NamedTuple):
@@ -404,12 +404,17 @@ class DurableEnds:
         return self._saving([0])
 
     def note_frames(self, log: MarkedLog) -> None:
-        """Let the next commit round write how far the marked log has come."""
+        """Let the next commit round record the write-ahead log's newest frame numbers in the file's
+        header.
+        """
         self._image[: _head.size] = _head_of(log)
         self._touch(0, 0)
 
     def raise_to(self, ends: dict[bytes, int]) -> Job:
-        """Like `move`, but keeps a higher or unknown end. Returns a job as `mark` does."""
+        """Raise the durable ends of these partitions. An end that is higher or unknown stays.
+
+        Returns a job for the commit thread that syncs the entries or raises OSError.
+        """
         higher = {
             name: end
             for name, end in ends.items()
@@ -434,14 +439,16 @@ class DurableEnds:
         return None if slot is None else Noted(*_end_entry.unpack_from(self._image, slot)[2:])
 
     def put(self, key: PartitionKey, noted: Noted) -> None:
-        """Set the entry that the next commit round writes."""
+        """Set a partition's entry, which the next commit round writes."""
         name = name_of(key)
         slot = self._slots.get(name) or self._add(name)
         _end_entry.pack_into(self._image, slot, key[0].bytes, key[1], *noted)
         self.move({name: noted.durable_end})
 
     def move(self, ends: dict[bytes, int]) -> None:
-        """Like `put`, but changes only the durable end offsets, of the partitions with these names."""
+        """Set the durable end offsets that the next commit round writes. The keys of `ends` come from
+        `name_of`.
+        """
         image, slots = self._image, self._slots
         first, last = len(image), 0
         for name, end in ends.items():

@@ -30,10 +30,12 @@ SYNCFS_FROM = 5
 1-5 ms and 100 take 15 ms; syncfs takes 0.7 and 1.9 ms, but also writes other programs' dirty data."""
 
 LEFT_DIRTY_FACTOR = 3
-"""A file's own sync costs about three times what it costs in a syncfs."""
+"""Syncing a file by itself costs about this many times as much as that file adds to a syncfs."""
 
 TIMED_ROUNDS = 3
-"""The cheapest of so many rounds tells what a sync costs, because a healthy disk has single slow ones."""
+"""The cost of a sync is estimated from the fastest of this many commit rounds, because even a healthy disk
+has single slow ones.
+"""
 
 
 class Syncing(Protocol):
@@ -109,7 +111,7 @@ class Committer:
         self.times = SyncTimes(monotonic)
         self._monotonic = monotonic
         self._file_seconds = deque([0.0], TIMED_ROUNDS)
-        """What one file has cost in each of the last rounds that synced files."""
+        """The seconds per synced file in each of the last commit rounds that synced any."""
         self.worker = threads.worker("commit")
         files.watch(root)
         self._dirty: dict[Syncable, None] = {}
@@ -119,11 +121,15 @@ class Committer:
         self.covers_all = False
         """True while a group commit uses syncfs, which can stall writes to any file of the directory."""
         self.left_dirty = 0
-        """How many files the write-ahead log spares a sync for now. A syncfs would write them too."""
+        """The number of segment files that stay unsynced because the write-ahead log has their new bytes. A
+        syncfs would have to write them too.
+        """
         self._beside = threading.Lock()
         self.failure: OSError | None = None
         self._lost: OSError | None = None
-        """A failed sync that the commit thread must know of before the loop has set `failure`."""
+        """The error of a failed sync on any thread. The commit thread reads it here, because the event loop
+        sets `failure` only later.
+        """
 
     @property
     def seconds_per_file(self) -> float:
@@ -141,11 +147,17 @@ class Committer:
             self._threads.soon(self._start_round)
 
     def after_round(self, callback: Job) -> None:
-        """Call back on the loop when the running round, or else the next, has ended, but only once."""
+        """Call `callback` on the event loop when the running commit round, or else the next, has ended.
+
+        A callback that is registered twice is called once.
+        """
         self._held[callback] = None
 
     async def round_end(self) -> None:
-        """Wait until the running group commit, or else the next, has ended. A member must be dirty."""
+        """Wait until the running commit round, or else the next, has ended.
+
+        If none runs, the caller must have called `mark_dirty`, or no round would begin.
+        """
         ended = asyncio.Event()
         self.after_round(ended.set)
         await ended.wait()

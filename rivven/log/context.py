@@ -30,14 +30,16 @@ from rivven.log.wal import WriteAheadLog
 from rivven.workers.threads import Job, Threads, Worker, times_blocked
 
 SLOW_WRITE_SECONDS = 0.002
-"""A small write that sleeps and takes longer has stalled the event loop."""
+"""A small write on the event loop counts as a stall if it has blocked and taken longer than this."""
 STALLS_SECONDS_MAX = 0.02
 """Stalls that add up to this within a second mean that the kernel throttles writers for their dirty pages.
 
 A single short one is usually a wait for the GIL or a lock.
 """
 WATCH_SECONDS = 0.001
-"""How long one reading of `times_blocked` serves as the starting point for writes on the event loop."""
+"""To tell whether a slow write has blocked, the thread's count of sleeps (`times_blocked`) is compared with
+an earlier reading. That reading is renewed after this time.
+"""
 SLOW_DISK_SECONDS = 1.0
 """How long all writes go to the writer thread after they have stalled the event loop."""
 ERROR_LOG_SECONDS = 5.0
@@ -60,7 +62,7 @@ class LogEvents(Protocol):
 
 
 class NoEvents:
-    """Reports nothing."""
+    """A `LogEvents` that ignores every event, for logs without metrics."""
 
     def commit_round(self, files: int, seconds: float) -> None:
         pass
@@ -97,7 +99,7 @@ class LogLimits:
     forgotten. Share: none: only writers of that partition add to it, and the log stores no principal.
     """
     producer_expiration_ms: int = 86_400_000
-    """producer.id.expiration.ms"""
+    """producer.id.expiration.ms: the idle time after which a partition forgets a producer."""
     reserve_bytes: int = 0
     """log.dir.reserve.bytes: free space below which clients' appends are refused."""
     open_files: int = 1024
@@ -323,7 +325,9 @@ class LogContext:
             self.janitor.submit(job)
 
     async def to_its_end(self, change: Coroutine[Any, Any, T]) -> T:
-        """Run a change to its end even if the caller is cancelled. Closing the directory waits for it."""
+        """Run a change of a log's files to completion, even if the caller is cancelled. Closing the directory
+        waits for it.
+        """
 
         async def outcome() -> T | RivvenError:
             try:

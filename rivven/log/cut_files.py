@@ -15,7 +15,9 @@ from rivven.log.files import File, Files
 from rivven.log.scanning import CHUNK_BYTES
 
 EARLIER_FILES_MAX = 4
-"""Most files of earlier cuts that a replicated log keeps when it is cut again."""
+"""The most cut files (bytes that a truncation has saved) that a replicated log keeps from earlier
+truncations.
+"""
 
 _NAME = re.compile(r"cut-(\d{6,})-(\d{20})-(\d+)\.bin", re.ASCII)
 
@@ -56,7 +58,7 @@ def keep_segment(files: Files, directory: str, names: list[str], path: str, base
 
 @contextmanager
 def keeping_time(files: Files, path: str) -> Iterator[None]:
-    """Retention may judge a segment by its file's time, which a cut would take from the machine's clock."""
+    """Keep a file's modification time across a truncation, because retention may judge the segment by it."""
     written_ms = files.modified_ms(path)
     yield
     with suppress(OSError):

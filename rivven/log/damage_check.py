@@ -113,6 +113,7 @@ class LogChecker:
             # The log is unused since the start. Do not load it: ten thousand logs would fill the memory.
             read = partial(_read_unloaded, log.context.files, log.open_plan(log.checkpoint_entry))
             unloaded = await on_worker(log.context.threads, log.context.readers, read)
+            # A fault found in this way is only a suspicion, and is checked again in the loaded log.
             if unloaded is None or await self._first_fault(log, unloaded):
                 log.usable()
         if log.loaded is not None and (fault := await self._first_fault(log, log.loaded)):
@@ -121,6 +122,7 @@ class LogChecker:
             log.take_offline(f"{segment_path(log.path, base)}, position {position}: {reason}")
 
     async def _first_fault(self, log: PartitionLog, state: LoadedLog | _Unloaded) -> Fault | None:
+        """Returns the log's first damage. A finding in a segment that changed meanwhile does not count."""
         stray: Stray | None = None
         for segment in list(state.segments):
             if log.deleted or not log.online or log.loaded not in (None, state):
@@ -140,7 +142,9 @@ class LogChecker:
     async def _check_segment(
         self, log: PartitionLog, state: LoadedLog | _Unloaded, segment: Segment, stray: Stray | None
     ) -> tuple[Stray | None, Fault | None]:
-        """Return `EpochCheck.stray` after this segment, and the first damage."""
+        """Check one segment. Returns the leader epoch that the next batch must still confirm (`Stray`), and
+        the first damage.
+        """
         context = log.context
         end = segment.written_position
         if not end:
@@ -185,6 +189,7 @@ def _changed(log: PartitionLog, segment: Segment) -> bool:
 
 
 def _order_of(log: PartitionLog, state: LoadedLog | _Unloaded, base: int) -> Order:
+    """What a job needs to check the offsets and epochs of the segment with this base offset."""
     following = bisect_right(state.segments, base, key=lambda segment: segment.base_offset)
     limit = state.segments[following].base_offset if following < len(state.segments) else log.log_end_offset
     reaches = {base: limit} if base in state.notes.reaches else {}

@@ -14,11 +14,13 @@ from rivven.log.scanning import BatchDamaged, Hole, scan
 Order = tuple[int, int, bytes, bytes]
 """The offsets at which a segment begins and ends, and the encoded notes and leader epochs of its log."""
 Progress = tuple[int, int, Stray | None]
-"""The next position, the offset that is expected there, and `EpochCheck.stray`."""
+"""How far the check of a segment has come: the next file position, the offset that is expected there, and a
+leader epoch that the next batch must confirm.
+"""
 
 
 def check_part(*args: Any) -> tuple[Progress, Fault | None]:
-    """See `check_batches`."""
+    """The worker job that checks a part of a segment's file for damage, with `check_batches`."""
     return check_batches(OsFiles(), *args)
 
 

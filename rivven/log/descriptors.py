@@ -21,7 +21,9 @@ PAUSE_SECONDS = 0.1
 """Pause between attempts. Descriptors become free when connections close."""
 
 TRIES_MAX = 6000
-"""Ten minutes outlast any burst of connections, and a descriptor leak still ends in a clear error."""
+"""The attempts to get a file descriptor, which take ten minutes. That outlasts any burst of connections, and
+a leak still ends in a clear error.
+"""
 
 _log = logging.getLogger("rivven.log")
 

@@ -129,7 +129,9 @@ class LogDirectory:
         self._deleted: dict[PartitionKey, PartitionLog | None] = {}
         """Deleted replicas that the disk or a thread may still refer to."""
         self._logged: dict[PartitionKey, int] = {}
-        """The last lap of each deleted partition that the write-ahead log may still hold."""
+        """For each deleted partition whose records may still be in the write-ahead log: the newest lap
+        (period of that log) that has some.
+        """
         self._space = FreeSpaceWatch(context, path)
 
     @classmethod
@@ -512,7 +514,10 @@ class LogDirectory:
             self._context.limits = dataclasses.replace(limits, producer_expiration_ms=expiration_ms)
 
     async def close(self, clean: bool = True) -> None:
-        """Flush, save the state for a fast start, and release the lock. Without `clean`, only stop."""
+        """Flush the logs, save the state for a fast start, and release the lock.
+
+        Without `clean`, nothing is flushed or saved, so the next start recovers as after a crash.
+        """
         self._keeper.close()
         self._space.stop()
         await self._context.settled()

@@ -15,7 +15,11 @@ from rivven.workers.threads import on_worker
 
 
 class FileSpan:
-    """A file range that replaces a buffer in a response. It has a length; only its methods read its bytes."""
+    """A range of a segment's file that stands in for a buffer in a response, so that it can be sent without a
+    copy.
+
+    It has a length like a buffer, but its bytes can be read only through its methods.
+    """
 
     __slots__ = ("_loan", "_position", "_size", "_store")
 

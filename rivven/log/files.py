@@ -37,7 +37,9 @@ _NOT_OPENED = frozenset({errno.ENOENT, errno.ENOTDIR, errno.EACCES})
 T = TypeVar("T")
 
 OPEN_RETRIES_MAX = 8
-"""Attempts after running out of descriptors. Each halves the cache, so eight empty it."""
+"""The attempts to open a file when no descriptor is free. Each closes half of the cached files, so eight
+empty the cache.
+"""
 
 
 VECTORS_MAX = 1024
@@ -156,7 +158,9 @@ class Files(Protocol):
 
 
 def _linux_call(names: Sequence[str], *argument_types: type) -> Callable[..., None] | None:
-    """The first of these calls that the C library has, made to raise OSError. None on other systems."""
+    """Returns the first of these functions that the C library has, wrapped to raise OSError. None except on
+    Linux.
+    """
     if sys.platform != "linux":
         return None
     library = ctypes.CDLL(None, use_errno=True)

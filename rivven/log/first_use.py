@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 
 WORK_PER_PAUSE = 5_000
-"""About 10 ms of opening."""
+"""The units of work after which opening logs pauses for the event loop. They take about 10 ms."""
 
 WORK_OF_A_LOG = 150
 """The work of listing a log's directory and reading its small files."""
@@ -24,11 +24,15 @@ WORK_OF_A_SEGMENT = 10
 INDEX_ENTRIES_PER_WORK = 10
 
 PAUSE_SECONDS = 0.001
-"""A request needs several iterations of the loop. A timer lets them all pass, and a bare yield only one."""
+"""The pause between slices of opening logs. It is a timer, because a request needs several iterations of the
+event loop, and a bare yield allows only one.
+"""
 
 
 class FirstUses:
-    """The line of those who want to open a log of one directory. It belongs to the event loop."""
+    """The queue of tasks that wait to open a log of one directory, so that opening many logs does not stall
+    the event loop.
+    """
 
     __slots__ = ("_line", "_work", "pause_is_due")
 
@@ -38,7 +42,7 @@ class FirstUses:
         self.pause_is_due = False
 
     def opened(self, *, producers: int, segments: int, index_entries: int) -> None:
-        """Count the work of a log that was just opened."""
+        """Count the work that opening a log has just taken, towards the next pause."""
         self._work += WORK_OF_A_LOG + producers
         self._work += WORK_OF_A_SEGMENT * segments + index_entries // INDEX_ENTRIES_PER_WORK
         self.pause_is_due = self._work >= WORK_PER_PAUSE

@@ -20,13 +20,21 @@ from rivven.workers.threads import Cancellable, Threads
 ENTRY_BYTES = 160
 """The bytes of memory that a cached batch takes in addition to its content."""
 CREDIT_BYTES = 4096
-"""A topic takes at least this much more than it needs, so that few batches have to ask the ledger."""
+"""A topic reserves cache memory in steps of at least this size, so that few batches need the shared
+accounting.
+"""
 BUDGET_PART = 4
-"""The cache takes at most a quarter of what responses leave free of their budget, as one response does."""
+"""The cache may take one part in this many of the memory that is free in the budget for responses. A single
+response has the same limit.
+"""
 SWEEP_SECONDS = 1.0
-"""A plain batch is dropped at the second sweep after its write."""
+"""The interval between sweeps of the cache. An unencrypted batch is dropped at the second sweep after its
+write.
+"""
 SEALED_SWEEPS = 15
-"""An encrypted log takes part only in every so many sweeps, because a miss costs a decryption."""
+"""The cached batches of an encrypted log age only at one sweep in this many, because a cache miss costs a
+decryption.
+"""
 
 _base_offset = Struct(">q").unpack_from
 
@@ -47,11 +55,13 @@ class _Share:
     credit: int = 0
     """The bytes that are charged to the topic, and that no batch uses yet."""
     tails: dict[HotTail, None] = field(default_factory=dict)
-    """The topic's tails that hold a batch."""
+    """The caches of this topic's partitions that hold at least one batch."""
 
 
 class HotMemory:
-    """The memory of all tails of a directory. Topics share it by the rule of `core.shares`."""
+    """The memory of all caches of newest batches (`HotTail`) in a directory. Topics share it by the rule of
+    `core.shares`.
+    """
 
     def __init__(self, capacity_bytes: int, threads: Threads) -> None:
         self._capacity = capacity_bytes
@@ -66,7 +76,7 @@ class HotMemory:
         return self._ledger.used
 
     def join(self, tail: HotTail, topic: str) -> _Share:
-        """Register a tail that is about to hold a batch."""
+        """Register a partition's cache that is about to hold its first batch."""
         share = self._shares.get(topic)
         if share is None:
             share = self._shares[topic] = _Share(topic)
@@ -76,14 +86,16 @@ class HotMemory:
         return share
 
     def leave(self, tail: HotTail, share: _Share) -> None:
-        """Unregister a tail that has become empty."""
+        """Unregister a partition's cache that has become empty."""
         del share.tails[tail]
         if not share.tails:
             del self._shares[share.topic]
             self._charge(share, -share.credit)
 
     def cover(self, share: _Share) -> None:
-        """Cover a negative credit with free memory, or else with the topic's own oldest batches."""
+        """Find room for a topic that has cached more than it reserved: reserve free memory, or else evict its
+        own oldest batches.
+        """
         bound, budget = self._capacity, self.budget
         if budget is not None:
             bound = min(bound, (budget.total_bytes - budget.used_bytes) // BUDGET_PART)
@@ -138,7 +150,7 @@ class HotTail:
         self._memory = memory
         self._topic = topic
         self._share: _Share | None = None
-        """None while the tail is empty."""
+        """The topic's part of the cache memory, or None while this cache is empty."""
         self._batches: list[Any] = []
         """Each batch as bytes. A large decrypted batch is a list of buffers, which saves a copy."""
         self._offsets = [-1]
@@ -149,7 +161,9 @@ class HotTail:
         self._sweeps = 0
         self._aged_end = self._read_end = -1
         self.wanted = False
-        """Whether plain batches are cached. A read at the end sets it, and unread batches reset it."""
+        """Whether unencrypted batches are cached. A read at the log's end turns this on, and batches that
+        nobody reads turn it off.
+        """
 
     def __len__(self) -> int:
         return len(self._batches)

@@ -23,7 +23,9 @@ _SWAP = sys.byteorder == "little"
 
 
 class SegmentIndex:
-    """Both indexes in memory. Offsets are relative to the segment's base offset."""
+    """A segment's offset index and time index, in memory. Offsets are relative to the segment's base
+    offset.
+    """
 
     __slots__ = ("_offsets", "_positions", "_time_offsets", "_times")
 

@@ -27,7 +27,9 @@ REMOTE_START_NAME = "remote-start"
 """The name of the file that `remote_start` writes. Only a log with records in the bucket has it."""
 
 ERASED_NAME = "erased"
-"""An empty file, which says that an erasure has left gaps, in case their notes get lost."""
+"""An empty marker file. It shows that gaps in the offsets come from an erasure, even if the file
+`partition-notes` gets lost.
+"""
 
 STALE_SUFFIXES = (".deleted", ".tmp")
 """The suffixes of files that an interrupted deletion or replacement leaves behind."""
@@ -62,13 +64,17 @@ class OpenPlan:
     synced: bool = False
     """The whole directory was synced since the crash, so single files need no sync."""
     sealing: bool = False
-    """The topic is encrypted: an empty directory gets the mark of `encryption.plain_history`."""
+    """Whether the topic is encrypted. An empty directory then gets the marker file `never-plain`."""
     only_sealed: bool = False
     """The topic has only sealed segments, so a plain one is refused."""
     compacted: bool = False
-    """The topic is compacted, so offsets may be missing where that was not noted yet."""
+    """Whether the topic is compacted, so that gaps in the offsets are expected even if no notes record
+    them.
+    """
     replicated: bool = False
-    """The controller assigns the epochs. Recovery raises none, and takes the newest ones from the batches."""
+    """Whether the log belongs to a cluster. The controller then assigns the leader epochs, so recovery raises
+    none, and takes the newest from the batches.
+    """
     tiered: bool = False
     """The topic is tiered: local segments are deleted early, so each needs a producer snapshot."""
 

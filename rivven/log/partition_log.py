@@ -61,7 +61,11 @@ class PartitionLog(LogStore):
         self.check_usable()
 
     def roll_early_if_due(self, now_ms: int) -> None:
-        """See `is_early_roll_due`. A log that is not open yet is left to a later call."""
+        """Roll the active segment before it is full, so that compaction can reach it, if `is_early_roll_due`
+        says so.
+
+        A log that is not open yet is left to a later call.
+        """
         if self.loaded is None:
             return
         active_bytes = self.loaded.active.end_position

@@ -99,14 +99,16 @@ class PartitionNotes:
         return dataclasses.replace(self, reaches=reaches, gaps_noted_from=min(self.gaps_noted_from, log_end))
 
     def without(self, rewritten: Iterable[int]) -> PartitionNotes:
-        """The notes after these segments were rewritten from their readable parts."""
+        """Returns the notes without the lost ranges of these segments, which were rewritten from their
+        readable parts.
+        """
         gone = set(rewritten)
         return dataclasses.replace(
             self, given_up=tuple(part for part in self.given_up if part.segment not in gone)
         )
 
     def past_given_up(self, offset: int) -> int:
-        """The first offset from this one on that is not given up."""
+        """The first offset from `offset` on that lies in no range which a repair has given up as lost."""
         for part in sorted(self.given_up, key=lambda part: part.first_offset):
             if part.first_offset <= offset < part.next_offset:
                 offset = part.next_offset
@@ -144,7 +146,10 @@ def check_of(file: File, position: int) -> int:
 
 
 def begin(files: Files, directory: str) -> None:
-    """Create the file in an empty directory. It is durable once the directory is synced. Raises OSError."""
+    """Create an empty `partition-notes` in a new directory. It is durable once the directory is synced.
+
+    Raises OSError.
+    """
     files.open(f"{directory}/{NOTES_NAME}", "create")
 
 
@@ -170,7 +175,7 @@ def save(files: Files, directory: str, notes: PartitionNotes) -> None:
 
 
 def save_if_possible(files: Files, directory: str, notes: PartitionNotes) -> None:
-    """Try to save notes that the partition does not need yet."""
+    """Save the notes, and only log a failure. It is for partitions that can be opened without them."""
     try:
         save(files, directory, notes)
     except OSError as error:
@@ -178,7 +183,7 @@ def save_if_possible(files: Files, directory: str, notes: PartitionNotes) -> Non
 
 
 def encode(notes: PartitionNotes) -> bytes:
-    """The payload of the file."""
+    """Returns the payload of the file `partition-notes`."""
     head = _head.pack(notes.log_start_offset, notes.gaps_noted_from, len(notes.reaches), len(notes.given_up))
     reaches = b"".join(_reach.pack(*pair) for pair in sorted(notes.reaches.items()))
     given_up = b"".join(_given_up.pack(*dataclasses.astuple(part)) for part in notes.given_up)

@@ -23,7 +23,9 @@ from rivven.log.producers import SNAPSHOT_MAGIC, SNAPSHOT_VERSION, WITH_TRANSACT
 from rivven.log.segment import Segment, base_offset_of, segment_path
 
 SNAPSHOTS_KEPT = 2
-"""Two are kept, because after a crash the newest may lie beyond the end of the log."""
+"""The number of producer snapshots that are kept. One is too few, because after a crash the newest may lie
+beyond the log's end.
+"""
 
 _log = logging.getLogger("rivven.log")
 

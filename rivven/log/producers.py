@@ -185,7 +185,9 @@ class Producers:
     def record_marker(
         self, header: BatchHeader, marker: Marker, offset: int, segment: int, now_ms: int
     ) -> ProducerEntry | None:
-        """Like `record`, for a marker in the segment with this base offset."""
+        """Remember an appended transaction marker, in the segment with this base offset. Returns the
+        producer's previous entry.
+        """
         producer_id, transactions = header.producer_id, self.with_transactions()
         old = self._entries.pop(producer_id, None)
         if old is None:
@@ -226,7 +228,7 @@ class Producers:
             self.with_transactions().open[producer_id] = entry.transaction.first_offset
 
     def dates(self) -> list[int]:
-        """The `active_ms` of all entries."""
+        """The time of each producer's last append (`active_ms`)."""
         return [entry.active_ms for entry in self._entries.values()]
 
     def forget(self, producer_ids: Iterable[int]) -> int:
@@ -279,7 +281,10 @@ class Producers:
             self.forget(closed[:excess])
 
     def _restore_entries(self, payload: bytes, position: int) -> None:
-        """This loop is most of the time that a log's first use takes, so it calls no Python function."""
+        """Decode the producers of a snapshot.
+
+        This takes most of the time of opening a log, so the loop calls no Python function.
+        """
         entries, size = self._entries, len(payload)
         state_bytes = _transaction.size if self.transactions else 0
         while position < size:

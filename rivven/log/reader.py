@@ -202,7 +202,9 @@ class LogReader:
         raise StorageFailed("the log of this partition is being rewritten")
 
     def _remember(self, loaded: LoadedLog, segment: Segment, found: SegmentRead, bound: int) -> ReadResult:
-        """Note the position for the reader's next read, and cache new batches if it has caught up."""
+        """Remember where a read has ended, for the consumer's next one. If the consumer has caught up, start
+        caching new batches.
+        """
         result = found.result
         assert result is not None
         if not segment.retired:

@@ -416,7 +416,9 @@ class _Recovery:
                 self._files.sync_directory(self._directory)
 
     def _index_saved(self, segment: Segment) -> bool:
-        """False on a full disk. The log stays online then, because a reader rebuilds a missing index."""
+        """Save a segment's rebuilt index. Returns False on a full disk, which does no harm, because a reader
+        rebuilds a missing index.
+        """
         assert segment.index is not None
         segment.finish_index()
         contents = (segment.index.encode_offsets(), segment.index.encode_times())

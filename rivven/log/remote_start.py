@@ -23,7 +23,11 @@ _log = logging.getLogger("rivven.log")
 
 
 class RemoteStart(NamedTuple):
-    """A topic's `era` rises whenever its remote part is deleted, which voids the files of earlier eras."""
+    """The log start offset of a partition with records in the bucket.
+
+    The topic's `era` rises whenever its data in the bucket is deleted, which voids a start from an earlier
+    era.
+    """
 
     offset: int
     era: int

@@ -19,7 +19,9 @@ from rivven.log.descriptors import with_retries
 from rivven.log.files import Files
 
 DELETED_SUFFIX = ".deleted"
-"""It also proves to a start that the write-ahead log's frames for this partition are needless."""
+"""The suffix of a deleted partition's directory until its files are removed. It also tells a start not to
+replay the write-ahead log for that partition.
+"""
 DAMAGED_SUFFIX = ".damaged"
 """The suffix of a damaged replica, which is kept until its replacement is in sync."""
 
@@ -27,8 +29,9 @@ _log = logging.getLogger("rivven.log")
 
 
 class DirectoryNames:
-    """Makes the entries of the partitions directory, and of new directories in it, durable in commit
-    rounds."""
+    """Has commit rounds sync the folder `partitions` and the new directories in it, so that new partitions
+    survive a crash.
+    """
 
     def __init__(self, path: str) -> None:
         self._path = path

@@ -23,11 +23,15 @@ from rivven.log.files import NO_SPACE, Buffer, File, Files, Lock, OpenMode, Wrap
 
 RESERVE_NAME: Final = "disk-reserve"
 CHECKPOINTS: Final = 2
-"""The reserve holds two checkpoints, because the new one is written while the old one still exists."""
+"""The number of checkpoint files that the disk reserve has room for: a new one is written while the old one
+still exists.
+"""
 BYTES_MIN: Final = 1 << 20
 
 PIECE_BYTES: Final = 64 << 10
-"""Freed in addition to the written bytes, because a file system also needs blocks for names and maps."""
+"""The reserve frees this much more than a write needs, because a file system also needs blocks for its own
+metadata.
+"""
 
 AHEAD_BYTES: Final = 512 << 10
 """Bytes preallocated for an append-only file.
@@ -60,7 +64,9 @@ class DiskReserve:
         self.was_used: Callable[[], None] = lambda: None
         """Called on the thread that used the reserve, so that leftover freed blocks are reclaimed at once."""
         self.served: set[str] = set()
-        """Directories of the partitions that hold audit lines. Their records may use the reserve too."""
+        """The directories of the partitions that hold the audit trail. Unlike other records, theirs may use
+        the reserve.
+        """
 
     @property
     def is_whole(self) -> bool:

@@ -117,7 +117,9 @@ def _ages_of(log: PartitionLog, loaded: LoadedLog) -> Ages:
 
 
 def _has_later_records(log: PartitionLog, entry: ProducerEntry, since_ms: int) -> bool:
-    """Whether a clock that was behind has dated the entry before its records, which reach `since_ms`."""
+    """Whether a producer only seems idle because the broker's clock was behind: its records are dated
+    `since_ms` or later.
+    """
     behind = entry.active_ms + SKEW_MS < entry.timestamp and not _is_future(log, entry.timestamp - SKEW_MS)
     return behind and entry.timestamp >= since_ms
 
@@ -186,6 +188,7 @@ def _load_timestamps(context: LogContext, segments: Sequence[Segment], interval:
 def _new_start(log: PartitionLog, loaded: LoadedLog, expiry_ms: int, bound: int) -> int:
     """Returns the log start offset after retention. Rolls the active segment if it has expired too."""
     age_max, size_max = log.config.local_retention
+    # Whole segments go, oldest first, until one must stay. `bound` is the end of the uploaded records.
     excess = _committed_bytes(log, loaded) - size_max if size_max >= 0 else 0
     start, stays_remote = log.log_start_offset, log.config.remote_storage_enable and bound < LONG_MAX
     for number, segment in enumerate(loaded.segments):
@@ -224,6 +227,7 @@ def _committed_bytes(log: PartitionLog, loaded: LoadedLog) -> int:
 
 
 def _expired(log: PartitionLog, segment: Segment, expiry_ms: int, *, stays_remote: bool) -> bool:
+    """Whether a segment is older than the local retention. `stays_remote` means that the bucket keeps it."""
     time_ms = segment.max_timestamp
     if time_ms == UNKNOWN_TIMESTAMP:
         return False

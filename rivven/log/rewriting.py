@@ -35,7 +35,9 @@ READ_BYTES = 4 * 1024 * 1024
 
 WRITE_BYTES = 4 * 1024 * 1024
 WRITE_BUFFERS = 512
-"""Batches are collected up to either bound before they are written; the kernel takes at most 1024 at once."""
+"""Batches are collected until there are this many, or `WRITE_BYTES`, and then written with one call. The
+kernel takes at most 1024 buffers.
+"""
 
 POSITION_MAX = 2**31 - 1
 """Largest position in a segment that its index can hold."""

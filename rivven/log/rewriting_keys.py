@@ -84,7 +84,9 @@ def source_fields(
 
 
 def forged(segment: ClosedSegment) -> CorruptMessage:
-    """The error for a plain segment in an only-sealed topic. It is never trusted or sealed by a rewrite."""
+    """The error for an unencrypted segment in a topic that may have only encrypted ones. A rewrite must not
+    make such a forgery look genuine.
+    """
     return CorruptMessage(f"{segment.path} at {PlainRefused(segment.path)}")
 
 

@@ -16,7 +16,9 @@ from rivven.log.index import SegmentIndex
 from rivven.log.scanning import Hole
 
 RELATIVE_OFFSET_MAX = 2**31 - 1
-"""Offsets in one segment span at most this (Kafka's indexes are signed there)."""
+"""The largest distance of an offset from its segment's base offset. As in Kafka, it must fit a signed 32-bit
+index entry.
+"""
 INDEX_ENTRIES_MAX = 10 * 1024 * 1024 // 8
 """Offset index entries per segment, as Kafka's segment.index.bytes of 10 MiB allows."""
 UNKNOWN_TIMESTAMP = -2
@@ -24,7 +26,9 @@ UNKNOWN_TIMESTAMP = -2
 
 
 class Unread(Enum):
-    """Whether a segment is sealed has not been read from its file yet."""
+    """The type of `UNREAD`, which says that a segment's header has not been read yet, so it may be encrypted
+    or not.
+    """
 
     UNREAD = 0
 
@@ -97,7 +101,7 @@ class Segment:
         self.wrong_timestamps = False
         """True if the batch headers have wrong timestamps. The time index then comes from `true_times`."""
         self.lap = 0
-        """The last lap of the write-ahead log that has bytes of this segment, or 0."""
+        """The newest lap (period) of the write-ahead log that has copies of this segment's bytes, or 0."""
         self.retired = False
         """The segment was replaced or deleted, so positions in it are no longer valid."""
         self.sealed: SegmentHeader | Unread | None = UNREAD if size else None
@@ -125,7 +129,9 @@ class Segment:
         return 0 if self.sealed is None else FRAME_OVERHEAD_BYTES
 
     def began_ms(self, now_ms: int) -> int:
-        """The time from which the next roll counts. One that a wrong clock has put in the future ends now."""
+        """The time from which the segment's age counts for the next roll. If a wrong clock has put it in the
+        future, the present is used.
+        """
         self.first_append_ms = min(self.first_append_ms, now_ms)
         return self.first_append_ms
 
@@ -135,7 +141,7 @@ class Segment:
         return FileSource(cache.get(self.data)) if source is None else source
 
     def pass_over(self, holes: tuple[Hole, ...]) -> None:
-        """Make readers skip these parts of the file, which is closed or will be."""
+        """Make readers skip these damaged byte ranges of the file. The segment is closed, or about to be."""
         self.holes = holes
         if holes and holes[-1][1] >= self.end_position:
             self.end_position = self.written_position = holes[-1][0]

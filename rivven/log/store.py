@@ -74,7 +74,9 @@ from rivven_shared.owners import with_cure
 _log = logging.getLogger("rivven.log")
 
 POSITIONS_MAX = 64
-"""End positions of reads remembered per partition. That many consumers need no index lookup."""
+"""For this many recent reads, a partition remembers where they ended. So many consumers can then continue
+without an index lookup.
+"""
 
 
 class FullSegment:
@@ -92,7 +94,7 @@ class FullSegment:
         self.submitted = False
         """Whether the janitor thread has the job of saving the segment's indexes and snapshot."""
         self.failed = False
-        """Whether that job has failed. The next roll tries again."""
+        """Whether saving the indexes and the snapshot has failed. The next roll tries again."""
 
 
 class LoadedLog:
@@ -155,7 +157,9 @@ class LoadedLog:
         self.replacing = False
         """Compaction is exchanging segments: none may be deleted meanwhile."""
         self.never_plain = False
-        """The directory has the mark of `encryption.plain_history`."""
+        """Whether the directory has the marker file which says that it never held unencrypted records
+        (`encryption.plain_history`).
+        """
         self.touched = False
         """True if the index or the producer state differs from the files of the last clean shutdown."""
 
@@ -290,7 +294,7 @@ class LogStore:
         self.deleted = False
         self.truncating = False
         self.wal_lap = 0
-        """The last lap of the write-ahead log that has bytes of this log, or 0."""
+        """The newest lap (period) of the write-ahead log that has copies of this log's bytes, or 0."""
         self.progress_listener: Callable[[LogStore], None] | None = None
         """Called on the loop whenever the acknowledgeable end or the log start moved, or the log went
         offline."""
@@ -300,7 +304,9 @@ class LogStore:
         self.hot_tail: HotTail | None = None
         """The cache of the newest batches. It is None whenever the log may not be read."""
         self.tail_owner: str | None = ""
-        """The stored name of the topic whose share `hot_tail` uses. With None, nothing is cached."""
+        """The topic that is charged for the memory of `hot_tail`, by its stored name. With None, nothing is
+        cached.
+        """
         self.loaded: LoadedLog | None = None
         """The open log, or None before its first use."""
         self.high_watermark: Callable[[], int] = _nothing_committed
@@ -586,7 +592,9 @@ class LogStore:
             self.hot_tail = None
 
     def tell_progress(self) -> None:
-        """Tell the listener that an end, the start or the state has changed."""
+        """Call `progress_listener`, because one of the log's offsets has moved, or it went offline or was
+        deleted.
+        """
         if self.progress_listener is not None:
             self.progress_listener(self)
 
@@ -876,7 +884,7 @@ def _commit(files: Files, directory: str, prepared: PreparedSegment) -> File:
 
 
 def _is_uncommitted(files: Files, prepared: PreparedSegment) -> bool:
-    """Whether the copy certainly has its first name still, so that the swap has not begun."""
+    """Whether a rewritten segment certainly still has its temporary name, so that its swap has not begun."""
     try:
         return files.exists(prepared.path)
     except OSError:

@@ -8,12 +8,14 @@ from collections.abc import Callable
 from msgspec import Struct
 
 SLOW_SECONDS, SLOW_IN_A_ROW = 0.2, 3
-"""A disk is slow if several syncs in a row take this long. A healthy disk has single ones."""
+"""A disk counts as slow if this many syncs in a row take this long. Even a healthy disk has single slow
+syncs.
+"""
 VERY_SLOW_SECONDS = 2.0
-"""One sync that takes this long is enough."""
+"""A disk counts as slow after a single sync that takes this long."""
 HANGING_SECONDS = 5.0
 REMEMBERED_SECONDS = 10.0
-"""How long a finished sync counts, if no other follows."""
+"""How long a finished sync counts towards the judgement that the disk is slow, if no other sync follows."""
 
 
 class SyncDelay(Struct, frozen=True, omit_defaults=True):

@@ -17,7 +17,9 @@ from collections.abc import Callable
 _REPORTS_ERRORS_FROM = (5, 8)
 
 _RELIABLE = frozenset({0xEF53, 0x58465342, 0x9123683E, 0xF2F52010})
-"""Magic numbers of statfs(2): ext2 to ext4, XFS, btrfs, F2FS."""
+"""The file systems whose syncfs is trusted, by their magic numbers in statfs(2): ext2 to ext4, XFS, btrfs and
+F2FS.
+"""
 
 _STATFS_BYTES = 256
 """The buffer is larger than struct statfs on any architecture. Its first word is the magic number."""

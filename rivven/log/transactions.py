@@ -9,7 +9,9 @@ from struct import Struct
 from rivven.log.aborted import SUMMARY_BYTES, Aborted, AbortedIndex
 
 RESIDENT_MAX = 4
-"""Most saved indexes whose entries stay in memory, in addition to the newest one."""
+"""The most saved indexes of aborted transactions whose entries stay in memory, in addition to the newest
+one.
+"""
 
 _counts = Struct(">II")
 _ending = Struct(">qq")
@@ -30,9 +32,13 @@ class PartitionTransactions:
         self.indexes: list[AbortedIndex] = []
         self._resident: list[AbortedIndex] = []
         self.forgotten_end = 0
-        """Indexes below this offset were dropped, because their records are gone."""
+        """The indexes of aborted transactions below this offset were dropped, because their records are
+        gone.
+        """
         self.strict_end = self.held_at = 0
-        """Until the log is durable to `strict_end`, nothing unsynced from `held_at` on is acknowledged."""
+        """The offset after the newest transactional batch. Until the log is durable up to there, no unsynced
+        record from `held_at` on is acknowledged.
+        """
 
     def stable_end(self, high_watermark: int) -> int:
         """Returns the last stable offset: the oldest undecided transaction's start, or the high watermark."""

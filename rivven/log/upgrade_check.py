@@ -34,7 +34,9 @@ EXAMINATION_NAME = "examination"
 EXAMINATION_MAGIC = b"RVEX"
 EXAMINATION_VERSION = 1
 SAVE_SECONDS = 60.0
-"""Interval between saves of the file while large partitions are read. Unsaved work is repeated."""
+"""The interval at which the check's progress is saved while large partitions are read. After a restart,
+unsaved work is repeated.
+"""
 RETRY_SECONDS = 60.0
 """Delay before retrying a partition that was being compacted or whose keys were unavailable."""
 PLACES_MAX = 100_000
@@ -61,13 +63,15 @@ class Unreadable(NamedTuple):
 
 
 class Examination(NamedTuple):
-    """The pending partitions and the unreadable batches, as the file stores them."""
+    """The saved progress of the check of old batches: the partitions that are left, and the unreadable
+    batches that were found.
+    """
 
     waiting: frozenset[PartitionKey]
     unreadable: tuple[Unreadable, ...]
 
     def encode(self) -> bytes:
-        """The file's bytes."""
+        """Returns the content of the file that stores this progress."""
         out = bytearray(_count.pack(len(self.waiting)))
         for topic_id, number in sorted(self.waiting):
             out += _partition.pack(topic_id.bytes, number)

@@ -29,7 +29,7 @@ Examined = tuple[bool, int, Sequence[Place]]
 
 
 def examine_segment(source: SourceFields, interval: int, keep: bool) -> Examined:
-    """See `examine`."""
+    """The worker job that searches a segment for wrong timestamps and unreadable batches, with `examine`."""
     return examine(OsFiles(), SourceSegment(*source), interval, keep=keep)
 
 

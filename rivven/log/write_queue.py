@@ -1,4 +1,13 @@
-"""One partition's queue of batches that wait to be written, and the vectored writes that drain it."""
+"""One partition's queue of batches that wait to be written, and the vectored writes that drain it.
+
+`writer` queues a batch when writing it at once could stall the event loop. The batch already has its offsets
+and its position, so all later batches must queue behind it (`busy`). `advance` writes what waits: on the
+writer thread if it is large or may block, after the running commit round if that syncs the file, and
+otherwise on the event loop. At most one job of a queue is on the thread, so writes keep their order.
+
+After a failure the file ends with a whole batch, and the owner rolls back every batch that is not in it,
+including those that were queued meanwhile. The event loop owns the queue.
+"""
 
 from __future__ import annotations
 
@@ -190,6 +199,7 @@ def finish_write(file: File, group: list[Queued], written: int, done: int) -> No
 
 
 def _whole_batches(group: list[Queued], written: int) -> tuple[int, int]:
+    """How many batches of the group lie wholly in its first `written` bytes, and where they end."""
     whole = 0
     position = group[0].position
     end = position + written
@@ -202,6 +212,7 @@ def _whole_batches(group: list[Queued], written: int) -> tuple[int, int]:
 
 
 def cut_back(file: File, position: int, error: OSError, whole: int) -> WriteFailed:
+    """Truncate the file to `position` after a failed write, and return the failure to raise."""
     fatal = error.errno not in _PASSING
     try:
         file.truncate(position)

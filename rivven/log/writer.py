@@ -148,13 +148,19 @@ class LogWriter:
         self._context = store.context
         self._queue = WriteQueue(store.context, self)
         self.name = b""
-        """The log's `name_of`, from its first write on."""
+        """The partition's key in `durable-ends` and the write-ahead log (`name_of`). It is empty until the
+        first write.
+        """
         self._round_bytes = 0
         """The bytes that were written since the last round began."""
         self._heavy = False
-        """Whether the last round had too many bytes to copy, so that this one probably has too."""
+        """Whether this log wrote too much in the last commit round to copy it to the write-ahead log. The
+        current round then does not try.
+        """
         self.in_checkpoint = 0
-        """Above 0 while the write-ahead log syncs a segment of this log. The writer thread writes then."""
+        """Above 0 while the write-ahead log syncs one of this log's segments. Appends then go to the writer
+        thread, as they could block.
+        """
         self._room: tuple[Segment | None, TopicConfig | None, int, int, int, int] = _NO_ROOM
         """What `_continues` has found: this plain segment, under this configuration, needs no roll up to this
         position, up to this offset, and between these times.
@@ -163,7 +169,9 @@ class LogWriter:
         self._sync_target = 0
         """The written end when this log's last round began. The round's success makes it `durable_end`."""
         self._unsynced_records = 0
-        """The records written since then. They are counted only if flush.messages is above 1."""
+        """The records written since this log's last commit round began. They are counted only if
+        flush.messages is above 1.
+        """
         self.syncing = False
         """Whether the running round syncs this log, which could block a write on the event loop."""
 
@@ -676,7 +684,7 @@ class LogWriter:
         return True
 
     def _segment_for(self, loaded: LoadedLog, last_offset: int, now_ms: int) -> Segment:
-        """Return an empty segment, encrypted if the topic is. KAFKA_STORAGE_ERROR changes nothing."""
+        """Return an empty segment to append to, encrypted if the topic is. Raises KAFKA_STORAGE_ERROR."""
         store = self._store
         segment = loaded.active
         seal = self._new_seal(segment)

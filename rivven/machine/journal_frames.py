@@ -59,7 +59,9 @@ class Form(Protocol):
 
     @property
     def worn(self) -> bool:
-        """Whether the file's key has sealed so many frames that the file must be rewritten soon."""
+        """Whether the file's key has encrypted so many frames that the file must soon be rewritten with a new
+        key.
+        """
         ...
 
     @property
@@ -69,7 +71,7 @@ class Form(Protocol):
 
 
 class Plain:
-    """Format 1: nothing is sealed."""
+    """The journal's format 1, in which payloads are not encrypted."""
 
     header = FILE_HEADER
     worn = exhausted = False
@@ -82,7 +84,9 @@ class Plain:
 
 
 def frame(stored: bytes, durable_end: int) -> bytes:
-    """The frame of a payload as stored."""
+    """Returns the bytes of a journal frame: the stored payload, with its length, checksum and the durable
+    end.
+    """
     return FRAME.pack(len(stored), _crc(stored, durable_end), durable_end) + stored
 
 
@@ -108,7 +112,7 @@ def proof_of_damage(data: bytes, position: int) -> int | None:
 
 
 def payload_of(records: Sequence[JournalRecord]) -> bytes:
-    """Records as one payload."""
+    """Encodes journal records as the payload of one frame."""
     parts = [_COUNT.pack(len(records))]
     for record in records:
         for field in record:
@@ -120,7 +124,7 @@ def payload_of(records: Sequence[JournalRecord]) -> bytes:
 
 
 def joined(payloads: Sequence[bytes]) -> bytes:
-    """One payload with the records of several."""
+    """Merges several payloads into one that has all their records."""
     count = sum(_COUNT.unpack_from(payload)[0] for payload in payloads)
     return b"".join([_COUNT.pack(count), *(memoryview(payload)[_COUNT.size :] for payload in payloads)])
 
@@ -136,7 +140,9 @@ def records_of(payload: bytes) -> Iterator[JournalRecord]:
 
 
 def slices(records: Iterable[JournalRecord]) -> Iterator[list[JournalRecord]]:
-    """Records in groups of SNAPSHOT_SLICE, or fewer if they are large and so take long to encode."""
+    """Yields the records in groups of `SNAPSHOT_SLICE`, or of fewer if they are large, so that each group is
+    quick to encode.
+    """
     part: list[JournalRecord] = []
     size = 0
     for record in records:

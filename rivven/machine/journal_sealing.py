@@ -37,7 +37,9 @@ from rivven.machine.journal_frames import MAGIC
 SEALED_VERSION = 2
 SEALED_HEADER_BYTES = 88
 SEALS_KEPT = 1 << 24
-"""The encryptions of a key reserved for accepted appends: twice PENDING_BYTES_MAX of minimal payloads."""
+"""A key stops taking new appends this many encryptions before its limit, so that the appends which were
+already accepted can still be written.
+"""
 
 _header = Struct(">4sBBH16s60s")
 _crc = Struct(">I")
@@ -95,7 +97,7 @@ class JournalKey:
 
 
 class SealedForm:
-    """Implements `journal_frames.Form`."""
+    """The encrypted format of a journal file. It implements `journal_frames.Form`."""
 
     __slots__ = ("_binding", "_sealer", "_seals", "header")
 
@@ -123,7 +125,9 @@ class SealedForm:
         return bytes(stored)
 
     def read(self, stored: bytes, position: int, durable_end: int) -> bytes:
-        """See `Form.read`. Each frame that is read counts as one more seal of the key."""
+        """Decrypts a frame's payload. Each frame that is read counts as one earlier use of the key, towards
+        its usage limit.
+        """
         self._seals += 1
         place = self._binding + _place.pack(position, durable_end)
         return self._sealer.open(stored[:NONCE_BYTES], stored[NONCE_BYTES:], place)

@@ -112,7 +112,8 @@ class LocalJournal(Journal):
         self._round: list[_Append] = []
         """The appends that the running commit round writes."""
         self._round_error: OSError | None = None
-        """The disk-full error of a truncated round. The commit thread sets it, and the loop reads it later.
+        """The error of a commit round whose write was cut off because the disk is full. The commit thread
+        sets it for the event loop.
         """
         self._failure: JournalFailed | None = None
         self._since: list[bytes] | None = None
@@ -416,7 +417,9 @@ class LocalJournal(Journal):
         return form, self._replace(path, (form.header, frames)), position + len(frames)
 
     def _replace(self, path: str, parts: Sequence[bytes]) -> File:
-        """Write beside, sync, rename over, sync the directory: a crash leaves the old file or the new one."""
+        """Replace a file atomically: write a temporary file, sync it, rename it, and sync the directory.
+        Returns the open file.
+        """
         temporary = f"{path}.new"
         if self._files.exists(temporary):
             self._files.remove(temporary)

@@ -8,6 +8,11 @@ does all writing, rewrites included. Nothing can therefore be appended while a r
 
 A member whose disk is full or hangs is *stalled*. It keeps what it has to write, and takes no part until that
 is written. To the others it looks like a node that is down.
+
+Raft is safe only if a member never forgets what it has told others. So the *promises* of a `Ready`, such as
+votes and acknowledgements of entries, wait in `_Write` until its records are durable. Other messages leave at
+once. A crash before the write therefore loses nothing that another node relies on. An error in the engine or
+the journal stops the member for good. All state belongs to the event loop.
 """
 
 from __future__ import annotations
@@ -42,7 +47,9 @@ STALL_TICKS = 100
 """The member counts as stalled once a journal write has taken this many ticks."""
 
 OUTCOME_TICKS = 100
-"""The ticks that a deposed leader waits for its entries' outcome. A removed member is never told."""
+"""The ticks for which a deposed leader waits to learn whether its entries were committed. A member that was
+removed would never learn it.
+"""
 
 REWRITE_TICKS = 20
 """The fewest ticks between journal rewrites. After a full disk, a rewrite may be due again at once."""
@@ -118,7 +125,9 @@ class RaftMember:
         self._snapshotter: asyncio.Task[None] | None = None
         self._ticked = asyncio.Event()
         self._now = self._led_at = self._write_began_at = self._rewritten_at = 0
-        """Times are counted in ticks."""
+        """The current tick, and the ticks at which this member last led, began a write, and rewrote its
+        journal.
+        """
         self._heard_at: dict[int, int] = {}
         self._recent_commits: deque[int] = deque([0], ELECTION_TICKS)
 
@@ -267,7 +276,9 @@ class RaftMember:
             self._consider_snapshot()
 
     def _silence(self) -> int:
-        """The ticks since this member heard its leader, or as the leader a majority. 0 without a leader."""
+        """The ticks since this member last heard from its leader, or, if it is the leader, from a majority. 0
+        without a leader.
+        """
         leader, heard_at = self._node.leader, self._heard_at | {self._id: self._now}
         needed = self._node.members()[0] if leader == self._id else [leader]
         times = sorted((heard_at.get(member, self._now) for member in needed), reverse=True)
@@ -280,6 +291,9 @@ class RaftMember:
             self._take(self._node.ready())
 
     def _take(self, ready: Ready) -> None:
+        """Act on the engine's output: send what may leave now, apply committed entries, and start the
+        write.
+        """
         write = self._next_write
         write.add(ready)
         # A lone voter leads before its term is durable. After a crash it would lead that term again, and
@@ -299,6 +313,7 @@ class RaftMember:
             self._written(write)
 
     def _written(self, write: _Write) -> None:
+        """Tell the engine that a write is durable, and send the messages that waited for it."""
         self._durable_term = write.term
         self._node.persisted(write.number)
         if write.snapshot is not None:
@@ -364,6 +379,7 @@ class RaftMember:
             _log.error("this node takes no part in the quorum until it can write the metadata: %s", reason)
 
     def _consider_snapshot(self) -> None:
+        """Start making a snapshot if the journal is due for a rewrite, or the engine wants one."""
         if self._snapshotter is not None or self._rewrite_due:
             return
         due = self._journal.compaction_due and self._now - self._rewritten_at >= REWRITE_TICKS
@@ -382,7 +398,9 @@ class RaftMember:
             self._start_writer()
 
     async def _rewrite(self) -> None:
-        """Compact the journal. The next write may repeat its records, which is harmless as it is atomic."""
+        """Compact the journal. The next write may repeat some of the new file's records, which is harmless,
+        because a write is atomic.
+        """
         journal = self._journal
         if self._running:
             await journal.compact(quorum_journal.pieces(self._node.records()), journal.committed_index)

@@ -74,7 +74,9 @@ class _Decision:
 
 
 class Runner(Generic[M]):
-    """Owns a machine and its journal; belongs to the event loop. A `timed` machine gets `Moment`s."""
+    """Drives one state machine and its journal, on the event loop. A `timed` machine gets the time as a
+    `Moment`, and others in milliseconds.
+    """
 
     def __init__(
         self,
@@ -91,7 +93,9 @@ class Runner(Generic[M]):
         self._clock = clock
         self._timed = timed
         self._turns = turns
-        """Shared by the runners of a coordinator. Their timers may fire together, but they wake in turn."""
+        """The scheduler that the runners of a coordinator share, so that timers which fire together wake
+        their machines one at a time.
+        """
         self._tasks = tasks
         self.committed: M = machine_factory()
         """The state machine with all durable events applied. Read it freely, but never change it."""
@@ -141,7 +145,9 @@ class Runner(Generic[M]):
 
     @property
     def deciding(self) -> M:
-        """The speculative machine, for the decisions of other machines that share a pool with it."""
+        """The state machine with all decisions applied, even uncommitted ones. Other machines read it to
+        check limits that they share with this one.
+        """
         return self._speculative
 
     @property
@@ -168,7 +174,7 @@ class Runner(Generic[M]):
         return future
 
     def wake(self) -> None:
-        """Give the machine a `Wake` now."""
+        """Let the state machine check its deadlines now, by deciding a `Wake` command."""
         self._cancel_timer()
         self._catch_up()
         if not self._running:

@@ -17,7 +17,9 @@ SMALL_BYTES, SMALL_RECORDS = 64 << 10, 32
 """Up to these sizes, reading records inline is faster than a round trip to a worker process."""
 
 SKEW_MS = 60_000
-"""The TTL of an entry that is dated further ahead counts from when it is read."""
+"""The tolerated clock difference. If an entry is dated further in the future, its TTL counts from when it is
+read.
+"""
 
 _WORD = 0xFFFF_FFFF
 _MULTIPLIER = 0x5BD1E995

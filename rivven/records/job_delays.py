@@ -71,6 +71,8 @@ def _due_ms(body: bytes, span: RecordSpan) -> int:
 
 
 def _timestamp(header: BatchHeader, span: RecordSpan, now_ms: int) -> int:
-    """The time from which retention counts. A timestamp in the future does not prolong it."""
+    """The time from which the record's retention counts. A timestamp in the future does not prolong the
+    retention.
+    """
     stated = header.max_timestamp if header.log_append_time else header.base_timestamp + span.timestamp_delta
     return stated if 0 <= stated < now_ms else now_ms

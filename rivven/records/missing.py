@@ -13,7 +13,9 @@ RANGES_AT_ONCE = 512
 
 
 def missing_in(data: bytes, first: int) -> tuple[list[tuple[int, int]], int | None]:
-    """Returns the missing ranges from offset `first` on, and where the search has ended if that is early."""
+    """Returns the ranges of offsets from `first` on that have no record in these batches, and the offset at
+    which the search stopped if it hit its limit.
+    """
     missing, inflated = list[tuple[int, int]](), 0
     for position, header in iterate_batches(data):
         expected = max(first, header.base_offset)

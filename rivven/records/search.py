@@ -13,7 +13,7 @@ from rivven.records.record import RecordSpan, read_varint, record_at
 from rivven.records.unreadable import RecordsUnreadable
 
 STEP_BYTES = 4 << 20
-"""No further batch is opened after this many decompressed bytes."""
+"""One step of a search opens no further batch once it has decompressed this many bytes."""
 
 PREVIEW_BYTES = 256
 WHOLE_BYTES_MAX = 1 << 20

@@ -13,7 +13,9 @@ from rivven.records.validation import INLINE_BYTES_MAX, INLINE_RECORDS_MAX
 
 
 def may_search_inline(header: BatchHeader) -> bool:
-    """Whether the event loop may run a lookup in this batch: it is not opened, or it is small and plain."""
+    """Whether a lookup by time in this batch is cheap enough for the event loop: its records need not be
+    decoded, or it is small and uncompressed.
+    """
     return header.log_append_time or (
         header.codec == NONE
         and header.record_count <= INLINE_RECORDS_MAX

@@ -120,7 +120,9 @@ class Archive:
         return None if pieces is None else from_offset(pieces, offset)[0]
 
     def first_lost(self, offset: int) -> int | None:
-        """The base offset of the first faulty object that may hold data from `offset` on, or None."""
+        """The base offset of the first missing or damaged object that may hold records from `offset` on, or
+        None.
+        """
         names = self.store.faults.by_folder.get(self.folder, ())
         if "" in names or HEAD_NAME in names or self.store.superseded:
             return 0

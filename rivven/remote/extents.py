@@ -25,7 +25,7 @@ EXTENT_BYTES: Final = 4 << 20
 WIDE_BYTES: Final = 16 << 20
 """A sequential reader gets two read-aheads of this size, which cost a third less CPU time per byte."""
 FAILED_SECONDS: Final = (1.0, 30.0)
-"""How long a download error is cached: the first value once a reader has seen it, else the second."""
+"""How long a failed download is remembered, in seconds: if a reader has seen the error, and if none has."""
 FAILURES_REMEMBERED_MAX: Final = 64
 
 Wake = Callable[[], None]

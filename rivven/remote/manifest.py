@@ -107,7 +107,9 @@ class ManifestHead(Struct, frozen=True, array_like=True):
 
 
 def topic_folder(topic_id: UUID, era: int = 0) -> str:
-    """A topic's key prefix. Discarding its remote data starts a new era, so cleanup spares later uploads."""
+    """The prefix of a topic's objects. Discarding its remote data starts a new era with a new prefix, so that
+    the cleanup spares later uploads.
+    """
     return f"{topic_id}.{era}/" if era else f"{topic_id}/"
 
 

@@ -15,17 +15,25 @@ from rivven.clock import Clock
 from rivven.remote.bucket import Throttled
 
 GAP_SECONDS: Final = 1.1
-"""The time from the answer to a write until the next write to that key."""
+"""The pause between two writes to one object key, on a store that limits their rate. It counts from the
+answer to the first.
+"""
 ATTEMPTS: Final = 4
-"""All their gaps fit between the end of the fence's lease and the moment when another copy may take over."""
+"""The attempts of a write that the store throttles. They must all end before another copy of the cluster may
+take over the bucket (see `fence`).
+"""
 LIMITED_SECONDS: Final = 3600
-"""How long a refusal is remembered. A store without such a limit may have been overloaded."""
+"""How long writes stay spaced after the store has throttled one. It ends, because a store without such a
+limit may only have been overloaded.
+"""
 
 T = TypeVar("T")
 
 
 class WritePace:
-    """The recent writes of one node. Those of other nodes show only as refusals, which are retried."""
+    """Spaces one node's writes to each object key. It cannot see other nodes' writes, so a write that is
+    throttled all the same is retried.
+    """
 
     def __init__(self, clock: Clock) -> None:
         self._now = clock.monotonic

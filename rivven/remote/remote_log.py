@@ -76,13 +76,15 @@ class RemoteLog(HeadWriter):
         """By object key, the upload time of pieces without timestamps. Retention uses it as their age."""
 
     def close(self) -> None:
-        """Also evicts the partition from the read cache, so that nothing of a shredded topic stays there."""
+        """Ends this leadership's use of the remote log, and evicts the partition from the read cache, so that
+        nothing of a shredded topic stays there.
+        """
         super().close()
         self.reader.close()
 
     def _check(self, found: ManifestHead | None) -> None:
-        """Also raises Missing if records would lie in neither tier, between the head's end and the local
-        start.
+        """Raises Fenced for a later leader's head, and Missing if records between the head's end and the
+        local log's start would be in neither place.
         """
         super()._check(found)
         start = max(self._log_start(), self._asked_start, 0 if found is None else found.end)

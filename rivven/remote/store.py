@@ -32,7 +32,9 @@ LARGE_UPLOADS_MAX = 4
 REMEMBERED_BYTES_MAX = 4 << 20
 """The limit of the page and footer cache, in stored bytes. Decoded, they take about eight times as much."""
 STALE_SECONDS = 900
-"""An action's fault is cleared once it has not recurred for this long, since nothing retries it any more."""
+"""A fault of an action, such as listing, is cleared once it has not recurred for this long, since nothing may
+be retrying that action.
+"""
 
 T = TypeVar("T")
 
@@ -174,7 +176,9 @@ class RemoteStore:
 
     @contextmanager
     def reporting(self, action: str, key: str = "") -> Iterator[None]:
-        """Reports a BucketError as a fault: once per `action` for outages and denials, else per `key`."""
+        """Reports a BucketError in the block as a fault. Outages and denials are reported once for each
+        `action`, and other errors for each `key`.
+        """
         try:
             yield
         except Conflict:

@@ -39,7 +39,9 @@ class WorkersBusy(WorkerFailed):
 
 
 SYNC_FAILED = "sync"
-"""The kind of `failure` of a job in which a sync has failed, whatever the job made of the error."""
+"""The kind of failure that is reported for a job in which a sync has failed, even if the job caught that
+error.
+"""
 
 failed_syncs: list[OSError] = []
 """In a worker process: the failed syncs of the running job."""
@@ -88,7 +90,7 @@ def failure(error: Exception) -> tuple[str, Any]:
 
 
 def raised(kind: str, detail: Any) -> Exception:
-    """The exception to raise for a `failure` that the other process sent."""
+    """Rebuilds the exception from the plain values (`failure`) that a worker process has sent."""
     if kind == "invalid-record":
         message, record_errors, code = detail
         refusal = InvalidRecord(message, record_errors)

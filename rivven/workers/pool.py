@@ -129,7 +129,9 @@ class WorkerPool:
         self._jobs = FairQueue[_Job](at_once)
         self._serving = 0
         self._idle: list[asyncio.Event] = []
-        """The worker that became idle last is woken first, so that unneeded ones reach their idle time."""
+        """The workers that wait for a job. The one that became idle last is woken first, so that unneeded
+        ones time out and stop.
+        """
         self._closed = False
         self._threads: Worker | None = None
 

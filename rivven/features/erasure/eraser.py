@@ -128,7 +128,9 @@ class _Attempt(NamedTuple):
 Reports = dict[str, ErasureReport]
 """The reports that a turn is building, by the key of their order."""
 _WorkKey = tuple[PartitionKey, int]
-"""A partition, and the period of `TOGETHER_MS` in which its orders started, or -1 unless it is compacted."""
+"""Identifies work that orders share: the partition, and for a compacted topic the period of `TOGETHER_MS` in
+which they started, otherwise -1.
+"""
 _Parts = dict[_WorkKey, list[OrderedRange]]
 
 

@@ -29,7 +29,9 @@ _NAME_DIGITS = 20
 
 
 class Replaced(NamedTuple):
-    """The objects that left the manifest, those that stayed, and when the former may be deleted."""
+    """The bucket's objects after the rewrite: the `old` ones to delete, those that the manifest has `listed`,
+    and when the deletion is due.
+    """
 
     old: set[str]
     listed: set[str]

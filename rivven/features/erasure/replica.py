@@ -106,7 +106,11 @@ def lists_of(parts: Sequence[OrderedRange]) -> tuple[bytes, ...]:
 
 
 def was_compacted(partition: Partition) -> bool:
-    """Whether another copy of a topic that is no longer compacted may hold values that no client sees."""
+    """Whether the topic was compacted formerly, and has other copies (replicas, the bucket).
+
+    Those may still hold older values that this replica has compacted away, so that no search can have found
+    them.
+    """
     log = partition.log
     if log.config.compacted or not (log.context.replicated or partition.remote):
         return False

@@ -25,7 +25,9 @@ _log = logging.getLogger("rivven.erasure")
 
 
 class ErasureSchedule:
-    """Runs on the event loop of every node. Only the one `in_charge`, the controller, acts."""
+    """Starts the erasure orders whose wait is over. It runs on every node's event loop, but acts only on the
+    controller (`in_charge`).
+    """
 
     def __init__(
         self,
@@ -41,7 +43,9 @@ class ErasureSchedule:
         self._ages = Ages(clock)
 
     def announce(self, events: tuple[Any, ...]) -> None:
-        """Call this with every commit."""
+        """Logs and audits the changes of orders among a metadata commit's events. Call it with every
+        commit.
+        """
         family = self._metadata.image.of(ErasureOrders)
         for event in events:
             # An order is written again with its tombstones, and a running one's status with a failure.

@@ -50,7 +50,11 @@ _TOPIC = ResourceType.TOPIC
 
 
 class ErasureService:
-    """Runs on the event loop. A caller sees an order's topics that it may see, and without any, no order."""
+    """Serves the Admin API's erasure routes, on the event loop.
+
+    A caller sees only those topics of an order that it has the right to see. If there are none, the order is
+    hidden.
+    """
 
     def __init__(self, metadata: MetadataService, shelf: CertificateShelf) -> None:
         self._metadata = metadata
@@ -228,7 +232,9 @@ class ErasureService:
 
 
 def _key_of(call: AdminRequest, order_id: str) -> str:
-    """An id is unique only within a namespace, so that a tenant learns nothing by guessing ids."""
+    """Returns the metadata key of the caller's order with this id. Ids are unique only within a namespace, so
+    that a tenant learns nothing by guessing them.
+    """
     if not re.fullmatch("[0-9a-f]{32}", order_id):  # It becomes part of a file's name.
         raise InvalidRequest("an erasure order's id must have 32 hex digits")
     return f"{call.prefix.rstrip('/').rpartition('.')[2] or 0}-{order_id}"

@@ -1,4 +1,6 @@
-"""Connects erasure to the broker. The rest is imported with the first order, or request about one."""
+"""Connects erasure to the broker. The feature's other modules are imported with the first order, or the first
+request about one.
+"""
 
 from __future__ import annotations
 

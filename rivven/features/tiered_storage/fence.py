@@ -76,7 +76,10 @@ class FenceMark(Struct, frozen=True):
 
 
 class Fence:
-    """Implements `remote.store.WriteFence`. `place` is this node's value of `FenceMark.place`."""
+    """One node's fence, which lets it write to the bucket only while its cluster is the newest copy.
+
+    It implements `remote.store.WriteFence`. `place` is this node's value of `FenceMark.place`.
+    """
 
     def __init__(self, store: RemoteStore, metadata: MetadataService, place: str) -> None:
         self._store = store
@@ -88,7 +91,9 @@ class Fence:
         self._first_number: int | None = None
         """The token number at this process's start. Every higher number was issued afterwards."""
         self._waiting: tuple[FenceMark | None, float] | None = None
-        """The knocked mark (None if the object is missing), and when this node first saw it."""
+        """The fence object's content after this node's knock (None if the object is missing), and when this
+        node first saw it.
+        """
         self._confirmed_at = -math.inf
         self._changes = self._covered = 0
         """The bucket changes that this node has begun, and how many of them precede the newest token."""

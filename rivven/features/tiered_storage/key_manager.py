@@ -1,7 +1,12 @@
 """Reconciles this node's remote keys with the metadata: creates them, fetches them from peers, retires them.
 
+A topic's *remote key* protects its objects in the bucket. All its replicas need the same one, because any of
+them may lead. The metadata lists each key's *holders*, and a re-encryption begins a new *round* with a new
+key. `cluster/metadata/remote_keys.py` has the state machine, and `_settle` brings one key in step with it.
+
 A key is stored before the metadata lists this node as its holder, and removed only after the metadata has
-released it. Every step is idempotent. `cluster/metadata/remote_keys.py` has the state machine.
+released it. So a crash leaves at worst a key too many, and every step can be repeated. Everything runs on the
+event loop, under one lock for each topic.
 """
 
 from __future__ import annotations
@@ -166,13 +171,16 @@ class RemoteKeyManager:
                 raise errors[0]
 
     async def _settle(self, topic_id: UUID, key_id: str) -> None:
+        """Takes the next step for one key, by whether this node has it, is listed for it, and hosts the
+        topic.
+        """
         image, state = self._metadata.image, self.state(topic_id)
         topic = image.topics_by_id.get(topic_id)
         if topic is None:
             return
         have, counted = key_id in self.stored(topic_id), self.member in state.holders.get(key_id, ())
         hosts = _hosts(topic, self._metadata.node_id)
-        if round_of(key_id) < state.oldest_round:
+        if round_of(key_id) < state.oldest_round:  # A re-encryption has replaced the key everywhere.
             await self.keys.retire(topic_id, {bytes.fromhex(key_id)})
         elif not have:
             if counted:  # The key store was replaced by an older copy.
@@ -180,12 +188,14 @@ class RemoteKeyManager:
             if hosts and await self._fetch(topic, key_id):
                 await self._metadata.submit(HoldRemoteKey(topic_id, key_id, self.member))
         elif not hosts and key_id in state.holders and state.is_everywhere(key_id, topic, image.nodes):
+            # The topic has moved away. Another holder's backup must have the key before ours loses it.
             if self._copies.backs_up:
                 await self._ask(RemoteKeyRequest(topic_id, key_id, back_up=True))
             if await self._metadata.submit(ReleaseRemoteKey(topic_id, key_id, self.member)):
                 self._backed_up.discard(key_id)
                 await self.keys.retire(topic_id, {bytes.fromhex(key_id)})
         elif not counted:
+            # The key is new here, or a crash came before the metadata heard of it.
             try:
                 await self._metadata.submit(
                     HoldRemoteKey(topic_id, key_id, self.member, key_id in self._made)
@@ -245,4 +255,5 @@ class RemoteKeyManager:
 
 
 def _hosts(topic: Topic, node_id: int) -> bool:
+    """Whether the node has a replica of the topic. A single node has them all."""
     return not topic.rows or any(node_id in row.replicas for row in topic.rows)

@@ -67,6 +67,10 @@ class PartitionKeys:
         return self._metadata.topic_config(self._topic).encryption_enabled
 
     async def admit(self, header: SegmentHeader | None) -> bytes:
+        """Returns the header for an upload from a segment, with its data key wrapped by the remote key.
+
+        It is empty for a plain segment. Raises KeyUnavailable if the upload must wait.
+        """
         if header is None:
             await self._allow_plain()
             return b""
@@ -78,6 +82,7 @@ class PartitionKeys:
         return keys.rewrapped(header, key_id).encode()
 
     async def sign(self, content: bytes) -> bytes:
+        """Signs a manifest head, unless the topic has never needed a remote key. Raises RivvenError."""
         if not (self._encrypted or self._signer or self._state.holders):
             await self._allow_plain()
             return content
@@ -91,6 +96,7 @@ class PartitionKeys:
         return signed(content, self._topic_id, self._partition, key.key_id, key.tag)
 
     async def verify(self, stored: bytes) -> bytes:
+        """Returns a manifest head without its signature. Raises Altered if that is wrong or was removed."""
         key_id = signer_of(stored)
         if key_id is None:
             if self._signer or (not self._state.plain and (self._encrypted or self._state.holders)):
@@ -116,14 +122,19 @@ class PartitionKeys:
         return key_id
 
     async def _allow_plain(self) -> None:
+        """Records in the metadata that the topic has plain objects. Raises KeyUnavailable if it is
+        encrypted.
+        """
         if not self._encrypted and (not self._state.plain or self._partition in self._state.resealed):
             await self._metadata.submit(AllowPlainObjects(self._topic_id))
+        # Ask again, because encryption may have been turned on during the await.
         if self._encrypted:
             raise KeyUnavailable(
                 f"a segment is not encrypted, and waits for: rivven keys reencrypt --topic {self._topic.name}"
             )
 
     def _usable(self, from_round: int) -> list[str]:
+        """The ids of the keys that this leader may write with, oldest round first."""
         state, stored = self._state, self._manager.stored(self._topic_id)
         agreed = state.usable(self._topic, self._partition, self._metadata.image.nodes)
         keys = (key for key in (self._signer, self._used, *agreed) if key in stored)
@@ -142,6 +153,7 @@ class PartitionKeys:
                 )
             await asyncio.sleep(pause)
         if self._used != usable[-1]:
+            # A restore could not read an object whose key is not in the backup.
             await self._manager.back_up(usable[-1])
             self._used, self._pauses = usable[-1], iter(PATIENCE)
         return bytes.fromhex(usable[0 if oldest else -1])

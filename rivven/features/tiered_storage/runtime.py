@@ -111,7 +111,9 @@ async def _check_owner(s: Services, store: RemoteStore) -> None:
 
 
 def _place_of(directory: Path) -> str:
-    """Returns an id that no other existing data directory shares, or a random one without a boot id."""
+    """Returns an id of this data directory that no copy of it shares, for `FenceMark.place`. It is random if
+    the machine has no boot id.
+    """
     try:
         boot, found = Path("/proc/sys/kernel/random/boot_id").read_text(), directory.stat()
     except OSError:

@@ -55,11 +55,15 @@ RETRY_SECONDS, RETRY_SECONDS_MAX = 0.5, 10.0
 WAITED_TRIES = 4
 """The number of consecutive failures at which a partition's delayed uploads are logged."""
 KEY_TRIES = 6
-"""The failures after which a missing key is reported. The replicas have then had seconds to get it."""
+"""The number of failed uploads in a row after which a missing remote key is reported. The replicas have then
+had seconds to get the key.
+"""
 KEYS = " (keys)"
 """Added to a partition's folder, this names the fault of a missing key apart from its other faults."""
 FENCED_TRIES = 8
-"""The failures after which fencing is reported: the leader is then not just late to learn of a successor."""
+"""The number of failures in a row after which a later leader's manifest is reported as a fault. Before that,
+this node may just be late to learn of its successor.
+"""
 
 _log = logging.getLogger("rivven.remote")
 
@@ -122,7 +126,9 @@ class Tiering:
         self.flush_ms: int | None = None
         """With a backup: the interval at which partly filled pieces are uploaded."""
         self._stop_at = -math.inf
-        """The time at which the shutdown last asked for a flush, or 0 before the shutdown."""
+        """The monotonic time at which the shutdown last asked for a flush, or minus infinity before the
+        shutdown.
+        """
 
     def start(self) -> None:
         self._replicas.on_role.append(self._review)

@@ -41,7 +41,9 @@ class Sweeper:
         self._survey_at = 0.0
         self._ages = Ages(store.clock)
         self.needed: Callable[[UUID, int], Awaitable[bool]] | None = None
-        """With a backup: returns whether the folder of a topic and era must be kept until it is replaced."""
+        """Set if there is a backup. It returns whether a topic's abandoned folder must be kept, because the
+        new folder does not have its records yet.
+        """
 
     async def run(self) -> None:
         while True:

@@ -40,7 +40,9 @@ HORIZON_MS_MAX = 2**62
 """A delete.retention.ms near the 64-bit limit must not overflow the field that holds the horizon."""
 
 SKEW_MS = 60_000
-"""A horizon may be this much later than the own clock would set it, because another node's clock has."""
+"""The tolerated clock difference: a delete horizon that another node has set may be this much later than this
+node would set it.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -180,7 +182,10 @@ def _choose(header: BatchHeader, body: bytes, rules: CleaningRules) -> _Chosen:
 def with_only(
     batch: memoryview, header: BatchHeader, body: bytes, stays: Callable[[RecordSpan], bool]
 ) -> bytearray:
-    """The batch with only the records that stay, of which there must be one. Raises RecordsUnreadable."""
+    """Returns the batch with only the records for which `stays` is true. There must be at least one.
+
+    Raises RecordsUnreadable.
+    """
     flags, timestamp_delta_max = bytearray(), -(2**63)
     for span in batch_spans(header, body):
         flags.append(stays(span))

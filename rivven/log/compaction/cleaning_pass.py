@@ -66,12 +66,16 @@ class PassSettings:
     aborted: bytes = b""
     """The entries of the indexes of aborted transactions."""
     current: bool = True
-    """False if `now_ms` has been reached, but the present time is in doubt."""
+    """Whether `now_ms` is the present time. If the clock is in doubt, it is only a time that has certainly
+    passed, and no new delete horizon is set.
+    """
     inflate_limit: int = INFLATE_BYTES_MAX
 
 
 class CompactionPass:
-    """Use `map_keys` once, then `rewrite` for each group in offset order, then `close`."""
+    """One compaction of a partition. Call `map_keys` once, then `rewrite` for each group of segments in
+    offset order, then `close`.
+    """
 
     def __init__(self, files: Files, settings: PassSettings) -> None:
         self._files = files
@@ -173,11 +177,13 @@ class CompactionPass:
         return header.is_transactional and bool(self._aborted.find(header.producer_id, header.base_offset))
 
     def _clean(self, batch: memoryview, header: BatchHeader) -> Cleaned:
+        """Apply the rule for the batch's kind: a marker, an aborted batch, or ordinary records."""
         producer_id = header.producer_id
         last_of_producer = self._settings.producers.get(producer_id) == header.last_offset
         # Without the last batch, a consumer's position could not reach the last stable offset.
         needed = last_of_producer or header.last_offset + 1 == self._rules.end_offset
         if header.is_control:
+            # A marker stays until a pass has seen none of its transaction's batches before it.
             needed = needed or producer_id in self._unmarked
             self._unmarked.discard(producer_id)
             return clean_marker(batch, header, self._rules, needed)
@@ -189,6 +195,7 @@ class CompactionPass:
         return clean_batch(batch, header, self._rules, last_of_producer or ends_the_log)
 
     def _rewrite(self, group: Sequence[SourceSegment], writer: SegmentWriter) -> Rewritten:
+        # Merging segments is a change, even if every record stays.
         changed = len(group) > 1
         removed = tombstones_removed = tombstones_end = 0
         max_timestamp = -1

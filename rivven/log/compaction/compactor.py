@@ -56,7 +56,9 @@ from rivven.log.rewriting_keys import (
 from rivven.workers.jobs import JobTooLong
 
 PRODUCERS_TO_PAUSE = 1_000
-"""The view of a log lists its producers. After one with this many, the search for work yields the loop."""
+"""The search for a partition to compact yields to the event loop after a log with this many producers,
+because listing them takes time.
+"""
 
 FAILURE_PAUSE_MS = 300_000
 """Pause for a partition after a failed pass. Most causes, such as a full disk, last more than seconds."""
@@ -83,7 +85,9 @@ SEALED_GROUP_BYTES_MAX = 1 << 30
 a position cannot exceed 2 GiB."""
 
 NICENESS = 10
-"""The worker yields to the broker and to the workers that clients wait for."""
+"""The compaction worker's low process priority. It lets the broker, and the workers that clients wait for, go
+first.
+"""
 
 _log = logging.getLogger("rivven.log")
 
@@ -182,7 +186,9 @@ class Compactor:
         self._quick = None if quick_workers is None else _Lane(quick_workers, QUICK_SECONDS_MAX)
         self._slow_topics: set[UUID] = set()
         self._gives_way_until: dict[UUID, float] = {}
-        """By topic: the time until which other topics go first. The delay equals its last pass's duration."""
+        """By topic: the time until which other topics are compacted first. A topic waits as long as its last
+        pass took.
+        """
         self._files = files
         self._keys = keys
         self._claims = claims

@@ -14,7 +14,7 @@ from struct import Struct
 _entry = Struct("<16sq")
 ENTRY_BYTES = _entry.size
 LOAD_MAX = 0.7
-"""Share of the entries that may be used; linear probing stays at a few steps up to here."""
+"""The share of the hash table's slots that may be used. Up to here, linear probing takes only a few steps."""
 SLOTS_FIRST = 1024
 """The initial table size, which is enough for a partition with a few hundred keys."""
 SLOTS_MIN = 16

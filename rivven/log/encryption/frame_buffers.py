@@ -10,7 +10,7 @@ import threading
 from typing import cast
 
 KEPT_BYTES_MAX = 4 << 20
-"""Bytes kept while idle. This matches the sealed bytes that may wait for the writer thread."""
+"""The most bytes of unused buffers that the pool keeps. As much ciphertext may wait for the writer thread."""
 SMALLEST_BYTES = 4096
 
 

@@ -34,12 +34,14 @@ CHUNK_BYTES_MAX = 4 << 20
 """Bytes decrypted at once. Stored and plain bytes are both in memory, but only plain ones are budgeted."""
 
 _clear = Struct(">5s3xI4xqi11xi")
-"""Magic and version, frame length, base offset, batch length, last offset delta."""
+"""The unencrypted fields of a frame that a search needs: magic and version, frame length, base offset, batch
+length, and last offset delta.
+"""
 _BEGINNING = FRAME_MAGIC + bytes((FORMAT_VERSION,))
 _LENGTH_AFTER = 12
 
 _Frames = list[tuple[int, memoryview]]
-"""(position in the file, frame)"""
+"""Encrypted frames, each with its position in the segment's file."""
 
 
 def read_frames(

@@ -52,7 +52,7 @@ from rivven.workers.threads import on_worker
 PART_BYTES = 16 << 20
 """Bytes per job. They take less than a second, so compaction in the same worker process is not held up."""
 PART_BYTES_MIN = 64 << 10
-"""At a low rate a job copies one second's bytes, but at least this many, because it opens two files."""
+"""The fewest bytes that one job copies, however low the rate is, because each job has to open two files."""
 ROUND_SECONDS = 5.0
 """Interval between retries of topics with a partition that was being compacted or was paused."""
 FAILURE_PAUSE_MS = 60_000

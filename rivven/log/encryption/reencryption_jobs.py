@@ -16,7 +16,7 @@ from rivven.records.stored import with_true_timestamp
 def reencrypt_part(
     source: SourceFields, position: int, target: TargetFields, written: int, size: int
 ) -> tuple[int, int]:
-    """See `copy_part`."""
+    """The worker job that copies a part of a segment under a new data key, with `copy_part`."""
     return copy_part(watched(OsFiles()), SourceSegment(*source), position, Target(*target), written, size)
 
 

@@ -16,7 +16,9 @@ from rivven.log.segment import base_offset_of
 
 @dataclass(frozen=True, slots=True)
 class Traces:
-    """Topics that have a partition's directory, and those of them with at least one sealed segment."""
+    """The topics that have a partition directory on this disk, and those of them that have an encrypted
+    segment.
+    """
 
     present: set[UUID] = field(default_factory=set)
     sealed: set[UUID] = field(default_factory=set)

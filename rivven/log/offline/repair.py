@@ -231,7 +231,7 @@ class Repair:
         self.wal: WalSurvey | None = None
         """The write-ahead log that `give_up` replays. `losses` finds it."""
         self.doubts: list[Doubt] = []
-        """What the lost frames of the write-ahead log may have had, beside the `losses`."""
+        """The partitions that may have lost their newest records with lost frames of the write-ahead log."""
         self.fenced: dict[str, int] = {}
         """In a cluster, the replicas that lost frames may have hurt, and their ends. Nothing of them is given
         up, or they would stay in sync without those records. They start offline, and are copied anew."""
@@ -292,7 +292,9 @@ class Repair:
 
     @property
     def is_member(self) -> bool:
-        """Whether the directory belongs to a cluster, or that cannot be told. Raises OSError."""
+        """True if the directory belongs to a cluster, and also if its identity file cannot tell. Raises
+        OSError.
+        """
         try:
             identity = read_identity(self._files, f"{self._root}/{IDENTITY_NAME}")
         except DirectoryRefused:

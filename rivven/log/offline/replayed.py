@@ -23,7 +23,10 @@ from rivven.log.wal_targets import entries_in
 
 
 class ReplayedFiles(WrappedFiles):
-    """A view of the directory `root`, which no broker may be using. Raises FormatTooNew and OSError."""
+    """A view of the data directory `root` as it would be after a replay of its write-ahead log.
+
+    No broker may be using the directory. Raises FormatTooNew and OSError.
+    """
 
     def __init__(self, files: Files, root: str) -> None:
         super().__init__(files)
@@ -31,9 +34,11 @@ class ReplayedFiles(WrappedFiles):
         self._drafts: dict[str, _Unwritten] = {}
         self._lacking: Counter[str] = Counter()
         self.exact: set[bytes] = set()
-        """The names of the partitions with an entry after all damage, so that their ends are known."""
+        """The partitions that have an entry in the write-ahead log after all its damage, so that their log
+        ends are known.
+        """
         self.wal = survey(files, root)
-        """None unless the directory has a write-ahead log, or lacks one that it should have."""
+        """The survey of the write-ahead log. None if the directory has none and needs none."""
         if self.wal is not None:
             self._replay(self.wal)
 
@@ -42,7 +47,7 @@ class ReplayedFiles(WrappedFiles):
         return self._lacking[normpath(path)]
 
     def open(self, path: str, mode: OpenMode) -> File:
-        """Whatever is written to the file stays in memory."""
+        """Open a file of the view. Writes to it stay in memory, and never reach the disk."""
         draft = self._drafts.setdefault(normpath(path), _Unwritten())
         return _DraftFile(self._files.open(path, "read"), path, draft)
 
@@ -122,7 +127,7 @@ class _DraftFile(WrappedFile):
         return len(content)
 
     def sync(self) -> None:
-        """Nothing has changed on the disk."""
+        """Do nothing, because a draft's writes stay in memory."""
 
 
 def _pages_of(position: int, size: int) -> Iterator[tuple[int, slice, slice]]:

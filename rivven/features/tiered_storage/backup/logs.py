@@ -131,7 +131,9 @@ def _empty_batch(offset: int, now_ms: int) -> bytearray:
 
 
 async def end_after_gap(archive: Archive) -> list[bytearray]:
-    """An empty batch if an erasure has removed the archive's last one, or readers would not reach its end."""
+    """Returns an empty batch to append if an erasure has removed the last uploaded batch. Without it,
+    consumers would never reach the end offset.
+    """
     async for piece in archive.pieces(archive.end - 1):
         blocks = (await archive.footer(piece)).blocks
         if not blocks or blocks[-1].end_offset < archive.end:

@@ -66,7 +66,9 @@ def restored_events(
 
 
 def histories_in(image: MetadataImage) -> dict[UUID, History]:
-    """Returns the topics of a backup that were not always encrypted, or of which it does not say."""
+    """Returns the topics of a backup that may have had unencrypted records: the backup says so, or does not
+    say.
+    """
     found: dict[UUID, History] = {}
     for topic_id in image.topics_by_id:
         holders, earlier = image.of(Holders).by_topic.get(topic_id), before_restore(image, topic_id)

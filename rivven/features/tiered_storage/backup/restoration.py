@@ -81,7 +81,9 @@ class Restoration:
         return max(self._archives.get((topic_id, index), ()), key=lambda archive: archive.end, default=None)
 
     def start_of(self, topic_id: UUID, index: int) -> int:
-        """Returns a partition's start offset: the highest, as a former folder keeps deleted records."""
+        """Returns a partition's log start offset. It is the highest among its folders in the bucket, because
+        an abandoned folder keeps deleted records.
+        """
         return max(archive.start for archive in self._archives[topic_id, index])
 
     def is_former(self, topic: Topic, archive: Archive) -> bool:

@@ -71,7 +71,11 @@ class StoreCopy(NamedTuple):
 
 
 class BackupWriter:
-    """Writes this node's backup, on the event loop. `copy` blocks; `version` changes with its result."""
+    """Writes this node's part of the backup, on the event loop.
+
+    `copy` returns a snapshot of the key store, and blocks. `version` returns a value that changes whenever
+    that snapshot would.
+    """
 
     def __init__(
         self,
