@@ -33,6 +33,7 @@ from rivven.log.checkpoint import (
     CHECKPOINT_MAGIC,
     CHECKPOINT_NAME,
     CHECKPOINT_VERSION,
+    CLEAN_FLAG,
     ENDS_NAME,
     UNKNOWN_END,
     CheckpointEntry,
@@ -331,6 +332,7 @@ class Repair:
 
     def give_up(self) -> None:
         """Durably record the losses as given up, and replay the write-ahead log. Raises OSError."""
+        _ask_for_recovery(self._files, self._root, [path for path, _, losses in self._found if losses])
         for directory, notes, losses in self._found:
             given_up = () if directory in self.fenced else tuple(loss.part for loss in losses)
             if given_up or self._log_start is not None:
@@ -366,6 +368,25 @@ class Repair:
                 ends.put(key, noted._replace(kept_bytes=0))
         if ends is not None and (note := ends.take()) is not None:
             note()
+
+
+def _ask_for_recovery(files: Files, root: str, directories: Iterable[str]) -> None:
+    """Make the next start recover as after a crash, if one of these partitions has changed its size.
+
+    After a clean shutdown a start only compares sizes, and would keep the repaired partition offline.
+    """
+    path = f"{root}/{CHECKPOINT_NAME}"
+    found = framed_file.read(files, path, CHECKPOINT_MAGIC, CHECKPOINT_VERSION)
+    if found is None or not found[0] & CLEAN_FLAG:
+        return
+    table = load_table(path, found[1], found[0])
+    for directory in directories:
+        saved = table.get(_key_of(directory.rpartition("/")[2]))
+        segments = [name for name in files.list(directory) if base_offset_of(name) is not None]
+        size = sum(files.size(f"{directory}/{name}") for name in segments)
+        if saved is not None and saved.size_bytes != size:
+            framed_file.replace(files, path, table.image(clean=False))
+            return
 
 
 def _begin_epoch(files: Files, doubt: Doubt) -> None:

@@ -76,6 +76,23 @@ def test_log_repair_of_one_damaged_batch_loses_only_that_batch(
 
 
 @kinds
+@pytest.mark.parametrize("number", [0, 1, -1])
+@pytest.mark.parametrize("left_bytes", [None, 100], ids=["removed", "shortened"])
+def test_log_repair_after_a_clean_stop_lets_the_next_start_serve_a_partition_that_lost_bytes(
+    config: TopicConfig, keys: SegmentKeys, number: int, left_bytes: int | None
+) -> None:
+    files = filled(config, keys, clean=True)
+    path = segments(files)[number]
+    if left_bytes is None:
+        files.remove(path)
+    else:
+        files.put(path, files.content(path)[:left_bytes])
+    [loss] = repaired(files)
+    lost = range(loss.part.first_offset, loss.part.next_offset)
+    assert served(files, config, keys) == [n for n in range(COUNT) if n not in lost]
+
+
+@kinds
 def test_log_repair_of_a_missing_segment_loses_only_its_offsets(
     config: TopicConfig, keys: SegmentKeys
 ) -> None:
