@@ -42,7 +42,14 @@ from rivven.log.reader import Place
 from rivven.protocol.namespaces import realm_of
 from rivven.protocol.primitives import Buffer
 from rivven.protocol.schema import NULL_UUID
-from rivven.records.batch import HEADER_BYTES, BatchHeader, iterate_batches, parse_header, patch_max_timestamp
+from rivven.records.batch import (
+    HEADER_BYTES,
+    BatchHeader,
+    gap_batch,
+    iterate_batches,
+    parse_header,
+    patch_max_timestamp,
+)
 from rivven.records.limits import RecordLimits
 from rivven.records.record_checks import RecordRules, compiled, ordinary_headers
 from rivven.records.validation import (
@@ -424,6 +431,7 @@ class TopicHandle:
         look). A batch may be split between buffers. They are shared with other readers, and must not change.
         Only the broker itself reads without the `context` of a request. Batches after the one that
         reaches `records_max` may be left out. With `spans`, a `FileSpan` may stand in for a buffer.
+        With `at_least_one`, a gap that reaches the bound is answered with an empty batch at its end.
         A request gets no records while they are on their way from the bucket; the broker itself waits.
         """
         if partition.kept:  # No data rule covers a deleted topic under its kept name.
@@ -547,6 +555,8 @@ async def _read_tiers(
             partition.check_online()
             if buffers or offset < end:
                 return buffers, sum(map(len, buffers)), aborted
+            if offset == bound and at_least_one:
+                return _end_of_gap(partition, bound)
         try:
             return await _read_local(partition, offset, bytes_max, committed_only, at_least_one, spans)
         except OffsetOutOfRange:
@@ -582,6 +592,8 @@ async def _read_local(
             break
         if size < bytes_max and offset < bound:
             await asyncio.sleep(0)
+    if not size and at_least_one and start < bound and await _is_gap(partition, start, bound):
+        return _end_of_gap(partition, bound)
     aborted = None
     if transactions and buffers:
         log = partition.log
@@ -594,6 +606,24 @@ async def _read_local(
             aborted, buffers = [], []  # The list may not match the batches. The consumer asks again.
         size = sum(map(len, buffers))
     return buffers, size, aborted
+
+
+async def _is_gap(partition: Partition, start: int, bound: int) -> bool:
+    """Whether no batch has an offset from `start` to below `bound`, as after a repair of the log's end.
+
+    An empty read does not prove that, because it also leaves out a batch that reaches across the bound.
+    """
+    log = partition.log
+    following = await log.reader.read_cold(start, 1, log.written_end, at_least_one=True)
+    if log.truncating or bound > min(partition.high_watermark, log.written_end):
+        return False  # The log was cut during the read, so other records may get these offsets.
+    return not following.size or following.first_offset >= bound
+
+
+def _end_of_gap(partition: Partition, end: int) -> _Found:
+    """An empty batch that ends at `end`. A consumer advances only by batches, and would wait for ever."""
+    batch = gap_batch(end - 1, partition.log.epoch_for_offset(end - 1))
+    return [batch], len(batch), None
 
 
 def _first_use(batch: Checked) -> Checked:

@@ -301,6 +301,11 @@ def build_batch(
     )
 
 
+def gap_batch(offset: int, leader_epoch: int) -> bytearray:
+    """Builds a batch without records at `offset`. It moves a reader past a gap that ends there."""
+    return seal_batch(BatchHeader(offset, 0, leader_epoch, MAGIC, 0, 0, 0, 0, 0, -1, -1, -1, 0), b"")
+
+
 def seal_batch(header: BatchHeader, payload: BytesLike) -> bytearray:
     """Join a header and its already compressed `payload` into a batch, and compute length and CRC."""
     batch = bytearray(HEADER_BYTES)

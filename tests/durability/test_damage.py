@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -9,10 +10,12 @@ from pathlib import Path
 import pytest
 from confluent_kafka import Producer
 
+from tests.features.bridges.sites import Site
 from tests.interop.logs import assert_logs
 from tests.interop.reference import Reference
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.command import execute
+from tests.shipped.tenants import rivven_as
 
 pytestmark = [pytest.mark.slow, pytest.mark.durability]
 
@@ -82,6 +85,39 @@ def test_damaged_byte_costs_one_record_and_only_after_an_explicit_log_repair(
     broker.start()
     found = values(broker, "hurt")
     assert len(found) == COUNT - 1 and found == sorted(found)
+
+
+def test_readers_and_a_mirror_reach_the_end_of_a_partition_whose_last_records_were_given_up(
+    broker: ShippedBroker, tmp_path: Path
+) -> None:
+    directory = fill(broker, "cut")
+    broker.stop()
+    last = max(directory.glob("*.log"))
+    last.unlink()
+    kept = list(range(int(last.stem)))
+    assert rivven("log", "repair", directory, "--yes").returncode == 0
+    broker.start()
+
+    assert values(broker, "cut") == kept
+    consumed = rivven_as(broker, None, "consume", "cut", "--from-beginning", "--exit-at-end")
+    assert len(consumed.stdout.splitlines()) == len(kept), consumed.stderr
+    counted = rivven_as(broker, None, "query", "select count(*) as n from cut", "-o", "json")
+    assert json.loads(counted.stdout) in ({"n": len(kept)}, [{"n": len(kept)}]), counted.stderr
+
+    (tmp_path / "away").mkdir()
+    with ShippedBroker(tmp_path / "away") as away:
+        target = Site(away)
+        target.bridge("west", Site(broker), ["cut"])
+        target.until_status("west", lambda status: status["lag"] == 0 and len(status["partitions"]) == 1)
+        assert values(away, "cut") == kept
+
+        # After its restart, the mirror compares its empty last batch with a source that no longer sends it.
+        away.stop()
+        producer = Producer(broker.connection().librdkafka())
+        producer.produce("cut", f"{COUNT:04d}".encode())
+        assert producer.flush(SECONDS_MAX) == 0
+        away.start()
+        away.until(lambda: values(away, "cut") == [*kept, COUNT], SECONDS_MAX)
 
 
 @pytest.mark.nightly_variants

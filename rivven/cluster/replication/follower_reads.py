@@ -17,7 +17,7 @@ from rivven.log.partition_log import PartitionLog
 from rivven.log.segment import RELATIVE_OFFSET_MAX
 from rivven.log.store import LoadedLog
 from rivven.log.true_times import times_path
-from rivven.records.batch import BatchHeader, CorruptBatch, crc_matches, iterate_batches, seal_batch
+from rivven.records.batch import CorruptBatch, crc_matches, gap_batch, iterate_batches
 from rivven.records.stored import with_true_timestamps
 from rivven.workers.threads import on_worker
 
@@ -256,8 +256,7 @@ class FollowerCursor:
 
     def _end_of_gap(self, end: int) -> ReadResult:
         """Returns an empty batch that ends at `end`, which advances the follower's log over an offset gap."""
-        epoch = self.replica.log.epoch_for_offset(end - 1)
-        batch = seal_batch(BatchHeader(end - 1, 0, epoch, 2, 0, 0, 0, 0, 0, -1, -1, -1, 0), b"")
+        batch = gap_batch(end - 1, self.replica.log.epoch_for_offset(end - 1))
         return ReadResult([batch], len(batch), end - 1, end)
 
     def _check(self, buffers: list[Buffer]) -> None:
