@@ -1,4 +1,38 @@
-"""The handshake between two nodes: a new node asks to join, and a member checks that it is still a member."""
+"""The handshake between two nodes: a new node asks to join, and a member checks that it is still a member.
+
+The handshake is the call GREET. It follows the peer login, in which both nodes have shown their key, their
+cluster id and a `roster.Hello`. Everything here runs on the event loop.
+
+Terms
+-----
+- A *node id* is chosen by the operator. A *member id* is given by the cluster to one data directory of that
+  node, and is never reused. A node that has none yet sends 0.
+- A node's *standing* is what a peer thinks of it: `roster.Standing`.
+- The *verdict* is the most severe standing that this node has learnt of itself. Only a new enrolment resets
+  it.
+- The *counter* in a node's `member_file` rises while the node runs. Its peers remember it, which exposes a
+  data directory that was restored from a backup.
+
+Joining
+-------
+`enrol` asks every known address in turn. The member that is asked submits `EnrolNode` to the controller, and
+answers MEMBER with the list of nodes, or WAITING until an operator approves. If the answer is lost, the retry
+gets the same member id, because the controller recognises the node's key.
+
+Checking
+--------
+A node that was removed, replaced or restored cannot rely on the metadata log to tell it so, because its peers
+refuse its calls. It learns that from a handshake, in either direction:
+- It asks: `ask_standing` at its start, and `ask_some` while it has no lease.
+- It is told: a peer calls `remind`, and sends the highest counter that it has seen of this node.
+
+Why a stale peer cannot stop a member
+-------------------------------------
+- An answer counts only if this node regards its sender as a member, or as the successor of one with the same
+  key.
+- UNKNOWN is no verdict: the peer's list of nodes may be older than this node's enrolment.
+- A counter that a peer sends counts only with an HMAC that this member has computed itself.
+"""
 
 from __future__ import annotations
 
@@ -57,7 +91,11 @@ class HandshakeRequest(Struct, frozen=True):
 
 
 class HandshakeResponse(Struct, frozen=True):
-    """The handshake response. Only a member gets `nodes`, and the not yet registered addresses in `moved`."""
+    """The response of GREET: the caller's standing. Only a member gets `nodes` and `moved`.
+
+    `moved` has, by node id, the addresses from which nodes have logged in but which they have not yet
+    registered.
+    """
 
     standing: Standing
     nodes: NodeList | None = None
@@ -85,7 +123,11 @@ def failure_of(standing: Standing, node_id: int) -> StartFailed:
 
 
 class Handshaker:
-    """Makes and answers handshakes. `join` has the addresses from `cluster.join`."""
+    """Makes and answers this node's handshakes.
+
+    `join` has the addresses from `cluster.join`. With `approve`, new nodes wait for an operator's approval.
+    `encrypts`, `replaces` and `region` describe this node when it asks to join.
+    """
 
     def __init__(
         self,
@@ -108,6 +150,7 @@ class Handshaker:
         self.refused: Callable[[Peer, str], object] = lambda _peer, _reason: None
         """Called when a joining node is refused because it is in another region."""
         self._moved: dict[int, str] = {}
+        """By node id: an address that a peer has reported, and that may be newer than the registered one."""
         self._round = node_id  # Nodes begin at different places, so that they do not all ask the same one.
         self.verdict = Standing.MEMBER
         """The most severe `Standing` that this node has learnt of itself from handshakes."""
@@ -115,6 +158,7 @@ class Handshaker:
         """The error of the last failed handshake, by address."""
 
     def _addresses(self) -> list[str]:
+        """Returns every address at which another node may listen, those of `cluster.join` first."""
         known = [self._roster.address_of(node) for node in self._roster.newest.nodes if node != self._node_id]
         addresses = dict.fromkeys([*self._join, *known, *self._moved.values()])
         return [at for at in addresses if at and at != self._links.address]
@@ -122,6 +166,7 @@ class Handshaker:
     async def _handshake(
         self, address: str, handshake: HandshakeRequest, seconds: float
     ) -> tuple[Peer, HandshakeResponse] | None:
+        """Returns the peer and its response, or None after noting the error in `problems`."""
         try:
             peer, answer = await self._links.handshake(address, [msgpack.encode(handshake)], seconds)
             self.problems.pop(address, None)
@@ -202,9 +247,11 @@ class Handshaker:
         return await self._ask(addresses)
 
     async def _ask(self, addresses: Iterable[str]) -> Standing:
+        """Handshakes with all these addresses at once, and returns the verdict."""
         if self._roster.state.outdated:
             self._judge(Standing.OUTDATED)
         await asyncio.gather(*map(self._compare, addresses))
+        # The answers may have brought a newer list of nodes, in which a connected peer is no member.
         self._links.recheck()
         return self.verdict
 
@@ -245,6 +292,7 @@ class Handshaker:
         self._moved |= response.moved
 
     def _judge(self, standing: Standing) -> None:
+        """Raises `verdict` to `standing`, if that is a verdict and more severe."""
         if standing in _VERDICTS:
             self.verdict = max(self.verdict, standing, key=_VERDICTS.index)
 
@@ -257,9 +305,14 @@ class Handshaker:
     async def answer(
         self, submit: Callable[[Any], Awaitable[Any]], peer: Peer, request: memoryview
     ) -> Buffers:
+        """Answers a member with its standing, or enrols a node that has no member id yet.
+
+        `submit` sends a command to the controller. Raises RivvenError if the new node is refused.
+        """
         roster, hello, handshake = self._roster, hello_of(peer), decoded(request, HandshakeRequest)
         if hello.member:
             standing = roster.standing(peer, outdated=handshake.outdated)
+            # The caller may in turn prove that this node's own data directory is outdated.
             if (seen := handshake.seen.get(roster.state.member)) and roster.is_behind(seen):
                 self._judge(Standing.OUTDATED)
         else:
@@ -274,6 +327,7 @@ class Handshaker:
                 handshake.encrypts,
             )
             node = roster.newest.nodes.get(peer.node_id)
+            # A node that already waits for approval with this key needs no further command.
             if not self._approve or node is None or node.member or node.fingerprint != peer.fingerprint:
                 await self._admit(submit, enrolment, replaces=handshake.replaces)
             node = roster.newest.nodes.get(peer.node_id)  # The node may have been removed again meanwhile.
@@ -286,7 +340,8 @@ class Handshaker:
         return [msgpack.encode(HandshakeResponse(standing, roster.newest, moved))]
 
     def _check_region(self, peer: Peer, region: str) -> None:
-        """Refuses a node from another region. At its registration it would already have the metadata."""
+        """Refuses a joining node from another region. A check at its registration would be too late, because
+        a member gets the metadata before it registers."""
         members = members_of(self._roster.newest.nodes)
         others = {key: each for key, each in members.items() if key != peer.node_id}
         try:

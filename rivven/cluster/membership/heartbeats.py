@@ -1,8 +1,26 @@
 """Heartbeats and leases. Heartbeats go to all voters, so a new controller already knows who is silent.
 
-No controller fences a node for LEASE_SECONDS after a heartbeat that a majority has answered. This lease
-counts from the sending, because a response may wait in the socket during a stall. It expires by the monotonic
-clock, and also by the wall clock, which runs on while a machine is suspended.
+Terms
+-----
+- A *session* is the controller's view of a node. A heartbeat *renews* it only if the node keeps up with the
+  metadata log: it must have applied what the receiver had applied at the renewal before.
+- To *fence* a node is to mark it as down in the metadata, so that its partitions get other leaders.
+  `supervisor` does that when the session ends.
+- The controller *confirms* a heartbeat that renews the session of a live node which it is not about to fence.
+- A *lease* is the node's own view: the time in which it knows that it cannot have been fenced.
+- A node is *deaf* if it reaches the controller, but the controller cannot connect to it.
+
+Why a lease is safe
+-------------------
+A lease lasts LEASE_SECONDS from the earlier of two heartbeats: the newest that the controller has confirmed,
+and the newest that a majority of the voters has answered, in that controller's term or an earlier one.
+- That controller fences only after a longer time without a renewal, or at the node's own request.
+- A later controller needs the vote of one of that majority, so it is elected after the heartbeat was sent. It
+  listens for `supervisor.GRACE_SECONDS` before it ends a session, unless the node's port refuses connections.
+- The lease counts from the sending, because a response may wait in the socket during a stall.
+- It expires by the monotonic clock, and also by the wall clock, which runs on while a machine is suspended.
+
+All state is in memory and belongs to the event loop. A node that starts has no lease.
 """
 
 from __future__ import annotations
@@ -35,7 +53,11 @@ DELAY_KNOWN_SECONDS = 2.0
 
 
 class NodeHeartbeat(Struct, frozen=True):
-    """A heartbeat request. `applied` is the sender's applied Raft index, or -1 to let its session end."""
+    """A heartbeat request.
+
+    `epoch` is the sender's node epoch, and `counter` the durable counter of its member file, with its HMAC in
+    `proof`. `applied` is its applied Raft index, or -1 to let its session end.
+    """
 
     epoch: int
     counter: int
@@ -56,13 +78,18 @@ class NodeHeartbeat(Struct, frozen=True):
 
 
 class HeartbeatAnswer(Struct, frozen=True):
-    """`confirmed` says that the controller counts the sender as alive."""
+    """A heartbeat response.
+
+    `counter` is the highest member file counter that the answering node has seen of the sender, and `term` is
+    the answering node's Raft term. `confirmed` says that it is the controller, and has renewed the session.
+    """
 
     counter: int
     confirmed: bool
     term: int = 0
     majority_ms: int = 0
-    """The time of the majority, or 0 if this voter hears none."""
+    """The wall-clock time on which a majority of the nodes agree, or 0 if the answering node knows of
+    none."""
 
 
 class ReceivedHeartbeat(Struct):
@@ -84,7 +111,7 @@ class _Sent(NamedTuple):
 
 
 class Heartbeats:
-    """Sends this node's heartbeats and notes those of others."""
+    """Sends this node's heartbeats and keeps its lease. Also records the heartbeats of other nodes."""
 
     def __init__(
         self, log: MetadataLog, roster: NodeRoster, links: Links, clock: AgreedClock, tasks: Tasks
@@ -96,10 +123,12 @@ class Heartbeats:
         self._clock = clock
         self._tasks = tasks
         self.heard: dict[int, ReceivedHeartbeat] = {}
+        """By node id: the newest heartbeat. The supervisor judges sessions by it."""
         self._sync_delays: dict[int, tuple[float, SyncDelay | None]] = {}
         self.fencing: dict[int, int] = {}
         """By node id: the node epoch that this controller is in the process of fencing."""
         self._lease = _Sent()
+        """When the heartbeat was sent from which the lease counts."""
         self.informed_at = -math.inf
         """See `Membership.informed_at`."""
         self.highest_counter = 0
@@ -107,6 +136,8 @@ class Heartbeats:
         self._answered: dict[int, tuple[_Sent, int]] = {}
         """By node id: the send time of the last heartbeat that it answered, and its Raft term."""
         self._confirmed = (_Sent(), 0)
+        """When the last confirmed heartbeat was sent, and the Raft term of the controller that confirmed
+        it."""
         self._confirmed_before = -math.inf
         """The send time of the second newest confirmed heartbeat, if the newest has the same Raft term."""
         self._unheard = 0
@@ -140,6 +171,10 @@ class Heartbeats:
         renewing: bool = True,
         shards_settled: int | None = None,
     ) -> list[asyncio.Task[None]]:
+        """Sends one heartbeat to each voter, and returns the tasks that wait for the answers.
+
+        With `renewing` False, the heartbeat shows that the process runs, but lets its session end.
+        """
         self._clock.look()
         status = self._log.member.status()
         voters = set(map(node_of, status.voters))
@@ -173,6 +208,7 @@ class Heartbeats:
         return self._deaf_since is not None
 
     def _note_confirmation(self, leader: int, sent: float) -> None:
+        """Marks this node as deaf after DEAF_BEATS confirmations in a row without a Raft message."""
         stepped_at = self._log.stepped_at.get(leader, -math.inf)
         heard = leader == self._node_id or stepped_at > self._confirmed[0].at
         self._unheard = 0 if heard else self._unheard + 1
@@ -181,6 +217,7 @@ class Heartbeats:
             self._deaf_since = sent
 
     async def _send_to(self, node: int, heartbeat: NodeHeartbeat, sent: _Sent, voters: set[int]) -> None:
+        """Sends a heartbeat to one node, and extends the lease if the answers so far allow that."""
         if node == self._node_id:
             answer = HeartbeatAnswer(0, self._note(node, heartbeat), self._log.member.term)
         else:
@@ -206,6 +243,7 @@ class Heartbeats:
             at for voter, (at, its_term) in self._answered.items() if voter in voters and its_term <= term
         ]
         if 2 * len(times) > len(voters):
+            # The newest send time that more than half of the voters have answered.
             majority = sorted(times, reverse=True)[len(voters) // 2]
             self._lease = max(self._lease, min(confirmed, majority))
             # A confirmation means that this node had applied the controller's log as of the heartbeat before.
@@ -224,8 +262,10 @@ class Heartbeats:
         return [msgpack.encode(HeartbeatAnswer(counter, confirmed, term, self._clock.majority_ms()))]
 
     def _note(self, node_id: int, heartbeat: NodeHeartbeat) -> bool:
+        """Records a node's heartbeat, which may renew its session. Returns whether this node confirms it."""
         node = self._log.committed.image.nodes.by_id.get(node_id)
         self._sync_delays[node_id] = self._clock.monotonic(), heartbeat.sync_delay
+        # A heartbeat of an earlier registration must not keep the present one alive.
         if node is None or heartbeat.epoch < node.epoch:
             return False
         heard = self.heard.setdefault(node_id, ReceivedHeartbeat(heartbeat))
@@ -233,4 +273,5 @@ class Heartbeats:
         if heartbeat.applied < heard.target:
             return False
         heard.renewed, heard.target = heard.at, self._log.applied_index
+        # A fence that is submitted but not yet committed must already end the lease's renewals.
         return self._log.runner.leads and node.alive and self.fencing.get(node_id) != heartbeat.epoch

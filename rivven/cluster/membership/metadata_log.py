@@ -1,7 +1,30 @@
 """The replicated metadata log: carries Raft messages between nodes, and forwards commands to the controller.
 
-A command is retried only if it certainly had no effect, or if its request has a timeout and a retry is
-harmless. The reply is held until this node's own image has the change, so a client reads its own writes.
+The *controller* is Raft's leader. It alone decides commands, but any node may `submit` one. Raft itself is in
+`machine.member`. Everything here runs on the event loop, in two tasks: `_tick` and `_forward`.
+
+The life of a command
+---------------------
+    queued -> under way -> answered
+       ^----------'  (retry)
+
+`_forward` has one batch under way at a time, and puts retries back at the front of the queue. Each attempt
+has one of three outcomes:
+
+| outcome           | meaning                          | what follows                                      |
+|-------------------|----------------------------------|---------------------------------------------------|
+| reply or refusal  | the controller has decided       | the caller gets it                                |
+| NOT_CONTROLLER    | the command had no effect        | a retry, until the deadline or `patience` is over |
+| REQUEST_TIMED_OUT | it may or may not have an effect | a retry only with a deadline, and if `REPEATABLE` |
+
+Why this is safe
+----------------
+- A command that may have had an effect is never reported as NOT_CONTROLLER: `under_way` and `retries`
+  remember that possibility.
+- `forwarding.reply_of_repeat` turns an error that an earlier attempt's success has caused into that success.
+- The reply is held until this node's own image has the change, so a client reads its own writes.
+- The queue is only in memory. A crash loses only commands whose callers have had no answer.
+- A voter is demoted before it is removed or replaced, so that the others keep their majority.
 """
 
 from __future__ import annotations
@@ -67,17 +90,21 @@ RETIRING_SECONDS = 2.0
 
 @dataclass(slots=True)
 class _Waiting:
+    """A submitted command that has no answer yet. `since` is the monotonic time of its submission."""
+
     command: Any
     future: asyncio.Future[Any]
     since: float
     timed: bool = False
     """True if the command's request has a deadline, which then limits the wait."""
     before: Topic | None = None
+    """The topic that the command deletes or extends, as it was at submission. It explains a retry's error."""
     under_way: bool = False
     retries: int = 0
     """The number of earlier attempts whose outcome is unknown."""
 
     def give_up(self) -> None:
+        """Fails the command, with an error that says whether it may still have had an effect."""
         refusal = NotLeading("nothing can be changed now: most voters cannot be reached")
         self.answer(_unknown() if self.under_way or self.retries else refusal)
 
@@ -113,6 +140,8 @@ class MetadataLog:
         self.leader_changes = 0
         """The number of terms in which this node has known a controller."""
         self.patience = PATIENCE_SECONDS
+        """How long a command waits for a controller, in seconds. A stopping node lowers it, and 0 refuses
+        all."""
         self.stalls = Stalls(clock)
         self.stepped_at: dict[int, float] = {}
         """When the last of Raft's messages came from each node."""
@@ -121,7 +150,9 @@ class MetadataLog:
         self._queued = asyncio.Event()
         self._batch: list[_Waiting] = []
         self._retiring: dict[int, float] = {}
+        """By member id: the monotonic time until which the member is kept from being a voter."""
         self._progress = 0.0
+        """When a controller last decided a batch of this node. Patience counts from then."""
         self._taking_part = self._closed = False
 
     @property
@@ -171,11 +202,15 @@ class MetadataLog:
         self._version = self.committed.image.version
 
     def _restored(self, old: MetadataMachine) -> None:
+        """Tells the commit listeners that a snapshot has replaced the image `old`, by replaying the new
+        one."""
         image = self.committed.image
         if old.image.cluster_id:
             _log.info("this node was far behind: a snapshot has replaced its metadata")
+        # Credentials that the snapshot leaves unchanged keep their versions, so that their sessions go on.
         image.of(ScramCredentials).keep_versions(old.image.of(ScramCredentials))
         image.realms.keep_versions(old.image.realms)
+        # A snapshot has no event for a deletion, but the listeners must still remove those topics.
         gone = map(TopicDeleted, old.image.topics_by_id.keys() - image.topics_by_id.keys())
         events = (ImageReplaced(), *gone, *image.events())
         for listener in self.on_commit:
@@ -188,6 +223,7 @@ class MetadataLog:
         while True:
             await asyncio.sleep(TICK_SECONDS)
             busy = self.stalls.lost_since(self._clock.monotonic() - BUSY_SECONDS) > 0
+            # If the controller's port refuses connections, its process is gone, and waiting would not help.
             gone = self._links.refuses(self.leader)
             self.member.tick(0 if gone else BUSY_TICKS if busy else CALM_TICKS)
             if self.member.term != term and self.member.leader:
@@ -284,6 +320,7 @@ class MetadataLog:
         return False
 
     async def _attempt(self, commands: list[Any]) -> Sequence[Any]:
+        """Makes one attempt to have a batch decided. Returns a reply or an error for each command."""
         leader, began = self.leader, self._clock.monotonic()
         work = self._tasks.spawn(self._ask(leader, commands), "ask the controller")
         last_led = began
@@ -300,6 +337,8 @@ class MetadataLog:
         return [_unknown()] * len(commands) if work.exception() else work.result()
 
     async def _ask(self, leader: int, commands: list[Any]) -> Sequence[Any]:
+        """Decides a batch here if this node is the controller, and otherwise sends it to the node
+        `leader`."""
         if self.runner.leads:
             replies = await self._decide(commands)
         elif leader in (-1, self.committed.image.broker.node_id):
@@ -313,6 +352,7 @@ class MetadataLog:
                 replies = [unpack(reply) async for reply in pausing(packed)]
                 await self.runner.reached(index)
             except RivvenError as error:
+                # Only `Unreachable` proves that the batch was never sent.
                 return [NotLeading() if isinstance(error, Unreachable) else _unknown()] * len(commands)
         if getattr(replies[0], "code", None) is not ErrorCode.NOT_CONTROLLER:
             self._progress = self._clock.monotonic()
@@ -355,6 +395,8 @@ class MetadataLog:
         return NotLeading() if status.changing or node.member in status.voters else None
 
     async def _submitted(self, peer: Peer, request: memoryview) -> Buffers:
+        """Serves the call SUBMIT: another node forwards its commands. One that cannot be decoded fails
+        alone."""
         commands = []
         async for packed in pausing(decoded(request, list[bytes])):
             try:
@@ -365,6 +407,8 @@ class MetadataLog:
         return await asyncio.shield(self._tasks.spawn(self._decide_for(peer, commands), "forwarded commands"))
 
     async def _decide_for(self, peer: Peer, commands: list[Any]) -> Buffers:
+        """Decides a peer's commands. Returns the replies, and the index that the peer must apply to see
+        them."""
         packed = []
         async for command, reply in pausing(zip(commands, await self._decide(commands), strict=True)):
             if not isinstance(reply, NotLeading):

@@ -80,6 +80,7 @@ class NodeRoster:
 
     @property
     def newest(self) -> NodeList:
+        """The newer of the committed list of nodes and the one that a peer has sent."""
         return max(self.committed(), self._told, key=_age)
 
     def learn(self, told: NodeList) -> None:
@@ -89,6 +90,7 @@ class NodeRoster:
         return msgpack.encode(self._hello)
 
     def address_of(self, node_id: int) -> str | None:
+        """Returns a member's address: that of its last login, unless it has registered since. Else None."""
         node = self.newest.nodes.get(node_id)
         if node is None or not node.member:
             return None
@@ -96,6 +98,7 @@ class NodeRoster:
         return address if epoch >= node.epoch else node.address
 
     def refusal(self, peer: Peer) -> str | None:
+        """Returns why a peer may make no calls, or None if it is a member."""
         standing = self.standing(peer)
         if standing is Standing.OUTDATED:
             self.suspects.add(peer.node_id)
@@ -104,13 +107,17 @@ class NodeRoster:
     def standing(self, peer: Peer, *, outdated: bool = False) -> Standing:
         """Returns a peer's membership status. `outdated` is True if the peer reports itself as outdated."""
         hello, known = hello_of(peer), self.newest
+        # The upper half of a member id is the list's counter at the enrolment. If it is higher than the one
+        # known here, this list is too old to judge the peer.
         if not hello.member or hello.member >> 32 > known.counter:
             return Standing.UNKNOWN
         node, seen = known.nodes.get(peer.node_id), self.state.seen.get(hello.member)
         if node is None or node.member not in (0, hello.member):
             return Standing.REMOVED
+        # A replacement clears the fingerprint, until a new data directory takes the node's place.
         if node.fingerprint != peer.fingerprint:
             return Standing.OUTDATED if node.fingerprint else Standing.REPLACED
+        # Another process of this member has counted further than this one had at its start.
         if outdated or (seen is not None and seen.process != hello.process and hello.counter < seen.counter):
             return Standing.OUTDATED
         if not node.member:

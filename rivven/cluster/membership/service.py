@@ -1,4 +1,18 @@
-"""This node's membership lifecycle: registration, heartbeats, detecting its own removal, and shutdown."""
+"""This node's membership lifecycle: registration, heartbeats, detecting its own removal, and shutdown.
+
+`handshake` explains standings and member ids, and `heartbeats` leases and fencing. A node that has joined
+goes through these steps, all on the event loop:
+
+1. `catch_up` waits for current metadata. Only then may the node open or delete partitions.
+2. `register` gives it a new *node epoch* and marks it as alive. Heartbeats start. If the controller fences
+   the node, `_stay_registered` registers it again, with a higher epoch.
+3. `leave` gives up the lease, and asks the controller to fence the node, which moves its leaderships.
+4. `close` stops the remaining tasks and saves the member file.
+
+The tasks in `_registration` end with step 3, so that nothing registers a leaving node again. Those in
+`_tasks` run until step 4. Two of them end the process through `failed`: `_watch_disk` if the disk has failed,
+and `_watch_standing` if the node was removed or replaced, or its data directory is outdated.
+"""
 
 from __future__ import annotations
 
@@ -37,6 +51,7 @@ _log = logging.getLogger("rivven.cluster")
 
 COUNTER_SECONDS = 1.0
 CUT_OFF_SECONDS = 2.0
+"""The time without a lease after which a node counts as cut off. An election takes less."""
 ISOLATED_SECONDS = 10.0
 HUNG_BEATS = 25
 """A node lets its session end when one disk write outlasts this many heartbeats, so that its partitions fail
@@ -61,6 +76,7 @@ class NodeMembership:
     ) -> None:
         self.node_id = node_of(file.state.member)
         self.epoch = 0
+        """The node epoch of the newest registration, or 0 before the first."""
         self.on_registered: list[Callable[[], None]] = []
         self.isolated = False
         """Whether this node has had no lease for ISOLATED_SECONDS, so that it may have missed revocations."""
@@ -170,6 +186,7 @@ class NodeMembership:
         self._registration.spawn(self._count(), "the counter of the member file")
 
     async def _submit_until_committed(self, command: Any) -> Any:
+        """Retries a command until it succeeds. Raises StartFailed for a refusal that no retry can cure."""
         self._submitting = True
         while True:
             try:
@@ -184,6 +201,7 @@ class NodeMembership:
 
     async def _register(self, node: Node) -> None:
         self.epoch = await self._submit_until_committed(RegisterNode(node, self._file.state.clean))
+        # The controller now knows of any crash, and this node's own metadata log lists the nodes.
         self._file.state.clean, self._file.state.nodes = True, None
         for listener in self.on_registered:
             listener()
@@ -206,6 +224,7 @@ class NodeMembership:
         log, self._leaving = self._log, True
         log.patience = min(log.patience, LEAVE_SECONDS)
         voters = log.member.status().voters
+        # Without a majority of running voters there can be no controller, so do not wait for one.
         if 2 * sum(not self._links.refuses(node_of(voter)) for voter in voters) <= len(voters):
             log.patience = 0
         try:
@@ -213,10 +232,12 @@ class NodeMembership:
         except RivvenError as error:
             _log.info("the controller has not confirmed the handover: %s", error)
             log.patience = 0
+            # A heartbeat needs no majority, and asks any controller that hears it to fence this node.
             farewells = self._heartbeats.send(self.epoch, self._file.durable_counter, leaving=True)
             await asyncio.wait(farewells, timeout=HEARTBEAT_SECONDS)
             return
         if log.runner.leads and self._supervisor.hand_over(voters):
+            # Stay for up to a second, until the successor is known.
             for _ in range(round(1 / TICK_SECONDS)):
                 if log.leader in (self.node_id, -1):
                     await asyncio.sleep(TICK_SECONDS)
@@ -234,6 +255,7 @@ class NodeMembership:
     # -- liveness --------------------------------------------------------------------------------------------
 
     async def _beat(self) -> None:
+        """Sends heartbeats, and keeps `isolated` up to date."""
         began, hung = self._clock.monotonic(), 0
         while True:
             hung = hung + 1 if self._file.saving else 0
@@ -262,7 +284,11 @@ class NodeMembership:
                 _log.info("this node reaches the voters again")
 
     async def _count(self) -> None:
-        """Raises the member file counter, only under a lease: an old snapshot must not catch up unseen."""
+        """Raises the member file's counter every second, while this node has a lease.
+
+        Without that condition, a restored backup could count on in isolation until it no longer looked
+        outdated.
+        """
         while True:
             if self.leased and self._heartbeats.highest_counter <= self._file.state.counter:
                 self._file.state.counter += 1
@@ -280,6 +306,11 @@ class NodeMembership:
                 return
 
     async def _watch_standing(self) -> None:
+        """Ends the process once this node learns that it is no longer a member.
+
+        A node without a lease may have been removed, so it asks its peers: after three heartbeat intervals,
+        and then after every fifth.
+        """
         standing, unleased_beats = Standing.MEMBER, 0
         while standing is Standing.MEMBER:
             await asyncio.sleep(HEARTBEAT_SECONDS)
@@ -298,6 +329,7 @@ class NodeMembership:
         self._failed(self._lose_membership(standing))
 
     def _lose_membership(self, standing: Standing) -> StartFailed:
+        """Stops taking part in Raft, and returns the error with which the process ends."""
         self._log.withdraw()
         self._file.state.outdated = standing is Standing.OUTDATED
         return failure_of(standing, self.node_id)

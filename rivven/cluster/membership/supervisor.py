@@ -1,7 +1,27 @@
 """The controller's background duties: fencing silent nodes, choosing voters, emptying drained nodes, fitting
 internal topics to the voters, and electing preferred leaders.
 
-The supervisor keeps only timestamps in memory, so a new controller takes over from the metadata image.
+Three tasks run on the event loop of every node. Each checks in every round whether its node is the
+controller:
+
+| task                | duty                                                                               |
+|---------------------|------------------------------------------------------------------------------------|
+| `_watch_nodes`      | fences nodes whose sessions have ended, changes the voters, hands over leadership  |
+| `_watch_partitions` | applies changed settings to partitions, moves replicas, elects preferred leaders   |
+| `_remind_silent`    | handshakes with nodes that are down or suspect, so that they learn their standing  |
+
+`heartbeats` explains sessions, leases and fencing. A *voter* takes part in Raft's elections and majorities;
+every other member is a *learner*, which only copies the log. Voters are named by member id, not by node id.
+
+Why a change of controller or a stall is safe
+---------------------------------------------
+- The supervisor stores nothing. A new controller derives what is due from the metadata image.
+- Commands go straight to this node's runner, and are never forwarded. So what a former controller has
+  concluded fails, instead of reaching its successor.
+- `FenceNode` names the node epoch, so it cannot hit a node that has registered again.
+- Silence may be the controller's own fault. After an election or a long stall it listens for GRACE_SECONDS
+  before a session times out, and its stalls do not count towards the timeout.
+- A node is fenced only after DEAD_SECONDS, which outlast its lease, unless it says that it is stopping.
 """
 
 from __future__ import annotations
@@ -63,15 +83,17 @@ GRACE_SECONDS = 2.0
 DEAD_SECONDS = LEASE_SECONDS + 0.1
 """The silence after which a node is fenced if nothing listens on its port."""
 VOTER_GONE_SECONDS = 600.0
+"""How long a voter must have been down before another node takes its vote."""
 PREFERRED_SECONDS = 300.0
 """How long a node must have been up before it is elected as preferred leader again."""
 ROOM_SECONDS = 10.0
-"""How long a voter must have had room before a controller with a full disk hands over to it. Retention frees
-a little on a full disk again and again."""
+"""How long a voter must have had free disk space before a controller with a full disk hands over to it. The
+wait is needed because retention frees a little space on a full disk again and again."""
 FENCES_AT_ONCE = 3
 """Each fence passes over all partitions. A controller that fenced a whole restarted cluster in one step would
 be silent long enough to be deposed, and so would each successor."""
 MOVES_AT_ONCE = 16
+"""The most partitions that move off drained nodes at the same time."""
 ELECTIONS_AT_ONCE = 500
 
 
@@ -96,11 +118,13 @@ class Supervisor:
         self._clock = clock
         self._tasks = tasks
         self._since: dict[tuple[int, int, bool], float] = {}
-        """When each node was first seen in its present state."""
+        """By (node id, node epoch, alive): when this process first saw the node in that state."""
         self._full_at: dict[int, float] = {}
         """When each member's disk was last seen full."""
         self._unsettled = True
+        """Whether `SettleRows` is due, because settings that decide ISRs and leaders may have changed."""
         self._planned_version = -1
+        """The metadata version for which replica moves were last planned. -1 forces a new plan."""
         log.on_commit.append(self._committed)
         tasks.spawn(self._watch_nodes(), "watch the nodes")
         tasks.spawn(self._watch_partitions(), "watch the partitions")
@@ -111,6 +135,7 @@ class Supervisor:
         return list(self._log.committed.image.nodes.by_id.values())
 
     def _age(self, node: Node) -> float:
+        """Returns the seconds since the node last registered or was fenced, as far as this process saw it."""
         now = self._clock.monotonic()
         return now - self._since.get(_state(node), now)
 
@@ -120,6 +145,7 @@ class Supervisor:
         )
 
     def quorum(self) -> Quorum:
+        """Returns the state of Raft's members, with their last heartbeats. Only the controller can."""
         if not self._log.runner.leads:
             raise NotLeading("the metadata has no leader now")
         status, now, members = self._log.member.status(), self._clock.monotonic(), []
@@ -172,7 +198,13 @@ class Supervisor:
                 self._full_at[node.member] = now
 
     def _check_session(self, node: Node, now: float, *, listened: bool) -> None:
+        """Starts to fence a live node if its session has ended.
+
+        `listened` says that this controller has been able to receive heartbeats for GRACE_SECONDS.
+        """
         heard, age = self._heartbeats.heard.get(node.node_id), self._age(node)
+        # `silent` is the time since any heartbeat, and `behind` since one that renewed the session. A
+        # registration counts as both, so neither exceeds the node's age.
         silent, behind = (min(age, now - heard.at), min(age, now - heard.renewed)) if heard else (age, age)
         behind -= self._log.stalls.lost_since(now - behind)
         if heard and heard.heartbeat.leaving and heard.heartbeat.epoch == node.epoch:
@@ -187,6 +219,7 @@ class Supervisor:
         else:
             return
         _log.warning("fencing node %d: %s", node.node_id, reason)
+        # Set before the command is submitted, so that no further heartbeat extends the node's lease.
         self._heartbeats.fencing[node.node_id] = node.epoch
         self._tasks.spawn(self._fence(node), "fence a node")
 
@@ -197,16 +230,19 @@ class Supervisor:
         self._heartbeats.fencing.pop(node.node_id, None)
 
     def _keep_voters(self, *, listened: bool) -> None:
+        """Takes at most one step: changes Raft's voters and learners, or hands over the leadership."""
         member, nodes = self._log.member, self._nodes
         status = member.status()
         if status.changing:
             return
         members = {node.member for node in nodes if node.member} | {status.leader}
         retiring = self._log.retiring()
+        # A member that is about to be removed or replaced is no candidate.
         nodes = [replace(node, member=0, alive=False) if node.member in retiring else node for node in nodes]
         gone = {node.member for node in nodes if not node.alive and self._age(node) > VOTER_GONE_SECONDS}
         chosen = choose_voters(nodes, status.voters, status.leader, gone, self._config.voters)
         # A controller does not demote itself. It hands over, and its successor demotes it.
+        # If Raft refuses the chosen voters, keep the present ones and only update the learners.
         for voters in (chosen | {status.leader}, members & status.voters):
             if voters == status.voters and members - voters == status.learners:
                 break
@@ -228,7 +264,7 @@ class Supervisor:
         return heard is not None and heard.heartbeat.disk_full
 
     def _with_room(self, members: set[int]) -> set[int]:
-        """Returns those that still send heartbeats, and whose disks have not been full lately."""
+        """Returns the `members` that still send heartbeats, and whose disks have not been full lately."""
         since, heard = self._clock.monotonic() - LEASE_SECONDS, self._heartbeats.heard
         return {
             member
@@ -271,9 +307,11 @@ class Supervisor:
                     elected = self._clock.monotonic()
                     await self._elect_preferred()
             except RivvenError:
+                # The outcome is unknown, so the next round does everything again.
                 self._unsettled, self._planned_version = True, -1
 
     async def _move_replicas(self) -> None:
+        """Resizes the internal topics, and moves replicas off drained nodes, if the metadata has changed."""
         image = self._log.committed.image
         nodes, topics = image.nodes, image.of(Topics)
         version = max(nodes.version, topics.version, image.of(BrokerConfigs).version)
@@ -292,6 +330,7 @@ class Supervisor:
             if target := resized(nodes, assigner, row, wanted, partition[1], kept):
                 moves[partition] = target
         if any(topics.replica_counts[node] for node in nodes.draining):
+            # Moves that are already running count against the limit.
             room = MOVES_AT_ONCE - sum(
                 [not nodes.draining.isdisjoint(row.removing) async for _, row in _rows(everything)]
             )
@@ -299,6 +338,7 @@ class Supervisor:
                 leaves = not nodes.draining.isdisjoint(row.replicas)
                 if room > 0 and leaves and not row.moving and row.leader >= 0:
                     target, count = assigner.off_drained(row.replicas), len(row.replicas)
+                    # A topic whose size follows the voters may shrink with them. Any other keeps its size.
                     needed = min(count, copies) if partition[0] in following else count
                     if len(target) >= needed:  # Otherwise no node can take the replica.
                         moves[partition], room = target, room - 1
@@ -308,6 +348,7 @@ class Supervisor:
             await self._log.runner.submit(FitMinimums(tuple(unfit)))
 
     async def _elect_preferred(self) -> None:
+        """Gives each partition back to its first replica, if that is in sync and has been up for a while."""
         steady = {
             node.node_id
             for node in self._nodes

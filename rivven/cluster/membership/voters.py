@@ -21,6 +21,7 @@ def choose_voters(
     )
     chosen: list[Node] = []
 
+    # The lowest rank wins. The criteria are in order of importance.
     def rank(node: Node) -> tuple[int, ...]:
         same_rack = sum(node.rack is not None and other.rack == node.rack for other in chosen)
         unfit = (node.member in gone, node.draining, same_rack, node.member not in voters, not node.alive)
@@ -29,6 +30,7 @@ def choose_voters(
     for _ in range(size):
         chosen.append(min(candidates, key=rank))
         candidates.remove(chosen[-1])
+    # Never change to voters of whom no majority is alive.
     if 2 * sum(node.alive for node in chosen) <= size:
         return present
     return {node.member for node in chosen}
