@@ -1,10 +1,27 @@
-"""Plans replica moves, for `cluster rebalance` and for `cluster.balance: auto`.
+"""Plans replica moves, for `cluster rebalance` and for `cluster.balance: auto`. Pure: it starts no move.
 
-The goals, by priority: no replica on a lost node, no full disk, different racks, even bytes, even replica
-counts per topic and overall, and even leaders. Machines get equal shares, which their processes divide.
+Terms
+-----
+- A *machine* is a failure domain, with one or more *processes*, each of which is a node. Machines get equal
+  shares, which their processes divide.
+- A node is *lost* if it has been down for long, and *exhausted* if its disk has run out of room.
+- A machine's *excess* is the number of bytes that it must give away before its disk no longer counts as full.
+- A partition's *target* is the list of replicas that the plan has given it so far. The first is the preferred
+  leader.
 
-No step gives up a higher goal for a lower one, so planning terminates, and repeated plans converge. The
-generators yield where other work may run.
+The goals, by priority, and the steps that pursue them:
+1. No replica on a lost node: `_repair`, only in an automatic plan.
+2. No full disk: `_relieve`.
+3. The replicas of a partition in different racks: `_even_numbers`.
+4. Even bytes: `_even_bytes`.
+5. Even replica counts, per topic and overall: `_even_numbers` among machines, `_even_processes` within one.
+6. Even leaders: `_even_leaders`.
+
+The planner is greedy. Each step looks at one partition, and changes its target if that is an improvement. No
+step gives up a higher goal for a lower one, so planning terminates, and repeated plans converge.
+
+The generators yield where other work may run. The metadata can change meanwhile, so a plan may be outdated
+when it is returned.
 """
 
 from __future__ import annotations
@@ -126,6 +143,8 @@ def unfit_for(row: PartitionRow, lost: frozenset[int], exhausted: frozenset[int]
 
 
 class _Planner:
+    """The state of one plan: the targets chosen so far, and the counts and bytes that would result."""
+
     def __init__(self, nodes: Nodes, disks: Disks, scope: Scope | None) -> None:
         self._scope = scope
         self._lost = scope.lost if scope else frozenset()
@@ -134,6 +153,7 @@ class _Planner:
         self._machine = {key: node.machine for key, node in nodes.by_id.items()}
         self._rack = {key: node.rack for key, node in nodes.by_id.items()}
         self._hosts = {node.node_id for node in nodes.hosts if node.alive} - disks.silent
+        """The nodes that can take a replica now: alive, not draining, and not silent about their disk."""
         self._processes: dict[int, list[int]] = defaultdict(list)
         for node in sorted(self._hosts):
             self._processes[self._machine[node]].append(node)
@@ -144,6 +164,7 @@ class _Planner:
         """Caches of the machines sorted by replica count and (`_lightest`) by bytes. A change clears both."""
         self._lightest: list[int] = []
         self._causes: dict[_Planned, tuple[str, int]] = {}
+        """The partitions that the plan has changed, each with the `Move.cause` of its first change."""
 
     def plan(self, topics: list[Topic]) -> Planning:
         everything = yield from self._read(topics)
@@ -158,6 +179,7 @@ class _Planner:
                 movable.append(part)
             yield
         with suppress(_Enough):
+            # The partitions with the fewest in-sync replicas go first, as the plan may reach its limit.
             for part in sorted(broken, key=lambda part: len(part.row.in_sync(self._hosts))):
                 self._repair(part)
                 yield
@@ -170,6 +192,7 @@ class _Planner:
         return moves
 
     def _read(self, topics: list[Topic]) -> Generator[None, None, list[_Planned]]:
+        """Counts every partition at its present target, and derives the mean bytes of a machine."""
         parts = []
         for node in self._machine:
             self._disks.count_all_as_leaving(node)
@@ -208,6 +231,7 @@ class _Planner:
     # -- changing the plan -----------------------------------------------------------------------------------
 
     def _count(self, part: _Planned, sign: int) -> None:
+        """Adds a partition's target to all counts, or subtracts it with `sign` -1."""
         for counts in (part.counts, self._total):
             _add(counts.firsts, part.target[0], sign)
             for node in part.target:
@@ -241,12 +265,14 @@ class _Planner:
         return [self._machine[node] for node in others], [self._rack[node] for node in others]
 
     def _load(self, part: _Planned, machine: int, less: int = 0) -> tuple[int, int]:
+        """Returns a machine's replicas (of the partition's topic, of all topics), each reduced by `less`."""
         return part.counts.machines.get(machine, 0) - less, self._total.machines.get(machine, 0) - less
 
     def _process_load(self, part: _Planned, node: int, less: int = 0) -> tuple[int, int]:
         return part.counts.nodes.get(node, 0) - less, self._total.nodes.get(node, 0) - less
 
     def _process(self, part: _Planned, machine: int) -> int:
+        """Returns the process of a machine that should get the partition: the one with the lowest load."""
         return min(self._processes[machine], key=lambda node: self._process_load(part, node))
 
     def _by_load(self, part: _Planned) -> Iterator[int]:
@@ -288,9 +314,11 @@ class _Planner:
     # -- steps -----------------------------------------------------------------------------------------------
 
     def _repair(self, part: _Planned) -> None:
+        """Replaces the partition's replicas on lost nodes, and those that a stalled move waits for."""
         for source in self._unfit(part):
             cause = "down" if source in self._lost else "no_room"
             taken, _ = self._others(part, source)
+            # Prefer a replica that a running move was about to remove, because it still has the data.
             back = [
                 key for key in part.row.removing if key in self._hosts and self._machine[key] not in taken
             ]
@@ -300,6 +328,7 @@ class _Planner:
                 self._exchange(part, source, self._process(part, best[1]), cause)
 
     def _relieve(self, part: _Planned) -> bool:
+        """Moves replicas off full disks, to disks that stay below full. Returns whether any moved."""
         before, excess = part.target, self._disks.excess
         for source in before if part.size >= SMALL_BYTES else ():
             if excess[self._machine[source]] > 0 and (best := self._best(part, source)):
@@ -309,6 +338,7 @@ class _Planner:
         return part.target != before
 
     def _even_numbers(self, part: _Planned) -> bool:
+        """Moves one replica to a less shared rack or a less loaded machine. Returns whether one moved."""
         for source in sorted(part.target, key=lambda node: self._load(part, self._machine[node]))[::-1]:
             home, (taken, racks) = self._machine[source], self._others(part, source)
             present = _in_rack(self._rack[source], racks), self._load(part, home, 1)
@@ -316,12 +346,14 @@ class _Planner:
             relief = self._unevenness(home, -part.weight)
             for machine in self._by_load(part):
                 load = self._load(part, machine)
+                # The machines come by rising load, so no later one can be better.
                 if (fewest, load) >= present:
                     break
                 if machine == home or machine in taken or not self._disks.fits(machine, part.size):
                     continue
                 shared = _in_rack(self._rack[machine], racks)
                 unevener = relief + self._unevenness(machine, part.weight) > 0
+                # A better rack always wins. With an equal rack, the bytes must not become less even.
                 if (shared, unevener, load) < (present[0], False, present[1]):
                     cause = "racks" if shared < present[0] else "partitions"
                     self._exchange(part, source, self._process(part, machine), cause)
@@ -329,6 +361,7 @@ class _Planner:
         return False
 
     def _even_bytes(self, part: _Planned) -> bool:
+        """Moves one replica from a machine with many bytes to one with few. Returns whether one moved."""
         if not part.weight or part.weight < part.size:
             return False
         held, slack = self._bytes, self._slack
@@ -337,6 +370,7 @@ class _Planner:
             own, (taken, racks) = held[self._machine[source]], self._others(part, source)
             for machine in self._lightest:
                 near = max(own - self._mean, self._mean - held[machine]) <= 2 * slack
+                # Stop if both are near the mean, or if the move would only reverse their difference.
                 if near or own - held[machine] <= part.weight + slack:
                     break
                 keeps_racks = _in_rack(self._rack[machine], racks) <= _in_rack(self._rack[source], racks)
@@ -346,6 +380,7 @@ class _Planner:
         return False
 
     def _even_processes(self, part: _Planned) -> bool:
+        """Moves one replica to a less loaded process of the same machine. Returns whether one moved."""
         for source in part.target:
             machine = self._machine[source]
             target = self._process(part, machine)
@@ -356,6 +391,8 @@ class _Planner:
         return False
 
     def _even_leaders(self, part: _Planned) -> bool:
+        """Makes the replica that leads least the preferred leader. Returns whether that changed."""
+
         def leads(node: int, less: int = 0) -> tuple[int, int]:
             return part.counts.firsts.get(node, 0) - less, self._total.firsts.get(node, 0) - less
 
@@ -367,6 +404,7 @@ class _Planner:
 
 
 def _each(step: Callable[[_Planned], bool], parts: list[_Planned]) -> Generator[None, None, bool]:
+    """Runs a step once for each partition. Returns whether it changed any."""
     changed = False
     for part in parts:
         changed |= step(part)
@@ -394,6 +432,7 @@ def fewer(nodes: Nodes, row: PartitionRow, copies: int, kept: Counter[int]) -> R
     """Returns the `copies` replicas to keep. `kept` counts the choices by node, to spread them."""
     by_id, chosen = nodes.by_id, [row.leader] if row.leader in row.target else []
     while len(chosen) < copies:
+        # Keep, in this order of importance: in sync, not draining, in another rack, seldom chosen.
         *_, best = min(
             (
                 node not in row.synced,

@@ -29,9 +29,11 @@ class MetadataMachine:
         self.image = MetadataImage(broker, topic_names)
 
     def decide(self, command: Any, ticket: int | None, now_ms: int) -> Outcome:
+        """Returns a command's events and reply. The events include what follows from it in other families."""
         if isinstance(command, Wake):
             return Outcome()
         assert ticket is not None
+        # A bridge wraps its commands in `ForMirror`. `Bridges.beside` needs to see the wrapper.
         asked, command = command, command.command if isinstance(command, ForMirror) else command
         family = _FAMILY_OF_COMMAND.get(type(command))
         if family is None:
@@ -51,6 +53,7 @@ class MetadataMachine:
         if keeps:  # A soft delete causes no cleanup until the topic is purged.
             return Outcome(events=events, replies=((ticket, reply),))
         check_stored_names(command, events, reply, self.image)
+        # Other families add their consequences, which are committed together with the command's own events.
         events = self.image.of(Bridges).beside(asked, events, self.image, now_ms)
         events = (*events, *self.image.of(RemoteFolders).beside(events, self.image, now_ms))
         events = (*events, *ended_inheritances(events, self.image, now_ms))

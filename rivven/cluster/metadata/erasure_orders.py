@@ -1,8 +1,25 @@
 """The metadata family of orders to erase single records (ADR 0035). It holds offsets, never identifiers.
 
-An order waits, runs, and ends. While it runs, each node reports its work under a *layout*: a digest of the
-epochs of the order's partitions and nodes. Only reports of the present layout count, because a replica can
-copy an erased record again after an election, a move or a restart.
+This module has the state and the messages. `erasure_rules` decides the commands, and `features/erasure` does
+the work on each node.
+
+States of an order
+------------------
+| from    | to        | when                                                                      |
+|---------|-----------|---------------------------------------------------------------------------|
+| waiting | running   | the controller starts it after its wait, if all its topics allow erasure  |
+| waiting | cancelled | somebody cancels it                                                       |
+| waiting | failed    | a node reports a failure, or a topic's `cleanup.policy` has changed       |
+| running | complete  | every node that must confirm has reported its disk and the bucket clean   |
+| running | failed    | the same, but a node has reported a failure; or somebody abandons it      |
+
+Waiting and running orders are *open*, the others have *ended*. An ended order stays until newer ones need its
+room.
+
+While an order runs, each node reports its work under a *layout*: a digest of the epochs of the order's
+partitions and nodes. Only reports of the present layout count, because a replica can copy an erased record
+again after an election, a move or a restart. The reports are part of the metadata, so a new controller loses
+none.
 """
 
 from __future__ import annotations
@@ -22,7 +39,11 @@ BucketScope = Literal["none", "checked", "unreached"]
 
 
 class ErasedRange(Struct, frozen=True, omit_defaults=True):
-    """The offsets `start..end` of a partition were searched. `log.erasure.listed` packs the lists."""
+    """The part of an erasure order for one partition, whose offsets `start..end` were searched.
+
+    `records` lists the records to erase, and `tombstones` the tombstones for their keys. Both are packed by
+    `log.erasure.listed`.
+    """
 
     partition: int
     start: int
@@ -34,7 +55,11 @@ class ErasedRange(Struct, frozen=True, omit_defaults=True):
 
 
 class ErasedTopic(Struct, frozen=True):
-    """`name` is the stored name at the time of the order, and `members` had held the topic by then."""
+    """The part of an erasure order for one topic.
+
+    `name` is its stored name at the time of the order. `members` are the member ids of the nodes that had
+    ever held a replica by then.
+    """
 
     name: str
     topic_id: UUID
@@ -48,7 +73,10 @@ class ErasedTopic(Struct, frozen=True):
 
 
 class ErasureOrder(Struct, frozen=True):
-    """`key` is the namespace's number and the id. `undecodable` and `copies` are the requester's word."""
+    """An order to erase records. `key` is the number of its namespace, a hyphen, and the order's id.
+
+    `undecodable` and `copies` are what the requester says about its search. The broker does not check them.
+    """
 
     key: str
     prefix: str
@@ -114,13 +142,16 @@ class OrderErasure(Struct, frozen=True):
 
 
 class StartErasure(Struct, frozen=True):
-    """Command of the controller: the wait is over. It does nothing to a held order. Reply: None."""
+    """Command of the controller: start an order whose wait is over. Reply: None.
+
+    It does nothing while one of the order's topics does not allow erasure.
+    """
 
     key: str
 
 
 class CancelErasure(Struct, frozen=True):
-    """Command: end an order. One that runs needs `abandon`. Reply: None."""
+    """Command: end an erasure order early. A running order ends only with `abandon`. Reply: None."""
 
     key: str
     principal: str
@@ -128,7 +159,10 @@ class CancelErasure(Struct, frozen=True):
 
 
 class NoteTombstones(Struct, frozen=True):
-    """Command: add tombstones, given as `records`, and the ends that were checked. Reply: None."""
+    """Command: add tombstones to a running erasure order. Reply: None.
+
+    In each range, `records` lists the tombstones, and `end` is the offset up to which the keys were checked.
+    """
 
     key: str
     topics: tuple[ErasedTopic, ...]

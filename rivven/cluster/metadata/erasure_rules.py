@@ -1,4 +1,13 @@
-"""Decides the commands of `erasure_orders`: what may be ordered, and when an order is complete. Pure."""
+"""Decides the commands of erasure orders: what may be ordered, and when an order is complete. Pure.
+
+`erasure_orders` explains the states of an order, and layouts. A running order ends only when, at one moment:
+- every present member that ever held one of its topics is alive (`nodes_of`);
+- each of them has reported its disk and the bucket clean, under the present layout (`layout_of`);
+- every replica of its partitions is in sync, so that none can still fetch an erased record (`out_of_sync`).
+
+A member that was removed or replaced can no longer confirm. It does not hold up the order, but is named in
+the order's `former_nodes`, because its disk may still have the records.
+"""
 
 from __future__ import annotations
 
@@ -107,7 +116,11 @@ def out_of_sync(order: ErasureOrder, image: MetadataImage) -> set[int]:
 def awaited(
     order: ErasureOrder, image: MetadataImage, reports: Mapping[int, ErasureReport], clean: int, own: int
 ) -> list[int]:
-    """The nodes that keep an order from being `clean` everywhere. `own` is the id of a single node."""
+    """Returns the nodes for which an order still waits to reach the stage `clean` (DISKS or BUCKET).
+
+    `reports` are the order's reports by node id. `own` is this node's id, which is used only without a
+    cluster.
+    """
     layout, clustered = layout_of(order, image), bool(image.nodes.by_id)
     done = {node for node, report in reports.items() if report.layout == layout and report.clean >= clean}
     if not clustered:
@@ -118,14 +131,17 @@ def awaited(
 
 
 def held_by(order: ErasureOrder, image: MetadataImage) -> list[str]:
-    """The order's topics that no longer allow erasure. They keep it from starting."""
+    """Returns the order's topics that no longer allow erasure. They keep the order from starting."""
     topics = ((each, image.topics_by_id.get(each.topic_id)) for each in order.topics)
     return [local(each.name) for each, topic in topics if topic is not None and not _erasable(topic)]
 
 
 def queued_behind(order: ErasureOrder, image: MetadataImage, expiry_ms: int) -> bool:
-    """Whether a running order rewrites one of the same topics. Each start makes the nodes read those anew, so
-    a stream of orders would keep all from ending. One that runs for longer than a wait holds up no other."""
+    """Whether an order should wait for a running order that rewrites one of the same topics.
+
+    Each start makes the nodes read those topics anew, so a stream of orders would keep all from ending. An
+    order that has run for longer than this order's wait no longer holds it up.
+    """
     family, own = image.of(ErasureOrders), {each.topic_id for each in order.topics if not each.compacted}
     return any(
         abs(expiry_ms - family.status[other.key].started_ms) < order.wait_ms
@@ -154,6 +170,7 @@ def _compacted(topic: Topic, image: MetadataImage) -> bool:
 def _order(order: ErasureOrder, image: MetadataImage) -> Decided:
     image.nodes.require_level(ERASURE_LEVEL, "erasure orders")
     family = image.of(ErasureOrders)
+    # A repeated order, as after a lost reply, is answered with the stored one.
     if (known := family.orders.get(order.key)) is not None:
         if (known.digest, known.holder) != (order.digest, order.holder):
             raise RivvenError("another order has this id", ErrorCode.DUPLICATE_RESOURCE)
@@ -168,6 +185,7 @@ def _order(order: ErasureOrder, image: MetadataImage) -> Decided:
 
 
 def _checked(asked: ErasedTopic, image: MetadataImage) -> ErasedTopic:
+    """Refuses a topic whose records cannot be erased. Otherwise adds what only the metadata knows of it."""
     name, topic = local(asked.name), image.topics.get(asked.name)
     if topic is None or topic.topic_id != asked.topic_id:
         raise UnknownTopicOrPartition(f"the topic {name} is gone, or is not the one that was searched")
@@ -183,7 +201,7 @@ def _checked(asked: ErasedTopic, image: MetadataImage) -> ErasedTopic:
 
 
 def weight_of(order: ErasureOrder) -> int:
-    """What an order takes of `OPEN_RECORDS_MAX`, with room for its tombstones."""
+    """Returns how much of `OPEN_RECORDS_MAX` an order takes, including room for its later tombstones."""
     return 1_000 + sum(
         4 + listed.count(each.records) * (3 if topic.compacted else 1)
         for topic in order.topics
@@ -192,7 +210,10 @@ def weight_of(order: ErasureOrder) -> int:
 
 
 def _dropped(family: ErasureOrders, now_ms: int) -> Iterator[ErasureDropped]:
-    """Makes room among the ended orders, at the cost of the tenant that has most of them."""
+    """Yields the events that drop ended orders beyond ENDED_RECORDS: the oldest of the tenant with most.
+
+    Cancelled and failed orders go before complete ones.
+    """
     ended = [(order, weight_of(order)) for order in family.in_state("cancelled", "failed")]
     ended += [
         (order, weight_of(order))
@@ -229,7 +250,10 @@ def _start(key: str, image: MetadataImage, now_ms: int) -> Iterator[Any]:
 
 
 def _as_a_trim(order: ErasureOrder, image: MetadataImage, now_ms: int) -> Iterator[Any]:
-    """A redrive must not take an erased record for an expired one, and send its dead letter back."""
+    """Yields the events that count an erasure as a trim of the order's topics.
+
+    Otherwise a redrive would take an erased record for an expired one, and send its dead letter's copy back.
+    """
     for each in order.topics:
         if (topic := image.topics_by_id.get(each.topic_id)) is not None and topic.untrimmed_since_ms:
             yield from image.of(Topics).decide(WatchTrims(each.topic_id, trimmed=True), image, now_ms)[0]
@@ -251,6 +275,7 @@ def _cancel(command: CancelErasure, image: MetadataImage, now_ms: int) -> tuple[
 
 
 def _with_tombstones(command: NoteTombstones, image: MetadataImage) -> ErasureOrder:
+    """Returns the running order with the command's tombstones and checked ends added."""
     state, order = _status_of(command.key, image).state, image.of(ErasureOrders).orders[command.key]
     if state != "running":
         raise _refused("the order's wait is not over" if state == "waiting" else f"the order is {state}")
@@ -277,6 +302,7 @@ def _with_tombstones(command: NoteTombstones, image: MetadataImage) -> ErasureOr
 
 
 def _report(report: ErasureReport, image: MetadataImage, now_ms: int) -> Iterator[Any]:
+    """Yields the events for one node's report, and ends the order if no other report is awaited."""
     family = image.of(ErasureOrders)
     status = family.status.get(report.key)
     if status is None or not status.open:
@@ -286,6 +312,7 @@ def _report(report: ErasureReport, image: MetadataImage, now_ms: int) -> Iterato
             yield replace(status, state="failed", finished_ms=now_ms, failure=report.failure)
         return
     yield report
+    # A failure does not end a running order at once: the nodes first remove what they can.
     order, failure = family.orders[report.key], status.failure or report.failure
     reports = {**family.reports.get(report.key, {}), report.node_id: report}
     if awaited(order, image, reports, BUCKET, report.node_id):
@@ -293,6 +320,7 @@ def _report(report: ErasureReport, image: MetadataImage, now_ms: int) -> Iterato
             yield replace(status, failure=failure)
         return
     nodes = image.nodes
+    # A single node has no entry in `nodes`, so the reporting node stands for itself.
     present = {node: nodes.by_id[node].epoch for node in nodes_of(order, image)} or {report.node_id: 0}
     former = {node_of(member) for member in members_of(order, image) if not nodes.has_member(member)}
     yield from _as_a_trim(order, image, now_ms)

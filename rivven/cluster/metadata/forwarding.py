@@ -92,12 +92,14 @@ def reply_of_repeat(
     `before` is the command's `subject_of` at submission, and `image` already includes the retry.
     """
     if isinstance(command, ElectLeaders | Reassign) and isinstance(reply, list):
+        # "Nothing to do" is what a retry finds after the earlier attempt has worked.
         return [None if error and error.code in _NOTHING_LEFT else error for error in reply]
     if not isinstance(reply, RivvenError):
         return reply
     topic = subject_of(command, image)
     match command:
         case CreateTopic() if made := image.topics.get(command.name):
+            # Only the id tells an earlier attempt's topic from one that another client has created.
             if any(repeat_of(command, each).topic_id == made.topic_id for each in range(retries)):
                 return made
         case DeleteTopic() if before is not None and topic is None:

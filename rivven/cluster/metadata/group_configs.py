@@ -170,6 +170,8 @@ def check_level(nodes: Nodes, level: int = CONSUMER_GROUPS_LEVEL) -> None:
 
 
 class GroupConfigs:
+    """The metadata family of the settings of single groups, which override the broker's defaults."""
+
     codecs: ClassVar[tuple[EventCodec, ...]] = (
         struct_codec(GroupConfigsChanged, "group-configs", "group_id"),
     )
@@ -196,6 +198,7 @@ class GroupConfigs:
             )
         current, broker = self.by_group.get(command.group_id, {}), image.broker.static
         own = changed_configs(GROUP_SETTINGS, "group", current, command.changes, command.replace, {})
+        # Only changed values are checked, so an old value outside of today's bounds blocks no other change.
         for name, text in sorted(own.items() - current.items()):
             if name.startswith("streams."):
                 check_level(image.of(Nodes), STREAMS_GROUPS_LEVEL)
@@ -219,6 +222,7 @@ class GroupConfigs:
                 raise InvalidConfig(f"{session} must be greater than {heartbeat}")
         if own and not current and len(self.by_group) >= GROUPS_MAX:
             raise RivvenError(f"at most {GROUPS_MAX} groups can have settings", ErrorCode.POLICY_VIOLATION)
+        # The writer, in whose name dead letters are produced, exists exactly while their topic is set.
         former = self.writers.get(command.group_id)
         writer = (command.writer or former) if own.get(DEAD_LETTER_TOPIC) else None
         if command.validate_only or (own, writer) == (current, former):

@@ -1,8 +1,19 @@
-"""API tokens in the metadata: issue, renew, expire, revoke, rotate, and when each was last used.
+"""API tokens in the metadata: issue, renew, expire, revoke, rotate, and when each was last used. Pure.
 
-Pure. The sender of a command generates secrets, ids and hashes, and authorises the caller. Only renewing and
+The sender of a command generates secrets, ids and hashes, and authorises the caller. Only renewing and
 expiring are authorised here, because they are for the token's owner and renewers (KIP-48). The error codes
 are Kafka's: 62 unknown, 63 neither owner nor renewer, 66 expired.
+
+States
+------
+    active -> expired or revoked -> forgotten
+
+A token expires by the clock, without an event. Only an active token can be renewed or rotated, and never
+beyond its `max_expires_at_ms`. No timer removes invalid tokens: each `IssueToken` *forgets* some of those
+that have been invalid for a week.
+
+The metadata has only the hash of a secret. Kafka's requests to renew and expire name a token by its secret,
+so their commands carry that *digest*; the others carry the token's id.
 """
 
 from __future__ import annotations
@@ -111,7 +122,8 @@ class IssueToken(Struct, frozen=True):
     namespace_number: int = 0
     consent: Consent | None = None
     expiry_ms: int | None = None
-    """The sender's reading of that name. No token is forgotten by a later time."""
+    """The sender's `Clock.expiry_ms()`. Old tokens are forgotten by the earlier of this and the controller's
+    time, so that a clock that leaps ahead removes none early."""
 
 
 class RenewToken(Struct, frozen=True):
@@ -145,7 +157,7 @@ class RevokeTokensOf(Struct, frozen=True):
 class RotateToken(Struct, frozen=True):
     """Give a token a new secret; the old one works for `overlap_ms` more. Reply: the `Token`.
 
-    An `origin` takes the place of the token's; None leaves it.
+    If `origin` is given, it replaces the token's origin.
     """
 
     token_id: str
@@ -181,6 +193,7 @@ class Tokens:
         self._by_digest: dict[bytes, str] = {}
         self._by_owner: dict[Principal, dict[str, None]] = {}
         self._ends = Timers[str]()
+        """The token ids, by the time at which each token expires or was revoked."""
 
     # -- reading ---------------------------------------------------------------------------------------------
 
@@ -239,6 +252,7 @@ class Tokens:
         _check_issue(command)
         if command.token_id in self._tokens:
             raise InvalidRequest("the token id is in use")
+        # A consent is a token that lets a bridge read. Its name is unique among a namespace's active ones.
         if command.consent is not None and any(
             token.consent
             and (token.consent.name, token.namespace_number)
@@ -291,6 +305,8 @@ class Tokens:
         return token
 
     def _renewable(self, digest: bytes, by: Principal) -> Token:
+        """Returns the token with this digest, if `by` may renew or expire it. Raises RivvenError
+        otherwise."""
         token = self._known(self._by_digest.get(digest, ""))
         if token.revoked_at_ms is not None:
             raise RivvenError("there is no such token", ErrorCode.DELEGATION_TOKEN_NOT_FOUND)
@@ -302,6 +318,7 @@ class Tokens:
         return token
 
     def _until(self, token: Token, period_ms: int, now_ms: int) -> tuple[Events, Token]:
+        """Sets an active token's expiry to `period_ms` from now, but not beyond its maximum lifetime."""
         _check_active(token, now_ms)
         changed = replace(token, expires_at_ms=min(token.max_expires_at_ms, now_ms + period_ms))
         return (TokenStored(changed),), changed
@@ -352,6 +369,7 @@ class Tokens:
                         self._tokens[token_id] = changed
 
     def _forget(self, token_id: str, *, keep_place: bool = False) -> None:
+        """Removes a token from the indexes. With `keep_place` it keeps its position in the order of issue."""
         token = self._tokens.get(token_id)
         if token is None:
             return

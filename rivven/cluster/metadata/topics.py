@@ -2,6 +2,25 @@
 
 They share a module because each checks its changes against the other. A refusal carries Kafka's error code,
 and its text names nothing that the client did not send.
+
+Terms
+-----
+- A topic's *id* is never reused, and events name topics by it. Its *stored name* is the name that clients
+  use, after the prefix of its namespace if it belongs to a tenant.
+- A *row* is the state of one partition in a cluster: replicas, leader and ISR. A single node has no rows.
+- Two names *collide* if they differ only in '.' and '_'. Live topics never do.
+- A *trim* removes records before retention would, as DeleteRecords does.
+
+States
+------
+    live -> kept -> gone        kept -> live (restored)        live -> gone (no grace period)
+
+A *kept* topic is soft-deleted: it has a name that no client can use, and still counts against the limits on
+partitions. `kept_topics` decides the commands that keep, restore and purge it.
+
+As in every `Family`, `decide` checks a command and changes nothing, and `apply` trusts its event and checks
+nothing. All indexes and counts derive from the events, so replaying the journal rebuilds them. A `Topic` is
+immutable, so a request may keep one across an await, but it may be outdated afterwards.
 """
 
 from __future__ import annotations
@@ -106,11 +125,12 @@ class KeptTopic(Struct, frozen=True, omit_defaults=True):
     deleted_ms: int
     until_ms: int
     masks: tuple[tuple[str, str], ...] = ()
-    """The name and the digest of each mask on read that covered it."""
+    """The name and the digest of each mask on read that covered the topic at its deletion."""
     subjects: tuple[str, ...] = ()
     """The schema subjects that the topic's masks depended on."""
     readers: bytes = b""
-    """Who could read it, as `api.past_readers` notes that. Empty if it was not noted."""
+    """Who could read the topic at its deletion, as encoded by `api.past_readers`. Empty if that is
+    unknown."""
 
 
 class FormerName(Struct, frozen=True):
@@ -121,11 +141,11 @@ class FormerName(Struct, frozen=True):
 
 
 class Sizing(Struct, frozen=True, omit_defaults=True):
-    """Who has chosen an internal topic's number of replicas and its minimum. See `internal_replicas`."""
+    """Who chose an internal topic's number of replicas and `min.insync.replicas`. See `internal_replicas`."""
 
     replicas_by: Literal["", "voters", "operator"] = ""
     fitted_minimum: bool = False
-    """Whether the topic's own `min.insync.replicas` is the controller's."""
+    """Whether the controller, and not an operator, has set the topic's own `min.insync.replicas`."""
 
 
 UNSIZED = Sizing()
@@ -147,7 +167,7 @@ class Topic(Struct, frozen=True):
     former: tuple[FormerName, ...] = ()
     sizing: Sizing = UNSIZED
     untrimmed_since_ms: int = 0
-    """No trim has come after this time, so only retention and compaction have removed records. 0: unknown."""
+    """Since this time, only retention and compaction have removed records from the topic. 0 if unknown."""
 
     @property
     def known_as(self) -> str:
@@ -200,11 +220,16 @@ class TopicConfigsChanged(Struct, frozen=True):
     topic_id: UUID
     configs: Mapping[str, str]
     untrimmed_since_ms: int | None = None
-    """The topic's new value, if it changes. An older version would refuse a new kind of event."""
+    """The topic's new `untrimmed_since_ms`, or None if it stays. It travels in this event because an older
+    version would refuse a new kind of event."""
 
 
 class WatchTrims(Struct, frozen=True):
-    """Command: set a topic's `untrimmed_since_ms` if it has none, or clear it for a trim. Reply: None."""
+    """Command: start watching a topic for trims, by setting its `untrimmed_since_ms` if that is 0. Reply:
+    None.
+
+    With `trimmed` it reports a trim instead, which resets that field to 0.
+    """
 
     topic_id: UUID
     trimmed: bool = False
@@ -329,14 +354,17 @@ class Topics:
         self.kept: dict[str, dict[str, Topic]] = {}
         """The soft-deleted topics, by the prefix of their namespace and then by their `kept_name`."""
         self.by_former_name: dict[str, set[UUID]] = {}
+        """By stored name: the ids of the topics that were once soft-deleted under it, restored ones too."""
         self._topics_view: TopicsView | None = None
         self.partition_count = 0
         self.replica_counts: Counter[int] = Counter()
+        """By node: the number of partitions of which it has a replica."""
         self.first_counts: Counter[int] = Counter()
         """By node: the number of partitions whose preferred leader it is."""
         self.replicas_version = 0
         """The version at which the replica list of any partition last changed."""
         self._collisions: dict[str, str] = {}
+        """By `collision_key`: the name of the live topic that has it."""
         self._by_prefix: dict[str, dict[str, Topic]] | None = None
 
     def in_namespace(self, prefix: str) -> Mapping[str, Topic]:
@@ -388,6 +416,7 @@ class Topics:
             return _delete_topic(self, command)
         if isinstance(command, WatchTrims):
             topic, since = self.by_id.get(command.topic_id), 0 if command.trimmed else now_ms
+            # A watch that has begun keeps its earlier time, and a trim of an unwatched topic changes nothing.
             if topic is None or bool(topic.untrimmed_since_ms) == bool(since):
                 return (), None
             return (TopicConfigsChanged(topic.topic_id, topic.configs, since),), None
@@ -397,6 +426,7 @@ class Topics:
         defaults = image.broker.topic_defaults(dynamic)
         if isinstance(command, AlterTopicConfigs):
             return _alter_configs(self, command, defaults, image)
+        # What remains is `CreateTopic`.
         problem = None if command.internal else image.topic_names.problem(command.name)
         if problem is not None:
             raise RivvenError(problem, ErrorCode.INVALID_TOPIC_EXCEPTION)
@@ -420,6 +450,7 @@ class Topics:
                 topic = self.by_id[topic_id]
                 self._drop_names(topic)
                 self._put(replace(topic, name=name, former=former, kept=kept, version=version))
+                # A restored topic claims its name again. A soft-deleted one leaves it free.
                 if kept is None:
                     self._collisions[collision_key(name)] = name
                 for each in former:
@@ -428,6 +459,7 @@ class Topics:
                 topic = self.by_id[topic_id]
                 rows = list(topic.rows)
                 for index, row in changed:
+                    # The slices let one statement serve both an existing partition and a new one at the end.
                     if index == len(rows) or rows[index].replicas != row.replicas:
                         self._count(rows[index : index + 1], -1)
                         self._count((row,), 1)
@@ -447,12 +479,14 @@ class Topics:
                 self._put(replace(self.by_id[topic_id], sizing=sizing, version=version))
 
     def _count(self, rows: Iterable[PartitionRow], step: int) -> None:
+        """Adds rows to the counts by node, or subtracts them with `step` -1."""
         for row in rows:
             self.first_counts[row.replicas[0]] += step
             for node in row.replicas:
                 self.replica_counts[node] += step
 
     def _put(self, topic: Topic) -> None:
+        """Stores a new or changed topic under its id and its name."""
         self._topics_view = None
         self.by_id[topic.topic_id] = topic
         if topic.kept is not None:
@@ -463,6 +497,7 @@ class Topics:
             self._by_prefix.setdefault(prefix_of(topic.name), {})[topic.name] = topic
 
     def _drop_names(self, topic: Topic) -> None:
+        """Removes a topic from every index by name. It stays in `by_id`."""
         self._topics_view = None
         if topic.kept is None:
             del self.by_name[topic.name], self._collisions[collision_key(topic.name)]
@@ -541,6 +576,7 @@ def creation(topic: Topic) -> tuple[Any, ...]:
 
 
 def _placed(topic: Topic, first: int) -> tuple[Placed, ...]:
+    """Returns the event with the topic's rows from partition `first` on, or none on a single node."""
     return (Placed(topic.topic_id, tuple(enumerate(topic.rows[first:], first))),) if topic.rows else ()
 
 
@@ -557,7 +593,8 @@ def _alter_configs(
     events: tuple[Any, ...] = (
         () if configs == topic.configs else (TopicConfigsChanged(topic.topic_id, configs),)
     )
-    # A request that replaces all settings has to repeat the minimum, so there it is not the operator's word.
+    # Once an operator sets the minimum, the controller stops adjusting it. A request that replaces all
+    # settings has to repeat the minimum, so there only a different value counts.
     named = not command.replace and any(change.name == MINIMUM for change in command.changes)
     if topic.sizing.fitted_minimum and (named or configs.get(MINIMUM) != topic.configs.get(MINIMUM)):
         events += (TopicSized(topic.topic_id, replace(topic.sizing, fitted_minimum=False)),)
@@ -571,7 +608,7 @@ def _create_topic(
     default_partitions: int,
     defaults: Mapping[str, str],
 ) -> Decided:
-    """See `CreateTopic`. `defaults` are the broker's defaults of topic settings."""
+    """Decides `CreateTopic`. `defaults` are the broker's defaults of topic settings."""
     check_name(topics, command.name, internal=command.internal)
     configs = _own_configs(command.configs, defaults)
     _check_nodes(image, configs, NO_CONFIGS)
@@ -589,6 +626,7 @@ def _create_topic(
 def _new_rows(
     image: Image, configs: Mapping[str, str], count: int, factor: int, assigned: Sequence[tuple[int, ...]]
 ) -> tuple[PartitionRow, ...]:
+    """Returns the rows of `count` new partitions, on the `assigned` nodes or else on chosen ones."""
     nodes, topics = image.of(Nodes), image.of(Topics)
     if not nodes.by_id:
         return ()
@@ -603,17 +641,20 @@ def _new_rows(
     )
     check_node_room(topics, Counter(node for replicas in assigned for node in replicas))
     rules = rules_of(image, configs)
+    # Partitions with the same replicas share one immutable row.
     rows = {replicas: first_row(replicas, rules) for replicas in set(assigned)}
     return tuple(rows[replicas] for replicas in assigned)
 
 
 def _delete_topic(topics: Topics, command: DeleteTopic) -> Decided:
     topic = topics.by_id.get(command.topic_id)
+    # A soft-deleted topic can be deleted for good, but not soft-deleted again.
     if topic is None or (topic.kept is not None and command.grace_ms):
         raise RivvenError("there is no topic with this id", ErrorCode.UNKNOWN_TOPIC_ID)
     if topic.internal:
         raise RivvenError("the broker's own topics cannot be deleted", ErrorCode.INVALID_TOPIC_EXCEPTION)
     protection = topic.configs.get(PROTECTION, UNPROTECTED)
+    # `despite` names the protection that the sender overrides. ALWAYS overrides any.
     if protection not in (UNPROTECTED, command.despite) and command.despite != ALWAYS:
         raise RivvenError(f"{PROTECTION} is {protection}: change that first", ErrorCode.POLICY_VIOLATION)
     return (TopicDeleted(topic.topic_id),), topic

@@ -1,7 +1,22 @@
 """The controller's task for one bridge: syncs topics and group offsets, and carries out a promotion.
 
-A `BridgeFollower` serves one immutable `Bridge` value, and is replaced whenever the bridge changes. It holds
-no state that the next controller needs.
+The records themselves are copied by the partitions' leaders, in `partition_mirror`. This task works in
+*rounds*: it asks the source for its topics, end offsets and groups, changes the mirrors to match, asks the
+leaders how far they have copied, and stores the groups' offsets.
+
+| bridge's state | what the task does                                                                       |
+|----------------|------------------------------------------------------------------------------------------|
+| following      | a round every ROUND_SECONDS                                                              |
+| paused         | the same, but it changes no topic and reads no group                                     |
+| promoting      | rapid rounds; to `closing` once all is copied, or back to `following` if that cannot be  |
+| closing        | waits until every leader has closed its partitions; then to `promoted`                   |
+
+Why a change of controller is safe
+----------------------------------
+- A `BridgeFollower` serves one immutable `Bridge` value, and is replaced whenever the bridge changes. It
+  holds no state that the next controller needs, which repeats the present state's work from its start.
+- `MoveBridge` names the `step` of the bridge that it follows, so a former controller's command is refused.
+- The mirrors accept producers only once the bridge is `promoted`, when no leader can append a copy any more.
 """
 
 from __future__ import annotations
@@ -63,6 +78,7 @@ _PATIENCE_SECONDS: Final = 5.0
 """How long a promotion waits for a failing source before it gives up."""
 
 _PASSING: Final = (ErrorCode.REQUEST_TIMED_OUT, ErrorCode.NOT_CONTROLLER, ErrorCode.BROKER_NOT_AVAILABLE)
+"""The errors of a metadata command that say nothing about the topic that it concerns."""
 
 
 @dataclass(frozen=True)
@@ -92,6 +108,8 @@ class _Round:
 
 
 class BridgeFollower:
+    """Runs on the controller's event loop for one state of one bridge, until it is cancelled."""
+
     def __init__(self, bridge: Bridge, parts: BridgeParts, told: set[str]) -> None:
         """`told` holds the problems already logged, and is shared with the bridge's next follower."""
         self.bridge, self._parts, self._metadata, self._told = bridge, parts, parts.metadata, told
@@ -99,9 +117,11 @@ class BridgeFollower:
         self._found = parts.nodes.findings[bridge.name] = replace(before, waiting="")
         self._source: SourceCluster | None = None
         self._missing: set[str] = set()
+        """The mirrored topics that the source lacked in the last round."""
         self._held_up: dict[str, str] = {}
         """The reason, by partition, why its leader temporarily cannot mirror it."""
         self._compared: set[Position] = set()
+        """The partitions whose leaders have found that their newest records match the source's."""
 
     async def run(self) -> None:
         try:
@@ -145,6 +165,7 @@ class BridgeFollower:
             ]
             ends = await survey.ends(topics)
             ends = {at: ends[at] for at in live if at in ends}
+            # The mirrors are asked after the source, so that a mirror that is level shows no lag.
             seen = _Round(live, ends, await self._copied(), groups, survey.all_topics)
             await self._store_offsets(seen, renew=bridge.forced)
             silent = [f"{name}-{index}" for name, index in seen.partitions if (name, index) not in seen.ends]
@@ -153,6 +174,7 @@ class BridgeFollower:
             )
         except RivvenError as error:
             found.problem = error.message
+            # The source would go on serving the leaders' fetches, so only a pause stops the copying.
             if isinstance(error, UnwelcomeSource):
                 with suppress(RivvenError):  # The next round tries again.
                     pause = MoveBridge(bridge.name, bridge.bridge_id, "paused", bridge.step, error.message)
@@ -161,7 +183,9 @@ class BridgeFollower:
         return None if found.problem else seen
 
     async def _follow_topics(self, source: SourceCluster, survey: Survey) -> dict[str, str]:
+        """Creates and changes mirrors to match the source. Returns, by topic, why one cannot follow."""
         bridge, metadata = self.bridge, self._metadata
+        # Probe with one topic first, so that no mirror is created without consent or in a forbidden region.
         await self._parts.agree(source, bridge, dict.fromkeys([*survey.topics][:1], ""))
         await survey.read_settings()
         for name, mirror in self._mirrors().items():
@@ -171,6 +195,8 @@ class BridgeFollower:
         plan = plan_topics(
             bridge, survey.topics, metadata.image, metadata.topic_defaults, metadata.new_topic_id
         )
+        # A mirror is stopped only if its topic is missing in two rounds in a row: the source's answer may be
+        # stale.
         due = [*plan.commands, *(each for each in plan.missing.items() if each[0] in self._missing)]
         self._missing = set(plan.missing)
         new = {
@@ -178,6 +204,7 @@ class BridgeFollower:
             for name, each in due
             if isinstance(each, ForMirror) and isinstance(each.command, CreateTopic)
         }
+        # A new mirror records the source's log start offsets, so that earlier records do not count as lost.
         starts = await survey.starts(new) if new else {}
         commands: list[tuple[str, ForMirror | StopMirror]] = []
         for name, command in due:
@@ -204,6 +231,7 @@ class BridgeFollower:
         return {**{name: each.reason for name, each in plan.missing.items()}, **plan.problems, **waiting}
 
     async def _copied(self) -> dict[Position, int]:
+        """Asks the leaders for their reports, and returns each mirror partition's end offset."""
         reports, _ = await self._parts.nodes.gather(self.bridge)
         every = ((f"{name}-{index}", report.problem) for (name, index), (_, report) in reports.items())
         self._held_up = {name: problem for name, problem in every if problem}
@@ -228,7 +256,10 @@ class BridgeFollower:
         }
 
     def _stopped(self, *, ended: bool = False) -> dict[str, str]:
-        """Returns stop reasons by topic or partition: with `ended` those accepted as final, else the rest."""
+        """Returns why mirrors have stopped, by topic or partition name.
+
+        With `ended` it returns the stops that an operator has accepted as final, and otherwise all others.
+        """
         return {
             name if index == WHOLE_TOPIC else f"{name}-{index}": reason
             for name, mirror in self._mirrors().items()
@@ -276,7 +307,9 @@ class BridgeFollower:
     # -- promoting -------------------------------------------------------------------------------------------
 
     async def _promote(self) -> None:
+        """Repeats rounds until `promotion_step` closes the bridge or refuses the promotion."""
         clock, found = self._parts.clock, self._found
+        # The source's end offsets in the first round. Later rounds show whether it is still written to.
         first: dict[Position, int] | None = None
         first_at = answered_at = clock.monotonic()
         while True:
@@ -299,6 +332,8 @@ class BridgeFollower:
                 if step.action == "refuse":
                     await self._move("following", step.reason)
                 elif step.action == "close":
+                    # The bridge closes only once every group's offsets are stored, or the group has members
+                    # here.
                     await self._store_offsets(seen, renew=True)
                     if set(found.groups.values()) <= {HAS_MEMBERS}:
                         await self._move("closing", self._warnings(seen))
@@ -317,6 +352,7 @@ class BridgeFollower:
         }
 
     def _warnings(self, seen: _Round) -> str:
+        """Returns the promotion's note on the groups and topics that were not copied."""
         taken = {name for name, text in self._found.topics.items() if text == NAME_TAKEN}
         members = [name for name, text in self._found.groups.items() if text == HAS_MEMBERS]
         kinds = {
@@ -332,7 +368,9 @@ class BridgeFollower:
         return "; ".join(filter(None, (note_of(kinds), "" if seen.groups.offsets else none, note_of(left))))
 
     async def _close(self) -> None:
+        """Waits until the leaders have closed all partitions, and then marks the bridge as promoted."""
         bridge, note = self.bridge, self.bridge.note
+        # A forced promotion has skipped `_promote`, so try once to copy the newest group offsets.
         if bridge.forced and not bridge.deleted:
             note = "the source did not answer, so groups have the offsets that were copied before"
             with suppress(TimeoutError):

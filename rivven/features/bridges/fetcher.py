@@ -1,6 +1,20 @@
 """Fetches the partitions of one bridge that this node leads, with one connection for each source broker.
 
-Fetches are pipelined: the next request is sent while the last response is flushed and replicated.
+This module does the networking. Each partition's `PartitionCopy` decides what to fetch, and stores it.
+
+    unplaced -> led by a source broker -> unplaced again (an error, or the connection ends)
+
+- `_find_leaders` is one task. It asks the source who leads the *unplaced* partitions.
+- `_follow` is one task for each source broker. It fetches all partitions that this broker leads.
+- `_settle` flushes a response's batches and waits for their replication. Meanwhile the next request is under
+  way, but its response is stored only afterwards.
+
+All run on the event loop. A partition is dropped as soon as one of them finds that it is no longer `wanted`.
+Whenever it is placed again, it must first compare its newest records with the source's, which may have
+changed unseen.
+
+A response reserves its size before it is read, and frees it after the flush. So a slow disk slows down the
+fetches instead of filling the memory.
 """
 
 from __future__ import annotations
@@ -43,6 +57,7 @@ COMMIT_SECONDS = 1.0
 LAST_VERSION_BY_NAME = 12
 
 _Asked = dict[tuple[str | UUID, int], tuple[PartitionCopy, CopyPosition]]
+"""The partitions of a Fetch request with their positions, by the source's topic name or id, and index."""
 
 
 class _Lease:
@@ -87,6 +102,7 @@ class BridgeFetching:
         self._source: SourceCluster | None = None
         self._closed = False
         self._known: set[PartitionCopy] = set()
+        """The partitions that are being fetched: each is either in `_unplaced` or in `_led`."""
         self._unplaced: dict[PartitionCopy, None] = {}
         """The partitions whose leader at the source must be looked up."""
         self._led: dict[int, dict[PartitionCopy, int]] = {}
@@ -108,6 +124,7 @@ class BridgeFetching:
     def _keeps(
         self, copy: PartitionCopy, among: dict[PartitionCopy, None] | dict[PartitionCopy, int]
     ) -> bool:
+        """Removes a partition from `among` if it should no longer be fetched. Returns whether it stays."""
         if self._closed or not copy.wanted:
             del among[copy]
             self._known.discard(copy)
@@ -144,6 +161,8 @@ class BridgeFetching:
                 self.close()
 
     async def _place(self, copies: list[PartitionCopy], described: MetadataResponse) -> None:
+        """Gives each partition to the task of its leader at the source, and starts that task if needed."""
+        # An address can be reused, and another cluster's records must never be appended.
         if self.bridge.source_cluster not in ("", described.cluster_id):
             found = visible((described.cluster_id or "")[:64])
             raise SourceFailed("protocol", f"the source's address leads to another cluster, {found}")
@@ -172,6 +191,7 @@ class BridgeFetching:
     # -- fetching from one node ------------------------------------------------------------------------------
 
     async def _follow(self, node: int) -> None:
+        """Fetches from one source broker. When that ends, its partitions look for their leaders again."""
         assert self._source is not None
         Scheduler().begin()
         led, connection, why = self._led[node], None, "copying has failed; the log says why"
@@ -221,12 +241,15 @@ class BridgeFetching:
     async def _request(
         self, led: dict[PartitionCopy, int], connection: SourceConnection
     ) -> tuple[FetchRequest, _Asked, int | None]:
+        """Returns the next Fetch request, what it asks for, and the highest version to use, or None for
+        any."""
         now = self._context.clock.monotonic()
         ready = [
             (copy, copy.mirror, copy.position())
             async for copy in pausing(list(led), 256)
             if self._keeps(copy, led) and copy.ready(now)
         ]
+        # Later versions name topics only by id, so they serve only if every source topic's id is known.
         by_id = connection.version_of(FetchRequest) > LAST_VERSION_BY_NAME
         by_id = by_id and all(mirror and mirror.source_id != NULL_UUID for _, mirror, _ in ready)
         share = max(PARTITION_BYTES, FETCH_BYTES // max(len(ready), 1))
@@ -257,6 +280,7 @@ class BridgeFetching:
         if answer.error_code:
             raise SourceFailed("protocol", f"the source answers {error_name(answer.error_code)}")
         led, moved, astray = self._led[node], [], []
+        # `pop` makes sure that a partition is taken once, and only if it was asked for.
         entries = (
             (asked.pop((topic.topic or topic.topic_id, entry.partition_index), None), entry)
             async for topic in pausing(answer.responses, 1024)
@@ -273,7 +297,9 @@ class BridgeFetching:
                 copy.failed(f"the source answers {error_name(entry.error_code)}")
             elif await self._store(copy, position, entry):
                 moved.append(copy)
+                # Move it to the end, so that the others come first in a response of limited size.
                 led[copy] = led.pop(copy)
+            # The position may lie outside the source's log, which only ListOffsets can tell for sure.
             if entry.error_code == ErrorCode.OFFSET_OUT_OF_RANGE or (
                 not entry.error_code and entry.high_watermark < position.offset + position.compares
             ):

@@ -1,7 +1,35 @@
 """Mirrors one partition from the source while this node leads it, and closes the mirror for a promotion.
 
-Mirroring resumes at the log end offset. After a restart, a leader change on either side or another
-interruption, the newest records are first fetched again and compared, to detect divergence (ADR 0029).
+A `PartitionCopy` sends nothing itself. `fetcher` asks it for its `position`, fetches from the source, and
+passes the response to `take`, or to `judge` if the offset was out of range. The properties `..._due` offer
+what `mirroring` should store. ADR 0029 has the design.
+
+Terms
+-----
+- A *gap* is a range of the source's offsets that the mirror lacks, with an operator's consent.
+- To *leap* is to fill missing offsets with empty batches, so that later records keep the source's offsets.
+- The mirror is *level* when it has all that the source has. If a compacted mirror has not been level for
+  `delete.retention.ms`, it may have missed tombstones.
+- A *checkpoint* in the metadata tells the next leader when the mirror was last level, and the CRC of its last
+  batch in case retention removes that batch.
+
+States
+------
+| state     | what a fetch does                       | ends when                                           |
+|-----------|-----------------------------------------|-----------------------------------------------------|
+| comparing | reads the newest records again          | they match (copying), or they differ (stopped)      |
+| copying   | appends at the log end offset           | `doubt` (comparing), or `CannotMirror` (stopped)    |
+| stopped   | there is none                           | an operator resumes the mirror, or accepts the gap  |
+| closed    | there is none: the bridge is closing    | the mirror becomes an ordinary topic                |
+
+Why crashes and races are safe
+------------------------------
+- The only position is the mirror's log end offset, so no crash can make it disagree with the log.
+- After a restart, a leader change on either side or another interruption, the mirror compares before it
+  copies. That detects a source that was truncated and has grown again.
+- All state belongs to the event loop. The leader or the metadata may change at any await, so a response is
+  stored only if `_still_at` finds the position for which it was fetched.
+- `_lock` keeps `close` from running in the middle of `take`.
 
 Records count as purged by Kafka Streams only with both a repartition topic's name and its application's
 commit, because a name alone would excuse a real loss.
@@ -55,6 +83,7 @@ LEAP_MAX = 2**42
 Limit (Settings of bridges): an offset gap that a mirror skips. Refusal: copying of the partition stops.
 """
 LEAPS_PER_ANSWER = 16
+"""The most empty batches that are written for one Fetch response. A longer leap takes several fetches."""
 SKEW_MS = 60_000
 """How far the clocks of two leaders of a mirror may differ."""
 TRAILING_MS = 60_000
@@ -96,10 +125,14 @@ class CopyPosition(NamedTuple):
     last_epoch: int
     """The source's leader epoch of the last batch, or -1 (KIP-320)."""
     compares: bool
+    """Whether the fetch reads records that the mirror already has, to compare them."""
     leader_epoch: int
 
 
 class _RuleWait(NamedTuple):
+    """A wait at a batch that a data rule refuses. It is retried once `until` has passed and `version`
+    changed."""
+
     problem: str
     rules: Rules
     version: int
@@ -108,7 +141,10 @@ class _RuleWait(NamedTuple):
 
 
 def _lasting_crc(header: BatchHeader) -> int:
-    """A batch's CRC, or -1 if it has lost records, which another replica of the source may still have."""
+    """Returns a batch's CRC if all replicas of the source must agree on it, or else -1.
+
+    A batch that has lost records may still have them on another replica.
+    """
     return header.crc if batches.is_whole(header) else -1
 
 
@@ -138,6 +174,7 @@ class PartitionCopy:
         """The leader epoch and log end offset for which `compared`, `_last_epoch` and `_last_crc` hold."""
         self.compared, self._last_epoch, self._last_crc = False, -1, -1
         self._keys: KeyComparison | None = None
+        """The running comparison by keys, which is needed if the last batches are not identical."""
         self._purged_end = 0
         """Kafka Streams has processed and deleted all records below this offset at the source."""
         self._committed_by = 0
@@ -147,7 +184,9 @@ class PartitionCopy:
         self._goal = 0, 0
         """(source end offset, time): reaching that offset advances `_level_ms` to that time."""
         self._interrupted = True
+        """Whether the mirror has yet to be level since its start or its last `doubt`."""
         self._closed_in = -1
+        """The leader epoch in which `close` has finished, or -1."""
         self._wait: _RuleWait | None = None
 
     # -- what the metadata says ------------------------------------------------------------------------------
@@ -205,6 +244,7 @@ class PartitionCopy:
         self.compared, self._interrupted, self._keys = False, True, None
 
     def failed(self, why: str) -> None:
+        """Notes a failed fetch. The next one waits for a growing pause, and compares first."""
         self.doubt()
         self._failures, self._failure = self._failures + 1, why
         pause = min(RETRY_SECONDS * 2 ** min(self._failures - 1, 16), RETRY_SECONDS_MAX)
@@ -244,13 +284,16 @@ class PartitionCopy:
         return found.last_crc if found and found.end == self.partition.log_end_offset else -1
 
     def position(self) -> CopyPosition:
+        """Returns where to fetch next: at the log's end, or before it while a comparison is due."""
         log, epoch, begin = self.partition.log, self.partition.leader_epoch, self._begin
         end = log.log_end_offset
         if self._reached != (epoch, end):  # Another node has led meanwhile, or a write has failed.
             self._reached, self._goal, self._wait = (epoch, end), (0, 0), None
             self._last_epoch = self._last_crc = -1
+            # If the log was truncated, what was known about being level no longer holds.
             self._level_ms = self._level_ms if end >= self._committed_by else 0
             self.doubt()
+        # With no record from `begin` on, there is nothing to compare.
         if end <= begin:
             self._last_epoch = -1
         elif not self.compared and (end > log.log_start_offset or self._saved_crc >= 0):
@@ -269,6 +312,7 @@ class PartitionCopy:
         """
         if not self._still_at(asked):
             return
+        # A comparison fetches one offset before the end that it checks.
         end, gap = asked.offset + asked.compares, self._gap_ahead
         if asked.compares and self._keys is not None:
             if latest < end and self._keys.unmatched:
@@ -276,14 +320,17 @@ class PartitionCopy:
                 self._check_outdated(offset)
                 raise CannotMirror(f"{TRUNCATED}: only one side has the record at offset {offset}")
         elif latest < end:
+            # The source is shorter than the mirror. That is harmless only within an accepted gap.
             if gap is None or (gap.cause != "truncated" and latest < self.partition.log_end_offset):
                 raise CannotMirror(f"{TRUNCATED}: it ends at offset {latest}, this mirror at {end}")
             self.awaits_source = True
         elif end < earliest <= processed:
+            # Kafka Streams has deleted records that it had processed, so nothing is lost.
             self._purged_end, self._failures, self.retry_at = earliest, 0, 0.0
         elif earliest > end:
             raise CannotMirror(f"{DELETED} {end} to {earliest - 1} before they were copied", earliest)
         elif earliest == end and asked.compares:
+            # The source's log starts where the mirror ends, so it has nothing to compare.
             self.compared, self.retry_at = True, 0.0
 
     def stop(self, error: CannotMirror) -> None:
@@ -293,6 +340,7 @@ class PartitionCopy:
         kind, end = gap_kind(self.stopped), partition.log_end_offset
         if mirror is None or kind == "ended":
             return
+        # `unleapt`: the last accepted gap has not yet been filled in the log.
         first, unleapt = max(end, self._begin), last is not None and end < last.end
         aborts = kind in ("truncated", "deleted") or error.skips_marker
         to = max(first, error.resume_at)
@@ -337,6 +385,11 @@ class PartitionCopy:
             return moved
 
     async def _compare(self, asked: CopyPosition, records: memoryview, source_start: int) -> bool:
+        """Compares the source's batch with the mirror's last one. Returns whether there was progress.
+
+        Raises CannotMirror if they contradict each other. If that batch proves nothing, a comparison by keys
+        begins.
+        """
         if (keys := self._keys) is not None:
             if await keys.take(records) and keys is self._keys:
                 self.compared, self._keys = True, None
@@ -368,6 +421,7 @@ class PartitionCopy:
         return crc in (-1, theirs.crc) or self.partition.log.config.compacted or not batches.is_whole(theirs)
 
     async def _last_batch(self) -> BatchHeader | None:
+        """Returns the header of the mirror's last batch, or None. Its timestamp also advances `_level_ms`."""
         await self.partition.log.writer.flush()
         if not (batch := await batch_at(self.partition, self.partition.log_end_offset - 1)):
             return None
@@ -377,6 +431,7 @@ class PartitionCopy:
         return header
 
     async def _store(self, asked: CopyPosition, records: memoryview, source_end: int) -> bool:
+        """Checks a response's batches, and appends those that pass. Returns whether the log has grown."""
         end = self.partition.log_end_offset
         taken, epochs = await self._checked(asked, records)
         context, topic = self._context, self.partition.topic_name
@@ -393,6 +448,7 @@ class PartitionCopy:
         first = taken[0].base_offset if taken else asked.offset
         gap = self._gap_ahead
         passes_over = gap is not None and gap.cause in _PASSED_OVER
+        # A batch that begins before the expected offset overlaps the mirror's records or a gap.
         if first < (asked.offset if passes_over else end):
             raise CannotMirror(str(other_records(first)), taken[0].last_offset + 1)
         if end <= self._begin and not passes_over:  # No record here can be stale, or that is accepted.
@@ -400,6 +456,7 @@ class PartitionCopy:
         elif taken:
             self._check_tombstones(asked.offset, taken)
             self._check_pause(paused_ms)
+        # The log can skip up to GAP_MAX offsets by itself. A gap or a longer distance needs a leap.
         far = end < self._begin or (bool(taken) and taken[-1].last_offset - end > GAP_MAX)
         if far and first > end and (taken or source_end == first):
             await self._leap(asked, end, first)
@@ -428,7 +485,10 @@ class PartitionCopy:
                 context.rule_check.report(mirror.bridge, self.partition.topic_name, [verdict.refused])
 
     async def _checked(self, asked: CopyPosition, records: memoryview) -> tuple[list[BatchHeader], list[int]]:
-        """Adopts batches until one is corrupt or too far ahead. Returns headers and source leader epochs."""
+        """Validates the response's batches up to the first that is corrupt or too far ahead.
+
+        Returns their headers, as adopted for this log, and the leader epochs that they had at the source.
+        """
         context, turn = self._context, this_turn()
         taken: list[BatchHeader] = []
         epochs, unsure = [], []
@@ -437,6 +497,7 @@ class PartitionCopy:
                 if taken and original.last_offset - taken[-1].last_offset > GAP_MAX:
                     break
                 header = batches.adopt(batch, original, asked.leader_epoch)
+                # The cheapest check comes first: on the loop, then on a thread, and last in a worker process.
                 if not batches.passes_at_once(batch, header, context.room):
                     job = partial(batches.passes_compiled, batch, header)
                     fast = compiled() and batches.is_whole(header)
@@ -456,16 +517,19 @@ class PartitionCopy:
         return taken, epochs
 
     def _check_tombstones(self, end: int, taken: list[BatchHeader]) -> None:
+        """If the batches have fewer records than offsets, checks that no tombstone can be among the
+        missing."""
         if sum(header.record_count for header in taken) <= taken[-1].last_offset - end:
             self._check_outdated(end)
 
     @property
     def _saved_level_ms(self) -> int:
+        """The time at which the mirror was last level, according to the metadata."""
         mirror, found = self.mirror, self._checkpoint
         return self._latest(mirror.created_ms if mirror else 0, found.caught_up_ms if found else 0)
 
     def _latest(self, *dates_ms: int) -> int:
-        """A date in the future comes from a wrong clock, and does not prove that the mirror was level."""
+        """Returns the latest date that is not in the future, or 0. A future date comes from a wrong clock."""
         limit_ms = self._context.clock.now_ms() + SKEW_MS
         return max((date_ms for date_ms in dates_ms if date_ms <= limit_ms), default=0)
 
@@ -487,7 +551,10 @@ class PartitionCopy:
             )
 
     def _check_pause(self, paused_ms: int) -> None:
-        """Stops a compacted mirror once after a pause over delete.retention.ms; a second resume goes on."""
+        """Raises CannotMirror if a compacted mirror was paused for longer than delete.retention.ms.
+
+        That happens once for each pause, so an operator's second resume goes on.
+        """
         config = self.partition.log.config
         if config.compacted and paused_ms > config.delete_retention_ms:
             raise CannotMirror(
@@ -496,6 +563,8 @@ class PartitionCopy:
             )
 
     def _note_level(self, source_end: int) -> None:
+        """Advances `_level_ms`. A busy mirror may never reach the source's present end, so it also counts as
+        level at the time at which it saw an end that it has since reached."""
         reached_ms, end = self._context.clock.expiry_ms(), self.partition.log_end_offset
         if end >= source_end:
             self._level_ms, self._interrupted = self._latest(self._level_ms, reached_ms), False
@@ -542,12 +611,14 @@ class PartitionCopy:
         await self._append(asked, memoryview(filler), counted=False)
 
     async def _append(self, asked: CopyPosition, copies: memoryview, *, counted: bool = True) -> None:
+        """Appends batches with their own offsets. `counted` is False for the filler of a leap."""
         context, partition, bridge = self._context, self.partition, self.bridge
         assert bridge is not None
         log = partition.log
         producers, end = log.usable().producers, log.log_end_offset
         if counted and log.transactions is not None and len(log.transactions.open) > producers.maximum:
             raise CannotMirror(f"the source has more than {producers.maximum} open transactions")
+        # The next fetch waits until the followers have all that precedes this append.
         self._committed_by = end
         # The replica must not become a follower in the middle of the append.
         with partition.held() if isinstance(partition, Replica) else nullcontext():

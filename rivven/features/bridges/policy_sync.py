@@ -1,4 +1,12 @@
-"""The target's side of `serving/policy.py`: fetches each topic's policy from the source, and applies it."""
+"""The target's side of `serving/policy.py`: fetches each topic's policy from the source, and applies it.
+
+A topic's *policy* (`TopicTerms`) is what must protect its records on the target too: data rules, schemas and
+permitted regions. Its *stamp* is a digest of it. The target asks for policies by DescribeConfigs, and shows
+its stamps in each Fetch, so that a Rivven source can withhold records from a target with an outdated policy.
+
+Applying a policy takes several metadata commands, and the stamp is stored by the last. After a crash in
+between, the target still lacks the new stamp, and the next round applies the policy again.
+"""
 
 from __future__ import annotations
 
@@ -93,6 +101,7 @@ async def agree(
     image = metadata.image
     mirrors = {source: image.topics[stored] for source, stored in topics.items() if stored in image.topics}
     held = image.of(Inheritances).of
+    # A mirror names the stamp that it has, so that the source sends only a changed policy.
     keys = dict.fromkeys(topics, TERMS_KEY)
     keys |= {source: f"{TERMS_KEY}={held(topic.topic_id).stamp}" for source, topic in mirrors.items()}
     problems, resource = {}, f"bridge:{name}"
@@ -108,6 +117,7 @@ async def agree(
             if problem := await _follow(answers[source], mirrors[source], metadata, realm, lifts):
                 problems[source] = problem
                 guard.refuse(realm, resource, f"{source}: {problem}")
+        # One response has room for only so many policies. Ask for the rest while there is progress.
         left = {source: keys[source] for source in answered if answers[source].error_code == ASK_AGAIN}
         if not left or left == keys:
             return problems
@@ -128,6 +138,8 @@ async def _ask(
 
 
 def _unwelcome(answers: Mapping[str, _Answer], guard: RegionGuard, realm: str, declared: str | None) -> str:
+    """Returns why this cluster refuses the source, or an empty string. `declared` is the source's region
+    according to the operator."""
     if any(_text(answer, _OF_EVERY_RIVVEN) for answer in answers.values()):
         return "the source is a Rivven that is too old to consent to a bridge: upgrade it"
     told = _text(answers[BRIDGE_RESOURCE], REGION_KEY)[:64] if BRIDGE_RESOURCE in answers else ""
@@ -180,6 +192,7 @@ async def _put_in_force(
     subjects = tuple(sorted({version.subject for version, _ in terms.versions})) if terms.rules else ()
     both = joined(before.rules, terms.rules), tuple(sorted({*before.subjects, *subjects}))
     try:
+        # The empty stamp says that the new policy is not yet in force.
         if both != (before.rules, before.subjects):
             await metadata.submit(Inherited(topic.topic_id, realm, "", *both, before.regions))
         owner = RealmMetadata(metadata, realm) if realm else metadata
@@ -190,6 +203,7 @@ async def _put_in_force(
         for command in [each for each in commands if registry.copied(each)]:
             await owner.submit(command)
         lifted = [(rule, each) for rule in before.rules for each in lifted_masks([rule], terms.rules)]
+        # A protected mask becomes this cluster's own rule before the inherited one goes.
         if lifted and lifts.protect_masks:
             await _adopt(owner, Inherited(topic.topic_id, rules=tuple(rule for rule, _ in lifted)))
         await metadata.submit(Inherited(topic.topic_id, realm, stamp, terms.rules, subjects, terms.regions))

@@ -45,14 +45,16 @@ def dead_letters(
     now_ms: int,
     seal_key: bytes,
 ) -> tuple[bytes, int]:
-    """Returns a batch of letters for the first of `failed`, at least one, and their number.
+    """Returns a batch of letters for as many of `failed` as fit, at least one, and their number.
 
-    `origin` is the topic, partition and group. `data` is empty, or the fetch of the first offset.
-    With a `seal_key`, masks keep the headers.
+    `origin` is the topic, partition and group. `data` has the fetched batches from the first failed offset
+    on, or is empty if the letters get no copies; `omitted` then says why. With a `seal_key`, the letters are
+    sealed, so that masks keep their headers.
     """
     (topic, partition, group), letters, body = origin, list[Record](), bytearray()
     offsets = [each[0] for each in failed]
     originals = _records(data, offsets) if data else (None for _ in failed)
+    # `originals` may end before `failed`. The remaining records get their letters in a later batch.
     for (offset, deliveries, rejected, error, cause, end), record in zip(failed, originals, strict=False):
         texts = topic, partition, offset, group, deliveries, _MESSAGES[rejected]
         headers = [(name, str(text).encode()) for name, text in zip(_HEADERS, texts, strict=True)]
@@ -60,15 +62,18 @@ def dead_letters(
             headers.append((ERROR, error.encode()))
         if error == GONE_ERROR and rejected is None:
             headers.append((LAST_OFFSET, b"%d" % (end - 1)))
+        # The cause may quote the record, so it goes only where the record's copy goes.
         if cause and record is not None:
             headers.append((CAUSE, cause.encode()))
         if record is None and (data or omitted):
             headers.append((OMITTED, (omitted or "gone").encode()))
+        # The seal comes last, because it covers the other headers.
         if seal_key:
             headers.append(
                 (SEAL_HEADER, seal_of(seal_key, ((name.encode(), text) for name, text in headers)))
             )
         key, value = (None, None) if record is None else (record.key, record.value)
+        # `body` only measures the size.
         write_record(body, letter := Record(len(letters), now_ms, key, value, headers), 0, now_ms)
         if letters and _BATCH_HEADER_BYTES + len(body) > bytes_max:
             break

@@ -28,7 +28,10 @@ _BAD_CONTENT = ErrorCode.INVALID_RECORD, ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.
 
 
 class LetterSender:
-    """One attempt, with the settings and rights of its moment. Every method may raise RivvenError."""
+    """One attempt to write a batch of dead letters, with the settings and rights that hold at its creation.
+
+    The constructor and every method may raise RivvenError.
+    """
 
     def __init__(self, s: Services, group_id: str, source: Topic, index: int) -> None:
         image, prefix = s.metadata.image, prefix_of(group_id)
@@ -62,7 +65,8 @@ class LetterSender:
                 data = b""
             elif not data:
                 failed, omitted = [each for each in failed if each[0] < first_kept], "gone"
-        # A record that the topic refuses must neither block the others nor cost them their copies.
+        # A record that the topic refuses must neither block the others nor cost them their copies. So try
+        # all letters with copies, then only the first, and last the first without its copy.
         for some in (failed, failed[:1])[: len(failed) if data else 0]:
             try:
                 return await self._produce(target, some, data, "")
@@ -73,7 +77,11 @@ class LetterSender:
         return await self._produce(target, failed, b"", omitted)
 
     async def _watch_trims(self) -> None:
-        """Lets a redrive tell a copy's expired record from a trimmed one. A mirror cannot tell them apart."""
+        """Has the metadata watch the source topic for trims, and chooses the letters' timestamp.
+
+        That lets a redrive tell whether a copied record has expired or was deleted on purpose. A mirror
+        cannot tell those apart, so it is not watched.
+        """
         metadata, source = self._s.metadata, self._source
         nodes, is_mirror = metadata.image.nodes, source.topic_id in metadata.image.mirrors
         if not (source.untrimmed_since_ms or is_mirror or (nodes.by_id and nodes.level < TRIM_WATCH_LEVEL)):
@@ -84,6 +92,7 @@ class LetterSender:
         self._now_ms = max(self._s.clock.now_ms(), self._source.untrimmed_since_ms)
 
     async def _topic(self) -> Topic:
+        """Returns the dead-letter topic, after creating it if it is missing and the broker allows that."""
         metadata = self._s.metadata
         if not rights.unusable(self._s, self._target) and self._target not in metadata.image.topics:
             kind = m.CreateTopicsRequest

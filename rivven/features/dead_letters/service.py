@@ -1,4 +1,21 @@
-"""Finds the archiving records of this node's share groups, and finishes each once its letter is committed."""
+"""Writes the dead letters of the share groups that this node coordinates.
+
+A *dead letter* is a record in another topic that reports a record which a share group has rejected or given
+up. Until its letter is committed, the failed record is *archiving*: it stays in the group's window, and is
+not delivered.
+
+`run` looks for groups with archiving records, and starts a *turn* for each: a task that sends for about
+TURN_SECONDS. A group has one turn at a time, and pauses for longer after each turn that sent nothing. All of
+this runs on the event loop.
+
+Why a crash loses no letter
+---------------------------
+`_send` takes three steps. The service stores nothing itself, so the next coordinator begins again at the
+first.
+1. It reads the archiving records, once that state is durable. So no letter reports a failure that is undone.
+2. It produces the letters with `acks=all`.
+3. It finishes the records in the group. A crash or an error before this step writes the letters twice.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +50,7 @@ SENDING_MAX = 32
 others take turns. Share: four for each writer or tenant. Kept in: features.dead_letters.service."""
 
 SENDING_PER_OWNER = 4
-"""The groups that send at once on a node, and those among them of one writer or tenant."""
+"""How many groups of one tenant, or outside of tenants of one writer, may send dead letters at once."""
 
 LETTERS_AT_ONCE = 500
 TURN_SECONDS = 1.0
@@ -44,13 +61,14 @@ _DELAY_ERRORS = {INVALID_DELAY: "InvalidDelay", TOO_LATE: "BeyondRetention"}
 
 @dataclass
 class _LetterBacklog:
-    """A group with archiving records."""
+    """The retry state of a group with archiving records. Its next turn may begin at `due_at`."""
 
     due_at: float
     pause_s: float = 0.0
     problems: dict[Place, str] = field(default_factory=dict)
     """Why the last attempt in a partition has failed. A reason may name that partition's topic."""
     attempts: int = 0
+    """The number of batches tried so far. It selects the next partition, so that they rotate."""
 
 
 class DeadLetterService:
@@ -101,7 +119,8 @@ class DeadLetterService:
         return found
 
     async def _turn(self, group_id: str, places: list[Place], backlog: _LetterBacklog) -> None:
-        """Send for a while. The partitions rotate, so that one that fails holds up no other."""
+        """Sends one group's letters for TURN_SECONDS. Its partitions rotate, so a failing one blocks no
+        other."""
         now, sent = self._s.clock.monotonic, 0
         problems = {place: backlog.problems[place] for place in places if place in backlog.problems}
         self._turns.begin(self._sending[group_id])
@@ -115,6 +134,7 @@ class DeadLetterService:
                     problems.pop(place, None)
                 except RivvenError as error:
                     problems[place] = error.message or error.code.name
+                # A partition that has failed, or has nothing left, is done for this turn.
                 if not count:
                     places.remove(place)
         finally:
@@ -146,6 +166,8 @@ class DeadLetterService:
 
 
 def _failed(run: Run, causes: dict[int, FailureCause]) -> Iterator[Failed]:
+    """Yields what the letters for a run of archiving records say. A run's `until_ms` holds why they
+    failed."""
     if run.until_ms == GONE:
         yield run.first, run.deliveries, None, GONE_ERROR, "", run.end
         return

@@ -1,7 +1,16 @@
 """Deletes tenants and namespaces: every node does its part of each deletion that the metadata lists.
 
-A node deletes topics, clears the coordinator partitions that it leads, and drops the realm when nothing is
-left. In a cluster `keys.cluster.worker` destroys the keys; on a single node this module does.
+A deletion is an `Ending` in the metadata. An *erasure* is a deletion that also destroys the tenant's keys. On
+each node, one task for each deletion repeats `_advance` until the `Ending` is gone:
+
+1. Delete the realm's topics and group settings, in batches.
+2. Clear the realm's transactions and groups from the coordinator partitions (*shards*) that this node leads,
+   and record that in the metadata.
+3. In an erasure, destroy the keys. In a cluster `keys.cluster.worker` does it, and this task only waits.
+4. Drop the realm. The controller refuses that while a topic is left or a shard is not cleared.
+
+The realm accepts no change from the beginning, every step can be repeated, and the metadata shows what is
+left. So several nodes may work at once, and a node that restarts simply begins again.
 """
 
 from __future__ import annotations
@@ -127,6 +136,7 @@ class RealmDeleter:
         return self._deletions.shards_left(ending.number, topic, self._s.metadata.image)
 
     async def _clear(self, ending: Ending, topic: str) -> str:
+        """Clears the realm from this node's shards of a coordinator topic. Returns what is still awaited."""
         s, cleared = self._s, []
         for index in self._shards_left(ending, topic):
             with suppress(RivvenError):  # Another node leads the shard, or it is loading. Retried later.
@@ -140,6 +150,8 @@ class RealmDeleter:
         return f"the coordinator of {topic}-{left[0]} has not deleted its part" if left else ""
 
     async def _destroy_keys(self, ending: Ending) -> str:
+        """In an erasure, has the tenant's keys destroyed. Returns what is still awaited, or an empty
+        string."""
         s, order = self._s, ending.order
         if order is None:
             return ""

@@ -2,6 +2,11 @@
 
 These only select the realm: the credential must be valid in that tenant, and `admit` decides last. An unknown
 tenant is handled like an unknown user, and a wrong password never causes a realm to be built.
+
+A *realm* is a tenant (`acme`) or a namespace (`acme/prod`); "" is the root. Each login has its own
+`RealmLogins`, which stands in for the root's authentication services. It keeps two realms:
+- `selected` is the one that the connection has chosen. The login must stay within it.
+- `claimed` is the one that the login seems to be meant for. It decides whose audit trail gets a failure.
 """
 
 from __future__ import annotations
@@ -65,6 +70,7 @@ def realm_problem(realms: Realms, realm: str, host: str) -> str | None:
 
 
 def placed(identity: Authenticated, realm: str) -> Authenticated:
+    """Returns the identity with its principal in `realm`."""
     return replace(identity, principal=replace(identity.principal, realm=realm))
 
 
@@ -190,6 +196,7 @@ class RealmLogins(AuthenticationServices):
         return realm_problem(self.known.realms, realm, host)
 
     def admit(self, identity: Authenticated, host: str) -> Authenticated | Rejected:
+        """The last check of a login whose credential is valid: whether it may enter its realm from `host`."""
         realm = identity.principal.realm
         self.meant_for(realm)
         problem = self.problem(realm, host)

@@ -1,6 +1,19 @@
 """Builds a tenant's or namespace's logins and authorizers from the root's classes, and keeps them current.
 
-Nothing of the root's configuration applies here: no files, no super users and no further engines.
+A *realm* is a tenant or a namespace, and the *root* is everything outside of tenants. Nothing of the root's
+configuration applies here: no files, no super users and no further engines.
+
+A `Realm` object is built at its first use, and lives until the metadata drops that realm. A tenant owns the
+users, tokens and session validators, and its namespaces share them. Each realm has its own roles, and two
+authorizer chains with the same engines: `realm.chain` has only the engines, and the one in `realm.gate`,
+through which requests pass, puts `TenantIsolation` before them.
+
+Why no outdated right is used
+-----------------------------
+`committed` runs on the event loop as part of each commit, and never awaits. So before any further request:
+- the counter `changes` of each affected realm has risen, which invalidates its cached decisions;
+- a realm that is suspended or being erased denies everything;
+- a dropped realm's sessions are ended, so none can act in a new realm of the same name.
 """
 
 from __future__ import annotations
@@ -107,6 +120,7 @@ class RealmBuilder:
         self._nodes_version = s.metadata.image.nodes.version
 
     def begin(self) -> None:
+        """Turns on tenant isolation in the root, and the checks of tenants' sessions and JWTs."""
         s = self._s
         s.chain.wall = TenantIsolation("", ROOT_TRANSLATION, s.chain, internal=self._is_internal)
         s.chain.observer = IsolationObserver(s.chain.observer, s.trail)
@@ -131,6 +145,8 @@ class RealmBuilder:
     # -- building --------------------------------------------------------------------------------------------
 
     def build(self, name: str) -> Realm:
+        """Builds a realm that exists in the metadata, with its own handlers for ACLs, quotas and
+        credentials."""
         s, metadata = self._s, RealmMetadata(self._s.metadata, name)
         realm = self._namespace(metadata) if "/" in name else self._tenant(metadata)
         self._secure(realm)
@@ -242,6 +258,7 @@ class RealmBuilder:
     # -- sessions --------------------------------------------------------------------------------------------
 
     def _session_problem(self, subject: Subject, credential: Credential) -> str | None:
+        """Returns why a session in a realm must end, or None."""
         name = subject.principal.realm
         if problem := realm_problem(self._s.metadata.image.realms, name, subject.host):
             return problem
@@ -250,6 +267,7 @@ class RealmBuilder:
         return next(filter(None, (check(subject, credential) for check in realm.validators)), None)
 
     def _token_realm(self, tenant: str, token: StoredToken) -> str | None:
+        """Returns the realm that a tenant's token is for, or None if its namespace was deleted since."""
         if not token.namespace:
             return tenant
         found = self._s.metadata.image.realms.namespaces.get(token.namespace)
@@ -296,6 +314,7 @@ class RealmBuilder:
                 realm.changes += 1
 
     def _realm_of(self, event: Any) -> str | None:
+        """Returns the realm whose cached decisions an event invalidates: "" for the root, None for none."""
         match event:
             case RealmEvent() | RealmDropped():
                 return event.realm

@@ -1,4 +1,11 @@
-"""Decides the realm and the scope of the token that a token exchange issues."""
+"""Decides the realm and the scope of the token that a token exchange issues (RFC 8693).
+
+A caller's *wishes* are (action, object) pairs, and must all lie in one realm. The new token's *scope* is what
+the wishes, the caller's present rights and the scope of the caller's own token have in common. A scope only
+limits a token and grants nothing, so one that is wider than the caller's rights does no harm.
+
+`Rights` map each resource pattern to a bit field of operations.
+"""
 
 from __future__ import annotations
 
@@ -89,10 +96,13 @@ def narrowed(
         return None
     places, unscoped = _places(live, realm), replace(subject, scope=None)
     ceiling = None if subject.scope is None else rights_of_scope(subject.scope, realm.roles)
+    # `exact` has only what the caller holds now. `rough` has all that was asked for within the ceiling, and
+    # is used if `exact` needs too many entries.
     exact: Rights = {}
     rough: Rights = {}
     for place in places or [realm]:
         wanted = _wanted(asked, place.name if manages(unscoped, place.chain) else "")
+        # Users and tokens belong to the tenant, so a namespace's token has no rights on them.
         if realm is not realm.tenant:
             wanted = {each: field for each, field in wanted.items() if each.resource_type not in _OF_TENANT}
         wanted = wanted if ceiling is None else common(wanted, ceiling)

@@ -1,7 +1,26 @@
 """The metadata family of bridges and their mirror topics (ADR 0029). Pure.
 
-A bridge goes from `following` or `paused` through `promoting` and `closing` to `promoted`. Only the last step
-turns its mirrors into ordinary topics, so after a crash the state shows which step is still to be done.
+A *bridge* copies topics from another cluster, the *source*. A *mirror* is one such copy: a topic with the
+source's offsets, which refuses producers. `features/bridges` does the copying.
+
+States of a bridge
+------------------
+    following or paused -> promoting -> closing -> promoted
+
+`_BEFORE` has all transitions. A promotion can return to `following` or `paused` until it is `closing`, and a
+forced one skips `promoting`. Only the last step turns the mirrors into ordinary topics, so after a crash the
+state shows which step is still to be done. Each change raises the bridge's `step`, by which a stale command
+is refused.
+
+States of a mirror's partition
+------------------------------
+1. It copies, until its leader finds that records are missing or differ, and sends `StopMirror`.
+2. It is *stopped*. An operator's resume clears the stop, and may *accept* the kind of gap that caused it.
+3. The leader meets the same problem again. If its kind is accepted, it sends `MirrorGap` and copies on behind
+   the gap. Otherwise it stops again.
+
+An acceptance holds for one attempt only, so it cannot excuse a later loss. The exception is `ended`: that
+partition stays stopped, and no longer blocks a promotion.
 """
 
 from __future__ import annotations
@@ -88,6 +107,7 @@ _BEFORE: dict[BridgeState, tuple[BridgeState, ...]] = {
     "closing": ("following", "paused", "promoting"),
     "promoted": ("closing",),
 }
+"""For each state of a bridge: the states from which it can be reached."""
 _NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9._-]{0,62}")
 
 
@@ -244,7 +264,7 @@ class MoveBridge(Struct, frozen=True):
 
 
 class DeleteBridge(Struct, frozen=True):
-    """Close the mirrors as a forced promotion does, and then forget the bridge. Reply: None."""
+    """Command: close the mirrors as a forced promotion does, and then forget the bridge. Reply: None."""
 
     name: str
     bridge_id: UUID
@@ -313,6 +333,7 @@ class Bridges:
             return (() if command.validate_only else (made,)), made
         if isinstance(command, StopMirror):
             mirror = self.mirrors.get(command.topic_id)
+            # The topic may be gone or promoted by now. The first reason for a stop is the one that is kept.
             if mirror is None or command.partition in mirror.stopped:
                 return (), None
             return (command,), None
@@ -324,7 +345,9 @@ class Bridges:
         if isinstance(command, DeleteBridge):
             if not self.mirrors_of(bridge.name):
                 return (BridgeDropped(bridge.name),), None
+            # Leaders may still be copying, so the bridge is dropped only once they have closed the mirrors.
             return (replace(_moved(bridge, "closing", now_ms), forced=True, deleted=True),), None
+        # What remains is `ChangeBridge`.
         _check_running(bridge)
         given = {name: getattr(command, name) for name in ("topics", "groups", "address", "sealed", "key_id")}
         changed = replace(bridge, **{field: value for field, value in given.items() if value is not None})
@@ -332,6 +355,8 @@ class Bridges:
         return (() if changed == bridge or command.validate_only else (changed,)), changed
 
     def _noted(self, command: MirrorGap | MirrorCheckpoint | AdoptSourceId, image: Image) -> tuple[Any, ...]:
+        """Returns the events that record a mirror's gap, checkpoint or source id; none if it is no mirror
+        now."""
         image.of(Nodes).require_level(GAPS_LEVEL, "gaps and checkpoints of mirrors")
         if (mirror := self.mirrors.get(command.topic_id)) is None:
             return ()
@@ -358,6 +383,7 @@ class Bridges:
         }
 
     def _resumed(self, bridge: Bridge, patterns: tuple[str, ...], image: Image) -> Iterator[Mirror]:
+        """Yields the mirrors with their stops cleared, and with the gaps accepted in topics that match."""
         stops = self.stops_matching(bridge, patterns, image)
         if patterns:
             image.of(Nodes).require_level(GAPS_LEVEL, "accepted gaps")
@@ -405,6 +431,7 @@ class Bridges:
             events += self._resumed(bridge, command.accept_gaps, image)
         elif state == "promoted":
             events += [MirrorDropped(mirror.topic_id) for mirror in mirrors]
+            # The source's credentials are no longer needed.
             moved = replace(moved, sealed={})
         return (*events, BridgeDropped(bridge.name) if moved.deleted else moved), moved
 
@@ -428,6 +455,7 @@ class Bridges:
         return (*events, *self._ended_by(events)) if self.by_name else events
 
     def _ended_by(self, events: tuple[Any, ...]) -> Iterator[Any]:
+        """Yields the events that drop the mirror of a deleted topic, and the bridges of a dropped realm."""
         for event in events:
             if isinstance(event, TopicDeleted) and event.topic_id in self.mirrors:
                 yield MirrorDropped(event.topic_id)

@@ -44,6 +44,7 @@ def checked_rules(own: Sequence[DataRule], inherited: Sequence[DataRule]) -> Ite
     """
     theirs = [(rule.name, rule.config) for rule in inherited]
     masks = [rule.config for rule in inherited if changes_records(rule)]
+    # A pattern with a placeholder derives its output from the value, so masking twice may differ.
     varying = any(
         "{" in text for mask in masks if isinstance(mask, MaskField) for text in mask.mask_patterns.values()
     )
@@ -51,6 +52,7 @@ def checked_rules(own: Sequence[DataRule], inherited: Sequence[DataRule]) -> Ite
         config = rule.config
         if isinstance(config, MaskField) and config.when == "read":
             continue
+        # A rule that the source lacks is checked in full. So is any detection of personal data.
         if (rule.name, config) not in theirs or isinstance(config, DetectPii):
             yield rule
         elif isinstance(config, MaskField):
@@ -72,6 +74,7 @@ def mirror_warnings(image: MetadataImage, realm: str, rules: Sequence[DataRule])
             each.name: image.inherited[each.topic_id].rules if each.topic_id in image.inherited else ()
             for each in topics
         }
+        # Also warn of topics that the rules name and that the bridge would mirror later.
         coming = {bridge.prefix + name for name in named if bridge.takes_topic(name)}
         for stored in sorted(inherited.keys() | {name for name in coming if name not in image.topics}):
             name = local(stored)

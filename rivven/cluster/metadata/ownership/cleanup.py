@@ -1,5 +1,8 @@
 """Removes the ownership labels of the resources that a command deletes, whoever sent it. Pure.
 
+An *ownership label* says which set of `rivven apply` has created a resource, so that the set may prune it
+later. A label that outlived its resource would let the set prune somebody else's new resource of that name.
+
 The names of ownership labels are a stored format: `rivven_cli/applying` builds them the same way.
 """
 
@@ -29,6 +32,7 @@ from rivven.types import AclBinding
 
 def dropped_labels(events: tuple[Any, ...], image: MetadataImage) -> Iterator[Any]:
     """Yields the events that remove ownership labels. They go before `events`, which may drop their realm."""
+    # First group the events that may delete something by their realm. "" is the root.
     realms, by_realm = image.realms, dict[str, list[Any]]()
     for event in events:
         if isinstance(event, RealmEvent):
@@ -54,6 +58,7 @@ def dropped_labels(events: tuple[Any, ...], image: MetadataImage) -> Iterator[An
         names = [f"{kind}:{realm}:{name}" for kind, name in _removed(own, realms.images.get(realm, image))]
         if not names:
             continue
+        # A tenant's resource may be labelled in the root, in the tenant, or in any of its namespaces.
         tenant = tenant_of(realm)
         label_realms = ["", tenant, *(each.name for each in realms.namespaces_of(tenant))] if realm else [""]
         for label_realm in label_realms:
@@ -67,6 +72,7 @@ def dropped_labels(events: tuple[Any, ...], image: MetadataImage) -> Iterator[An
 def _removed(events: list[Any], image: Image) -> Iterator[tuple[str, str]]:
     """Yields the kind and the name of each resource that these events of one realm delete."""
     yield from (("user", user) for user in deleted_users(image, events))
+    # A subject counts as deleted only when its last live version goes.
     going = {
         (each.subject, each.version) for each in events if isinstance(each, SubjectVersion) and each.deleted
     }
@@ -90,6 +96,7 @@ def _removed(events: list[Any], image: Image) -> Iterator[tuple[str, str]]:
                 yield from (("member", f"{role} {each}") for each in members)
             case QuotasChanged(entity, values) if not values:
                 yield "quota", json.dumps(dict(entity), sort_keys=True, ensure_ascii=False)
+            # A revision has all rules that remain, so the deleted ones are those that it lacks.
             case RulesRevision():
                 left = {rule.name for rule in event.rules}
                 yield from (

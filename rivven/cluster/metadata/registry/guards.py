@@ -82,14 +82,17 @@ def _mask_resting_on(
     """
     masks = [(rule.name, rule.config) for rule in rules if isinstance(rule.config, MaskField)]
     schemas = {each.id: registry.schema_of(each) for each in registry.versions(subject)} if masks else {}
+    # One schema may be several versions, and goes only with the last of them.
     staying = [key for key, schema in schemas.items() if not going.issuperset(registry.uses(schema))]
     if not staying:
         return ""
     texts = {key: f"{schema.text} {schema.metadata}" for key, schema in schemas.items()}
+    # Too much text to search: assume that any mask with fields or tags depends on it.
     if sum(map(len, texts.values())) > SEARCHED_CHARACTERS_MAX:
         return next((name for name, config in masks if config.fields or config.tags), "")
     going_words = {word for each in going for word in _WORD.findall(texts[each.id])}
     declared = {key: _declared(schema) for key, schema in schemas.items()}
+    # A field that some remaining schema lacks may have been renamed, and a mask may use its old name.
     kept = set.intersection(*(declared[key] for key in staying))
     former_names = {name for fields in declared.values() for name, _ in fields - kept}
     for name, config in masks:

@@ -79,8 +79,10 @@ BOUNDS: Mapping[str, int] = {
 
 
 def added_by(events: Iterable[Any], image: Image) -> Counter[str]:
-    """How the events of one command, which are not yet applied, change each count of `BOUNDS`."""
+    """Returns how the events of one command change each count of `BOUNDS`. `image` is the one before them."""
     added, roles, users = Counter[str](), image.of(Roles), image.of(ScramCredentials)
+    # A user exists while it has a credential for any SCRAM mechanism, and one command may change several. So
+    # users are counted at the end, from the mechanisms that each has left.
     mechanisms: dict[str, set[Any]] = {}
 
     def left(user: str) -> set[Any]:
@@ -105,6 +107,7 @@ def added_by(events: Iterable[Any], image: Image) -> Counter[str]:
                 added[_MEMBERS] += len(members)
             case RoleRevoked(_, members):
                 added[_MEMBERS] -= len(members)
+            # These events may replace an entry, so only the difference counts.
             case QuotasChanged(entity, values):
                 added[_ENTITIES] += bool(values) - (entity in image.of(QuotaFamily).values)
             case TopicExport(topic_id, to):
@@ -125,6 +128,7 @@ def added_by(events: Iterable[Any], image: Image) -> Counter[str]:
                 added[_SHARINGS] += 1
             case ExportDropped() | ImportDropped():
                 added[_SHARINGS] -= 1
+            # `growth` is 0 for an event that is not the schema registry's.
             case _:
                 added[SCHEMA_BYTES] += image.of(Subjects).growth(event)
     added["users"] = sum(bool(after) - bool(users.verifiers(user)) for user, after in mechanisms.items())

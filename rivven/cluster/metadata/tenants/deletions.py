@@ -119,6 +119,8 @@ class Endings:
         return tuple(GroupConfigsChanged(name, {}) for name in islice(groups, DELETIONS_AT_ONCE))
 
     def lacks_order(self, deletion: Ending, image: Image) -> bool:
+        """Whether this is an erasure in a cluster whose nodes have not yet been ordered to destroy the
+        keys."""
         in_cluster = bool(image.of(Nodes).by_id)
         return (
             in_cluster and deletion.order is not None and deletion.order.id not in image.of(KeyOrders).orders
@@ -139,6 +141,7 @@ class Endings:
             events = image.of(KeyOrders).give(deletion.order, image)[0]
         if isinstance(command, DeleteSomeTopics):
             return events, None
+        # What remains is `FinishEnding`.
         if events or any(self.shards_left(number, topic, image) for topic in COORDINATOR_TOPICS):
             raise _refused(f"{deletion.realm} still has topics, groups or transactional ids")
         realms = image.of(Realms)
@@ -195,6 +198,7 @@ def _topics_of(prefixes: tuple[str, ...], image: Image) -> Iterator[Topic]:
 
 
 def _order(tenant: Tenant, deletion: Ending, command: BeginEnding, image: Image, now_ms: int) -> TenantOrder:
+    """Returns the order to destroy a tenant's keys. It lists the topics now, before they are deleted."""
     if tenant.key is None:
         raise _refused(
             f"{tenant.name} was made without encryption, so it has no key to destroy:"

@@ -1,7 +1,26 @@
 """The family of tenants and their namespaces (ADR 0024). Pure.
 
-A realm is a tenant (`acme`) or a namespace (`acme/prod`). Each has an image of its own with the families in
-`NESTED`, whose commands and events travel wrapped. Topics stay in the root's image under stored names.
+Terms
+-----
+- A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
+- Each realm has an image of its own, a `RealmImage`, with the families in `NESTED`: users, ACLs, schemas and
+  so on. Their commands travel wrapped in `InRealm`, and their events in `RealmEvent`.
+- Topics stay in the root's image, under *stored names* that begin with their namespace's prefix.
+- A realm's *number* is never reused. It is part of the prefix, and commands carry it, so nothing that was
+  meant for a deleted realm reaches a new one with the same name.
+
+States
+------
+    active <-> suspended        either -> erasing -> dropped
+
+A namespace has its tenant's state, unless it is `erasing` itself. An erasing realm accepts no change. A realm
+can be dropped only when it has no topics left, and the namespace `default` only together with its tenant.
+
+Quotas
+------
+Count quotas are checked when a command is decided, against counts that `apply` and `count_topic` keep up to
+date. The counts are not stored: replaying the events rebuilds them. What a namespace holds also counts for
+its tenant.
 """
 
 from __future__ import annotations
@@ -400,7 +419,9 @@ class Realms:
         self.schema_bytes = 0
         self._code_bytes = 0
         self._names_in: dict[str, dict[str, None]] = {}
+        """By tenant: the full names of its namespaces, as an ordered set."""
         self._held: Counter[tuple[str, str]] = Counter()
+        """By (realm, name of a count): how many the realm has. A tenant's entry includes its namespaces."""
 
     # -- reading ---------------------------------------------------------------------------------------------
 
@@ -488,7 +509,8 @@ class Realms:
             self._add(realm, "partitions", step * topic.partitions)
 
     def keep_versions(self, old: Realms) -> None:
-        """See `ScramCredentials.keep_versions`."""
+        """After a snapshot, lets each tenant's unchanged credentials keep their versions, and so their
+        sessions."""
         for name, tenant in self.tenants.items():
             if name in old.tenants and old.tenants[name].number == tenant.number:
                 self.images[name].of(ScramCredentials).keep_versions(old.images[name].of(ScramCredentials))
@@ -519,7 +541,7 @@ class Realms:
         return self.namespace(realm, number) if "/" in realm else self.tenant(realm, number)
 
     def _in_realms(self, commands: Iterable[InRealm], now_ms: int) -> Decided:
-        """Decides commands for distinct realms, and checks quotas on their sum. Gives the last reply."""
+        """Decides commands for distinct realms, and checks quotas on their sum. Returns the last reply."""
         decided: list[RealmEvent] = []
         added, reply = Counter[tuple[str, str]](), None
         for command in commands:
@@ -527,6 +549,8 @@ class Realms:
             self.check_open(realm)
             events, reply = _decide_nested(self.images[realm], command.command, now_ms)
             decided += [RealmEvent(realm, event) for event in events]
+            # Members of a role may be stored in other realms of the tenant than the role or the user. They go
+            # with it, or a later role or user of that name would inherit them.
             for deleted in (event for event in events if isinstance(event, RoleDeleted)):
                 decided += self._members_left(realm, deleted.name)
             if users := deleted_users(self.images[realm], events):
@@ -535,6 +559,7 @@ class Realms:
                     decided += [RealmEvent(name, event) for event in ended]
             for count, step in added_by(events, self.images[realm]).items():
                 added.update({(name, count): step for name in (realm, tenant_of(realm))})
+        # Only counts that grow are checked, so a realm above a lowered quota can still delete.
         for (name, count), step in (+added).items():
             wanted = self.held(name, count) + step
             _check_quota(self.find(name), count, wanted)
@@ -547,7 +572,10 @@ class Realms:
         return tuple(decided), reply
 
     def _members_left(self, deleted_in: str, role: str) -> Iterator[RealmEvent]:
-        """Yields the events that revoke a deleted role in the tenant's other realms that lack it."""
+        """Yields the events that revoke a deleted role from its members in the tenant's other realms.
+
+        Members stay where the role still has a meaning, because a realm that applies to them defines it too.
+        """
         tenant = tenant_of(deleted_in)
         others = [name for name in (tenant, *self._names_in[tenant]) if name != deleted_in]
         defining = {name for name in others if knows_role(self.images[name], role)}
@@ -591,6 +619,7 @@ class Realms:
         if command.invitation is not None and not is_invited(tenant, command.invitation, now_ms):
             raise RivvenError("the invitation is not valid", ErrorCode.SASL_AUTHENTICATION_FAILED)
         self.check_open(tenant.name)
+        # `decide` must change nothing, so the commands run on a copy of the tenant's image.
         trial = RealmImage(image)
         for event in self.images[tenant.name].events():
             trial.apply(event)
@@ -636,6 +665,7 @@ class Realms:
             return (), tenant
         self.check_open(tenant.name)
         default = self.namespaces[f"{tenant.name}/{DEFAULT_NAMESPACE}"]
+        # New limits of the audit trail also change the retention of its topic, in the same commit.
         trail = image.of(Topics).by_name.get(default.prefix + TRAIL_TOPIC)
         if trail is None or changed.trail_limits == tenant.trail_limits:
             return (changed,), changed
@@ -691,6 +721,7 @@ class Realms:
         self.version = version
         if isinstance(event, RealmEvent):
             inner = self.images[event.realm]
+            # Count first: `added_by` compares the event with the state before it.
             for count, step in added_by((event.event,), inner).items():
                 self._add(event.realm, count, step)
             inner.apply_at(event.event, version)
@@ -721,6 +752,7 @@ class Realms:
             del self.namespaces[realm], self._names_in[tenant_of(realm)][realm]
 
     def _add(self, realm: str, quota: str, step: int) -> None:
+        """Changes one count of a realm and of its tenant by `step`, and the total of all realms."""
         if quota == SCHEMA_BYTES:
             self.schema_bytes += step
         elif quota == CODE_BYTES:

@@ -109,13 +109,16 @@ def _tell(root: MetadataService, views: dict[str, list[RealmMetadata]], events: 
         if isinstance(event, RealmEvent):
             news.setdefault(event.realm, []).append(event.event)
         elif isinstance(event, Tenant | Namespace):
+            # A tenant's change, such as a suspension, also concerns its namespaces.
             for each in (event, *root.image.realms.namespaces_of(event.name)):
                 news.setdefault(each.name, []).append(event)
         elif isinstance(event, RealmDropped):
             news.setdefault(event.realm, [])
         elif isinstance(event, ImageReplaced):
+            # After a snapshot any realm may have changed, or be gone.
             news = {realm: [event] for realm in views}
     for realm, told in news.items():
+        # The view of a dropped realm hears one last `ImageReplaced`, and is then forgotten.
         listening = views.pop(realm, [])
         if staying := [view for view in listening if view.exists]:
             views[realm] = staying

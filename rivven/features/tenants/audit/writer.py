@@ -1,12 +1,23 @@
 """Writes each tenant's events to its own audit topic, in this node's hash chain for that tenant.
 
 Auditing here never fails a request. An administrative change waits briefly for its lines, unless the tenant's
-trail is failing. Events beyond the queue limits are dropped and counted, and a later line reports the count.
+trail is failing. A tenant's trail does not depend on the operator's topic output.
 
-Each tenant's trail has its own guard against floods, and this node gets an equal part of the trail's size.
+The way of an event
+-------------------
+1. Authorization decisions are counted in `Decisions`, and most become events only at the end of a period.
+2. The tenant's `FloodGuard` admits the event or only counts it. Each node gets an equal part of the trail's
+   size.
+3. The event waits in the tenant's `_Outbox`. Beyond the queue limits it is dropped, and a later line reports
+   how many were.
+4. `_send` turns waiting events into chained and signed lines, and appends them to the topic. An outbox has at
+   most one such task, which retries the same lines until they are stored, so the chain keeps its order.
+
 The topic's retention removes old lines, which a later line states.
 
-A tenant's trail does not depend on the operator's topic output.
+All state is in memory, on the event loop. A crash loses the waiting events; the node's next line continues
+the chain from its last stored one. Outboxes are keyed by the topic's stored name, so a recreated tenant never
+gets its predecessor's events.
 """
 
 from __future__ import annotations
@@ -38,7 +49,8 @@ from rivven.identity.session_audit import connected
 _log = logging.getLogger("rivven.audit")
 
 TOPIC_CONFIGS = {"cleanup.policy": "delete", **Tenant("").trail_limits, "segment.bytes": str(32 << 20)}
-"""The controller puts the tenant's own limits in the place of these, unless it runs an older version."""
+"""The settings of a new audit topic. The controller replaces the retention by the tenant's own limits, unless
+it runs an older version."""
 
 TENANT_EVENTS_MAX = 5_000
 """Limit (Admin API): events queued for one tenant's audit trail. Refusal: further events are only counted."""
@@ -57,7 +69,8 @@ LINGER_SECONDS = 0.2
 """How long events that nobody waits for are batched, to share one write and one signature."""
 
 OLDEST_LINES_SEARCHED = 20_000
-"""How far a node looks for its oldest line. One that writes less often leaves the statement to the others."""
+"""How many of a trail's oldest lines a node searches for its own first one, after retention has removed
+lines. A node that finds none leaves it to the others to state the removal."""
 
 CHANGE_SECONDS_MAX = 0.5
 STOP_SECONDS_MAX = 2.0
@@ -66,6 +79,8 @@ RETRY_SECONDS_MIN, RETRY_SECONDS_MAX = 0.05, 5.0
 
 
 class _Outbox(TenantChain):
+    """One tenant's waiting events and hash chain on this node. `sending` is the task that writes them."""
+
     def __init__(self, tenant: str, node_id: int, guard: FloodGuard) -> None:
         super().__init__(tenant, node_id)
         self.guard = guard
@@ -74,6 +89,7 @@ class _Outbox(TenantChain):
         self.first_offset = 0
         self.sending: asyncio.Task[None] | None = None
         self.hurry: asyncio.Event | None = None
+        """Set to make the task in `sending` write at once, instead of waiting for more events."""
         self.failure = ""
         self.slow = False
         """Whether a change has timed out waiting for its lines since the queue was last empty."""
@@ -114,6 +130,8 @@ class TenantTrails:
                 self._end_period()
 
     async def changed(self, events: Sequence[AuditEvent]) -> None:
+        """Queues the events of administrative changes, and waits up to CHANGE_SECONDS_MAX until they are
+        stored."""
         image = self._s.metadata.image
         taken: set[_Outbox] = set()
         for event in events:
@@ -153,6 +171,8 @@ class TenantTrails:
         return TrailBudget(limits.audit_bytes // writers, stored_bytes // writers, keep_ms, writers=writers)
 
     def _take(self, event: AuditEvent, topic: str | None) -> _Outbox | None:
+        """Queues an event if the tenant's flood guard admits it. Returns the outbox, or None without a
+        topic."""
         if topic is None:
             return None
         outbox = self._outbox(event.tenant, topic)
@@ -269,6 +289,7 @@ class TenantTrails:
     # -- sending ---------------------------------------------------------------------------------------------
 
     async def _send(self, topic: str, outbox: _Outbox) -> None:
+        """Writes an outbox's events until none is left, or until its tenant is being deleted."""
         assert outbox.hurry is not None
         await wait_for_event(outbox.hurry, LINGER_SECONDS)
         lines: list[bytes] = []
@@ -292,6 +313,8 @@ class TenantTrails:
         outbox.sending, outbox.hurry, outbox.slow = None, None, False
 
     async def _next_lines(self, topic: str, outbox: _Outbox) -> list[bytes]:
+        """Takes waiting events and returns their lines. The first call finds where this node's chain
+        ended."""
         if not outbox.resumed:
             await self._s.metadata.create_internal_topic(topic, 1, TOPIC_CONFIGS)
             own = (line.data async for line in self.topics.backwards(topic) if line.node == outbox.node_id)
