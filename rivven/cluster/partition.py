@@ -1,7 +1,15 @@
 """One partition as the API layer sees it: the log, its high watermark, its waiters, and append order.
 
-On a single node, records are committed as soon as its disk has them. In a cluster, the subclass
-`replication.replica.Replica` also waits for the ISR.
+Records below the *high watermark* are *committed*: consumers may read them, and producers are told so. On a
+single node, records are committed as soon as its disk has them. In a cluster, the subclass
+`replication.replica.Replica` also waits for the ISR. The methods about roles, leases and followers give a
+single node's answers here, so that handlers need not tell the two apart.
+
+A partition belongs to the event loop, and has two kinds of waiters:
+
+- A *commit waiter* waits for one offset, and is called once: when the offset is committed, or with an error
+  if its write is taken back, the log goes offline, the topic is deleted or the leadership ends.
+- A *fetch waiter* is woken at each change that may let a fetch answer, and looks for itself.
 """
 
 from __future__ import annotations
@@ -110,6 +118,7 @@ class Partition:
         log.progress_listener = self._progressed
         log.failure_listener = self._taken_back
         self._woken_start = log.log_start_offset
+        """The log start offset at which the fetch waiters were last woken."""
         if self.remote is not None:
             self.remote.reload()
         self._wake_fetches()
@@ -309,6 +318,7 @@ class Partition:
         ended = self.deleted or not self.leads or self.log.offline_reason is not None
         if ended or waiters is None or last_offset < self.high_watermark:
             self.when_committed(last_offset, partial(wait.settle, position, appended))
+        # Waiters are sorted by offset. Most come in order, but a duplicate batch has an earlier offset.
         elif waiters and waiters[-1][0] > last_offset:
             waiters.add(last_offset, (wait, position, appended))
         else:

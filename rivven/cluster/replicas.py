@@ -1,6 +1,19 @@
 """All partitions of this node: found by topic name, created and deleted as the committed metadata says.
 
-The disk changes only after a commit: `sync_with` gets each committed image, and updates the log directory.
+The *image* is the committed metadata, and a topic is *hosted* once its local partitions are open. `sync_with`
+gets each image and makes the log directory follow it, and `ensure` does so for one topic that a request waits
+for. A *kept* topic is deleted, but can still be restored: it stays hosted, under another name.
+
+Hosting a topic takes three steps, all on the event loop:
+
+1. `_prepare` loads its encryption keys. That may be slow, so it runs outside the lock.
+2. Under the lock, `_host_newest` looks at the image again, and starts over if other keys may be needed now.
+3. `_host` opens or creates the logs, and has each replica reviewed for its role.
+
+The image may change at every `await`, so topics are compared by id and version, and never by name alone.
+
+The disk changes only after a commit of the metadata, so a crash at any step leaves work that the next start
+repeats. A deleted topic's keys are destroyed last, and only if all its files are gone.
 """
 
 from __future__ import annotations
@@ -77,6 +90,8 @@ class ReplicaKeys(SegmentKeys, Protocol):
 
 
 class _HostedTopic:
+    """A topic's partitions on this node, with the version of its metadata that they reflect."""
+
     __slots__ = (
         "by_index",
         "configs",
@@ -194,6 +209,7 @@ class Replicas:
         return partition
 
     def _not_here(self, name: str, index: int) -> RivvenError:
+        """The error for a partition that this node cannot serve: it is on other nodes, or does not exist."""
         topic = None if self._image is None else self._image.topics.get(name)
         if topic is not None and 0 <= index < len(topic.rows):
             return NotLeaderOrFollower()
@@ -367,10 +383,12 @@ class Replicas:
                 await self._review_all(hosted)
 
     async def _host(self, topic: TopicView) -> None:
+        """Makes a topic's local partitions, name and settings match its metadata. The caller has the lock."""
         self.follow_name(topic.topic_id)
         hosted = self._topics.get(topic.name)
         if hosted is not None and hosted.version > topic.version:
             return  # A newer image was applied while this call waited for keys outside the lock.
+        # Another topic has this name here. If it still exists, `_name` moves it out of the way.
         if hosted is not None and hosted.topic_id != topic.topic_id:
             if self._committed(hosted.topic_id) is None:
                 await self._remove(hosted)
@@ -461,6 +479,7 @@ class Replicas:
                 self.review(partition)
 
     def _wanted(self, topic: TopicView) -> Sequence[int]:
+        """The indexes of the topic's partitions that belong on this node."""
         if self._node_id is None:
             return range(topic.partitions)
         return [index for index, row in enumerate(topic.rows) if self._node_id in row.hosts]
@@ -476,6 +495,7 @@ class Replicas:
             partition.log.update_config(config)
 
     async def _remove(self, hosted: _HostedTopic) -> None:
+        """Deletes a deleted topic's partitions from this node, and then its keys."""
         if self.before_deletion is not None:
             await self.before_deletion(hosted.topic_id)
         del self._topics[hosted.name], self._names[hosted.topic_id]
@@ -489,7 +509,7 @@ class Replicas:
                 _log.error("cannot destroy the keys of the deleted topic %s: %s", hosted.name, error)
 
     async def _drop(self, hosted: _HostedTopic, indexes: list[int]) -> bool:
-        """Delete partitions of a topic, and say whether all are gone."""
+        """Stops serving some partitions of a topic and deletes their files. Returns whether all are gone."""
         partitions = [hosted.by_index.pop(index) for index in indexes]
         hosted.arrange()
         self.version += 1
@@ -502,6 +522,7 @@ class Replicas:
         return await self._delete([(hosted.topic_id, index) for index in indexes], hosted.name)
 
     async def _delete(self, keys: Iterable[PartitionKey], name: str = "") -> bool:
+        """Deletes partitions from the disk, and returns whether all are gone. Failures are logged."""
         gone = True
         for key in keys:
             try:

@@ -1,8 +1,48 @@
 """The clock of a running broker, which takes no single machine's word about the time (ADR 0032).
 
-Three or more machines go by the time of their majority. One or two machines have no majority, so they believe
-a leap ahead only after a hold. Every time is kept as an *offset* from the seconds that have elapsed on this
-machine: it then runs on by itself, and setting the wall clock does not move it.
+Followers repeat their leader's deletions. So a leader whose wall clock is days ahead for a moment would empty
+its partitions on all nodes. Stopping such a node would cost availability, and a time kept in the metadata log
+would stop with the quorum. Instead, heartbeats carry each machine's clock, and each node judges for itself.
+
+Terms
+-----
+- An *offset* is a date minus the time that has elapsed on this machine. Every time is kept as an offset: it
+  then runs on by itself, and setting the wall clock does not move it.
+- A *leap* is a change of the own clock's offset by more than `LEAP_MS`.
+- The *agreed* time replaces the own clock in `now_ms`, but only if the two are over `OFFSET_MS_MAX` apart.
+- The *limit* is the time that has certainly been reached. Whatever is deleted by age goes by `expiry_ms`,
+  which is never more than `LEAP_MS` ahead of the limit.
+- A *hold* is the `hold_seconds` for which the limit ignores a leap ahead.
+- An operator *vouches* for a time with `release`, which ends a hold or a dispute.
+
+States
+------
+`look` chooses the first row that fits, and `doubt` tells the operator why deletion is held back.
+
+| machines  | condition                                  | `expiry_ms` follows                   | doubt   |
+|-----------|--------------------------------------------|---------------------------------------|---------|
+| not known | a node of a cluster has just started       | nothing: it is 0                      |         |
+| 3 or more | over half are near the median of all heard | that median                           |         |
+| 3 or more | a voter has recently told its majority     | that voter's time                     |         |
+| 3 or more | an operator has vouched                    | the operator's time                   |         |
+| 3 or more | otherwise                                  | nothing: it stands still              | dispute |
+| 1 or 2    | an operator has vouched for another time   | the operator's time                   |         |
+| 2         | the other machine is far behind            | the earlier of it and the next row    | dispute |
+| 1 or 2    | the own clock leaped ahead during the hold | the own clock's lowest offset in hold | leap    |
+| 1 or 2    | otherwise                                  | the own clock                         |         |
+
+Why it is safe
+--------------
+- Deleting late loses nothing, so every doubt takes the earlier time. `expiry_ms` may stand still or go back.
+- The limit is an offset, so a leap between two looks does not move it, although nobody has seen the leap yet.
+- A report that waited while this process was paused would make its sender look slow, and is ignored.
+- Nothing here is stored. `app/clock_watch` carries a hold over a restart, with `resume_hold`.
+
+Threads
+-------
+The event loop owns all state. Other threads call only `monotonic`, `now_ms` and `expiry_ms`, which change
+nothing and read each attribute once. `look` sets the new limit before it lets a stopped `expiry_ms` run
+again.
 """
 
 from __future__ import annotations
@@ -27,6 +67,7 @@ HEARD_SECONDS = 10.0
 BACKLOG_SECONDS = 2.0
 """For this long after a pause of the process, reports may be as old as the pause, and are ignored."""
 HOLD_SECONDS = 3600.0
+"""How long one or two machines wait, by default, before they believe a leap ahead."""
 
 Doubt = Literal["", "leap", "dispute"]
 
@@ -59,7 +100,8 @@ def seconds_with_sleep() -> float:
 
 
 class AgreedClock:
-    """Implements `Clock`, for any thread. Everything else is for the loop, which must `look` every second."""
+    """Implements `Clock`, whose methods any thread may call. The other methods are for the event loop, which
+    must call `look` every second."""
 
     def __init__(
         self, own: Clock | None = None, *, clustered: bool = False, hold_seconds: float = HOLD_SECONDS
@@ -71,20 +113,31 @@ class AgreedClock:
         """Gives the ids of the cluster's other machines, or None until they are known."""
         self.hold_seconds = hold_seconds
         self.leaps = 0
+        """How many leaps of the own clock this process has seen, in either direction."""
         self.skew_ms = 0
         """How far the own clock is ahead of the majority's, or of the other of two machines."""
         self.doubt: Doubt = ""
         self._elapsed = own.monotonic if own else seconds_with_sleep
         self._last = self._read()
+        """The own clock at the latest `look`."""
         self._lowest = deque([self._last])
-        """The own clock's readings during the hold that no later one undercuts, so the first is lowest."""
+        """A sliding minimum of the own clock's offsets during the hold. It keeps only the readings that no
+        later one undercuts, so the first is the lowest."""
         self._leap = _NEVER
+        """The newest leap. Its `offset` is the size of the leap."""
         self._heard: dict[int, _ClockReading] = {}
+        """By node id: the latest report of another machine's clock."""
         self._refused: dict[int, _ClockReading] = {}
+        """By node id: the clock for which a node was refused. It is only shown, and has no vote."""
         self._told = _NEVER
+        """The majority's time, as a voter last reported it."""
         self._deaf_until = -math.inf
+        """The elapsed seconds until which reports are ignored, after a pause of this process."""
         self._majority: float | None = None
+        """The offset of a majority that this node hears itself. Only this is passed on, so that no node's
+        report comes back to it as a confirmation."""
         self._vouched: float | None = None
+        """The offset of the time that an operator has vouched for, until the machines agree again."""
         self._agreed: float | None = None
         """The offset that replaces a wrong own clock: the majority's newest, or else the operator's."""
         self._limit = self._last.offset
@@ -95,6 +148,7 @@ class AgreedClock:
         """With two machines: the other's offset, while it is far behind the own."""
 
     def now_ms(self) -> int:
+        """The date: the own clock's, unless that is far from the agreed time."""
         own = self.own.now_ms()
         if (offset := self._agreed) is None:
             return own
@@ -102,6 +156,7 @@ class AgreedClock:
         return own if abs(own - agreed) <= OFFSET_MS_MAX else agreed
 
     def expiry_ms(self) -> int:
+        """The date by which data may be deleted. It is never later than `now_ms`."""
         now_ms = self.now_ms()
         if (stopped_ms := self._stopped_ms) is not None:
             return min(now_ms, stopped_ms)
@@ -132,23 +187,26 @@ class AgreedClock:
                 self.look()
 
     def release(self, now_ms: int) -> None:
-        """Goes by this time, on the operator's word, until the machines agree again."""
+        """Takes `now_ms` for the right time, on an operator's word, until the machines agree again."""
         self.look()
         self._vouched = now_ms - self._elapsed() * 1000
         if abs(self._vouched - self._last.offset) <= OFFSET_MS_MAX:
-            self._lowest = deque([self._last])
+            self._lowest = deque([self._last])  # The own clock is right, so its hold ends.
         self.look()
 
     def resume_hold(self, reached_ms: int, seconds: float) -> None:
         """Goes on with a hold that a restart has interrupted. `reached_ms` is `expiry_ms` as it was then."""
         now = self._elapsed()
+        # The reading is dated back, so that it leaves the sliding minimum in `seconds`.
         offset, at = reached_ms - now * 1000, now - self.hold_seconds + min(seconds, self.hold_seconds)
         if offset < self._lowest[0].offset:
             self._lowest.appendleft(_ClockReading(offset, at))
         self.look()
 
     def _reported(self, ms: int) -> _ClockReading | None:
+        """Turns another machine's report into a reading. Returns None if the report may be stale."""
         now = self._elapsed()
+        # After a pause, a report may be handled before the regular look has noticed that pause.
         if now - self._last.at > HEARD_SECONDS:
             self.look()
         return _ClockReading(ms - now * 1000, now) if now >= self._deaf_until else None
@@ -160,7 +218,7 @@ class AgreedClock:
         return 0 if self._majority is None else round(self._majority + self._elapsed() * 1000)
 
     def other_times(self) -> tuple[int, ...]:
-        """What the time may be instead of `now_ms`: the own clock's, and that without a doubted leap."""
+        """The dates that may be right if `now_ms` is wrong: the own clock's, and the limit."""
         reached = () if self._stopped_ms is not None else (round(self._limit + self._elapsed() * 1000),)
         return self.own.now_ms(), *reached
 
@@ -172,6 +230,7 @@ class AgreedClock:
         return round(reading.offset - (self._last.offset if self._agreed is None else self._agreed))
 
     def state(self) -> ClockState:
+        """What this node reports about its clock: the doubt, the rest of a hold, and the newest leap."""
         offset, now = self._last
         held = [at for lower, at in self._lowest if offset - lower > LEAP_MS] if self.doubt == "leap" else []
         leaped = now - self._leap.at <= HOLD_SECONDS
@@ -206,6 +265,7 @@ class AgreedClock:
                 return _ClockReading(own_ms - now * 1000, now)
 
     def _follow_own(self) -> None:
+        """Reads the own clock, notes a pause or a leap, and updates the sliding minimum."""
         before, lowest = self._last, self._lowest
         offset, now = self._last = self._read()
         if now - before.at > HEARD_SECONDS:
@@ -214,6 +274,7 @@ class AgreedClock:
             self._leap, self.leaps = _ClockReading(offset - before.offset, now), self.leaps + 1
         # The previous offset counts until now, so that a hold begins when its leap is seen.
         for each in (before.offset, offset):
+            # Offsets within a millisecond are merged, or the rounding of a steady clock would fill the queue.
             while lowest and lowest[-1].offset >= each - 1:
                 each = min(each, lowest.pop().offset)
             lowest.append(_ClockReading(each, now))
@@ -221,6 +282,8 @@ class AgreedClock:
             lowest.popleft()
 
     def _follow_majority(self, offsets: list[float], machines: int) -> None:
+        """Sets the time of three or more machines. `offsets` are the own clock and those that are heard."""
+        # Of two middle values the earlier is taken. A silent machine counts as one that disagrees.
         median = sorted(offsets)[(len(offsets) - 1) // 2]
         agreeing = sum(abs(offset - median) <= OFFSET_MS_MAX for offset in offsets)
         found = self._majority = median if 2 * agreeing > machines else None
@@ -236,11 +299,17 @@ class AgreedClock:
         self._stopped_ms, self._earlier, self.doubt = None, None, ""
 
     def _hold_leaps(self, heard: list[float], paired: bool) -> None:
-        """Of two clocks the earlier has been reached, whichever is right."""
+        """Sets the time of one or two machines, which cannot outvote a wrong clock.
+
+        `paired` says whether there is a second machine, and `heard` has its offset if it is heard. Of two
+        clocks the earlier has been reached, whichever is right.
+        """
         own, limit = self._last.offset, self._lowest[0].offset
         apart = any(abs(own - other) > OFFSET_MS_MAX for other in heard)
         if heard or not paired:  # A dispute does not end because the other machine falls silent.
             self._earlier = heard[0] if apart and heard[0] < own else None
+        # The operator's word is no longer needed once the own clock shows that time, and no other
+        # contradicts.
         if self._vouched is not None and not apart and abs(own - self._vouched) <= OFFSET_MS_MAX:
             self._vouched = self._earlier = None
         if self._vouched is not None and (apart or not heard):

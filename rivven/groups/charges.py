@@ -5,6 +5,11 @@ A stored generation or share partition is charged to whoever changed it last; fo
 `offset_charges`. New state must fit the principal's share. Existing state may grow a quarter beyond it, so
 that a principal at its limit can still rebalance. A change that adds no bytes always fits, and any member may
 leave.
+
+The unit of accounting is a *holding*: a group, a member, a stored generation or a share partition. It has one
+principal, and *parts*, each with a cost, which events set or remove. `judge` computes what a decision's
+events would do, before anything changes, and `apply` does it. Members often have the very same set of topic
+names, so such a set is charged to a principal once, however many of its holdings refer to it.
 """
 
 from __future__ import annotations
@@ -65,12 +70,15 @@ _SetKey = tuple[str, int, int]
 
 
 class _Holding(NamedTuple):
+    """What one group, member, generation or share partition costs, and the principal that pays for it."""
+
     principal: str
     parts: dict[object, Cost]
 
 
 _NOTHING = _Holding("", {})
 _BESIDE_A_MEMBER = frozenset({_Part.RESOLVED, _Part.REPORT})
+"""The parts that exist only together with a member's own record, and go with it."""
 
 
 class Charges:
@@ -113,14 +121,18 @@ class Charges:
         after = self._after([*outcome.events, *outcome.volatile])
         if speaker and (member := self._holdings.get(speaker)):
             principal = principal or member.principal  # Partition leaders act for share members.
+            # The member moves to its new principal, even if the request changes nothing else.
             if member.principal != principal:
                 after.setdefault(speaker, member.parts)
+            # The member leaves, which is never refused.
             if not after.get(speaker, member.parts):
                 room = None
         if not after:
             return outcome
 
         def payer(key: _Key) -> str:
+            """The sender pays for new state, for its member, and for generations and partitions that it
+            changes. It also takes over a group without a payer. Other members keep theirs."""
             known = self._holdings.get(key)
             own = known is None or key == speaker or not isinstance(key[1], str)
             unpaid = known is not None and not known.principal and not _is_member(key)
@@ -139,6 +151,10 @@ class Charges:
     def _full_pool(
         self, after: dict[_Key, dict[object, Cost]], payer: Callable[[_Key], str], room: Room, writes: bool
     ) -> Pool | None:
+        """Returns a pool in which some principal lacks the room for the holdings `after`, or None.
+
+        `writes` says whether the decision has durable events.
+        """
         growth, added, uses = Counter[tuple[Pool, str]](), Counter[Pool](), Counter[_SetKey]()
         for key, parts in after.items():
             who, pool, before = payer(key), _pool(key), self._holdings.get(key, _NOTHING).parts
@@ -151,6 +167,7 @@ class Charges:
                     growth[pool, who] += step * cost.size
                     for names, size in cost.sets:
                         uses[who, id(names), size] += step
+        # A set of names costs memory when its first reference appears, and frees it when the last goes.
         for shared, step in uses.items():
             count = self._sets.get(shared, 0)
             growth[Pool.MEMBERS, shared[0]] += shared[2] * ((count + step > 0) - (count > 0))
@@ -168,6 +185,7 @@ class Charges:
         return (holdings.get(key) or holdings.get((key[0], _GROUP), _NOTHING)).principal
 
     def _put(self, key: _Key, new: _Holding) -> None:
+        """Replaces a holding, and books the difference in its pool's ledger."""
         ledger = self.ledgers[_pool(key)]
         for step, (principal, parts) in ((1, new), (-1, self._holdings.pop(key, _NOTHING))):
             for cost in parts.values():
@@ -198,6 +216,8 @@ class Charges:
         return after
 
     def _changes(self, event: Any) -> Iterator[_Change]:
+        """Yields each part that an event sets, with its holding and new cost. The cost None removes the
+        part."""
         match event:
             case ConsumerStored():
                 cost = None if event.value is None else costs.consumer_record(event)
@@ -228,6 +248,7 @@ class Charges:
                 yield from self._seen(event)
 
     def _moved(self, new: Group) -> Iterator[_Change]:
+        """Yields the changed costs of a classic group that takes the place of the live one."""
         name = new.group_id
         old = self._classic.get(name) or Group(name)
         if new.idle:
@@ -246,6 +267,7 @@ class Charges:
                 yield (name, member_id), _Part.LIVE, cost
 
     def _seen(self, event: Any) -> Iterator[_Change]:
+        """Yields the changed costs of a member's resolved topics and reported task offsets."""
         key = event.group_id, event.member_id
         if event.resolved is not None:
             cost, known = costs.resolved_topics(event.resolved), self._holdings.get(key, _NOTHING).parts
@@ -266,6 +288,7 @@ def _key(event: ConsumerStored | ShareStored | GroupStored) -> _Key:
 
 
 def _signed(event: Any, payer: Callable[[_Key], str]) -> Any:
+    """Returns a durable event with its payer's name, so that a replay charges the same principal."""
     stores = isinstance(event, ConsumerStored | ShareStored) and event.value is not None
     if (stores or isinstance(event, GroupStored)) and (principal := payer(_key(event))):
         return replace(event, principal=principal)

@@ -1,13 +1,26 @@
-"""The machine of one partition of `__consumer_offsets`: all groups that hash to it, and their offsets.
+"""The state machine of one partition of `__consumer_offsets`: all groups that hash to it, and their offsets.
 
-Pure (see `machine.state_machine`). Two layers that never mix:
+Pure (see `machine.state_machine`). A group id belongs to one type of group at a time:
 
-* durable: `stored`, `offsets` and `pending`, the latest event per key; what a restart finds.
-* volatile: `_groups`, groups as they live now, with waiting tickets and deadlines. A group without an entry
-  is read from the durable layer: nobody waits, and every member has a full session before it.
+| type              | who assigns partitions           | decided in                           |
+|-------------------|----------------------------------|--------------------------------------|
+| classic           | one of the members, the leader   | `joining`, `membership`, `rebalance` |
+| consumer, streams | the broker                       | `consumer/groups`                    |
+| share             | nobody: members share partitions | `share/groups`                       |
 
-Decisions about one group are taken in a `Transition` on a copy; `apply` puts the copy in place. Groups of
-other types are decided by `consumer/groups` and `share/groups`; a name belongs to one type at a time.
+This module routes each command to its type, keeps the committed offsets, and charges the memory that a
+decision adds to a principal (`charges`). A *ticket* stands for a request that waits for its reply.
+
+Classic groups and offsets have two layers that never mix:
+
+- Durable: `stored`, `offsets` and `pending` (offsets in open transactions) hold the latest event for each
+  key. They are what a restart finds.
+- Volatile: `_groups` holds groups as they live now, with waiting tickets and deadlines. A group without an
+  entry is read from the durable layer: nobody waits, and every member has a full session before it.
+
+A decision about a classic group is taken on a copy, in a `Transition`, and `apply` puts the copy in place. So
+a refused decision changes nothing. A crash during a rebalance goes back to the last stored generation. No
+member has an assignment of a later one, because SyncGroup is answered only after its generation is stored.
 """
 
 from __future__ import annotations
@@ -120,6 +133,7 @@ class GroupMachine:
         self.pending = PendingOffsets(self.charges.ledgers[Pool.PENDING])
         self._timers = Timers[str]()
         self._future_stamps: dict[str, FutureStamps] = {}
+        """By group: the offsets that are dated in the future, and when that was noticed. It is volatile."""
         self.consumer_groups: dict[str, ConsumerGroup] = {}
         """The groups of type `consumer` and `streams`, by id."""
         self.share_groups: dict[str, ShareGroup] = {}
@@ -179,6 +193,7 @@ class GroupMachine:
     # -- the machine's protocol ------------------------------------------------------------------------------
 
     def decide(self, command: Any, ticket: int | None, now: Moment) -> Outcome:
+        """Decides a command, and refuses it after all if its result would exceed a principal's memory."""
         outcome = self._decide(command, ticket, now)
         if isinstance(command, CommitOffsets):  # `_commit` has charged the offsets one by one.
             return outcome
@@ -195,6 +210,11 @@ class GroupMachine:
         return judged
 
     def _room(self, pool: Pool, principal: str, new: bool) -> int:
+        """The bytes that a principal may still take from one of the node's pools.
+
+        What is not `new` may exceed the pool by a quarter, so that existing groups go on working when it is
+        full.
+        """
         settings = self._settings
         bound = {
             Pool.MEMBERS: settings.members_bytes_max,
@@ -281,6 +301,7 @@ class GroupMachine:
             group.deadlines[event.member_id] = event.deadline
 
     def _charge(self, event: DurableEvent | VolatileEvent) -> None:
+        """Updates the principals' memory charges for an event, before the event is applied."""
         if isinstance(event, ConsumerStored) and event.value is not None:
             # In a replay, a group of the other type can be replaced without its tombstones.
             former = self.consumer_groups.get(event.group_id)
@@ -299,6 +320,7 @@ class GroupMachine:
         return self._shares.decide(request, taken, ticket, now)
 
     def _request(self, request: MemberRequest, ticket: int | None, now: Moment) -> Outcome:
+        """Hands a member's request to the type of group that has its group id."""
         command = request.command
         if command.group_id in self.share_groups and isinstance(command, JoinGroup | ConsumerHeartbeat):
             classic = isinstance(command, JoinGroup)
@@ -355,6 +377,7 @@ class GroupMachine:
         return _outcome(transition)
 
     def _wake(self, _command: Wake, _ticket: int | None, now: Moment) -> Outcome:
+        """Handles the deadlines that are due, in groups of all types."""
         due, again = self._timers.due(now.steady_ms, GROUPS_PER_WAKE)
         others = self._consumers.wake(now) if self.consumer_groups else Outcome()
         shares = self._shares.wake(now.steady_ms) if self.share_groups else Outcome()
@@ -365,6 +388,8 @@ class GroupMachine:
             group = self.group(group_id, now.steady_ms)
             assert group is not None, "a timer outlived its group"
             transition = Transition(group, self._settings, now)
+            # A group that was just loaded enters the volatile layer here, which starts its sessions. For any
+            # other, a timer may be early, because heartbeats do not move it.
             if membership.deadlines_passed(transition) or group_id not in self._groups:
                 volatile += transition.volatile
             else:
@@ -379,6 +404,7 @@ class GroupMachine:
     # -- offsets ---------------------------------------------------------------------------------------------
 
     def _commit(self, command: CommitOffsets, ticket: int | None, now: Moment) -> Outcome:
+        """Commits offsets, or stages them in a transaction. The reply has an error code for each offset."""
         group = self.group(command.group_id, now.steady_ms)
         if command.group_id in self.consumer_groups:
             error = self._consumers.check_commit(command)
@@ -419,6 +445,7 @@ class GroupMachine:
         return _answer(ticket, tuple(codes), events=tuple(events), volatile=renewed)
 
     def _awaits_move(self, command: CommitOffsets) -> bool:
+        """Whether the commit names a deleted or restored topic whose old offsets have yet to be moved."""
         from rivven.groups.renaming import unsettled  # Only a grace period needs this.
 
         names = unsettled(self._image(), self.offsets_of(command.group_id), self.pending.of(command.group_id))
@@ -463,6 +490,10 @@ class GroupMachine:
         return _answer(ticket, tuple(codes), events=tuple(events))
 
     def _expire(self, command: ExpireOffsets, ticket: int | None, now: Moment) -> Outcome:
+        """Removes the expired offsets of some groups, and the groups that have nothing left.
+
+        The reply is the number of offsets removed.
+        """
         events: list[DurableEvent] = []
         seen: list[StampsSeen] = []
         count = 0
@@ -513,6 +544,7 @@ class GroupMachine:
     # -- groups as a whole -----------------------------------------------------------------------------------
 
     def _delete_group(self, command: DeleteGroup, ticket: int | None, now: Moment) -> Outcome:
+        """Deletes a group of any type, with its offsets. The reply is an error code, or None to ask again."""
         group_id = command.group_id
         group = (
             self.consumer_groups.get(group_id)
@@ -524,8 +556,10 @@ class GroupMachine:
         if group.state is not GroupState.EMPTY and not command.with_members:
             return _answer(ticket, ErrorCode.NON_EMPTY_GROUP)
         if share := self.share_groups.get(group_id):
+            # Even without members, a share group may owe dead letters, or have jobs that workers hold.
             if not command.with_members and share.unsettled(self._image(), share.windows, now.steady_ms):
                 return _answer(ticket, ErrorCode.NON_EMPTY_GROUP)
+            # A group with too many records for one command is deleted in parts.
             if surplus := share.surplus():
                 return _answer(ticket, None, events=tuple(surplus))
         events: list[DurableEvent] = [
@@ -535,6 +569,7 @@ class GroupMachine:
         ]
         events += [OffsetRemoved(group_id, *key) for key in self.pending.partitions(group_id)]
         events += self._tombstones(group_id)
+        # A classic group that is deleted with its members may still hold their requests back.
         transition = Transition(self._groups.get(group_id) or Group(group_id), self._settings, now)
         for member_id in transition.group.members:
             transition.refuse_waiting(member_id, ErrorCode.UNKNOWN_MEMBER_ID)
@@ -542,6 +577,7 @@ class GroupMachine:
         return Outcome(tuple(events), (GroupRested(group_id),), tuple(transition.replies))
 
     def _tombstones(self, group_id: str) -> Iterable[DurableEvent]:
+        """The events that delete a group's own records, without its offsets."""
         if group_id in self.share_groups:
             return self.share_groups[group_id].tombstones()
         if group_id in self.consumer_groups:

@@ -78,8 +78,9 @@ def matched(
     pending: Mapping[tuple[str, int], Sequence[OffsetStaged]],
     image: MetadataImage,
 ) -> Iterator[OffsetStored | OffsetRemoved]:
-    """Yield the events that `MatchTopicIds` produces for one group.
+    """Yields the events that reconcile one group's offsets with the topics that exist, by topic id.
 
+    Offsets of deleted topics are removed, those of renamed topics move, and those without a topic id get one.
     Any event for a partition also drops its offsets in open transactions. So a partition's newest offset
     decides about a removal, and a partition with an open transaction gets no topic id.
     """
@@ -111,9 +112,9 @@ def renamed_owner(image: MetadataImage, name: str, committed: CommittedOffset) -
 
 
 def retained(group: Group, image: MetadataImage) -> tuple[frozenset[str] | None, int | None]:
-    """Returns `keep` and `since` of a classic group, for `expired`.
+    """Returns the topics whose offsets a classic group keeps, and since when it is empty, for `expired`.
 
-    The time counts from when the group became empty. It counts from the commit for groups that never had
+    Retention counts from when the group became empty. It counts from the commit for groups that never had
     members, and for topics that a stable consumer group no longer subscribes to. Other groups with members
     keep all offsets (KIP-211).
     """
@@ -132,8 +133,10 @@ def expired(
     noted: FutureStamps,
     now: Moment,
 ) -> tuple[list[tuple[str, int]], FutureStamps]:
-    """Returns the expired offsets, except in `keep` (None means all) and in deleted topics that are kept,
-    and what is `noted` for the next sweep.
+    """Returns the partitions whose offsets have expired, and what to pass as `noted` to the next sweep.
+
+    Offsets of the topics in `keep` never expire (None means all), nor do those of deleted topics that can
+    still be restored. `since` is the date at which the group became empty, if it is.
 
     An offset whose date lies in the future expires one retention time after a sweep has noticed that. Its
     date is not corrected, because this node's clock may be the wrong one.
@@ -144,10 +147,12 @@ def expired(
             continue
         for partition, committed in partitions.items():
             key, begin, duration = (topic, partition), committed.commit_ms, retention_ms
+            # Old clients can give a commit its own retention, which always counts from the commit.
             if committed.expire_ms >= 0:
                 duration = committed.expire_ms - begin
             elif since is not None:
                 begin = max(begin, since)
+            # A note has the dates that were seen, and the monotonic time. A new commit makes it void.
             note, dates = noted.get(key), (committed.commit_ms, since)
             if note is None or note[0] != dates:
                 note = (dates, now.steady_ms) if begin > now.date_ms else None

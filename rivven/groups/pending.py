@@ -18,6 +18,8 @@ UNSTABLE = CommittedOffset(offset=-1, leader_epoch=-1, metadata="", commit_ms=-1
 
 
 class PendingOffsets:
+    """The offsets that open transactions have staged, indexed by group and by producer."""
+
     def __init__(self, ledger: ShardLedger) -> None:
         self._ledger = ledger
         self.by_group: dict[str, dict[tuple[str, int], list[OffsetStaged]]] = {}
@@ -45,6 +47,7 @@ class PendingOffsets:
         return table
 
     def stage(self, staged: OffsetStaged) -> None:
+        """Adds an offset to its producer's transaction, in place of an earlier one for the partition."""
         key = _key(staged)
         if old := self._by_producer.get(staged.producer.id, {}).get(key):
             self._remove(old)

@@ -1,12 +1,17 @@
-"""How a group gets from one generation to the next.
+"""How a classic group gets from one generation to the next. Pure.
 
-Pure. The order of a generation:
+A *generation* is one set of members with one assignment, which a member, the *leader*, computes.
 
-    prepare    members are told to rejoin (by heartbeat answers and refused syncs); their JoinGroups are held
-    complete   all have rejoined, or the rebalance timeout has passed: one generation more, all joins answered
-    (sync)     the leader's SyncGroup brings the assignments: stable, and durable
-    every member that joined must sync within the rebalance timeout, or it is removed and the group
-    rebalances again
+| state               | the group waits for                        | and then                     |
+|---------------------|--------------------------------------------|------------------------------|
+| Empty               | a member to join                           | `prepare`                    |
+| PreparingRebalance  | all members' JoinGroup, or the timeout     | `complete` answers the joins |
+| CompletingRebalance | the leader's SyncGroup with the assignment | it is stored: Stable         |
+| Stable              | a member to join, change, leave or expire  | `prepare`                    |
+
+Members learn of a rebalance from the answers to their heartbeats and syncs. Every member that has joined must
+sync within the rebalance timeout, or it is removed and the group rebalances again. Of the states, only Stable
+and Empty are stored.
 """
 
 from __future__ import annotations

@@ -1,7 +1,15 @@
-"""The group coordinator of this node: one machine, runner and journal per partition of `__consumer_offsets`.
+"""The group coordinator of this node: it runs a state machine for each partition of `__consumer_offsets`.
 
-It finds the machine of a group, loads machines at start, and asks them from time to time to expire offsets.
-It decides nothing about groups.
+A *shard* is one such partition that this node leads (`shards.service`). This module finds the shard of a
+group, and decides nothing about groups itself. It drives the work that is too long for one command, in parts
+between which the event loop serves others:
+
+- computing a target assignment (`assign`),
+- expiring offsets (`expire`),
+- removing the offsets of deleted topics, and moving those of topics that are kept for undo or restored.
+
+The metadata and the offsets are separate logs, so a crash can come between a topic's deletion and the removal
+of its offsets. `_resume` therefore compares each loaded shard with the metadata.
 """
 
 from __future__ import annotations
@@ -120,6 +128,7 @@ class GroupCoordinator(Coordinator[GroupMachine]):
         )
 
     async def _resume(self, shard: _Shard) -> None:
+        """Brings a newly loaded shard's offsets in line with the topics deleted or renamed meanwhile."""
         machine, deleted = shard.runner.committed, self._deleted.pop(shard, ())
         topics = set[str]().union(*machine.offsets.values())
         topics.update(staged.offset.topic for staged in machine.pending)
@@ -172,6 +181,7 @@ class GroupCoordinator(Coordinator[GroupMachine]):
         All callers that arrive during one round share the next, so nobody waits for more than two.
         """
         planning, turn = self._planning.setdefault(group_id, _Planning()), this_turn()
+        # A round that has begun already may have missed the caller's change.
         too_early = planning.begun
         async with planning:
             if planning.done > too_early or not self.writable(self.shard_of(group_id)):
@@ -198,7 +208,8 @@ class GroupCoordinator(Coordinator[GroupMachine]):
         return self._shard(self.shard_of(group_id)).check().committed.consumer_groups.get(group_id)
 
     def share_groups(self) -> list[dict[str, ShareGroup]]:
-        """Each served shard's share groups, as they are being decided: only there do locks expire."""
+        """The share groups of each served shard, from its deciding machine, which alone knows when locks
+        end."""
         shards = self._shards.values()
         return [shard.runner.deciding.share_groups for shard in shards if shard.loaded and not shard.failed]
 
@@ -252,6 +263,9 @@ class GroupCoordinator(Coordinator[GroupMachine]):
                 self._move_offsets(shard)
 
     def _move_offsets(self, shard: _Shard) -> None:
+        """Moves a shard's offsets to their topics' new names, in one task that retries until all are
+        moved."""
+
         async def move() -> None:
             while self._moving[shard] and not shard.failed:
                 self._moving[shard] = False

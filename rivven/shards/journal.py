@@ -1,13 +1,18 @@
-"""A machine's journal in a partition of an internal topic, through the ordinary partition log.
+"""A state machine's journal, kept in a partition of an internal topic through the ordinary partition log.
 
 One append is one record batch at most, and a batch is whole or absent, so an append is atomic. Appends of one
-turn of the event loop share a batch. It does not know what the records mean, and never compacts: the log's
-own compactor keeps the latest value per key, which is all that its machines need. A load does not depend on
-that compactor: an index in the log leads it past the history (see `live_records`).
+turn of the event loop share a batch. The journal does not know what the records mean, and never compacts: the
+log's own compactor keeps the latest value per key, which is all that its machines need. A load does not
+depend on that compactor: an index in the log leads it past the history (see `live_records`).
 
-When the log refuses a batch (disk full) everything appended before it first completes, everything appended
-after it fails with it, and then the journal is usable again. When a written batch cannot be committed it is
-unknown what a restart will find, and the journal refuses everything from then on.
+| state    | begins when                                | appends                      | ends               |
+|----------|--------------------------------------------|------------------------------|--------------------|
+| writing  | the load is done                           | are written                  |                    |
+| refusing | the log refuses a batch, as on a full disk | fail, after earlier ones end | once all were told |
+| broken   | a written batch cannot be committed        | raise at once                | never              |
+
+Appends after a refused one must fail too, because they were decided on a state that includes it. A broken
+journal stays broken, because nobody knows what a restart will find.
 """
 
 from __future__ import annotations
@@ -57,10 +62,10 @@ class _Append:
 
 
 class PartitionJournal(Journal):
-    """`machine.journal.Journal` over a `PartitionStore`; belongs to the event loop.
+    """Implements `machine.journal.Journal` over a `PartitionStore`. It belongs to the event loop.
 
-    `index_key` is the key of its indexes, which no command can write. Without one it writes none.
-    Journals with the same `turns` share one time slice in each turn of the loop while they load.
+    `index_key` is the key of its indexes, which no command can write. Without one it writes none. Journals
+    with the same `turns` share one time slice in each turn of the loop while they load.
     """
 
     def __init__(
@@ -87,7 +92,9 @@ class PartitionJournal(Journal):
         self._refused: list[_Append] = []
         """Appends that fail as soon as everything before them is committed."""
         self._refusal: RivvenError | None = None
+        """The log's error, while the journal is refusing."""
         self._broken: RivvenError | None = None
+        """The error of a batch that was written but not committed."""
 
     @property
     def compaction_due(self) -> bool:
@@ -161,6 +168,8 @@ class PartitionJournal(Journal):
     def _write_batch(
         self, appends: list[_Append], part: ProducerEpoch | TransactionEnded | None = None
     ) -> None:
+        """Writes appends as one batch. `part` is their transaction's producer, or the marker to write
+        instead."""
         if self._refusal is not None:
             self._refused += appends
             return
@@ -168,6 +177,7 @@ class PartitionJournal(Journal):
         try:
             last_offset = self._store_batch(records, part)
         except RivvenError as error:
+            # A fenced producer is refused alone. Its append is still being made, so no other depends on it.
             if part is not None and isinstance(error, SequenceRefused):
                 raise EntryRefused(error.message, error.code) from None
             self._refusal = error
@@ -205,6 +215,7 @@ class PartitionJournal(Journal):
         return self._store.append_internal(batch, now_ms)
 
     def _settle(self, appends: list[_Append], error: RivvenError | None) -> None:
+        """Completes the appends of one batch, when its commit has succeeded or failed."""
         self._written -= 1
         if error is not None:
             self._broken = error

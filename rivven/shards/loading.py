@@ -86,6 +86,7 @@ class Loader:
     async def records(self) -> AsyncIterator[JournalRecord]:
         """The live records in offset order. Raises JournalCorrupt, or what reading the log raises."""
         live, turn = self._live, self._turn
+        # A record that a later one replaces is dropped at once, so memory holds only what is live.
         live.on_history = self._found.pop
         index = await self._newest_index()
         # If a repair has given up a listed record, the value before it is the best that is left.
@@ -107,7 +108,10 @@ class Loader:
     # -- finding the index -----------------------------------------------------------------------------------
 
     async def _newest_index(self) -> LiveIndex | None:
-        """Search backwards from the end, so that the search costs no more than a few times the tail."""
+        """Returns the log's newest index of live records, or None if there is no readable one.
+
+        It searches backwards from the end, so that the search costs no more than a few times the tail.
+        """
         below, width = self._end, FIRST_WINDOW
         while below > self._store.log_start_offset:
             first = max(below - width, self._store.log_start_offset)
@@ -170,6 +174,7 @@ class Loader:
                 await self._turn.next()
 
     async def _read_tail(self, offset: int) -> None:
+        """Reads every record from `offset` to the end, each of which may replace or delete an earlier one."""
         offset = max(offset, self._store.log_start_offset)
         while offset < self._end:
             data, offset = await self._read(offset, LOAD_BYTES)

@@ -1,8 +1,18 @@
-"""The machines of one internal topic on this node: a runner and a journal for each partition that it leads.
+"""The state machines of one internal topic on this node, which the group and transaction coordinators share.
 
-It raises only errors that clients of a coordinator know: COORDINATOR_LOAD_IN_PROGRESS (14) while a shard
-loads, COORDINATOR_NOT_AVAILABLE (15) when it cannot be served, and NOT_COORDINATOR (16) when this node does
-not lead its partition. No reply leaves a node that may have been replaced: see `Partition.confirm`.
+A *shard* is a partition of that topic which this node leads, with its state machine, the runner that feeds it
+commands, and the journal that stores its events. In a cluster a shard lasts for one `Term` of leadership. The
+next leader builds a new one from the log, so nothing is handed over. All of it runs on the event loop.
+
+| state      | `loaded` | `failed` | clients get                                                     |
+|------------|----------|----------|-----------------------------------------------------------------|
+| loading    | no       | no       | COORDINATOR_LOAD_IN_PROGRESS (14), or 15 if the term is overdue |
+| serving    | yes      | no       | replies, or 15 while the partition cannot be written            |
+| unreadable | no       | yes      | COORDINATOR_NOT_AVAILABLE (15); a storage error is retried      |
+| given up   | either   | yes      | NOT_COORDINATOR (16), because it is no longer among the shards  |
+
+Clients of a coordinator know no storage errors, so those are translated. No reply leaves a node that may have
+been replaced: without a lease it first waits for proof that it still leads (`Partition.confirm`).
 """
 
 from __future__ import annotations
@@ -36,6 +46,7 @@ WRITE_PAUSE_SECONDS = 1.0
 the runner rebuild the deciding machine, which must not happen for every commit of every client."""
 
 COMMANDS_AT_ONCE = 50
+"""How many commands of a bulk operation are decided before their write is awaited."""
 
 
 class CoordinatorLoading(RivvenError):
@@ -79,6 +90,7 @@ class Shard(Generic[M]):
         return not (isinstance(self.store, Term) and self.store.overdue)
 
     def check(self) -> Runner[M]:
+        """Returns the shard's runner, or raises the coordinator error that says why it is not served."""
         if self.failed:
             raise CoordinatorUnavailable("the coordinator is not available")
         if not self.loaded:
@@ -222,6 +234,7 @@ class Coordinator(ABC, Generic[M]):
             await self._load(index, shard)
 
     async def _load(self, index: int, shard: Shard[M]) -> None:
+        """Reads a shard from its log and resumes its work. An error is logged, and not raised."""
         began = self._clock.monotonic()
         try:
             await shard.runner.start()
@@ -229,6 +242,7 @@ class Coordinator(ABC, Generic[M]):
             self._report_load(index, shard.journal, self._clock.monotonic() - began)
             await self._resume(shard)
         except (RivvenError, OSError, ValueError) as error:
+            # If only `_resume` has failed, the shard is served all the same.
             shard.failed = not shard.loaded
             if str(error) != str(shard.failure):
                 _log.error("cannot load %s from %s-%d: %s", self.contents, self.topic, index, error)
@@ -318,7 +332,8 @@ class Coordinator(ABC, Generic[M]):
                     raise reply
 
     async def _gather(self, command: Any) -> list[Any]:
-        """The joined replies of all shards. It fails if any shard cannot answer."""
+        """Submits a command to every shard, and joins the lists that they return. Raises if any cannot
+        answer."""
         listed: list[Any] = []
         shards = list(self._shards.values())
         for shard in shards:
@@ -336,6 +351,7 @@ class Coordinator(ABC, Generic[M]):
         return shard
 
     async def _ask(self, shard: Shard[M], command: Any) -> Any:
+        """Submits a command to a shard, and returns the reply once this node is sure that it still leads."""
         runner = shard.check()
         if isinstance(command, self.writers) and self._clock.monotonic() < shard.writes_from:
             raise CoordinatorUnavailable("the coordinator is not available")

@@ -31,11 +31,14 @@ class Term:
         self._in_doubt = in_doubt
         self._began = asyncio.get_running_loop().time()
         self._appended = False
+        """Whether this term has written anything. Until then, only the shard's load waits for commits."""
         self._ended = False
         self._waiting: dict[Committed, asyncio.TimerHandle] = {}
+        """The callbacks of appends that are not committed yet, each with the timer that ends the term."""
 
     @property
     def current(self) -> bool:
+        """Whether the term goes on: it was not ended, and the partition still leads in its epoch."""
         return not self._ended and self.partition.leads and self.partition.leader_epoch == self.leader_epoch
 
     @property
@@ -101,6 +104,7 @@ class Term:
             callback(_ended())
 
     def _doubt(self) -> None:
+        """Ends the term because an append's outcome is unknown. The owner then loads the shard anew."""
         if not self._ended:
             self.end()
             self._in_doubt()

@@ -1,4 +1,17 @@
-"""Drives the transaction machines of this node, and has markers written for every durable result."""
+"""Runs this node's transaction state machines, and has markers written for every durable result.
+
+A *shard* is one partition of `__transaction_state` that this node leads; `shards.service` loads and unloads
+them. Everything here runs on the event loop. A transaction ends in three steps:
+
+1. The machine's Prepare state is committed. `_committed` sees it, and starts a task.
+2. That task, `_finish`, delivers the marker to every partition, however long it takes.
+3. It submits `MarkersWritten`, which completes the transaction.
+
+The task stops when its shard fails or moves to another node. Whoever loads the shard next finds the Prepare
+state, and begins again at step 2 (`_resume`). A partition may thus get a marker twice. Markers carry the
+shard's leader epoch as their coordinator epoch, so that a partition can refuse those of a replaced
+coordinator.
+"""
 
 from __future__ import annotations
 
@@ -71,7 +84,11 @@ class TransactionCoordinator(Coordinator[TransactionMachine]):
         """By transactional id: an event that is set once its markers are written."""
 
     async def submit(self, command: Any) -> Any:
-        """The reply of the machine of `command.transactional_id`. Raises RivvenError."""
+        """Submits a command to the shard of its transactional id, and returns the reply. Raises RivvenError.
+
+        It waits a short while for pending markers, both before it repeats a command that they held up and
+        after it has ended a transaction. The result is durable even if the markers take longer.
+        """
         try:
             reply = await self._with_fresh_id(command)
         except MarkersPending:
@@ -117,6 +134,7 @@ class TransactionCoordinator(Coordinator[TransactionMachine]):
         return command.transactional_id if makes else None
 
     async def _with_fresh_id(self, command: Any) -> Any:
+        """Submits a command, and once more with a newly reserved producer id if the machine asks for one."""
         index = self.shard_of(command.transactional_id)
         with suppress(NeedsProducerId):
             return await self.submit_to(index, command)
@@ -131,6 +149,7 @@ class TransactionCoordinator(Coordinator[TransactionMachine]):
             await wait_for_event(ended, PATIENCE_SECONDS)
 
     async def _resume(self, shard: _Shard) -> None:
+        """Watches a newly loaded shard for results, and finishes those that its last coordinator left."""
         shard.runner.on_commit.append(partial(self._committed, shard))
         self._committed(shard, tuple(shard.runner.committed.open.values()))
 
@@ -141,6 +160,7 @@ class TransactionCoordinator(Coordinator[TransactionMachine]):
                 self._tasks.spawn(self._finish(shard, event, ended), "end a transaction")
 
     async def _finish(self, shard: _Shard, transaction: StoredTransaction, ended: asyncio.Event) -> None:
+        """Delivers a decided transaction's markers, sets `ended`, and completes the transaction."""
         marker = transaction.marker(shard.store.leader_epoch)
         await self._markers.deliver(
             marker, transaction.partitions, transaction.started_ms, lambda: not shard.failed
@@ -149,6 +169,7 @@ class TransactionCoordinator(Coordinator[TransactionMachine]):
         ended.set()
         if self._ending.get(transaction.transactional_id) is ended:
             del self._ending[transaction.transactional_id]
+        # `deliver` gives up only if the shard has failed, so here all markers are committed.
         while not shard.failed:
             try:
                 await shard.runner.submit(MarkersWritten(transaction))

@@ -1,11 +1,38 @@
-"""The machine of one partition of `__transaction_state`. Pure (see `machine.state_machine`).
+"""The state machine of one partition of `__transaction_state`. Pure (see `machine.state_machine`).
 
-    Empty or Complete -> Ongoing -> PrepareCommit or PrepareAbort -> (markers) -> Complete
+Terms
+-----
+- A *transactional id* names a producer across its restarts. It has one `StoredTransaction`, which each change
+  stores whole, so that compaction keeps the newest.
+- The *owner* is the producer id and epoch that may use the id now. To *fence* is to raise the epoch, after
+  which the coordinator and the partitions refuse the earlier producer.
+- The *former* producer is the owner before the epoch was raised. It may repeat a request whose response it
+  has missed, or abort what has timed out.
+- A *marker* is the record that ends a transaction in one partition. `coordinator` has them written.
 
-A durable Prepare state is the result of the transaction, and nothing changes it afterwards.
+States
+------
+| from            | command                                        | to                              |
+|-----------------|------------------------------------------------|---------------------------------|
+| none, or idle   | InitProducer                                   | Empty                           |
+| idle            | AddPartitions                                  | Ongoing                         |
+| Ongoing         | EndTransaction                                 | PrepareCommit or PrepareAbort   |
+| Ongoing         | InitProducer, AbortTransaction, or the timeout | PrepareAbort, fenced            |
+| idle            | EndTransaction that aborts, in version 2       | PrepareAbort, fenced            |
+| a Prepare state | MarkersWritten                                 | CompleteCommit or CompleteAbort |
+| idle            | DeleteId, expiry, or eviction for a new id     | none                            |
 
-Timeouts run on the monotonic clock. A transaction that was read from the log gets its full timeout again,
-because its dates may come from another clock.
+*Idle* stands for Empty and both Complete states. In version 2 of the protocol (KIP-890), every end of a
+transaction raises the epoch. A producer whose epochs are used up gets a fresh producer id.
+
+Why a crash is safe at every step
+---------------------------------
+- A partition is stored in the transaction before the producer may write to it, so it will get a marker.
+- A durable Prepare state is the result of the transaction, and nothing changes it afterwards. Markers are
+  written only then, and the next coordinator writes them again until Complete is durable.
+- No transaction begins before the previous one is Complete (`MarkersPending`).
+- Timeouts run on the monotonic clock. A transaction that was read from the log gets its full timeout again,
+  because its dates may come from another clock.
 """
 
 from __future__ import annotations
@@ -88,7 +115,8 @@ LOOK_MS_MIN, LOOK_MS_MAX = 100, 60_000
 for an expiry, because `Moment.expiry_ms` may leap or stand still."""
 
 _LOADED = 0
-"""The timeout of a transaction that was read from the log. It begins at the first wake."""
+"""The deadline of an ongoing transaction whose timeout has not begun. For one that was read from the log, it
+begins at the first wake."""
 
 
 class TransactionSettings(Struct, frozen=True):
@@ -142,11 +170,14 @@ class TransactionMachine:
         self._neighbours = neighbours
         self.by_id: dict[str, StoredTransaction] = {}
         self.open: dict[str, StoredTransaction] = {}
+        """The part of `by_id` whose transactions are ongoing, or wait for their markers."""
         self.id_bytes, self.open_bytes = ShardLedger(), ShardLedger()
         self._by_age: dict[str, dict[str, int | None]] = {}
         """The ids of each principal, beginning with the one that has not changed for the longest time. Each
         has the monotonic time of that change, or None if it was read from the log."""
         self._resumed_ms: int | None = None
+        """The monotonic time of the first wake after the log was read."""
+        # Timeouts of ongoing transactions are monotonic times. Expiries of idle ids are dates.
         self._timeouts, self._expiries = Timers[str](), Timers[str]()
 
     def decide(self, command: Any, ticket: int | None, now: Moment) -> Outcome:
@@ -170,12 +201,14 @@ class TransactionMachine:
         elif isinstance(event, _Timed):
             key, known = event.transactional_id, self.by_id[event.transactional_id]
             self._by_age[known.principal][key] = event.steady_ms
+            # A timeout begins only once, so adding partitions does not extend a transaction.
             if self._timeouts.get(key) == _LOADED:
                 self._timeouts.set(key, event.steady_ms + known.timeout_ms)
         else:
             self._store(event)
 
     def _store(self, event: StoredTransaction | IdExpired) -> None:
+        """Applies a durable event: replaces or removes an id, with its memory charges and timers."""
         key = event.transactional_id
         self.open.pop(key, None)
         if old := self.by_id.get(key):
@@ -199,6 +232,7 @@ class TransactionMachine:
         self._expiries.set(key, None if event.open else event.updated_ms + self._settings.expiration_ms)
 
     def _count(self, known: StoredTransaction, step: int) -> None:
+        """Adds the id's memory to its principal's charges, or with a `step` of -1 takes it off."""
         self.id_bytes.add(known.principal, step * _id_bytes(known.transactional_id))
         if known.open:
             self.open_bytes.add(known.principal, step * _partition_bytes(known.partitions))
@@ -213,9 +247,11 @@ class TransactionMachine:
         return stored_records.decode(record)
 
     def _decide(self, command: Any, date_ms: int) -> _Decided:
+        """Checks a command against the id's state, and hands it to the rule for its kind."""
         if isinstance(command, ListTransactions):
             return None, [known for key, known in self.by_id.items() if key.startswith(command.prefix)]
         if isinstance(command, MarkersWritten):
+            # A repeated or late report must not complete a later transaction of the same id.
             ended = command.transaction
             return (_completed(ended) if self.open.get(ended.transactional_id) == ended else None), None
         if not command.transactional_id:
@@ -233,6 +269,7 @@ class TransactionMachine:
             if known.state is not State.ONGOING:
                 raise _wrong_state(known)
             return _fenced(known, NOBODY), None
+        # What remains is AddPartitions and EndTransaction, which only a producer of this id may send.
         ids = () if known is None else (known.producer.id, known.former.id, known.next_id)
         if known is None or command.producer.id < 0 or command.producer.id not in ids:
             raise TransactionRefused(
@@ -305,7 +342,10 @@ class TransactionMachine:
         return min(max(self._settings.expiration_ms // 10, LOOK_MS_MIN), LOOK_MS_MAX)
 
     def _expired(self, now: Moment) -> Iterator[str]:
-        """Yield expired ids, some of them twice."""
+        """Yields the ids that have expired by their date, then those that have by the monotonic clock.
+
+        An id may be yielded twice.
+        """
         yield from self._expiries.due(now.expiry_ms, IDS_PER_WAKE)[0]
         for keys in self._by_age.values():
             for key in filterfalse(self.open.__contains__, keys):
@@ -314,6 +354,7 @@ class TransactionMachine:
                 yield key
 
     def _wake(self, now: Moment) -> Outcome:
+        """Aborts the transactions that have timed out, and removes expired ids, a bounded number of each."""
         due, again = self._timeouts.due(now.steady_ms, IDS_PER_WAKE)
         expired = list(islice(self._expired(now), IDS_PER_WAKE))
         events: list[StoredTransaction | IdExpired] = [IdExpired(key) for key in dict.fromkeys(expired)]
@@ -340,12 +381,17 @@ def _partition_bytes(partitions: Partitions) -> int:
 
 
 def _init(command: InitProducer, known: StoredTransaction) -> _Decided:
+    """Gives a known id to a new or recovering producer, under a higher epoch.
+
+    A repeated request gets the epoch that its first attempt got.
+    """
     asker = command.producer
     repeated = asker != NOBODY and asker == known.former
     if asker != NOBODY and not repeated:
         _check_owner(asker, known)
     _check_ended(known)
     if known.state is State.ONGOING:
+        # The abort is stored, and the reply is an error: the request is repeated after the markers.
         return _fenced(known, asker), MarkersPending()
     producer = known.producer if repeated else _raised(known.producer)
     if producer.epoch >= FINAL_EPOCH:
@@ -359,6 +405,10 @@ def _init(command: InitProducer, known: StoredTransaction) -> _Decided:
 def _add(
     command: AddPartitions, known: StoredTransaction, room: Callable[[str], int], date_ms: int
 ) -> _Decided:
+    """Adds partitions, which begins a transaction if none is ongoing. The reply is those still missing.
+
+    `room` gives the bytes that a principal's open transactions may still take.
+    """
     _check_owner(command.producer, known)
     _check_ended(known)
     missing = command.partitions - known.partitions
@@ -378,8 +428,10 @@ def _add(
 
 
 def _end(command: EndTransaction, known: StoredTransaction, date_ms: int) -> _Decided:
+    """Decides the result of a transaction at its owner's request. The reply is the next owner."""
     _check_owner(command.producer, known)
     state = State.PREPARE_COMMIT if command.commit else State.PREPARE_ABORT
+    # Version 1 keeps the epoch, so a repeated request is known only by asking for the same result.
     if command.version < 2:
         if known.state is State.ONGOING:
             return replace(known, state=state), known.owner
@@ -407,6 +459,7 @@ def _end_again(command: EndTransaction, known: StoredTransaction) -> _Decided:
             raise _wrong_state(known)
     elif command.commit or command.version < 2 or known.state is State.EMPTY:
         raise _zombie()
+    # If the fencing has used up the last epoch, the producer needs a fresh id to go on.
     if known.owner.epoch < FINAL_EPOCH:
         return None, known.owner
     _check_ended(known)
@@ -431,6 +484,8 @@ def _raised(producer: ProducerEpoch) -> ProducerEpoch:
 
 
 def _fresh(command: InitProducer | EndTransaction) -> ProducerEpoch:
+    """Returns the first epoch of the command's fresh producer id. A pure machine cannot reserve one, so it
+    raises NeedsProducerId if the command has none."""
     if command.fresh_id == NO_ID:
         raise NeedsProducerId
     return ProducerEpoch(command.fresh_id, 0)
@@ -442,6 +497,7 @@ def _check_owner(producer: ProducerEpoch, known: StoredTransaction) -> None:
 
 
 def _check_ended(known: StoredTransaction) -> None:
+    """Raises MarkersPending while the markers of the id's last transaction are being written."""
     if known.ending:
         raise MarkersPending("the previous transaction is still ending")
 

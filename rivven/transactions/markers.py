@@ -1,7 +1,18 @@
 """Brings the marker of a transaction to the leader of each of its partitions, on this node or another.
 
-A call that was given up may still arrive later, when its marker would end the producer's next transaction.
-Calls are therefore numbered and name the leader epochs that they are meant for, and a late one is refused.
+A *marker* is the record that commits or aborts a producer's transaction in one partition. The coordinator's
+node calls `deliver`, which retries until every partition has one. The leader's node runs `_serve` and
+`write`. Both sides run on the event loop, and store nothing but the markers.
+
+The danger is a late marker. A call that was given up may still arrive, after a retry has succeeded and the
+producer has begun its next transaction, which the marker would then end. Three checks prevent that:
+
+- A node numbers its calls, and the receiver refuses one that a later call has overtaken. It checks again
+  after waiting for logs to open. A call that is refused without need is only retried.
+- A call names the leader epoch of each partition, so that it is refused once the retry may have gone to
+  another leader.
+- A marker has the epochs of its producer and its coordinator, which the partition compares with the newest
+  that it has seen.
 """
 
 from __future__ import annotations
@@ -39,6 +50,7 @@ PAUSE_SECONDS = (0.02, 0.05, 0.1, 0.2, 0.5)
 """The backoff between attempts to write markers. The last value is repeated."""
 
 WARN_AT_TRY = 30
+"""The attempt after which a marker that is still not written is logged, once."""
 
 CLOCK_MARGIN_MS = 300_000
 """How far a coordinator's clock and metadata may be from those of the controller that deleted a topic."""
@@ -50,6 +62,7 @@ _Target = tuple[str, int, int]
 """Topic, partition and leader epoch. The epoch is -1 where any will do."""
 
 _Place = tuple[UUID, int]
+"""Topic id and partition index."""
 
 
 class _Request(Struct, frozen=True, omit_defaults=True):
@@ -136,8 +149,10 @@ class Markers:
         return [*found, image.topics[name]] if name in image.topics else found
 
     def _by_leader(self, left: dict[_Place, Topic]) -> dict[int, list[tuple[_Target, UUID]]]:
+        """Groups partitions by their leader's node id. One without a leader is left for the next attempt."""
         leaders: dict[int, list[tuple[_Target, UUID]]] = {}
         for (topic_id, index), topic in left.items():
+            # A topic of a single node has no partition states.
             if not topic.rows:
                 leaders.setdefault(self._metadata.node_id, []).append(((topic.name, index, -1), topic_id))
             elif (row := topic.rows[index]).leader >= 0:
@@ -147,6 +162,7 @@ class Markers:
     async def _send(
         self, node_id: int, ended: TransactionEnded, ids: dict[_Target, UUID], wanted: Callable[[], bool]
     ) -> list[ErrorCode]:
+        """Has one node write markers, and returns an error code for each target in `ids`."""
         targets, topic_ids = list(ids), list(ids.values())
         if self._links is None or self._membership is None or node_id == self._metadata.node_id:
             return await self._write_all(ended, targets, topic_ids, wanted)
@@ -161,6 +177,7 @@ class Markers:
             return [error.code] * len(targets)
 
     async def _serve(self, peer: Peer, body: memoryview) -> Buffers:
+        """Handles another node's call MARKERS, unless a later call of that node has overtaken it."""
         request = decoded(body, _Request)
         if request.number <= self._newest.get(peer.node_id, (-1, -1)):
             raise RivvenError("a later call has overtaken this one", ErrorCode.REQUEST_TIMED_OUT)
@@ -179,6 +196,7 @@ class Markers:
         topic_ids: list[UUID],
         wanted: Callable[[], bool],
     ) -> list[ErrorCode]:
+        """Writes markers on this node if they are still `wanted`, and returns an error code for each."""
         # The wait for a log's first use can outlast the call, and a retry can overtake it. So all waiting
         # comes before the last look at `wanted`. The logs are open by then, and the next try does not wait.
         for topic, index, _ in targets:

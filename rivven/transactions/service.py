@@ -1,7 +1,13 @@
-"""Transactions as the handlers see them: the coordinator, and the check before a partition is written.
+"""Transactions as the request handlers see them: the coordinator, and the check before a partition is
+written.
 
 `__transaction_state` is created when the first client asks for a coordinator, so a broker that serves no
 transaction pays nothing for it.
+
+A transactional batch that no marker follows would block `read_committed` consumers for ever. So before a
+transaction's first batch, the partition's leader asks the coordinator whether the partition is in the
+transaction (`admit`). The transaction may end while the answer travels. The leader therefore takes a *guard*
+from the partition before it asks, and believes the answer only if the guard still holds afterwards.
 """
 
 from __future__ import annotations
@@ -46,11 +52,14 @@ _FINAL = {
 
 
 class _Verdict(Struct, frozen=True):
+    """A coordinator's answer: which of the partitions are not in the transaction, and its own epoch."""
+
     missing: Partitions
     coordinator_epoch: int
 
 
 _Question = tuple[str, ProducerEpoch, bool]
+"""The transactional id, the producer, and whether partitions are only verified instead of added."""
 
 
 class Transactions:
@@ -161,6 +170,7 @@ class Transactions:
         return None
 
     def _started(self) -> TransactionCoordinator:
+        """Returns the coordinator, and starts it at the first call. Its topic must exist."""
         if self._coordinator is None:
             topic = self._metadata.image.topics[TRANSACTION_TOPIC]
             settings = TransactionSettings(
@@ -234,6 +244,8 @@ class Transactions:
         raise CoordinatorLoading("the transaction has changed while it was verified")
 
     def _ask_soon(self, question: _Question, key: tuple[str, int]) -> asyncio.Future[_Verdict | RivvenError]:
+        """Adds a partition to a question. Its task starts in a later turn of the loop, so others can join
+        it."""
         if question not in self._questions:
             self._questions[question] = set(), self._tasks.spawn(self._ask(question), "verify a transaction")
         partitions, task = self._questions[question]
@@ -241,6 +253,7 @@ class Transactions:
         return asyncio.shield(task)
 
     async def _ask(self, question: _Question) -> _Verdict | RivvenError:
+        """Sends a question to the id's coordinator, on this node or another. Errors are returned."""
         name, producer, verify_only = question
         command = AddPartitions(name, producer, frozenset(self._questions.pop(question)[0]), verify_only)
         topic = self._metadata.image.topics.get(TRANSACTION_TOPIC)
@@ -261,6 +274,7 @@ class Transactions:
         return [msgpack.encode(await self._judge(decoded(body, AddPartitions)))]
 
     async def _judge(self, command: AddPartitions) -> _Verdict:
+        """Answers a question as the coordinator of its transactional id."""
         # A partition that this node has not heard of would be taken for a deleted one, and get no marker.
         if not all(self.exists(*key) for key in command.partitions):
             raise CoordinatorLoading

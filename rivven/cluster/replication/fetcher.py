@@ -1,6 +1,32 @@
 """A follower's fetch loop for all partitions of one leader: fetch, append, one commit round, fetch again.
 
-The next fetch is the acknowledgement. Truncation and deletion run in separate tasks and delay no other log.
+The next fetch is the acknowledgement: it lists the new *position*, the end offset, of each partition that has
+changed. `leader` is the other end, and `messages` has the protocol.
+
+States of a partition
+---------------------
+| state    | kept as             | ends when                                                       |
+|----------|---------------------|-----------------------------------------------------------------|
+| changed  | a key in `_changed` | a fetch lists its position, or lists it as dropped              |
+| reported | none of the others  | the leader sends batches, or an order to truncate or reset      |
+| storing  | a key in `_storing` | the disk has stored the appended batches; the loop waits for it |
+| paused   | `paused`            | a truncation is done, or the backoff after a failure is over    |
+
+Tasks
+-----
+Everything runs on the event loop. One task fetches and appends. Truncation, backoff and the deletion of old
+records have tasks of their own, so that they delay no other partition.
+
+Why crashes and races are safe
+------------------------------
+- A position is reported only when the log is stored up to it, so the leader never counts what a failed write
+  takes back.
+- A part of a response is used only if it names the followed leader epoch and the log's present end. A late or
+  repeated one is ignored.
+- While its log is appended to or truncated, a replica is `busy` and gets no new role. If its role has ended
+  meanwhile, `_report` or the backoff has it reviewed.
+- The fetcher stores no state of its own. After any failed fetch it opens a new session and lists all
+  positions.
 """
 
 from __future__ import annotations
@@ -57,9 +83,12 @@ class _FollowedReplica:
     def __init__(self, replica: Replica) -> None:
         self.replica = replica
         self.epoch = self.newest_shared = replica.leader_epoch
+        """`epoch` is the leader epoch that is followed. `newest_shared` caps the epoch that a position names:
+        after a truncation it is the newest that the leader may share, until batches are appended again."""
         self.end = 0
         """The expected log end offset after the last append. A lower one means that the write failed."""
         self.refusals = 0
+        """How many appends or truncations have failed in a row. It sets the backoff."""
         self.got_damage = self.paused = self.trimming = False
 
     def position(self) -> Position:
@@ -101,8 +130,10 @@ class Fetcher:
         self._changed: dict[bytes, None] = {}
         """Partitions to list in the next fetch: with a new position, or as dropped if no longer followed."""
         self._storing: set[bytes] = set()
+        """Partitions whose position waits for the disk. `_stored` is set when the last is done."""
         self._stored = asyncio.Event()
         self._parked: Hurry | None = None
+        """While the leader may hold the current fetch back: the message that makes it answer."""
         self._running = False
 
     def add(self, replica: Replica) -> None:
@@ -118,6 +149,7 @@ class Fetcher:
         self._end_storing(replica.key)
 
     def progressed(self, replica: Replica) -> None:
+        """Reports the position that waited for the disk, if the replica's log is now stored up to its end."""
         if replica.key in self._storing and follower_state.may_report(replica.log):
             self._end_storing(replica.key)
             self._appended(self._followed[replica.key], True)
@@ -128,6 +160,7 @@ class Fetcher:
             self._report(followed)
 
     def _appended(self, followed: _FollowedReplica, stored: bool) -> None:
+        """Reports the position after an append, or pauses the partition if the write was taken back."""
         if followed.replica.log.log_end_offset < followed.end:
             self._pause(followed, "its disk refused the write")
             return
@@ -141,6 +174,7 @@ class Fetcher:
             self._stored.set()
 
     def _is_current(self, followed: _FollowedReplica) -> bool:
+        """Whether the replica is still followed in the role for which `followed` was made."""
         return self._followed.get(followed.replica.key) is followed
 
     def _report(self, followed: _FollowedReplica, stored: bool | None = None) -> None:
@@ -160,6 +194,7 @@ class Fetcher:
     # -- the cycle -------------------------------------------------------------------------------------------
 
     async def _run(self) -> None:
+        """Fetches until no partition is left. A failure sets `sequence` to 0, which opens a new session."""
         context = self._context
         session = sequence = 0
         heard_at, complained = context.clock.monotonic(), False
@@ -188,6 +223,7 @@ class Fetcher:
             self._running = False
 
     async def _fetch(self, session: int, sequence: int) -> memoryview:
+        """Sends the changed positions to the leader, and returns its response."""
         positions, dropped = [], []
         # A session begins with an empty fetch, so that retrying a leader that is down costs little.
         for key in list(islice(self._changed, POSITIONS_PER_FETCH if sequence else 0)):
@@ -210,20 +246,25 @@ class Fetcher:
             self._parked = None
 
     async def _take(self, answer: memoryview) -> None:
+        """Applies each part of a fetch response to its replica."""
         context, appends, now_ms = self._context, 0, self._context.clock.now_ms()
         for part, batches in decode_answer(answer):
             followed = self._followed.get(part.partition)
+            # The role has changed, or the partition was paused, while the fetch was in flight.
             if followed is None or followed.epoch != part.leader_epoch or followed.paused:
                 continue
             replica, log = followed.replica, followed.replica.log
+            # A part for another offset cannot be used, so the leader is told the present position.
             if not replica.online or part.offset != log.log_end_offset:
                 self._report(followed)
             elif part.diverged is not None or part.restart is not None:
                 replica.busy = followed.paused = True
                 context.tasks.spawn(self._truncate_or_reset(followed, part), f"mend {replica}")
             else:
+                # The log is a prefix of the leader's, so the leader's offsets hold for it too.
                 if part.high_watermark > replica.high_watermark:
                     replica.commit(follower_state.learnt_high_watermark(log, part.high_watermark))
+                # Follow the leader's deletions, but never beyond what is committed here.
                 start = min(part.log_start, replica.high_watermark)
                 moves = start > _saved_start(replica)
                 if replica.remote is not None and replica.remote.era == part.era:
@@ -238,6 +279,8 @@ class Fetcher:
                         await asyncio.sleep(0)
 
     async def _append(self, followed: _FollowedReplica, part: Part, batches: memoryview, now_ms: int) -> None:
+        """Appends the leader's batches. A refusal pauses the partition, and any other error takes it
+        offline."""
         context, replica = self._context, followed.replica
         internal = context.replicas.is_internal(replica.topic_name)
         replica.busy, followed.newest_shared = True, followed.epoch
@@ -261,6 +304,10 @@ class Fetcher:
     # -- beside the cycle ------------------------------------------------------------------------------------
 
     async def _truncate_or_reset(self, followed: _FollowedReplica, part: Part) -> None:
+        """Cuts a diverged log back, or begins an empty one, as the leader has ordered.
+
+        The role may end during each wait, so it is checked again just before the log is changed.
+        """
         context, replica = self._context, followed.replica
         try:
             async with context.truncations:
@@ -287,6 +334,7 @@ class Fetcher:
             self._resume(followed)
 
     async def _trim(self, followed: _FollowedReplica, log: PartitionLog, start: int) -> None:
+        """Deletes the records before `start`, as the leader has, and reports the new log start."""
         remote = followed.replica.remote
         try:
             await (delete_records_before(log, start) if remote is None else remote.follow_start(start))
@@ -298,6 +346,7 @@ class Fetcher:
             self._report(followed)
 
     def _pause(self, followed: _FollowedReplica, reason: str) -> None:
+        """Stops fetching a partition after a failure, and resumes it after a backoff."""
         replica = followed.replica
         followed.paused = True
         followed.refusals += 1

@@ -1,6 +1,36 @@
 """Drives the partitions that this node leads: answers follower fetches, and requests ISR changes.
 
-The cost grows only with the number of active partitions. An idle partition is neither scanned nor opened.
+`leader_state` makes the decisions for one partition, `follower_reads` reads the batches, and `fetcher` is the
+other end. The cost grows only with the number of active partitions. An idle one is neither scanned nor
+opened.
+
+Terms
+-----
+- A *session* is the series of fetches from one follower node, for all partitions. One fetch is in flight at a
+  time, and it lists only what has changed. A fetch with nothing to answer is *parked*.
+- A *position* is a follower's end offset in one partition. It acknowledges all records below it.
+- A *cursor* is an accepted position. It gets batches at most once, and the next position replaces it.
+
+Where a cursor waits
+--------------------
+| in                | because                                            | until                        |
+|-------------------|----------------------------------------------------|------------------------------|
+| `session.due`     | the follower needs batches, or must truncate       | the next response            |
+| `session.stale`   | it lacks only news, such as the high watermark     | a response, at most a tick   |
+| `session.cold`    | its batches must be read from the disk by a thread | `session.reading` has room   |
+| `session.reading` | that read runs, or its result is not sent yet      | it is taken from `due` again |
+| `Leader._held`    | the follower is outside the ISR, and throttled     | its rate allows more bytes   |
+| `Leader._failed`  | the read has failed                                | the next lag check           |
+
+Why races are safe
+------------------
+All state belongs to the event loop, and none is stored.
+
+- A lost request or response ends the session: the follower opens a new one, and lists all positions again. A
+  fetch out of sequence is refused, so no old position overwrites a newer one.
+- A position counts only in the leader epoch that it names. One that comes too early waits for `add`.
+- A cursor belongs to one `Leadership`, and is checked (`valid`) just before anything is sent for it.
+- Lag is measured in ticks of `run`, so a stall of this process expels no follower from the ISR.
 """
 
 from __future__ import annotations
@@ -29,7 +59,9 @@ from rivven.log.files import Buffer
 TICK_SECONDS = 0.1
 """A new high watermark is sent to followers with the next batches, or alone after this interval."""
 TICKS_PER_CHECK = 5
+"""Followers are checked for lag once in this many ticks."""
 PARK_SECONDS = 2.0
+"""A parked fetch is answered after this long even without news, so that the follower is heard again."""
 SILENT_SECONDS = 2 * PARK_SECONDS
 """A follower that has not fetched for this long counts as unable to reach this node."""
 SESSION_SECONDS = 60.0
@@ -48,11 +80,15 @@ _log = logging.getLogger("rivven.replication")
 
 
 class _Session:
+    """The leader's state for the fetches of one follower node. The module describes its queues."""
+
     def __init__(self, node: int, fetch: Fetch) -> None:
         self.node = node
         self.name = fetch.node_epoch, fetch.session
+        """Orders the sessions of a follower: only a higher name replaces this one."""
         self.sequence = -1
         self.heard_at = 0.0
+        """The time of the last fetch, on the leader's clock of ticks."""
         self.answered_at = self.followed_at = self.wanted_at = -math.inf
         """Monotonic times. `answered_at`: the last response. `followed_at`: the follower is known to have
         followed all `cursors` after it. `wanted_at`: a waiting read needs `followed_at` to pass it."""
@@ -65,6 +101,7 @@ class _Session:
         self.cold: dict[FollowerCursor, None] = {}
         self.reading: set[FollowerCursor] = set()
         self.hurried = False
+        """Whether the current fetch must be answered even if there is nothing to send."""
         self.parked: asyncio.Future[None] | None = None
 
     def wake(self) -> None:
@@ -77,6 +114,7 @@ class _Session:
         self.wake()
 
     def offer(self, cursor: FollowerCursor) -> None:
+        """Queues a cursor for the next response, unless a newer position has replaced it."""
         if self.cursors.get(cursor.position.partition) is cursor:
             cursor.awaits_batches = True
             self.due[cursor] = None
@@ -113,14 +151,18 @@ class Leader:
         self._stranded_seconds = stranded_seconds
         self._clock = clock
         self._fetched: asyncio.Future[None] | None = None
+        """Resolves at the next fetch of any follower, for the callers of `ask_followers`."""
         self._tasks = tasks
         self.replicas: dict[bytes, Replica] = {}
         self._sessions: dict[int, _Session] = {}
         self._watched: dict[Replica, None] = {}
+        """The replicas that the next lag check looks at. Idle ones drop out."""
         self._failed: list[tuple[_Session, FollowerCursor]] = []
         self.full: set[int] = set()
         """The ids of the nodes whose disks are full, which may include this node."""
         self.has_keys: Callable[[Leadership, int], bool] = lambda _leadership, _node: True
+        """Whether a follower has the partition's keys for the bucket, without which it may not join the
+        ISR."""
         self._reads = SharedReads()
         self._rates = rates
         self._allowances = ByteAccounts()
@@ -148,6 +190,7 @@ class Leader:
                 session.drop(replica.key)
 
     def note_disk(self, node: int, *, full: bool) -> None:
+        """Records whether a node's disk is full. A change has all partitions checked again."""
         if full != (node in self.full):
             self.full ^= {node}
             self._watched.update(dict.fromkeys(self.replicas.values()))
@@ -196,6 +239,7 @@ class Leader:
                 session.stale[cursor] = None
 
     def _written(self, replica: Replica) -> None:
+        """Wakes the fetches that wait for a replica's new batches. The log calls it after each write."""
         if replica.unwritten and replica.leadership is not None:
             self._reads.keep_written(replica, replica.leadership)
         self._watched[replica] = None
@@ -210,6 +254,10 @@ class Leader:
                     session.wake()
 
     def _decide(self, replica: Replica, silent: Collection[int] = ()) -> None:
+        """Requests an ISR change if the replica needs one, and advances its high watermark.
+
+        `silent` lists the followers that have stopped fetching although records wait for them.
+        """
         if replica.leadership is not None and replica.leadership.ask(
             replica.high_watermark, self._nodes(), self.full, silent, self.has_keys
         ):
@@ -225,7 +273,10 @@ class Leader:
     # -- fetches ---------------------------------------------------------------------------------------------
 
     def handle(self, peer: Peer, request: memoryview) -> Awaitable[Buffers] | None:
-        """The handler of the call FETCH."""
+        """Handles a follower's call FETCH: takes its positions at once, and returns the pending response.
+
+        A `Hurry` message has no response.
+        """
         fetch, session = decode_request(request), self._sessions.get(peer.node_id)
         if isinstance(fetch, Hurry):
             if session is not None and (session.name[1], session.sequence) == (fetch.session, fetch.sequence):
@@ -255,6 +306,8 @@ class Leader:
         return self._answer(session)
 
     def _take_position(self, session: _Session, position: Position) -> None:
+        """Turns a follower's position into a cursor, or keeps it in `session.positions` to try again
+        later."""
         key, node, node_epoch = position.partition, session.node, session.name[0]
         replica = self.replicas.get(key)
         leadership = None if replica is None else replica.leadership
@@ -299,12 +352,14 @@ class Leader:
         self._tasks.spawn(open_log(), "open a log for a follower")
 
     async def _answer(self, session: _Session) -> Buffers:
+        """Builds the response to a fetch. The fetch is parked until there are batches, or it is hurried."""
         parts: list[Part] = []
         buffers: list[Buffer] = []
         room, slices = ANSWER_BYTES, 1
         while True:
             if session.due or session.cold:
                 room = self._collect(session, parts, buffers, room)
+            # More cursors are due and fit: let other tasks run, then go on with the same response.
             if session.due and room > 0 and slices < SLICES_PER_ANSWER:
                 slices += 1
                 await asyncio.sleep(0)
@@ -313,6 +368,8 @@ class Leader:
                 break
             session.parked = asyncio.get_running_loop().create_future()
             await session.parked
+        # Partitions without batches get their new offsets. A cursor that was sent batches, or is due for
+        # some, gets the offsets with batches or for its next position.
         for cursor in list(islice(session.stale, PARTS_PER_ANSWER - len(parts))):
             del session.stale[cursor]
             if cursor.awaits_batches and cursor.valid and cursor.stale and not cursor.due:
@@ -369,6 +426,7 @@ class Leader:
         return bool(cursor.allowance or not cursor.rates)
 
     def _release(self, cursor: FollowerCursor) -> None:
+        """Queues a throttled cursor again if its rate allows, or forgets it if it is outdated."""
         if (session := self._held.get(cursor)) is None:
             return
         current = (
@@ -421,6 +479,7 @@ class Leader:
                 self._check(replica)
 
     def _check(self, replica: Replica) -> None:
+        """Marks a partition's lagging followers, and requests the ISR change that follows from it."""
         if (leadership := replica.leadership) is not None:
             again = leadership.check(self._now, replica.log.written_end, self._lag_seconds)
             replica.log.copied_end = leadership.copied_end(self._now - self._lag_seconds, self._nodes())

@@ -1,4 +1,12 @@
-"""A leader's decisions, without I/O: the high watermark, follower lag, and who joins or leaves the ISR."""
+"""A leader's decisions, without I/O: the high watermark, follower lag, and who joins or leaves the ISR.
+
+Only the controller changes the ISR (the in-sync replicas). The leader asks for a change, and learns the
+result from the next partition state, its `row`. Meanwhile either ISR may be the true one. So the high
+watermark waits for all *counted* replicas: a joining follower counts from the request on, and a leaving one
+until the row no longer has it. Whichever of them is elected then has every committed record.
+
+The *floor* is the least size of the ISR at which records are committed.
+"""
 
 from __future__ import annotations
 
@@ -27,9 +35,12 @@ class FollowerProgress(Struct, gc=False):
     since: float = 0.0
     lagging: bool = False
     moved: bool = False
+    """Whether `end` has changed since the last `check`, which then sets `moved_at`."""
     moved_at: float = -1e9
     awaited: bool = False
+    """Whether the high watermark waits for this follower although it is outside the ISR. See `sent_all`."""
     await_from: float = 0.0
+    """The earliest time at which the follower may be awaited again."""
 
 
 def divergence(log: LogView, position: Position) -> Diverged | None:
@@ -55,6 +66,7 @@ class Leadership:
     def __init__(self, partition: PartitionId, row: PartitionRow, min_insync: int, log_end: int) -> None:
         self.partition = partition
         self.epoch_start = log_end
+        """The log's end offset when this leader epoch began."""
         self.followers: dict[int, FollowerProgress] = {}
         self.asked: SyncedChange | None = None
         """The pending ISR change. Any attempt may still commit, so it is resent unchanged until the partition

@@ -1,4 +1,16 @@
-"""This node's replica of a partition in a cluster, as the API layer sees it."""
+"""This node's replica of a partition in a cluster, as the API layer sees it.
+
+`service.Replication` gives the replica its role. Two attributes say what a leader may do:
+
+| `leadership` | `leads` | the replica                                                           |
+|--------------|---------|-----------------------------------------------------------------------|
+| None         | no      | follows, or has no role. It takes no writes from clients              |
+| set          | yes     | leads: it takes writes, and its followers' fetches commit them        |
+| set          | no      | leads, but is cut off: followers may fetch, and clients are sent away |
+
+When a leader stops serving, every waiting producer gets NOT_LEADER_OR_FOLLOWER, although its records may
+survive. The producer then retries, and an idempotent one is recognised by its sequence numbers.
+"""
 
 from __future__ import annotations
 
@@ -212,6 +224,7 @@ class Replica(Partition):
         log = self.log
         if not self.leads:
             raise NotLeaderOrFollower
+        # The log learns of a new leader epoch only at its first append, so that an election needs no I/O.
         if log.leader_epoch != log.leading_epoch:
             log.usable()  # Opening the log may move its end past a range lost in a repair.
             log.begin_epoch(log.leading_epoch, log.log_end_offset)
@@ -247,6 +260,9 @@ class Replica(Partition):
             callback(NotLeaderOrFollower())
 
     def when_stored(self, last_offset: int, callback: Committed) -> None:
+        """Calls back when acks=1 may be answered. A leader without a lease may have been replaced, so it
+        waits for the commit instead."""
+
         def stored(error: RivvenError | None) -> None:
             if error is not None or (self.manager is not None and self.manager.holds_lease(self)):
                 callback(error)

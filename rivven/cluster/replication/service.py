@@ -1,7 +1,32 @@
 """Assigns each local replica the role in its partition state, and maintains the ISRs that this node leads.
 
-A role changes in memory only, in a task of its own. The change never waits for keys or directories, and waits
-for the disk only if a new leader has batches that are not written yet.
+Terms
+-----
+- A *row* is a partition's state in the metadata: its replicas, ISR, leader and leader epoch.
+- A *review* compares a replica with its newest row, and changes its role to fit. It may be repeated at any
+  time, so whatever may affect a role only asks for a review.
+- The *node epoch* numbers this node's registration with the controller. A role ends with it.
+- While this node holds its *lease*, the controller cannot have fenced it and elected other leaders.
+
+Roles
+-----
+| role     | when                                                                  | run by    |
+|----------|-----------------------------------------------------------------------|-----------|
+| none     | the node is not registered, the log is offline, or there is no leader |           |
+| leader   | the row names this node                                               | `Leader`  |
+| follower | the row names another node                                            | `Fetcher` |
+
+Each new leader epoch ends the old role first. A leader that is cut off from the voters and from part of its
+ISR keeps its role, but sends its clients away, because it can commit nothing.
+
+Why races are safe
+------------------
+- Everything runs on the event loop, and `review` never awaits. A role changes in memory only, so a crash
+  leaves nothing to repair.
+- A `busy` replica, whose log is being changed, loses its old role at once but gets no new one until it is
+  done. The same holds for a new leader with batches that are not written yet.
+- A replaced leader may not know it yet. It cannot commit, because its successor no longer fetches from it,
+  and `confirm` lets a read wait for proof that it still leads.
 """
 
 from __future__ import annotations
@@ -39,6 +64,7 @@ from rivven.telemetry import Metrics
 TRUNCATIONS_MAX = 8
 """The limit on logs that are truncated or reset concurrently. Their checkpoints share commit rounds."""
 DISK_SECONDS = 0.5
+"""How often the leader side is told whether this node's disk is full."""
 LEASE_TICK_SECONDS = 0.25
 CUT_OFF_TICKS = 20
 """A node without a lease for this many ticks is cut off. Ticks do not pass while its process is stalled."""
@@ -102,6 +128,7 @@ class Replication:
         self._fetchers: dict[int, Fetcher] = {}
         self._following: dict[Replica, Fetcher] = {}
         self._lines: defaultdict[tuple[int, str], list[Replica]] = defaultdict(list)
+        """By log level and text: the replicas that the next log line names."""
 
     def start(self) -> None:
         self._replicas.review = self.review
@@ -166,6 +193,7 @@ class Replication:
     # -- roles -----------------------------------------------------------------------------------------------
 
     def _committed(self, events: tuple[object, ...]) -> None:
+        """Queues a review of each replica that newly committed metadata events may affect."""
         image = self._metadata.image
         self._replicas.observe(image)
         for event in events:
@@ -195,11 +223,14 @@ class Replication:
         same_start = replica.node_epoch == node_epoch
         replica.manager, replica.node_epoch = self, node_epoch
         replica.take_row(row)
+        # A log with an epoch that the cluster never reached means that the metadata has gone back in time.
         if row is not None and replica.log.leader_epoch > row.leader_epoch and replica.online:
             replica.dispute(
                 f"it has leader epoch {replica.log.leader_epoch}, the cluster only {row.leader_epoch}"
             )
         leader = row.leader if row is not None and replica.online else NO_LEADER
+        # How many leader epochs have begun, or -1 if unknown. After exactly one, no other node can have led
+        # in between.
         epochs = row.leader_epoch - old.leader_epoch if row and old and same_start else -1
         changed = False
         if epochs or leader == NO_LEADER:
@@ -226,6 +257,7 @@ class Replication:
             listener(replica)
 
     def _row_of(self, replica: Replica) -> PartitionRow | None:
+        """The replica's newest partition state, or None if it may have no role on this node now."""
         image, node_id = self._metadata.image, self._membership.node_id
         node, topic = image.nodes.by_id.get(node_id), image.topics_by_id.get(replica.topic_id)
         if replica.deleted or topic is None or node is None or not 0 < node.epoch == self._membership.epoch:
@@ -234,7 +266,10 @@ class Replication:
         return row if node_id in row.hosts else None  # A purged replica must not report its position.
 
     def _end_role(self, replica: Replica, *, goes_on: bool) -> bool:
-        """Returns whether the replica led. With `goes_on` it leads the next epoch, so producers wait on."""
+        """Ends the replica's role, and returns whether it was the leader.
+
+        With `goes_on` it also leads the next epoch, so the producers that wait for a commit are not failed.
+        """
         if (fetcher := self._following.pop(replica, None)) is not None:
             fetcher.remove(replica)
         led = self._leader.replicas.get(replica.key) is replica
@@ -287,6 +322,7 @@ class Replication:
     # -- isolation from the voters ---------------------------------------------------------------------------
 
     async def _watch_lease(self) -> None:
+        """Notices that this node is cut off from the voters, and has its leaders stop or resume serving."""
         unleased = 0
         while True:
             await asyncio.sleep(LEASE_TICK_SECONDS)
@@ -324,6 +360,7 @@ class Replication:
             await asyncio.sleep(DISK_SECONDS)
 
     async def _alter_synced(self, replicas: list[Replica]) -> None:
+        """Sends the pending ISR changes of these replicas to the controller, as one command."""
         changes = tuple(
             each.leadership.asked for each in replicas if each.leadership and each.leadership.asked
         )
@@ -331,6 +368,7 @@ class Replication:
             await self._metadata.submit(AlterSynced(self._membership.node_id, changes))
 
     def _note_changes(self, replica: Replica, old: PartitionRow, row: PartitionRow) -> None:
+        """Counts and logs the nodes that have joined or left the ISR of a partition that this node leads."""
         for node in without(row.synced, old.synced):
             self._metrics.synced_joins.value += 1
             self._say(logging.INFO, f"node {node} has joined the ISR", replica)
@@ -338,6 +376,8 @@ class Replication:
             self._metrics.synced_leaves.value += 1
             if node not in row.replicas or node == row.leader:
                 continue
+            # The partition state does not record why a node left, so the reason is inferred, the surest
+            # first. A restart is what remains for a live node.
             why = "it has started again" if node in self.alive else "it is down"
             if node in row.purged:
                 why = "it purges its replica of this deleted topic"
@@ -354,6 +394,7 @@ class Replication:
             self._say(logging.WARNING, f"node {node} has left the ISR: {why}", replica)
 
     def _say(self, level: int, text: str, replica: Replica) -> None:
+        """Logs `text` about a replica soon, in one line with all other replicas that get the same text."""
         if not self._lines:
             self._tasks.spawn(self._write_lines(), "log changes of partitions")
         self._lines[level, text].append(replica)
@@ -365,6 +406,7 @@ class Replication:
         self._lines.clear()
 
     def _in_sync(self) -> Iterator[tuple[Leadership, int]]:
+        """Yields each leadership of this node with the number of its live in-sync replicas."""
         alive = self.alive
         for replica in self._leader.replicas.values():
             if (leadership := replica.leadership) is not None:

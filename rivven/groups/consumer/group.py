@@ -104,6 +104,8 @@ class Basis(NamedTuple):
 
 
 class ConsumerGroup:
+    """The state of one group whose partitions the broker assigns. `consumer/groups` explains its terms."""
+
     kind = "consumer"
     event = ConsumerStored
 
@@ -124,6 +126,7 @@ class ConsumerGroup:
         self.instances: dict[str, set[str]] = {}
         """Instance id -> member ids. Only a replay can see more than one."""
         self.holders: Counter[tuple[object, int]] = Counter()
+        """By topic and partition: how many members have it assigned, or are still revoking it."""
         self.stages: Counter[tuple[int, MemberProgress]] = Counter()
         """How many members have each epoch and progress."""
         self.supporters: Counter[str] = Counter()
@@ -131,6 +134,7 @@ class ConsumerGroup:
         self.classic_count = 0
         # The rest is not durable.
         self.resolved: dict[str, Resolved] = {}
+        """By member: the topics that its subscription stands for, given its rights."""
         self.duties: dict[str, int] = {}
         """By member: the deadline for revoking its partitions or, for a classic member, for joining or
         syncing."""
@@ -228,6 +232,7 @@ class ConsumerGroup:
                 self.reports.pop(member_id, None)
 
     def resolve(self, member_id: str, resolved: Resolved) -> None:
+        """Records the topics of a member's subscription. If they have changed, the target is outdated."""
         known, (names, pattern) = self.resolved.get(member_id), resolved.subscription
         # A plan uses an unresolved member's subscribed names, so resolving to those is no change.
         same = resolved.same_topics(known) if known or pattern else resolved.topics == names
@@ -256,6 +261,7 @@ class ConsumerGroup:
                 self.resolved[member_id] = replace(other, rights=None, topics=topics)
 
     def _index_member(self, member_id: str, member: ConsumerMember | None, step: int) -> None:
+        """Adds a member to the indexes, or with a `step` of -1 removes it."""
         if member is None:
             return
         if member.instance_id is not None and (

@@ -1,4 +1,31 @@
-"""The consumer and streams groups in one group machine. Their offsets stay with that machine."""
+"""The consumer groups (KIP-848) and streams groups (KIP-1071) of one group state machine. Pure.
+
+In these groups the broker assigns the partitions, and no rebalance stops all members at once. Their committed
+offsets stay with `groups.GroupMachine`.
+
+Terms
+-----
+- The *group epoch* rises when members or subscriptions change.
+- The *target* is the assignment that the group should reach. A *plan* computes it (`planning`).
+- A member's *assignment* is what it holds now. Each heartbeat moves it towards the target (`reconciling`).
+- A *duty* is a deadline by which a member must revoke partitions or, if it is classic, join or sync.
+
+One request, several commands
+-----------------------------
+A state machine must decide quickly. So instead of a reply it may return work, which the request's handler
+does in small steps before it submits the request again:
+
+| returned       | the handler must                                                     |
+|----------------|----------------------------------------------------------------------|
+| `Subscription` | resolve it to the topics that match and that the member may see      |
+| `Unassigned`   | have the target computed, if it is outdated                          |
+| `Unprepared`   | run the steps that convert a classic group, or reconcile many topics |
+
+Other commands may be decided in between, so each result is checked again when it comes back.
+
+Members, epochs, targets and assignments are durable, and a member is told its assignment only after that is
+committed. Deadlines and resolved subscriptions are not: a new coordinator gives each member a whole session.
+"""
 
 from __future__ import annotations
 
@@ -57,6 +84,8 @@ _REQUESTS: dict[type, Callable[[ConsumerTransition, MemberRequest], Any]] = {
 
 
 class ConsumerGroups:
+    """Decides the commands of consumer and streams groups, and applies their events."""
+
     def __init__(
         self, groups: dict[str, ConsumerGroup], settings: GroupSettings, image: Callable[[], MetadataImage]
     ) -> None:
@@ -94,6 +123,7 @@ class ConsumerGroups:
                     streams.delay_ends_ms = ends_ms
 
     def _store(self, event: ConsumerStored) -> None:
+        """Applies a durable event. A group exists from its first stored value until its last tombstone."""
         group_id, group = event.group_id, self._groups.get(event.group_id)
         if group is None or group.event is not type(event):
             if event.value is None:
@@ -120,6 +150,7 @@ class ConsumerGroups:
         if isinstance(command, ConsumerHeartbeat):
             heartbeats.check(command, self._settings)
             if group is None:
+                # The first join creates the group, or converts the classic group of this name.
                 if command.epoch != heartbeats.JOIN:
                     raise unknown_member()
                 if request.resolved is None:
@@ -136,11 +167,13 @@ class ConsumerGroups:
         elif isinstance(command, JoinGroup) and isinstance(group, StreamsGroup) and group.members:
             raise RivvenError("the group is a streams group", ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
         elif isinstance(command, JoinGroup) and not transition.group.members:
+            # A classic client joins an empty group, which becomes a classic one again.
             if error := joining.check(command, None, self._settings):
                 return _outcome([], ticket, JoinReply(error, command.member_id))
             migration.downgrade(transition)
             return _outcome([transition], ticket, Unassigned(command))
         elif isinstance(command, Heartbeat) and transition.group.members and migration.downgrade(transition):
+            # Only classic members were left, so the request is repeated for the classic group.
             return _outcome([transition], ticket, Unassigned(command))
         return _outcome([transition], ticket, _REQUESTS[type(command)](transition, request))
 
@@ -150,6 +183,7 @@ class ConsumerGroups:
         ticket: int | None,
         now: Moment,
     ) -> Outcome:
+        """Decides a command other than a member's join, sync or heartbeat."""
         group, image = self._groups.get(command.group_id), self._image()
         if isinstance(command, DescribeStreams):
             return _outcome([], ticket, group.describe() if isinstance(group, StreamsGroup) else None)
@@ -164,6 +198,7 @@ class ConsumerGroups:
             transition.store(Key.EPOCH, group.epoch + 1)
             transition.volatile.append(command)
             return _outcome([transition], ticket, None)
+        # What remains is `PlanTargets`. The reply is a plan for the caller to run, or None if none is due.
         if group is None or not outdated(group, image) or too_soon(group, image, now.steady_ms):
             return _outcome([], ticket, None)
         if isinstance(group, StreamsGroup):
@@ -171,6 +206,7 @@ class ConsumerGroups:
         return _outcome([], ticket, Plan(group, image, group.assignor(self._settings.assignors)))
 
     def _set_targets(self, command: SetTargets, now: Moment) -> ConsumerTransition:
+        """Stores one part of a plan. Only its last part raises the target's epoch."""
         group = self._groups[command.group_id]
         transition = self._transition(group, now)
         if command.epoch > group.target.epoch:
@@ -186,6 +222,7 @@ class ConsumerGroups:
         return transition
 
     def wake(self, now: Moment) -> Outcome:
+        """Removes the members that have missed a deadline, and starts the sessions of those just loaded."""
         due, again = self._timers.due(now.steady_ms, MEMBERS_PER_WAKE)
         transitions = {group_id: self._transition(self._groups[group_id], now) for group_id, _ in due}
         late: dict[str, list[str]] = {}
@@ -202,11 +239,13 @@ class ConsumerGroups:
         """Check a commit's member epoch. An older one is valid for partitions held since then (KIP-1251)."""
         group, epoch, plain = self._groups[command.group_id], command.generation, command.producer is None
         anonymous = not command.member_id and command.instance_id is None
+        # No member is needed for an empty group, nor for a transaction whose request cannot name one.
         if epoch < 0 and (not group.members or (anonymous and not plain)):
             return ErrorCode.NONE
         member = group.members.get(command.member_id)
         if member is None:
             return ErrorCode.UNKNOWN_MEMBER_ID
+        # Older versions of OffsetCommit have a generation where the member epoch belongs.
         if plain and not member.classic and not command.knows_missing_groups:
             return ErrorCode.UNSUPPORTED_VERSION
         now, image = group.assignments[command.member_id], self._image()
@@ -216,6 +255,7 @@ class ConsumerGroups:
         )
         if 0 < epoch <= now.epoch and (epoch == now.epoch or all(held)):
             return ErrorCode.NONE
+        # Classic members and transactional producers know only the classic error.
         return ErrorCode.STALE_MEMBER_EPOCH if plain and not member.classic else ErrorCode.ILLEGAL_GENERATION
 
     def _transition(self, group: ConsumerGroup, now: Moment) -> ConsumerTransition:

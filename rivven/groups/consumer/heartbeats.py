@@ -33,6 +33,7 @@ def check(command: ConsumerHeartbeat, settings: GroupSettings) -> None:
         name = local(command.group_id) if field == "group_id" else getattr(command, field)
         if name is not None and not (name.strip() and name_fits(name)):
             raise InvalidRequest(f"the {field.replace('_', ' ')} is empty or too long")
+    # A rebalance timeout of -1 means that it has not changed since the last heartbeat.
     if command.epoch < AWAY or command.rebalance_timeout_ms < -1:
         raise InvalidRequest("the epoch or the rebalance timeout is not valid")
     if command.epoch == AWAY and command.instance_id is None:
@@ -50,6 +51,7 @@ def check(command: ConsumerHeartbeat, settings: GroupSettings) -> None:
 def heartbeat(
     transition: ConsumerTransition, request: MemberRequest
 ) -> HeartbeatReply | Subscription | Unassigned | Unprepared:
+    """Decides a heartbeat. Returns the reply, or work that the caller must do before it asks again."""
     command = request.command
     member = caller(transition, command)
     if command.epoch < JOIN:
@@ -78,6 +80,7 @@ def advance(
     before, after = group.assignments[member_id], transition.reconcile(member_id, command.owned, available)
     duty = None
     if after.revoking:
+        # The time for revoking runs on until the assignment changes, however often the member calls.
         running = group.duties.get(member_id) if after is before else None
         duty = running or transition.now.steady_ms + member.rebalance_timeout_ms
     transition.renew(member_id, member, duty)
@@ -87,6 +90,7 @@ def advance(
 
 
 def _is_long(group: ConsumerGroup, request: MemberRequest) -> bool:
+    """Whether the member has so many topics that its assignment must be prepared outside the machine."""
     command = request.command
     now, target = group.assignments[command.member_id], group.targets.get(command.member_id, ())
     if len(now.assigned) + len(now.revoking) + len(target) <= TOPICS_AT_ONCE:
@@ -101,6 +105,10 @@ def _is_full(command: ConsumerHeartbeat) -> bool:
 
 
 def caller(transition: ConsumerTransition, command: ConsumerHeartbeat) -> ConsumerMember:
+    """Returns the member that sends the heartbeat, or a blank one for a join.
+
+    Raises RivvenError if the member is unknown or fenced, or if its instance id is still in use.
+    """
     group = transition.group
     if command.epoch != JOIN or command.member_id in group.members:
         member = transition.member(command.member_id, command.instance_id)
@@ -118,6 +126,7 @@ def caller(transition: ConsumerTransition, command: ConsumerHeartbeat) -> Consum
 
 
 def leave(transition: ConsumerTransition, command: ConsumerHeartbeat, member: ConsumerMember) -> None:
+    """Removes a member. A static member that is only `AWAY` keeps its partitions for its return."""
     if command.epoch == LEAVE:
         transition.remove([command.member_id])
         return
@@ -131,6 +140,7 @@ def leave(transition: ConsumerTransition, command: ConsumerHeartbeat, member: Co
 
 
 def _updated(member: ConsumerMember, command: ConsumerHeartbeat) -> ConsumerMember:
+    """Returns the member with the heartbeat's fields. A field that is not sent keeps its value."""
     (names, pattern), timeout_ms = member.subscription, command.rebalance_timeout_ms
     return ConsumerMember(
         member.instance_id,

@@ -1,4 +1,9 @@
-"""Computes a group's target assignment in small steps, outside the state machine, from a copy of it."""
+"""Computes a group's target assignment in small steps, outside the state machine, from a copy of the group.
+
+The result is a chain of `SetTargets` commands. Each names the revision that the one before it has set, so the
+rest of a plan is ignored once another plan has come between. A plan that is stored only in part does no harm,
+because `reconciling` is safe for any targets.
+"""
 
 from __future__ import annotations
 
@@ -40,6 +45,7 @@ class TargetsPlanned(Struct, frozen=True):
 
 
 def outdated(group: ConsumerGroup, image: MetadataImage) -> bool:
+    """Whether members, subscriptions or topics have changed since the group's target was computed."""
     return group.basis is None or group.basis[:2] != (group.changes, group.metadata_version(image))
 
 
@@ -56,6 +62,8 @@ def too_soon(group: ConsumerGroup, image: MetadataImage, steady_ms: int) -> bool
 
 
 class Plan:
+    """One computation of a consumer group's target assignment. `steps` yields often, and returns commands."""
+
     def __init__(self, group: ConsumerGroup, image: MetadataImage, assignor: str) -> None:
         self._group_id, self._revision = group.group_id, group.revision
         self._assignor = assignor
@@ -83,6 +91,8 @@ class Plan:
         return []
 
     def _parts(self, targets: Iterable[tuple[str, Partitions]], basis: Basis) -> Steps[list[SetTargets]]:
+        """Splits the targets that have changed into commands of about `TARGETS_AT_ONCE` members and
+        topics."""
         parts, epoch, size = [], self._epoch, 0
         changed: dict[str, Partitions] = {}
         for member_id, new in targets:
@@ -100,6 +110,8 @@ class Plan:
         return SetTargets(self._group_id, follows, self._revision, epoch, targets, basis)
 
     def _pools(self, ids: list[str]) -> Steps[tuple[list[TopicPool], int]]:
+        """Groups the topics that have the same subscribers. Also returns a hash of all their partition
+        counts."""
         alike = defaultdict(list)
         for position, member_id in enumerate(ids):
             alike[self._topics_of(member_id)].append(position)

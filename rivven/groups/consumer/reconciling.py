@@ -28,6 +28,7 @@ def reconcile(
 
 
 def settled(now: Assignment, epoch: int) -> bool:
+    """Whether the member has reached the target of `epoch`, with nothing left to revoke or to wait for."""
     return now.epoch == epoch and now.progress is MemberProgress.STABLE
 
 
@@ -39,6 +40,11 @@ def _steps(
     reported: Partitions | None,
     available: Available,
 ) -> Steps[Assignment]:
+    """Computes the next assignment. `keeps` is what the member may keep, and `target` what it should get.
+
+    A member that must revoke partitions stays in its epoch until it reports them gone. Then it enters
+    `epoch`, and takes those partitions of its target that are available.
+    """
     if settled(now, epoch) or still_owns(reported, now.revoking):
         return now
     kept: dict[UUID, dict[int, int]] = {}
@@ -70,6 +76,7 @@ def _steps(
 
 
 def still_owns(reported: Partitions | None, revoking: Owned) -> bool:
+    """Whether the member may still own a partition of `revoking`. Without a report, it must be assumed to."""
     if reported is None:
         return bool(revoking)
     return any(

@@ -66,6 +66,7 @@ class ConsumerTransition:
         self._resolved: Resolved | None = None
 
     def store(self, key: Key, value: Any, member_id: str = "") -> None:
+        """Adds the durable event that sets one of the group's keys, unless the value is stored already."""
         if self.group.stored[key].get(member_id) != value:
             self.events.append(self.group.event(self.group.group_id, key, member_id, value))
 
@@ -85,7 +86,11 @@ class ConsumerTransition:
     def admit(
         self, request: MemberRequest, member_id: str, member: ConsumerMember
     ) -> Subscription | Unassigned | None:
-        """Store the member. Returns work that the caller must do before the reply, or None."""
+        """Stores a joining or changed member. Returns work that the caller must do before the reply, or None.
+
+        A `Subscription` must be resolved. After `Unassigned`, the target is computed and the request
+        repeated.
+        """
         group, known = self.group, self.group.resolved.get(member_id)
         former_id = group.static_member(member.instance_id) or member_id
         former = group.members.get(former_id)
@@ -115,6 +120,7 @@ class ConsumerTransition:
     def reconcile(
         self, member_id: str, reported: Partitions | None, available: Available | None = None
     ) -> Assignment:
+        """Moves a member's assignment one step towards its target, and stores and returns it."""
         now = self.group.assignments[member_id]
         if settled(now, self.group.target.epoch):
             return now
@@ -144,6 +150,7 @@ class ConsumerTransition:
         return steps()
 
     def _basis(self, member_id: str) -> tuple[object, ...]:
+        """The inputs of a member's reconciliation. A prepared result is valid while they stay the same."""
         group = self.group
         return self._resolved, group.target.epoch, group.assignments[member_id], group.targets.get(member_id)
 
@@ -171,6 +178,7 @@ class ConsumerTransition:
         return topic is not None and topic.name in self._resolved.topics
 
     def renew(self, member_id: str, member: ConsumerMember, duty: int | None) -> None:
+        """Restarts a member's session. It ends early at `duty`, the deadline of what the member owes."""
         classic = member.classic
         session_ms = classic.session_timeout_ms if classic else self.setting("session.timeout.ms")
         session_end = self.now.steady_ms + session_ms

@@ -1,6 +1,16 @@
 """A share group's delivery state in one partition: the unfinished records, and their acquisition locks. Pure.
 
-Every range of offsets here includes its `first` and excludes its `end`.
+The state is a `Window`. Its records are kept as `Run`s of neighbours with the same state, and a finished
+record is simply in no run. Every range of offsets here includes its `first` and excludes its `end`.
+
+| state     | in a `Run`            | becomes                                                            |
+|-----------|-----------------------|--------------------------------------------------------------------|
+| available | no holder             | locked by `acquire`; archiving once its deliveries are used up     |
+| locked    | a holder              | finished if accepted; archiving if rejected; available if released |
+| archiving | a negative `until_ms` | finished by `archive`, or at once if the group has no dead letters |
+
+No timer ends a lock. `current` makes the records of expired locks available, and commands apply it to the
+stored window before they decide.
 """
 
 from __future__ import annotations
@@ -100,7 +110,8 @@ class Offer(Struct, frozen=True):
 
 
 class Terms(NamedTuple):
-    """The requesting member, the monotonic time, and the lock and delivery limits of its share group."""
+    """The conditions of one command: the member that sent it, the monotonic time, and the limits of its share
+    group on locks and deliveries."""
 
     member_id: str
     steady_ms: int
@@ -130,10 +141,12 @@ def retimed(window: Window, end_of: Callable[[Run], int]) -> Window:
 
 
 def exhausted(run: Run, terms: Terms) -> bool:
+    """Whether the run is available, but has been delivered as often as the group allows."""
     return run.deliveries >= terms.deliveries_max and not (run.holder or archiving(run))
 
 
 def archiving(run: Run) -> bool:
+    """Whether the run's records have failed, and wait for their dead letters."""
     return run.until_ms < 0
 
 
@@ -156,6 +169,7 @@ def continues(offer: Offer, end: int) -> bool:
 
 
 def vacancies(runs: Iterable[Run], terms: Terms) -> int:
+    """How many more records may be in flight besides `runs`. It may be negative."""
     return terms.unfinished_max - weight(runs)
 
 
@@ -191,6 +205,7 @@ def acquire(
     taken: list[Run] = []
 
     def take(run: Run) -> int:
+        """Locks as much of the run as is wanted, and returns the offset after the last locked record."""
         nonlocal wanted
         stop = min(run.end, run.first + max(wanted, 0)) if exact or wanted <= 0 else run.end
         wanted -= stop - run.first
@@ -199,11 +214,14 @@ def acquire(
         )
         return stop
 
+    # Records that are available in the window go first. Those that the leader has read but found in no batch
+    # are removed from the log, and leave the window here.
     inside: list[Run] = []
     for run, read in cut(runs, [Span(offer.first, offer.end)]):
         (inside if read and available(run) else kept).append(run)
     again = [run for run, batch in cut(inside, offer.batches) if batch]
     count = again[0].deliveries if again else 0
+    # Records that have failed often are handed out in ever smaller fetches, to single out the bad one.
     if halved := halvings(count, terms):
         share = min(wanted >> halved, size(run for run in again if run.deliveries == count) // 2)
         most = 1 if count + 1 >= terms.deliveries_max else max(1, share)
@@ -214,6 +232,7 @@ def acquire(
         kept.append(run._replace(first=take(run)))
     if halved:
         wanted = 0
+    # New records follow, as far as the window has room. The end also passes offsets without a batch.
     if continues(offer, end):
         left = max(0, vacancies(kept + taken, terms))
         for run, batch in cut([Run(end, offer.end, 0)], offer.batches):
@@ -270,6 +289,7 @@ def archive(window: Window, leader_epoch: int, spans: Sequence[Span]) -> Window:
 
 
 def release_all(window: Window, terms: Terms) -> Window:
+    """Ends all locks of the requesting member, which is closing its session."""
     runs = tuple(run._replace(until_ms=0) if holds(run, terms) else run for run in window.runs)
     return current(window._replace(runs=runs), terms)
 
@@ -294,6 +314,7 @@ def cut(runs: Iterable[Run], spans: Sequence[Span]) -> Iterator[tuple[Run, Span 
 
 
 def _joined(runs: Iterable[Run]) -> tuple[Run, ...]:
+    """Merges neighbouring runs with the same state, and drops empty ones. `runs` must be ascending."""
     joined: list[Run] = []
     for run in runs:
         if joined and joined[-1].end == run.first and joined[-1][2:] == run[2:]:

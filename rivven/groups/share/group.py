@@ -24,6 +24,8 @@ Causes = dict[Place, dict[int, FailureCause]]
 
 
 class ShareGroup(Struct):
+    """One share group: its members, and its unfinished records in each partition. See `share/groups`."""
+
     group_id: str
     epoch: int = 0
     members: dict[str, ShareMember] = {}
@@ -72,6 +74,7 @@ class ShareGroup(Struct):
             del self.waiting[key[:2]]
 
     def pages(self, places: Iterable[Place]) -> Iterator[tuple[PageKey, bytes]]:
+        """Yields the key and content of each page of waiting jobs in these partitions."""
         for place in places if self.waiting else ():
             for number, page in waiting.pages.items() if (waiting := self.waiting.get(place)) else ():
                 yield (*place, number), page
@@ -149,6 +152,7 @@ def setting(image: MetadataImage, group_id: str, name: str) -> int:
 
 
 def terms_of(image: MetadataImage, group_id: str, member_id: str, steady_ms: int) -> Terms:
+    """Returns the group's present settings, as the conditions of a command by `member_id`."""
     names = "share.record.lock.duration.ms", "share.delivery.count.limit", "share.partition.max.record.locks"
     lock_ms, deliveries, locks = (setting(image, group_id, name) for name in names)
     letters = group_id in image.of(GroupConfigs).writers

@@ -1,4 +1,26 @@
-"""The share groups of one group machine. Everything but the deadlines is durable. Pure."""
+"""The share groups (KIP-932) of one partition of `__consumer_offsets`: members and delivery state. Pure.
+
+Every member is assigned all partitions of its topics, so there is no rebalance. Members compete for records
+instead: `delivery` and `jobs` have those rules, and this module applies them to stored groups.
+
+Terms
+-----
+- A *place* is a topic id and a partition index. A group has a `Window` for each place that it has read.
+- A command collects its *changes* in a dictionary, and each entry becomes a durable `ShareStored` event. The
+  key says what changes: None the group's epoch, a string a member, a place its window, and a place with a
+  number a page of waiting jobs. The value None deletes.
+- A *cause* is the reason why a job failed, kept for its dead letter.
+
+A fetch takes two commands. `FindPositions` tells the partition's leader where to read, and `Acquire` locks
+what it has read. Other commands may come between them, so `Acquire` checks the offer against the window
+again.
+
+What a new coordinator knows
+----------------------------
+Epochs, members, windows with their locks, and pages are durable. Session deadlines and causes are not: each
+loaded member gets a whole session from the first wake. Locks run on the monotonic clock, which means nothing
+on another node, so a window is stored with dates, and `LocksTimed` keeps its monotonic form in memory.
+"""
 
 from __future__ import annotations
 
@@ -68,7 +90,11 @@ class _JobTurn(NamedTuple):
 
 
 class ShareGroups:
-    """`room` gives the bytes that a principal may still take; without one, a member's or the group's."""
+    """Decides the commands of share groups, and applies their events, for one group state machine.
+
+    `room(group_id, principal, member_id)` gives the bytes that the principal may still take. With an empty
+    principal it answers for that of the member, or else of the group.
+    """
 
     def __init__(
         self,
@@ -83,9 +109,11 @@ class ShareGroups:
         self._image = image
         self._timers = Timers[tuple[str, str]]()
         self._assigned_ms: dict[tuple[str, str], int] = {}
+        """By group and member id: the monotonic time of the member's last assignment."""
         self._resumed = False
 
     def apply(self, event: ShareStored | ShareMemberSeen | LocksTimed | LocksResumed | CausesKept) -> None:
+        # The first four kinds of event are volatile.
         if isinstance(event, CausesKept):
             causes = self._groups[event.group_id].causes
             causes[event.place] = event.causes
@@ -105,6 +133,7 @@ class ShareGroups:
             if event.assigned_ms is not None:
                 self._assigned_ms[event.group_id, event.member_id] = event.assigned_ms
             return
+        # A durable event. The type of its key says what it stores, and a group exists while it has anything.
         group = self._groups.setdefault(event.group_id, ShareGroup(event.group_id))
         key, value = event.key, event.value
         if key is None:
@@ -124,6 +153,7 @@ class ShareGroups:
             del self._groups[event.group_id]
 
     def wake(self, steady_ms: int) -> Outcome:
+        """Removes the members whose session has expired, and starts the sessions of those just loaded."""
         due, again = self._timers.due(steady_ms, MEMBERS_PER_WAKE)
         seen = tuple(self._seen(*key, steady_ms) for key in due if self._timers.get(key) == _LOADED)
         late = tuple(ShareStored(*key, None) for key in due if self._timers.get(key) != _LOADED)
@@ -138,6 +168,10 @@ class ShareGroups:
         return Outcome(marks + late, (*seen, *resumed), (), min(wakes, default=None))
 
     def decide(self, request: ShareRequest, name_taken: bool, ticket: int, now: Moment) -> Outcome:
+        """Decides one command. `name_taken` says that a group of another type has this id.
+
+        A refused command stores none of the changes that it has collected.
+        """
         group_id, command, steady_ms = request.group_id, request.command, now.steady_ms
         group = self._groups.get(group_id) or ShareGroup(group_id)
         changes: _Changes = {}
@@ -160,6 +194,7 @@ class ShareGroups:
             for place, window in _windows(changes)
             if any(run.holder for run in window.runs)
         )
+        # Locks are stored with dates. The volatile events in `timed` keep their monotonic times.
         for each in timed:
             changes[each.place] = delivery.retimed(
                 each.window, lambda run: now.date_ms + run.until_ms - steady_ms
@@ -173,7 +208,10 @@ class ShareGroups:
     def _causes(
         self, group: ShareGroup, changes: _Changes, told: Causes, principal: str, steady_ms: int
     ) -> Iterator[CausesKept]:
-        """Yield the causes that the changed windows need. They never take the room that deliveries need."""
+        """Yields the failure causes to keep for the dead letters of the changed windows.
+
+        New causes take at most half of the principal's free memory, so that deliveries still have room.
+        """
         if not changes or not (group.causes or has_jobs(self._image(), group.group_id)):
             return
         terms, room = terms_of(self._image(), group.group_id, "", steady_ms), None
@@ -203,6 +241,7 @@ class ShareGroups:
         return last_ms is not None and steady_ms - last_ms < interval_ms
 
     def _reply(self, group: ShareGroup, command: Any, changes: _Changes, now: Moment) -> Any:
+        """Returns the reply to a command, and adds what the command changes to `changes`."""
         steady_ms = now.steady_ms
         match command:
             case Beat():
@@ -267,6 +306,7 @@ class ShareGroups:
         return added | dict.fromkeys(growth.boundaries(new, after), growth.ADDED)
 
     def _beat(self, group: ShareGroup, beat: Beat, changes: _Changes, steady_ms: int) -> ShareMember | None:
+        """Handles a heartbeat that joins, stays or leaves. Returns the member, or None if it has left."""
         names, rack_id, old = beat.names or (), beat.rack_id, None
         if beat.epoch != JOIN:
             old = _member(group, beat.member_id)
@@ -274,6 +314,7 @@ class ShareGroups:
                 changes.update(_boundaries(group, old.assigned).items())
                 changes[beat.member_id] = None
                 return None
+            # A member that has missed the last response still sends its previous epoch.
             if beat.epoch not in (old.epoch, old.previous_epoch):
                 raise RivvenError("join again", ErrorCode.FENCED_MEMBER_EPOCH)
             names, rack_id = old.names if beat.names is None else names, rack_id or old.rack_id
@@ -299,10 +340,12 @@ class ShareGroups:
     def _acquire(
         self, group: ShareGroup, command: Acquire, changes: _Changes, terms: Terms, turn: _JobTurn
     ) -> list[tuple[Run, ...]]:
+        """Locks offered records, and returns the locked runs for each partition that was handled."""
         granted, wanted = [], command.records_max
         for place, offer in _first(group, command.offers):
             old = group.window(place, terms)
             window = old or Window(offer.first)
+            # The window has changed its leader epoch since the leader read it, or that leader is replaced.
             outdated = (
                 offer.known_epoch != (old and old.leader_epoch) or offer.leader_epoch < window.leader_epoch
             )
@@ -323,6 +366,7 @@ class ShareGroups:
                     changes[place] = window
             wanted -= delivery.size(runs)
             granted.append(runs)
+            # Records that have failed often get a fetch of their own, so the other partitions give nothing.
             if runs and delivery.halvings(runs[0].deliveries - 1, terms):
                 return granted + [()] * (len(command.offers) - len(granted))
         return granted
@@ -399,7 +443,7 @@ def _look(
 def _job_position(
     group: ShareGroup, place: Place, window: Window, changes: _Changes, terms: Terms, turn: _JobTurn
 ) -> SharePosition:
-    """Takes the due jobs into the window first."""
+    """Returns where a group of jobs reads a partition next, after moving due jobs into its window."""
     window, oldest, due_in_ms = delivery.current(window, terms), None, None
     if (waiting := group.waiting.get(place)) is not None:
         if waiting.due_ms > turn.expiry_ms:
@@ -416,6 +460,7 @@ def _job_position(
 
 
 def _first(group: ShareGroup, items: Iterable[tuple[Place, Any]]) -> Iterator[tuple[Place, Any]]:
+    """Yields as many of the items as one command may handle (`RUNS_AT_ONCE`), and at least one."""
     work = 0
     for place, item in items:
         yield place, item
@@ -447,7 +492,11 @@ def _acknowledge(group: ShareGroup, command: Acknowledge, changes: _Changes, ter
 def _apply_notes(
     group: ShareGroup, command: ApplyNotes, changes: _Changes, told: Causes, terms: Terms, date_ms: int
 ) -> list[ErrorCode]:
-    """Stale notes change nothing, and stop no others. After an opt-out, workers can finish what they hold."""
+    """Applies workers' notes on their jobs, and returns an error code for each partition handled.
+
+    A stale note changes nothing, and does not stop the others. In a group that is no longer a group of jobs,
+    workers can still finish the jobs that they have taken over.
+    """
     codes, by_place = [], dict(command.notes)
     for place, sent in _first(group, ((place, each.notes) for place, each in command.notes)):
         if not terms.jobs and not all(note.taken for note in sent):

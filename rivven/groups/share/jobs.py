@@ -1,6 +1,40 @@
 """What a group of jobs adds to the delivery of records: jobs wait for their time, and none vanishes. Pure.
 
-Each unfinished job is in one place: in its partition's window, or among the waiting jobs.
+A *group of jobs* is a share group that treats each record as a job (ADR 0034). `delivery` has the rules of
+all share groups, and this module wraps them.
+
+Terms
+-----
+- The *window* holds a partition's records in flight, as *runs* of neighbours with the same state. It has room
+  for few, and the records from `window.end` on have not been looked at.
+- The *waiting jobs* are delayed by a header, or wait for a retry. They are kept in *pages* outside the window
+  (`waiting`), so that they do not block the jobs behind them.
+- An *offer* is what the partition's leader has read for a fetch: batches, delay headers and gaps.
+- A job is *gone* if its record was removed, or is withheld by a mask, before the job was finished.
+
+States of a job
+---------------
+| from      | to         | when                                                      | decided in     |
+|-----------|------------|-----------------------------------------------------------|----------------|
+| new       | locked     | a member fetches it, and it has no delay or is due        | `acquire`      |
+| new       | waiting    | its delay is not over                                     | `acquire`      |
+| new       | archiving  | it is gone, or its delay is invalid or outlasts retention | `acquire`      |
+| waiting   | available  | it is due, and the window has room                        | `with_due`     |
+| available | locked     | a member fetches it                                       | `acquire`      |
+| locked    | waiting    | a worker releases it with a pause                         | `notes`        |
+| locked    | the others | it is acknowledged, or its lock ends                      | `delivery`     |
+| unlocked  | archiving  | it is gone                                                | `without_gone` |
+| any       | forgotten  | an unclean election has cut its record off                | `truncated`    |
+
+An *archiving* job stays in the window until its dead letter is written. A group without dead letters drops it
+at once (`delivery.current`).
+
+Why no job is lost or started early
+-----------------------------------
+- Each unfinished job below `window.end` is in exactly one place: the window or a page. The functions here
+  return a new window and note their changes in `pages`. The caller stores both as the events of one command.
+- The window's end passes a record only if the leader has looked for its delay (`is_scanned`).
+- A job is due by `expiry_ms`, the time that has certainly been reached, so a clock that leaps starts none.
 """
 
 from __future__ import annotations
@@ -24,7 +58,10 @@ def is_due(due_ms: int, expiry_ms: int) -> bool:
 
 
 def with_due(window: Window, pages: PageChanges, terms: Terms, expiry_ms: int, most: int) -> Window:
-    """Takes due jobs into the window. It takes few, because each command costs more in a large window."""
+    """Moves at most `most` due jobs from the pages into the window, unless it has available jobs already.
+
+    It moves few, because each command costs more in a large window.
+    """
     if pages.stored is None or any(map(delivery.available, window.runs)):
         return window
     most = min(most, PAGE_JOBS, delivery.vacancies(window.runs, terms))
@@ -41,14 +78,19 @@ def truncated(window: Window, pages: PageChanges, end: int) -> Window:
 
 
 def without_gone(window: Window, pages: PageChanges, offer: Offer, terms: Terms) -> Window:
-    """Turns the jobs whose records are gone into dead letters."""
+    """Marks the unlocked jobs whose records are gone, so that they get dead letters.
+
+    Records are gone if they lie below the log's start, or in the offered range but in none of its batches.
+    """
     start, runs = offer.log_start, []
     gaps = [Span(0, start), *without([Span(max(start, offer.first), offer.end)], offer.batches)]
     for run, gap in delivery.cut(window.runs, gaps):
         runs.append(run._replace(until_ms=GONE) if gap and delivery.available(run) else run)
+    # Retention has removed records that the group never looked at.
     if window.end < start:
         runs.append(Run(window.end, start, 0, until_ms=GONE))
     if pages.stored is not None:
+        # Only as many as fit the window. A later command takes the others.
         room = delivery.vacancies(runs, terms)
         runs += _runs(pages.take(pages.stored.pages_below(start), lambda job: job.offset < start, room), GONE)
     return delivery.current(Window(max(window.end, start), window.leader_epoch, tuple(sorted(runs))), terms)
@@ -66,13 +108,20 @@ def acquire(
     alone: bool,
     full: bool,
 ) -> tuple[Window, tuple[Run, ...]]:
-    """As `delivery.acquire`, but delayed jobs are set aside. A group that is `full` takes no new jobs."""
+    """Locks jobs for a member, as `delivery.acquire` does, but sets delayed jobs aside in `pages`.
+
+    Returns the new window, and the runs that were locked. A group that is `full` has too many waiting jobs,
+    and delivers only those that are in the window already.
+    """
+    # First remove what the log no longer has, so that none of it is delivered.
     if offer.epoch_end is not None:
         window, offer = truncated(window, pages, offer.epoch_end), replace(offer, epoch_end=None)
     window = without_gone(window, pages, offer, terms)
     first = window.end
+    # If no new job may be taken, the offer ends where the new jobs begin.
     if full or not is_scanned(offer, first) or delivery.vacancies(window.runs, terms) <= 0:
         offer = replace(offer, end=min(offer.end, first))
+    # Hide the new jobs that must not run now from `delivery.acquire`, which then passes over them.
     later = [
         each
         for each in offer.delays
@@ -81,6 +130,7 @@ def acquire(
     skipped = [Span(each.offset, each.offset + 1) for each in later]
     offer = replace(offer, batches=tuple(without(offer.batches, skipped)))
     window, taken = delivery.acquire(window, offer, terms, wanted, exact, alone=alone)
+    # Each job that the window's end has passed over needs a place: a dead letter, or a page.
     passed = [Run(first, window.end, 0, until_ms=GONE)]
     failed, waiting = [run for run, gap in delivery.cut(passed, offer.gaps) if gap], []
     for offset, due_ms, too_late in later:
@@ -95,11 +145,15 @@ def acquire(
 
 
 def is_scanned(offer: Offer, first: int) -> bool:
-    """Whether the offer has all delays from `first` on. A reset may have overtaken its leader's look."""
+    """Whether the offer lists the delays of all records from `first` on.
+
+    An operator may have reset the group to an earlier offset after the leader began to read.
+    """
     return offer.delays_from <= first
 
 
 def without(spans: Iterable[Span], others: Iterable[Span]) -> list[Span]:
+    """Returns the parts of `spans` that `others` do not cover. Both must be ascending."""
     parts = delivery.cut((Run(span.first, span.end, 0) for span in spans), list(others))
     return [Span(run.first, run.end) for run, other in parts if other is None]
 

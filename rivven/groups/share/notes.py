@@ -20,7 +20,10 @@ cuts it."""
 
 
 class Note(Struct, frozen=True, forbid_unknown_fields=True):
-    """An unknown field is refused, so that a later worker's wish is never ignored."""
+    """A worker's verdict on one delivery of a record.
+
+    An unknown field is refused, so that a request of a newer worker is never partly ignored.
+    """
 
     offset: Annotated[int, Meta(ge=0)]
     delivery: Annotated[int, Meta(ge=1)]
@@ -48,7 +51,7 @@ class WorkerNotes(Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def holder(self) -> str:
-        """Is longer than any member's id."""
+        """The worker's name in locks. It is longer than any member id, which tells the two kinds apart."""
         return f"w{self.worker}"
 
 

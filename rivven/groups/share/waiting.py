@@ -38,7 +38,7 @@ def is_page(page: bytes) -> bool:
 
 
 class _PageIndex:
-    """One number for each page, and their minimum."""
+    """A value for each page, such as its earliest due time, and the cached minimum of these values."""
 
     __slots__ = ("_least", "by_page")
 
@@ -60,19 +60,21 @@ class _PageIndex:
         return self._least
 
     def below(self, bound: int) -> list[int]:
-        """The pages with a number below the bound, least first."""
+        """The numbers of the pages whose value is below `bound`, the lowest value first."""
         found = [page for page, value in self.by_page.items() if value < bound] if self.least < bound else []
         return sorted(found, key=self.by_page.__getitem__)
 
 
 class WaitingJobs:
-    """A group keeps it only while it has pages."""
+    """The waiting jobs of one share group in one partition, in pages that are indexed by due time and by
+    offset. The group drops this object when its last page is empty."""
 
     __slots__ = ("_dues", "_offsets", "count", "pages", "retrying", "with_room")
 
     def __init__(self) -> None:
         self.pages: dict[int, bytes] = {}
         self.with_room: dict[int, None] = {}
+        """The numbers of the pages that are not full, the most recently changed last."""
         self.count = 0
         self.retrying = 0
         """Those of the jobs that were delivered before. The others are delayed."""
@@ -87,7 +89,9 @@ class WaitingJobs:
         return self._offsets.least
 
     def put(self, number: int, page: bytes | None) -> None:
+        """Stores a page, or deletes it if `page` is None, and updates the counts and indexes."""
         for step, data in (-1, self.pages.pop(number, b"")), (1, page or b""):
+            # The last byte of each packed job is its delivery count.
             counts = data[_JOB.size - 1 :: _JOB.size]
             self.count += step * len(counts)
             self.retrying += step * (len(counts) - counts.count(0))
@@ -124,6 +128,7 @@ class PageChanges:
     def take(
         self, pages: Iterable[int], chosen: Callable[[WaitingJob], bool], most: float
     ) -> list[WaitingJob]:
+        """Removes and returns at most `most` jobs for which `chosen` is true, from the numbered pages."""
         taken: list[WaitingJob] = []
         for number in pages:
             kept, before = list[WaitingJob](), len(taken)
@@ -136,7 +141,7 @@ class PageChanges:
         return taken
 
     def add(self, jobs: list[WaitingJob]) -> None:
-        """Fills pages before it begins one, so that their number stays near the least possible."""
+        """Adds waiting jobs. Pages with room are filled first, so that there are as few pages as possible."""
         data, size, stored = page_of(jobs) or b"", PAGE_JOBS * _JOB.size, self.stored or WaitingJobs()
         with_room = reversed(stored.with_room)
         while data:

@@ -15,6 +15,8 @@ from rivven.groups.streams.commands import Task, TaskRole
 
 
 class CandidateProcess(NamedTuple):
+    """A member that can get tasks: its process, its previous target, and the offsets of its local state."""
+
     process_id: str
     before: Partitions
     offsets: Mapping[Task, int]
@@ -55,6 +57,7 @@ class _Placement:
         self._on_disk: defaultdict[Task, dict[str, int]] = defaultdict(dict)
 
     def recall(self) -> Steps[None]:
+        """Notes which members had each task before, and which processes have its state on disk."""
         for member, (process_id, before, offsets) in enumerate(self._members):
             for (key, active), indexes in before.items():
                 for index in indexes:
@@ -66,6 +69,8 @@ class _Placement:
                 yield
 
     def place_active(self) -> Steps[None]:
+        """Gives each task an active member: one with its state if that has room, or else the least loaded."""
+        # Every member gets `each` tasks, and `extra` members get one more.
         each, extra = divmod(len(self._holders), len(self._members))
         # In this order, a member that has too many tasks gives up some of each subtopology.
         tasks = sorted(self._holders, key=lambda task: task[1])
@@ -83,6 +88,7 @@ class _Placement:
             yield
 
     def place_standbys(self, stateful: Container[str], standbys: int) -> Steps[None]:
+        """Gives each stateful task its standbys, each in another process, as far as there are processes."""
         copies = min(1 + standbys, len(self._threads))
         for task, holders in self._holders.items():
             while task[0] in stateful and len(holders) < copies:
@@ -92,6 +98,7 @@ class _Placement:
             yield
 
     def balance_standbys(self) -> Steps[bool]:
+        """Moves standbys to members with at least two tasks fewer. Returns whether any has moved."""
         moved = False
         for task, holders in self._holders.items():
             for giver in holders[1:]:

@@ -1,4 +1,10 @@
-"""StreamsGroupHeartbeat. Epochs, sessions and revocation are those of `consumer/heartbeats`."""
+"""StreamsGroupHeartbeat: how an instance of a Kafka Streams application joins, gets tasks and leaves. Pure.
+
+Epochs, sessions and revocation are those of `consumer/heartbeats`, with tasks in place of partitions. A
+streams group adds a *topology*, which all members share and which can change only while none is running, and
+a *run*: the time from the first join until all members have left. A run may begin with a delay, so that more
+members can join before tasks are assigned, and any member can ask all others to end it.
+"""
 
 from __future__ import annotations
 
@@ -22,6 +28,7 @@ from rivven.groups.streams.topology import StreamsStatus
 def heartbeat(
     transition: ConsumerTransition, request: MemberRequest
 ) -> StreamsReply | Subscription | Unassigned:
+    """Decides a heartbeat. Returns the reply, or work that the caller must do before it asks again."""
     command, group = request.command, transition.group
     assert isinstance(group, StreamsGroup)
     known = heartbeats.caller(transition, command)
@@ -29,6 +36,8 @@ def heartbeat(
         raise RivvenError("not authorised for one of the topics", ErrorCode.TOPIC_AUTHORIZATION_FAILED)
     running, run = any(epoch != AWAY for epoch, _ in group.stages), group.run
     now, delay_ends_ms = transition.now, _delay_end(transition, group)
+    # The first member begins a new run. If it brings another topology, the static members that are away lose
+    # their tasks, and the request is repeated once the topology is stored.
     if command.epoch == JOIN and not running:
         if command.topology != group.topology:
             transition.remove(list(group.members))
@@ -43,9 +52,11 @@ def heartbeat(
         heartbeats.leave(transition, command, known)
         return StreamsReply(command.epoch)
     member = _updated(group, command, known.instance_id)
+    # A heartbeat leaves out the task offsets that have not changed.
     reported = zip(group.reports.get(command.member_id, TaskOffsets()), command.offsets, strict=True)
     transition.report = TaskOffsets(*(old if new is None else new for old, new in reported))
     first = transition.admit(request, command.member_id, member)
+    # Nothing is stored for a member whose right to the topics has yet to be checked.
     if not isinstance(first, Subscription):
         transition.store(Key.RUN, run)
         if delay_ends_ms != group.delay_ends_ms:
@@ -63,6 +74,7 @@ def _delay_end(transition: ConsumerTransition, group: StreamsGroup) -> int:
 
 
 def _updated(group: StreamsGroup, command: StreamsHeartbeat, instance_id: str | None) -> StreamsMember:
+    """Returns the member with the heartbeat's fields. Raises RivvenError if its topology does not fit."""
     member = known = group.members.get(command.member_id)
     if topology := command.topology:
         if topology.epoch >= group.topology.epoch and topology != group.topology:
@@ -96,6 +108,7 @@ def _answer(
     *,
     delayed: bool,
 ) -> StreamsReply | Unassigned:
+    """Reconciles an admitted member's tasks, and builds the reply with the group's statuses."""
     if group.basis is None:
         return Unassigned(request.command)
     member_id, (layout, hosts) = request.command.member_id, group.basis.outline

@@ -88,6 +88,7 @@ def check(topology: StreamsTopology) -> Steps[None]:
     parts, readers = topology.parts.values(), topology.readers()
     if not parts or not all(part.inputs for part in parts):
         raise invalid("it is empty, or a subtopology reads nothing")
+    # `readers` has each topic once, so it is shorter than all inputs if one is repeated.
     if len(readers) < sum(len(part.inputs) for part in parts):
         raise invalid("a topic is read twice")
     for part in parts:
@@ -96,16 +97,19 @@ def check(topology: StreamsTopology) -> Steps[None]:
             if problem := name_problem(name) or reserved:
                 raise invalid(problem)
             yield
+        # A changelog needs one partition for each task, so only the broker can size it.
         if any(topic.partitions for topic in part.changelogs):
             raise invalid("a changelog topic states its number of partitions")
         if any(topic.partitions < 0 for topic in part.repartition_sources):
             raise invalid("a number of partitions is negative")
+    # Sizes spread from the sources along the repartition topics, so an input without one has no writer.
     sizes = yield from _input_sizes(topology, {name: 1 for part in parts for name in part.sources})
     if unwritten := [name for name in readers if name not in sizes]:
         raise invalid(f"no records can reach {_some(unwritten)}")
 
 
 def lay_out(topology: StreamsTopology, topics: Mapping[str, Topic]) -> Steps[TaskLayout]:
+    """Computes the tasks and the internal topics of a topology, from the topics that exist."""
     names = [name for part in topology.parts.values() for name in part.sources]
     if absent := [name for name in names if name not in topics]:
         return TaskLayout(
