@@ -604,6 +604,17 @@ def load_or_begin(
     return DurableEnds(file, path, _checked(path, file.read(file.size(), 0)))
 
 
+def read_ends(files: Files, path: str) -> DurableEnds | None:
+    """Load the durable ends only to look at them, which a read-only disk allows. None if the file is missing.
+
+    Blocking. Raises FormatTooNew, FramedFileDamaged and OSError.
+    """
+    if not files.exists(path):
+        return None
+    file = files.open(path, "read")
+    return DurableEnds(file, path, _checked(path, file.read(file.size(), 0)))
+
+
 def _checked(path: str, content: bytes) -> bytearray:
     """Check the header, and return the content without a partial last entry, which a crash may have left."""
     if len(content) < _head.size or content[:4] != ENDS_MAGIC:

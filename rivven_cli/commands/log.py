@@ -50,7 +50,7 @@ def verify(path: Path, output: str) -> int:
 
     Ends with code 7 when records are damaged; what a broker rebuilds by itself is only reported.
     """
-    from rivven.log.identity import DirectoryLocked
+    from rivven.log.identity import DirectoryLocked, DirectoryRefused
     from rivven.log.offline.verify import verify as verify_log
 
     try:
@@ -58,6 +58,8 @@ def verify(path: Path, output: str) -> int:
             report = verify_log(_counting(path, progress), str(_placed(path)))
     except DirectoryLocked as error:
         raise CommandFailed(str(error), "stop the broker first", Exit.DATA_DIRECTORY) from None
+    except DirectoryRefused as error:
+        raise CommandFailed(error.message, error.hint, Exit.DATA_DIRECTORY) from None
     except (OSError, ValueError) as error:
         raise CommandFailed(_reason(error, path), "", Exit.STORAGE) from None
     facts = {

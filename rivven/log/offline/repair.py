@@ -43,6 +43,7 @@ from rivven.log.checkpoint import (
     load_or_begin,
     load_table,
     name_of,
+    read_ends,
 )
 from rivven.log.cut_files import cut_names, kept_bytes
 from rivven.log.encryption.sealing import SEGMENT_HEADER_BYTES
@@ -93,7 +94,7 @@ def known_of(files: Files, root: str, partitions: Iterable[str]) -> dict[str, Kn
     path = f"{root}/{CHECKPOINT_NAME}"
     found = framed_file.read(files, path, CHECKPOINT_MAGIC, CHECKPOINT_VERSION)
     table = None if found is None else load_table(path, found[1], found[0])
-    ends = _ends_in(files, root)
+    ends = read_ends(files, f"{root}/{ENDS_NAME}")
     known = {}
     for partition, key in keys.items():
         entry = UNKNOWN if table is None else table.get(key) or NEVER_SAVED

@@ -24,15 +24,15 @@ from rivven.log.checkpoint import (
     CHECKPOINT_NAME,
     CHECKPOINT_VERSION,
     ENDS_NAME,
-    load_or_begin,
     load_table,
+    read_ends,
 )
 from rivven.log.encryption.sealing import SEGMENT_HEADER_BYTES
 from rivven.log.epoch_file import EPOCHS_NAME
 from rivven.log.epochs import EPOCHS_MAGIC, EPOCHS_VERSION, decode_epochs
-from rivven.log.files import Files
+from rivven.log.files import Files, Lock
 from rivven.log.framed_file import FormatTooNew, FramedFileDamaged
-from rivven.log.identity import lock_directory
+from rivven.log.identity import DirectoryNotPermitted, lock_directory
 from rivven.log.index import SegmentIndex
 from rivven.log.offline.repair import Known, epoch_faults, known_of
 from rivven.log.offline.replayed import ReplayedFiles, replayed_around
@@ -88,7 +88,8 @@ class LogReport:
 def verify(files: Files, path: str) -> LogReport:
     """Verify a data directory, one partition's directory, or one `.log` file.
 
-    A data directory is locked meanwhile. Raises OSError, and DirectoryLocked while a broker uses it.
+    A data directory is locked meanwhile, unless it is read-only. Raises OSError and DirectoryRefused, which
+    is DirectoryLocked while a broker uses the directory.
     """
     report = LogReport()
     if path.endswith(".log"):
@@ -116,8 +117,17 @@ def further_directories(files: Files, path: str) -> list[str]:
     return [f"{folder}/{name}" for name in names if files.exists(f"{folder}/{name}/{PARTITIONS_NAME}")]
 
 
+def _lock_if_writable(files: Files, path: str, report: LogReport) -> Lock | None:
+    """Lock the directory. A read-only one, such as a snapshot or a failing disk, is verified without."""
+    try:
+        return lock_directory(files, path)
+    except DirectoryNotPermitted:
+        report.add(path, None, "is not writable, and so not locked: the result holds if no broker uses it")
+        return None
+
+
 def _verify_directory(files: Files, path: str, report: LogReport) -> None:
-    lock = lock_directory(files, path)
+    lock = _lock_if_writable(files, path, report)
     try:
         files = _replayed(files, path, ReplayedFiles, report)
         partitions = sorted(files.list(f"{path}/{PARTITIONS_NAME}"))
@@ -131,7 +141,8 @@ def _verify_directory(files: Files, path: str, report: LogReport) -> None:
         _verify_checkpoint(files, f"{path}/{CHECKPOINT_NAME}", ends, report)
         _verify_ends(files, f"{path}/{ENDS_NAME}", ends, report)
     finally:
-        lock.release()
+        if lock is not None:
+            lock.release()
 
 
 def _replayed(
@@ -368,12 +379,12 @@ def _verify_checkpoint(files: Files, path: str, ends: dict[str, int], report: Lo
 
 
 def _verify_ends(files: Files, path: str, ends: dict[str, int], report: LogReport) -> None:
-    if not files.exists(path):
-        return
     try:
-        noted = load_or_begin(files, path, ())
+        noted = read_ends(files, path)
     except (FramedFileDamaged, FormatTooNew) as error:
         report.add(path, None, str(error), damage=True)
+        return
+    if noted is None:
         return
     for key in noted.keys():  # noqa: SIM118 - not a mapping
         name = f"{key[0]}-{key[1]}"

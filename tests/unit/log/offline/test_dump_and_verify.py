@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import errno
+
 import pytest
 
 from rivven.config.topic_settings import TopicConfig
 from rivven.log.encryption.sealing import parse_frame
+from rivven.log.files import File, Lock, OpenMode, WrappedFiles
 from rivven.log.identity import DirectoryLocked
 from rivven.log.offline.dump import BatchDamaged, dump_segment
 from rivven.log.offline.verify import verify
@@ -31,6 +34,28 @@ def test_log_verify_has_no_findings_for_an_intact_directory(files: CrashFiles) -
     assert (report.partitions, report.batches, report.records) == (1, 10, 20)
     assert report.segments > 2 and report.size_bytes > 1000
     assert report.findings == [] and not report.damaged
+
+
+class ReadOnlyFiles(WrappedFiles):
+    """Refuses to open a file for writing, as a disk that is mounted read-only does."""
+
+    def open(self, path: str, mode: OpenMode) -> File:
+        if mode != "read":
+            raise OSError(errno.EROFS, "Read-only file system", path)
+        return super().open(path, mode)
+
+    def lock(self, path: str) -> Lock | None:
+        raise OSError(errno.EROFS, "Read-only file system", path)
+
+
+def test_log_verify_checks_a_read_only_directory_and_says_that_it_is_not_locked(files: CrashFiles) -> None:
+    report = verify(ReadOnlyFiles(files), ROOT)
+    assert report.records == 20 and not report.damaged
+    [finding] = report.findings
+    assert "not locked" in finding.reason
+
+    files.put(SEGMENT, files.content(SEGMENT)[:-1])
+    assert verify(ReadOnlyFiles(files), ROOT).damaged
 
 
 @pytest.mark.parametrize("path", [ROOT, DIRECTORY, SEGMENT])
