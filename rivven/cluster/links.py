@@ -168,7 +168,7 @@ class QuorumMember(Struct, frozen=True):
     sync_delay: SyncDelay | None = None
     clock: ClockState | None = None
     shards_settled: int | None = None
-    """See `NodeHeartbeat.shards_settled`."""
+    """How many of the node's coordinator partitions are no longer loading, as its last heartbeat reported."""
 
 
 class Quorum(Struct, frozen=True):

@@ -95,7 +95,7 @@ class Partition:
         self.topic_id = topic_id
         self.index = index
         self.traffic = TopicTraffic()
-        """`Replicas` replaces it with the one that all partitions of the topic share."""
+        """The topic's traffic counters. `Replicas` sets the object that all partitions of the topic share."""
         self.deleted = False
         self.kept = is_kept(topic_name)
         """Whether the topic is soft-deleted and can be restored. Only the broker itself may use it then."""
@@ -106,7 +106,8 @@ class Partition:
         self.slots: dict[Hashable, deque[AppendSlot]] | None = None
         """By principal, each `AppendSlot` that is reserved and has not run yet."""
         self.remote: RemotePart | None = None
-        """None unless the partition is tiered, or the bucket holds a backup of it."""
+        """The partition's records in the bucket. None unless it is tiered, or the bucket holds a backup of
+        it."""
         self.attach(log)
 
     def attach(self, log: PartitionLog) -> None:

@@ -438,7 +438,8 @@ class Replicas:
         return running_config(configs, self._defaults)
 
     def _join_tiers(self, hosted: _HostedTopic, config: TopicConfig) -> None:
-        """Give a `remote` to the partitions that have or get records in a bucket, and to no others."""
+        """Sets `remote` on the partitions that have or will get records in a bucket, and clears it on the
+        others."""
         era = hosted.era = self.era_of(hosted.topic_id)
         uploaded = config.remote_storage_enable or (self.backs_up and hosted.name != TRANSACTION_TOPIC)
         stranded = False

@@ -376,7 +376,8 @@ def parse_policy(action: str, text: str) -> PlacedPermit:
 
 
 def permits_within(action: str, text: str) -> list[PlacedPermit]:
-    """The action on everything that it fits inside an object, such as on all streams of a namespace."""
+    """Returns the permissions that grant an action on everything inside an object to which it applies, such
+    as all streams of a namespace."""
     word, kinds = _policy_action(action)
     kind, realm, resource = parse_object(text)
     if kind in kinds:

@@ -24,10 +24,11 @@ class Ages:
         self._asked_at = clock.monotonic()
         self._reached_ms = 0
         self._doubted: dict[int, tuple[float, bool]] = {}
-        """By date: when it was first seen, and whether it may be too early."""
+        """By stored date: when this process first saw it, and whether a clock that was behind may have
+        written it."""
 
     def of(self, dates: Iterable[int], expiry_ms: int) -> dict[int, int]:
-        """Returns the least age of each date, in milliseconds."""
+        """Returns for each stored date the time that has certainly passed since, in milliseconds."""
         asked_at, reached_ms = self._clock.monotonic(), min(self._clock.now_ms(), expiry_ms)
         age_of = self.reader(expiry_ms)
         ages = {date: age_of(date) for date in dates}

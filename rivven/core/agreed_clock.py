@@ -65,7 +65,8 @@ LEAP_MS = 10_000
 HEARD_SECONDS = 10.0
 """How long another machine's report of its time counts."""
 BACKLOG_SECONDS = 2.0
-"""For this long after a pause of the process, reports may be as old as the pause, and are ignored."""
+"""For this long after this process was paused, other machines' reports of their time are ignored, because
+they may be as old as the pause."""
 HOLD_SECONDS = 3600.0
 """How long one or two machines wait, by default, before they believe a leap ahead."""
 
@@ -78,9 +79,9 @@ class ClockState(Struct, frozen=True, omit_defaults=True):
     doubt: Doubt = ""
     """Why deletion by age is held back, if it is."""
     hold_seconds: int = 0
-    """With the doubt `leap`: the time until the leap is believed."""
+    """If this node's clock has leaped ahead: the seconds until deletion by age goes by the new time."""
     leap_ms: int = 0
-    """The newest leap of the last hour, or 0."""
+    """How far this node's clock has last leaped, if that was within the last hour, or else 0."""
     leap_age_seconds: int = 0
 
 
@@ -139,13 +140,15 @@ class AgreedClock:
         self._vouched: float | None = None
         """The offset of the time that an operator has vouched for, until the machines agree again."""
         self._agreed: float | None = None
-        """The offset that replaces a wrong own clock: the majority's newest, or else the operator's."""
+        """The clock offset that replaces this machine's if that is wrong: the majority's newest, or else the
+        one that an operator has vouched for."""
         self._limit = self._last.offset
         """The offset of the time that has certainly been reached."""
         self._stopped_ms: int | None = 0 if clustered else None
         """Without a majority: the date at which `expiry_ms` stands still."""
         self._earlier: float | None = None
-        """With two machines: the other's offset, while it is far behind the own."""
+        """In a cluster of two machines: the other machine's clock offset, while its clock is far behind this
+        one's."""
 
     def now_ms(self) -> int:
         """The date: the own clock's, unless that is far from the agreed time."""
@@ -175,12 +178,14 @@ class AgreedClock:
                 self.look()
 
     def note_refused(self, node_id: int, own_ms: int) -> None:
-        """Records the clock for which a member was refused. It has no vote, but the status names it."""
+        """Records the clock of a node that was refused for its wrong time. That clock has no vote, and is
+        only shown in the status."""
         now = self._elapsed()
         self._refused[node_id] = _ClockReading(own_ms - now * 1000, now)
 
     def note_majority(self, agreed_ms: int) -> None:
-        """Records a voter's `majority_ms`. Only voters hear all machines."""
+        """Records the majority's time as a voter of the metadata quorum reports it. Only voters hear the
+        clocks of all machines."""
         if (reading := self._reported(agreed_ms)) is not None:
             self._told = reading
             if self._stopped_ms is not None:
@@ -195,7 +200,10 @@ class AgreedClock:
         self.look()
 
     def resume_hold(self, reached_ms: int, seconds: float) -> None:
-        """Goes on with a hold that a restart has interrupted. `reached_ms` is `expiry_ms` as it was then."""
+        """After a restart, goes on distrusting a leap of the clock for `seconds` more.
+
+        `reached_ms` is what `expiry_ms` was before the restart.
+        """
         now = self._elapsed()
         # The reading is dated back, so that it leaves the sliding minimum in `seconds`.
         offset, at = reached_ms - now * 1000, now - self.hold_seconds + min(seconds, self.hold_seconds)
@@ -218,7 +226,8 @@ class AgreedClock:
         return 0 if self._majority is None else round(self._majority + self._elapsed() * 1000)
 
     def other_times(self) -> tuple[int, ...]:
-        """The dates that may be right if `now_ms` is wrong: the own clock's, and the limit."""
+        """The dates that may be right if `now_ms` is wrong: this machine's own, and the latest that has
+        certainly been reached."""
         reached = () if self._stopped_ms is not None else (round(self._limit + self._elapsed() * 1000),)
         return self.own.now_ms(), *reached
 

@@ -30,7 +30,8 @@ class FairQueue(Generic[T]):
         self.waiting.add(who)
 
     def take(self) -> tuple[Hashable, T] | None:
-        """The next job that may run, and its principal. `done` must follow."""
+        """Takes the next job that may run, with its principal. The caller must call `done` when the job
+        ends."""
         for who in self._lines:
             if self._running.held_with_tenant(who) < self._at_once:
                 break

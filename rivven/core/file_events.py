@@ -63,7 +63,7 @@ class FileEvents:
         return EventListener(self)
 
     def told(self, directories: frozenset[WatchedDirectory]) -> bool:
-        """Whether all of these directories are being watched now."""
+        """Whether all of these directories are being watched now, so that their changes cause events."""
         return bool(directories) and directories <= self._told
 
     def listen(self, listener: EventListener) -> None:

@@ -13,7 +13,7 @@ from collections.abc import Hashable
 from typing import Any, Final
 
 MULTIPLE: Final = 9
-"""A principal may hold this many times what it leaves free."""
+"""A principal may hold this many times as much of a shared pool as it leaves free for the others."""
 
 
 def room(held: int, used: int, bound: int) -> int:
@@ -34,7 +34,8 @@ def tenant_room(held: int, of_tenant: int, parties: int, used: int, bound: int) 
 
 
 def tenant_of_holder(who: Hashable) -> str:
-    """The tenant of a principal or of its `qualified` text. It is empty for all others."""
+    """Returns the tenant of a principal, given as an object or as its `qualified` text. It is empty for a
+    holder without a tenant."""
     if type(who) is str:
         return who[1:].partition("/")[0] if who[:1] == "@" else ""
     realm: str = getattr(who, "realm", "")

@@ -172,7 +172,10 @@ class TimeSlice:
         self._until = now + self._turns.seconds
 
     async def after_command(self) -> None:
-        """Yield the loop and begin a new slice. A command that changes nothing returns without yielding."""
+        """Lets other tasks run after a state machine's command, and begins a new time slice.
+
+        Awaiting the command is not enough, because one that changes nothing returns without yielding.
+        """
         await (asyncio.sleep(0) if self.pieces == 1 else self._turns.wait(self.whose))
         self.again()
 

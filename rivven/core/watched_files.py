@@ -122,7 +122,7 @@ class WatchedFiles:
             return list(self._refused())
 
     async def _rest(self, listener: EventListener) -> float:
-        """Wait until the next check is due; returns the seconds."""
+        """Waits until the next check of the files is due, and returns the seconds waited."""
         loop = asyncio.get_running_loop()
         began = loop.time()
         if listener.told:
@@ -237,7 +237,8 @@ async def reload_all() -> list[str]:
 
 
 def _serve(calls: _Calls) -> None:
-    """The thread of one watcher, which must not keep the watcher alive."""
+    """Runs the thread that checks one watcher's files. It must hold no reference that keeps the watcher
+    alive."""
     while (call := calls.get()) is not None:
         call()
         del call

@@ -78,7 +78,7 @@ class _Holding(NamedTuple):
 
 _NOTHING = _Holding("", {})
 _BESIDE_A_MEMBER = frozenset({_Part.RESOLVED, _Part.REPORT})
-"""The parts that exist only together with a member's own record, and go with it."""
+"""The kinds of memory cost that a member has besides its stored record. They are removed with that record."""
 
 
 class Charges:
@@ -151,7 +151,7 @@ class Charges:
     def _full_pool(
         self, after: dict[_Key, dict[object, Cost]], payer: Callable[[_Key], str], room: Room, writes: bool
     ) -> Pool | None:
-        """Returns a pool in which some principal lacks the room for the holdings `after`, or None.
+        """Returns a memory pool in which some principal has no room for the costs in `after`, or None.
 
         `writes` says whether the decision has durable events.
         """
@@ -185,7 +185,8 @@ class Charges:
         return (holdings.get(key) or holdings.get((key[0], _GROUP), _NOTHING)).principal
 
     def _put(self, key: _Key, new: _Holding) -> None:
-        """Replaces a holding, and books the difference in its pool's ledger."""
+        """Replaces the memory charges of one group, member or share partition, and books the difference in
+        its pool's ledger."""
         ledger = self.ledgers[_pool(key)]
         for step, (principal, parts) in ((1, new), (-1, self._holdings.pop(key, _NOTHING))):
             for cost in parts.values():
@@ -216,8 +217,8 @@ class Charges:
         return after
 
     def _changes(self, event: Any) -> Iterator[_Change]:
-        """Yields each part that an event sets, with its holding and new cost. The cost None removes the
-        part."""
+        """Yields the memory costs that an event changes, as (what is charged, kind of cost, new cost or
+        None)."""
         match event:
             case ConsumerStored():
                 cost = None if event.value is None else costs.consumer_record(event)

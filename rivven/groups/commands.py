@@ -29,7 +29,7 @@ class JoinGroup(Struct, frozen=True):
     client_host: str
     session_timeout_ms: int
     rebalance_timeout_ms: int
-    """-1 means the session timeout (JoinGroup v0)."""
+    """How long the member may take to rejoin. JoinGroup v0 has none: -1 stands for the session timeout."""
     protocol_type: str
     protocols: Protocols
     instance_id: str | None = None
@@ -126,13 +126,13 @@ class Subscription(NamedTuple):
 
 
 class Resolved(Struct, frozen=True):
-    """The topics of a subscription that its member may describe."""
+    """A member's subscription, resolved to the topics that it covers and that the member may describe."""
 
     rights: object
     subscription: Subscription
     topics: frozenset[str]
     matches: Mapping[str, frozenset[str]] = {}
-    """By regex: all topics that this and the group's other patterns matched when this was resolved."""
+    """By regular expression of the group: all topics that it matched when this subscription was resolved."""
 
     def same_topics(self, other: Resolved | None) -> bool:
         return other is not None and (other.topics is self.topics or other.topics == self.topics)
@@ -219,7 +219,7 @@ class CommitOffsets(Struct, frozen=True):
     retention_ms: int = -1
     """v2-4: how long this client wants its offsets kept; -1 is the broker's setting."""
     knows_missing_groups: bool = False
-    """v9+: a group that does not exist has an error code of its own."""
+    """Whether the request's version (9 or later) has an error code for a group that does not exist."""
     producer: ProducerEpoch | None = None
     """Set if the offsets belong to this producer's transaction."""
     principal: str = ""

@@ -31,7 +31,8 @@ FREE_TEXT = 64
 """This many bytes of offset metadata are free, so that short metadata can change while the pool is full."""
 
 FREE_RUNS = 4
-"""A share partition is always charged for this many runs, so that delivery works at a full pool."""
+"""A share partition is always charged for this many ranges of in-flight records, so that delivery goes on
+when the memory pool is full."""
 
 
 class Cost(NamedTuple):
@@ -78,7 +79,8 @@ def classic_member(group_id: str, member: Member) -> Cost:
 
 
 def generation(stored: GroupStored) -> Cost:
-    """The cost of a classic group's stored members, until the next generation even if they leave."""
+    """The memory cost of a classic group's stored members. It is charged until the next generation is stored,
+    even if they leave."""
     size = text_bytes(stored.group_id, stored.protocol)
     for each in stored.members:
         size += ENTRY + text_bytes(each.member_id, each.instance_id, each.client_id)

@@ -121,7 +121,7 @@ DurableEvent = (
 
 
 class GroupMoved(Struct, frozen=True):
-    """Volatile: a classic group's new in-memory state, including waiting requests and deadlines."""
+    """Volatile: a classic group has a new in-memory state, including waiting requests and deadlines."""
 
     group: Group
 
@@ -172,14 +172,15 @@ class CausesKept(Struct, frozen=True):
 
 
 class LocksResumed(Struct, frozen=True):
-    """Volatile: the locks that were read from the log begin anew at this time."""
+    """Volatile: a new coordinator restarts, at this time, the record locks of share groups that it has read
+    from the log."""
 
     steady_ms: int
 
 
 FutureStamps = dict[tuple[str, int], tuple[tuple[int, int | None], int]]
-"""By topic and partition: the dates of the commit and of the group's emptying, and the time of the monotonic
-clock at which one of them was found to lie in the future."""
+"""The offsets of a group that are dated in the future, by topic and partition. Each has the dates of its
+commit and of the group becoming empty, and the monotonic time at which this was noticed."""
 
 
 class StampsSeen(Struct, frozen=True):

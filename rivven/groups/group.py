@@ -151,7 +151,10 @@ class Group:
         )
 
     def select_protocol(self) -> str:
-        """The assignor all members know that most of them prefer; the earliest voted for wins a tie."""
+        """Chooses the assignor that most members prefer, among those that all members support.
+
+        In a tie, the one that got its first vote earliest wins.
+        """
         count = len(self.members)
         votes: dict[str, int] = {}
         for member in self.members.values():

@@ -105,7 +105,7 @@ OBJECTS_PER_HOLDING = 4
 add only one table for each group."""
 
 INT64_MAX = (1 << 63) - 1
-"""A client may ask for any int64 of milliseconds as retention. The expiry must still fit an int64."""
+"""The latest expiry date of an offset. A client may ask for any retention, but the date must fit an int64."""
 
 _NO_OFFSETS: OffsetTable = {}
 

@@ -42,7 +42,8 @@ def check(command: JoinGroup, group: Group | None, settings: GroupSettings) -> E
 
 
 def _check_sizes(command: JoinGroup) -> ErrorCode:
-    """Refuse a member that would not fit into a record, or the whole group could not be stored."""
+    """Refuses a member whose names or metadata are too large, because its group's record could not be
+    stored."""
     names = (command.client_id, command.client_host, command.instance_id, command.protocol_type)
     if not all(map(name_fits, names)) or not all(name_fits(name) for name, _ in command.protocols):
         return ErrorCode.INVALID_REQUEST
@@ -63,7 +64,7 @@ def check_member(group: Group, member_id: str, instance_id: str | None) -> Error
 
 
 def join(transition: Transition, command: JoinGroup, ticket: int | None) -> None:
-    """Decide a join that `check` let pass."""
+    """Decides a JoinGroup request that `check` has accepted."""
     group = transition.group
     if command.member_id in group.pending:
         _add(transition, command, command.member_id, ticket)

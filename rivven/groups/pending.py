@@ -23,7 +23,8 @@ class PendingOffsets:
     def __init__(self, ledger: ShardLedger) -> None:
         self._ledger = ledger
         self.by_group: dict[str, dict[tuple[str, int], list[OffsetStaged]]] = {}
-        """For each partition at most one offset per producer, the oldest first."""
+        """By group and partition: the offsets in open transactions, at most one per producer, the oldest
+        first."""
         self._by_producer: dict[int, dict[tuple[str, str, int], OffsetStaged]] = {}
 
     def __iter__(self) -> Iterator[OffsetStaged]:

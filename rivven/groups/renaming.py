@@ -70,7 +70,10 @@ def moves(
 
 
 def as_clients_see(image: MetadataImage, table: OffsetTable, pending: Iterable[OffsetStaged]) -> OffsetTable:
-    """A group's offsets as they are after all moves, without kept topics. `pending` ones are UNSTABLE."""
+    """Returns a group's offsets under the names that their topics have now, without those of deleted topics.
+
+    Partitions with an offset in `pending`, an open transaction, get the value UNSTABLE.
+    """
     shown = {name: dict(partitions) for name, partitions in table.items()}
     found = list(_misplaced(image, table))
     for name, index, *_ in found:

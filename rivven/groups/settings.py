@@ -53,7 +53,8 @@ def name_fits(name: str | None) -> bool:
 
 
 def group_id_fits(group_id: str) -> bool:
-    """`name_fits` without the prefix of a namespace, for which the records have room."""
+    """Whether a group id is short enough to be stored. Its namespace prefix does not count, because the
+    records have room for that."""
     return name_fits(local(group_id))
 
 

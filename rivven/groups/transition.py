@@ -46,7 +46,7 @@ class Transition:
             self.replies.append((ticket, value))
 
     def become(self, state: GroupState) -> None:
-        """Change the state and remember since when."""
+        """Changes the group's state, and records the date of the change."""
         self.group.state = state
         self.group.state_since_ms = self.now.date_ms
 

@@ -82,7 +82,8 @@ class PartitionJournal(Journal):
         self._index_key = index_key
         self._turns = turns or Scheduler()
         self._indexer: Indexer | None = None
-        """None until the load has ended."""
+        """Writes the indexes of live records. It is None until the load has ended, and without an
+        `index_key`."""
         self.records_read = 0
         """The records that the load has read. `records_loaded` of them were live."""
         self.records_loaded = 0

@@ -43,7 +43,8 @@ INDEX_HEADER = "rivven-live-records"
 """The header that holds the index, because the value must be null. Clients cannot set headers here."""
 
 INDEX_AFTER_MIN = 1_000
-"""The tail, as `tail_length` counts it, after which a small state gets a new index."""
+"""The least length of log after the last index, as `tail_length` counts it, at which a new index is
+written."""
 
 BYTES_PER_RECORD = 256
 """Reading this many bytes costs a load at most as much as one more record."""
@@ -58,7 +59,8 @@ the settled records, each offset minus the one before it."""
 
 
 def tail_length(records: int, size_bytes: int) -> int:
-    """What a batch adds to the tail. Its size counts too, because one record may hold a large group."""
+    """What a batch adds to the length of the log after the last index. Its bytes count besides its records,
+    because one record may hold a large group."""
     return records + size_bytes // BYTES_PER_RECORD
 
 
@@ -80,9 +82,10 @@ class LiveRecords:
     def __init__(self) -> None:
         self._settled: dict[bytes, int] = {}
         self._open: dict[bytes, dict[int, int]] = {}
-        """By key and producer id, the oldest first."""
+        """The offsets of records in open transactions, by key and producer id, the oldest first."""
         self._open_keys: dict[int, dict[bytes, None]] = {}
-        """By producer id. A key stays here until the marker, even if its record has been overtaken."""
+        """By producer id: the keys that its open transaction has written. A key stays until the transaction's
+        marker, even if a later record has replaced its value."""
         self._open_count = 0
         self.on_history: Callable[[int], object] | None = None
         """Gets the offset of each record that stops being live."""
@@ -114,7 +117,7 @@ class LiveRecords:
         self._open_count += 1
 
     def end_transaction(self, producer_id: int, *, commit: bool) -> None:
-        """Note a marker."""
+        """Notes the marker that commits or aborts a producer's open records."""
         for key in self._open_keys.pop(producer_id, ()):
             if producer_id not in self._open.get(key, ()):
                 continue

@@ -43,7 +43,7 @@ LOAD_BYTES = 256 << 10
 
 NEARBY_OFFSETS = 2_048
 USUAL_RECORD_BYTES = 128
-"""A read for a listed record reaches as far as the listed ones nearby are likely to lie."""
+"""The assumed size of a record, to estimate how many bytes one read needs for the indexed records nearby."""
 
 FIRST_WINDOW = 16
 """The search for an index begins with this many offsets at the log's end, and widens fourfold."""
@@ -76,12 +76,12 @@ class Loader:
         self._live = live
         self._turn = turn
         self._found: dict[int, _Found] = {}
-        """By offset, ascending."""
+        """The records that are live so far, by offset in ascending order."""
         self._headers: dict[bytes, tuple[str, bytes]] = {}
         """Parsed headers by their bytes. Most records have the same."""
         self.records_read = 0
         self.tail = 0
-        """The length of the tail, as `tail_length` counts it."""
+        """The length of the log after the newest index, as `tail_length` counts it."""
 
     async def records(self) -> AsyncIterator[JournalRecord]:
         """The live records in offset order. Raises JournalCorrupt, or what reading the log raises."""

@@ -100,7 +100,8 @@ class Shard(Generic[M]):
         return self.runner
 
     async def confirm(self, since: float | None = None) -> None:
-        """See `Partition.confirm`. Raises CoordinatorUnavailable."""
+        """Waits for proof that this node still leads the shard's partition (`Partition.confirm`). Raises
+        CoordinatorUnavailable."""
         if isinstance(self.store, Term):
             try:
                 await self.store.partition.confirm(since)
@@ -191,7 +192,7 @@ class Coordinator(ABC, Generic[M]):
         return sum(shard.is_loading for shard in self._shards.values())
 
     def shards_settled(self) -> int:
-        """The number of its other shards: those that it serves, or for which waiting would not help."""
+        """The number of shards that are not loading: they are served, or waiting for them would not help."""
         return len(self._shards) - self.shards_loading()
 
     async def wait_loaded(self) -> None:
@@ -291,7 +292,7 @@ class Coordinator(ABC, Generic[M]):
         return shard_of(key, self._count)
 
     def moment(self) -> float:
-        """The present time, for `confirm`."""
+        """The present time of the monotonic clock, in seconds, to pass to `confirm` as `since`."""
         return self._clock.monotonic()
 
     def steady_ms(self) -> int:
@@ -299,7 +300,10 @@ class Coordinator(ABC, Generic[M]):
         return steady_ms(self._clock)
 
     async def confirm(self, index: int, since: float | None = None) -> None:
-        """Confirm leadership before a shard is read without a command. Raises error 14, 15 or 16."""
+        """Waits for proof that this node still leads a shard, before the shard is read without a command.
+
+        Raises CoordinatorLoading, CoordinatorUnavailable or NotCoordinator.
+        """
         shard = self._shard(index)
         shard.check()
         try:

@@ -15,6 +15,7 @@ def java_string_hash(text: str) -> int:
 
 
 def shard_of(key: str, count: int) -> int:
-    """abs(hash) modulo the partition count; the one number without an absolute value counts as 0."""
+    """The partition for a group id or transactional id, as in Kafka: the absolute value of its Java hash,
+    modulo `count`. The lowest int32, which has no absolute value in Java, counts as 0."""
     value = java_string_hash(key)
     return 0 if value == _INT32_MIN else abs(value) % count

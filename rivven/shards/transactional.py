@@ -11,7 +11,8 @@ from rivven.shards.pools import ChargedRecord
 
 
 class ProducerEpoch(Struct, frozen=True, gc=False, array_like=True):
-    """Every transactional id keeps one, so it is hidden from the garbage collector. It travels as a pair."""
+    """A producer id with its epoch, encoded as a pair. It is hidden from the garbage collector, because every
+    transactional id keeps one."""
 
     id: int
     epoch: int

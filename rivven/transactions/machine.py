@@ -332,7 +332,8 @@ class TransactionMachine:
         return IdExpired(known.transactional_id)
 
     def _unused_ms(self, known: StoredTransaction, now: Moment) -> int:
-        """How long the id has certainly not changed. The monotonic clock limits a date in the future."""
+        """How long a transactional id has certainly been unchanged: by its stored date or, in case that lies
+        in the future, by the monotonic clock."""
         changed_ms = self._by_age[known.principal][known.transactional_id]
         since_ms = self._resumed_ms if changed_ms is None else changed_ms
         return max(now.expiry_ms - known.updated_ms, 0 if since_ms is None else now.steady_ms - since_ms)

@@ -75,7 +75,8 @@ class _Request(Struct, frozen=True, omit_defaults=True):
 
 
 class Markers:
-    """Delivers transaction markers. `end_offsets` passes those for offsets to the group coordinator."""
+    """Delivers transaction markers to partitions. A marker for `__consumer_offsets` goes to the group
+    coordinator instead, through `end_offsets`."""
 
     def __init__(
         self,

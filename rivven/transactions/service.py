@@ -84,7 +84,8 @@ class Transactions:
         self._metrics = metrics
         self._coordinator: TransactionCoordinator | None = None
         self.admit_id: Callable[[str], None] | None = None
-        """See `Coordinator.admit`."""
+        """A check that raises RivvenError if a new transactional id may not be created. It is set once
+        tenants exist."""
         self._opening: asyncio.Task[RivvenError | None] | None = None
         self._questions: dict[_Question, tuple[set[tuple[str, int]], asyncio.Task[Any]]] = {}
         """The pending verifications. The partitions of one request share a call to the coordinator."""
@@ -120,7 +121,8 @@ class Transactions:
         return int(self._opening is not None and not self._opening.done())
 
     def shards_settled(self) -> int:
-        """See `Coordinator.shards_settled`."""
+        """The number of this node's partitions of `__transaction_state` that are served, or for which waiting
+        would not help."""
         return 0 if self._coordinator is None else self._coordinator.shards_settled()
 
     async def coordinator(self) -> TransactionCoordinator:
@@ -145,7 +147,7 @@ class Transactions:
 
     @property
     def lasting_objects(self) -> int:
-        """See `Coordinator.lasting_objects`."""
+        """Roughly how many objects the transaction coordinator adds to a full garbage collection."""
         return 0 if self._coordinator is None else self._coordinator.lasting_objects
 
     def ids(self) -> list[Iterable[str]]:
@@ -244,8 +246,8 @@ class Transactions:
         raise CoordinatorLoading("the transaction has changed while it was verified")
 
     def _ask_soon(self, question: _Question, key: tuple[str, int]) -> asyncio.Future[_Verdict | RivvenError]:
-        """Adds a partition to a question. Its task starts in a later turn of the loop, so others can join
-        it."""
+        """Asks the coordinator whether a partition is in a transaction. The call starts in a later turn of
+        the loop, so that the other partitions of the same request share it."""
         if question not in self._questions:
             self._questions[question] = set(), self._tasks.spawn(self._ask(question), "verify a transaction")
         partitions, task = self._questions[question]
@@ -253,7 +255,8 @@ class Transactions:
         return asyncio.shield(task)
 
     async def _ask(self, question: _Question) -> _Verdict | RivvenError:
-        """Sends a question to the id's coordinator, on this node or another. Errors are returned."""
+        """Has the id's coordinator, on this node or another, verify or add the collected partitions. An error
+        is returned instead of raised."""
         name, producer, verify_only = question
         command = AddPartitions(name, producer, frozenset(self._questions.pop(question)[0]), verify_only)
         topic = self._metadata.image.topics.get(TRANSACTION_TOPIC)
@@ -274,7 +277,7 @@ class Transactions:
         return [msgpack.encode(await self._judge(decoded(body, AddPartitions)))]
 
     async def _judge(self, command: AddPartitions) -> _Verdict:
-        """Answers a question as the coordinator of its transactional id."""
+        """Verifies or adds a transaction's partitions, as the coordinator of its transactional id."""
         # A partition that this node has not heard of would be taken for a deleted one, and get no marker.
         if not all(self.exists(*key) for key in command.partitions):
             raise CoordinatorLoading

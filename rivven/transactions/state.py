@@ -18,7 +18,8 @@ FINAL_EPOCH = 32_767
 Partitions = frozenset[tuple[str, int]]
 
 NO_PARTITIONS: Partitions = frozenset()
-"""All idle ids share this. An empty set for each would cost memory, and time in garbage collections."""
+"""The empty set that all idle transactional ids share. One for each would cost memory, and time in garbage
+collections."""
 
 
 class State(StrEnum):
@@ -120,7 +121,7 @@ class DeleteId(Struct, frozen=True):
 
     transactional_id: str
     unused_ms: int = 0
-    """The id must not have changed for this long."""
+    """The deletion is refused unless the transactional id has been unchanged for this long."""
 
 
 class MarkersWritten(Struct, frozen=True):

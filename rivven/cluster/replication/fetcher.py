@@ -133,7 +133,8 @@ class Fetcher:
         """Partitions whose position waits for the disk. `_stored` is set when the last is done."""
         self._stored = asyncio.Event()
         self._parked: Hurry | None = None
-        """While the leader may hold the current fetch back: the message that makes it answer."""
+        """The message that makes the leader answer the current fetch at once. None unless the leader may be
+        holding that fetch back."""
         self._running = False
 
     def add(self, replica: Replica) -> None:

@@ -80,12 +80,14 @@ _log = logging.getLogger("rivven.replication")
 
 
 class _Session:
-    """The leader's state for the fetches of one follower node. The module describes its queues."""
+    """The leader's state for the fetches of one follower node: its position in each partition, and the queues
+    of partitions that need a response."""
 
     def __init__(self, node: int, fetch: Fetch) -> None:
         self.node = node
         self.name = fetch.node_epoch, fetch.session
-        """Orders the sessions of a follower: only a higher name replaces this one."""
+        """The follower's node epoch and session number. Only a session with a higher name replaces this
+        one."""
         self.sequence = -1
         self.heard_at = 0.0
         """The time of the last fetch, on the leader's clock of ticks."""
@@ -352,7 +354,8 @@ class Leader:
         self._tasks.spawn(open_log(), "open a log for a follower")
 
     async def _answer(self, session: _Session) -> Buffers:
-        """Builds the response to a fetch. The fetch is parked until there are batches, or it is hurried."""
+        """Builds the response to a follower's fetch. It waits until there are batches to send, or until a
+        timer or the follower asks for an answer."""
         parts: list[Part] = []
         buffers: list[Buffer] = []
         room, slices = ANSWER_BYTES, 1

@@ -124,7 +124,8 @@ class ConsumerGroup:
         self.planned_ms: int | None = None
         """When this coordinator last made a new target assignment, on the monotonic clock."""
         self.instances: dict[str, set[str]] = {}
-        """Instance id -> member ids. Only a replay can see more than one."""
+        """By instance id of a static member: its member ids. There is more than one only while the log is
+        replayed."""
         self.holders: Counter[tuple[object, int]] = Counter()
         """By topic and partition: how many members have it assigned, or are still revoking it."""
         self.stages: Counter[tuple[int, MemberProgress]] = Counter()

@@ -206,7 +206,7 @@ class ConsumerGroups:
         return _outcome([], ticket, Plan(group, image, group.assignor(self._settings.assignors)))
 
     def _set_targets(self, command: SetTargets, now: Moment) -> ConsumerTransition:
-        """Stores one part of a plan. Only its last part raises the target's epoch."""
+        """Stores one part of a new target assignment. Only the last part raises the target's epoch."""
         group = self._groups[command.group_id]
         transition = self._transition(group, now)
         if command.epoch > group.target.epoch:

@@ -34,7 +34,8 @@ class SetTargets(Struct, frozen=True):
     epoch: int
     targets: dict[str, Partitions]
     basis: Basis | None = None
-    """Set in the last part, which starts the new epoch."""
+    """What the target assignment was computed from. It is set only in the last part, which starts the new
+    epoch."""
 
 
 class TargetsPlanned(Struct, frozen=True):
@@ -50,7 +51,8 @@ def outdated(group: ConsumerGroup, image: MetadataImage) -> bool:
 
 
 def too_soon(group: ConsumerGroup, image: MetadataImage, steady_ms: int) -> bool:
-    """Whether the assignment interval defers a plan to a later heartbeat. An idle group never waits."""
+    """Whether the group's last target assignment is so recent that a new one must wait for a later heartbeat.
+    A group without assigned partitions never waits."""
     name, broker = f"{group.kind}.assignment.interval.ms", image.broker.values(image.broker_configs)
     interval_ms = image.of(GroupConfigs).value(group.group_id, name, broker)
     return (

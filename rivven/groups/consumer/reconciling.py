@@ -85,7 +85,8 @@ def still_owns(reported: Partitions | None, revoking: Owned) -> bool:
 
 
 def free(group: ConsumerGroup, own: Assignment, topic_id: object, indexes: frozenset[int]) -> list[int]:
-    """Returns those of the partitions `indexes` that no member other than the owner of `own` holds."""
+    """Returns those of a topic's partitions `indexes` that no other member holds. `own` is the asking
+    member's assignment."""
     key, held = hashed(topic_id), {*own.revoking.get(topic_id, ()), *own.assigned.get(topic_id, ())}
     return sorted(index for index in indexes if group.holders.get((key, index), 0) == int(index in held))
 

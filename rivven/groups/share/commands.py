@@ -17,7 +17,7 @@ Place = tuple[UUID, int]
 """A topic id and a partition."""
 
 PageKey = tuple[UUID, int, int]
-"""A place and the number of a page of its waiting jobs."""
+"""Identifies a page of a share group's waiting jobs: topic id, partition and page number."""
 
 JOIN, LEAVE = 0, -1
 
@@ -49,7 +49,8 @@ class Describe(Struct, frozen=True):
 
 
 class SetWindows(Struct, frozen=True):
-    """An operator replaces or removes windows of a group without members. Answered with None."""
+    """An operator resets or removes the delivery state of partitions in a share group without members.
+    Answered with None."""
 
     windows: dict[Place, Window | None]
 
@@ -67,7 +68,8 @@ class FindCauses(Struct, frozen=True):
 
 
 class ApplyNotes(Struct, frozen=True):
-    """A worker's notes. Answered with an `ErrorCode` for each of the first partitions."""
+    """Applies a worker's verdicts on its jobs. Answered with an `ErrorCode` for each partition that was
+    handled, which may be only the first few."""
 
     notes: list[tuple[Place, WorkerNotes]]
 
@@ -88,7 +90,8 @@ class SharePosition(NamedTuple):
     end: int | None = None
     """In a group of jobs: the first offset that was never offered. Delays matter from there on."""
     oldest: int | None = None
-    """The lowest offset of a waiting job, so that the leader tells when retention has passed it."""
+    """The lowest offset of a waiting job, so that the partition's leader can report when retention has
+    deleted it."""
     due_in_ms: int | None = None
     """The time until the next waiting job is due."""
 
@@ -108,7 +111,8 @@ class Acquire(Struct, frozen=True, tag=2, omit_defaults=True):
     records_max: int
     exact: bool
     alone: bool = True
-    """False for the remainder of a command that has already locked records. It stays on its node."""
+    """False if an earlier part of the same command has already locked records. The field is never sent to
+    another node."""
 
 
 class Acknowledge(Struct, frozen=True, tag=3):

@@ -10,7 +10,8 @@ from rivven.groups.share.group import ShareGroup
 
 
 class PartitionJobs(NamedTuple):
-    """The jobs below `end`, from where on none was delivered. It travels between nodes."""
+    """A partition's unfinished jobs, counted by state, as nodes send them to each other. No job from offset
+    `end` on was delivered yet."""
 
     end: int
     ready: int
@@ -21,7 +22,7 @@ class PartitionJobs(NamedTuple):
     full: bool
     unwritten: int
     problem: str
-    """Why the unwritten dead letters wait."""
+    """Why the partition's dead letters cannot be written yet."""
 
 
 def count_jobs(group: ShareGroup, place: Place, terms: Terms, problem: str) -> PartitionJobs:

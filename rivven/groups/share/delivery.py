@@ -85,9 +85,10 @@ class Delay(NamedTuple):
 
     offset: int
     due_ms: int
-    """Negative if the header is no time."""
+    """The date before which the job must not be delivered. It is negative if the header is not a valid
+    time."""
     too_late: bool = False
-    """Whether retention may remove the record before that time."""
+    """Whether retention may remove the record before the job is due."""
 
 
 class Offer(Struct, frozen=True):
@@ -135,7 +136,8 @@ def current(window: Window, terms: Terms) -> Window:
 
 
 def retimed(window: Window, end_of: Callable[[Run], int]) -> Window:
-    """Returns the window with the end of each lock translated."""
+    """Returns the window with the end of each lock replaced by `end_of`, to change between dates and
+    monotonic times."""
     runs = (Run(*run[:4], end_of(run)) if run.holder else run for run in window.runs)
     return Window(window.end, window.leader_epoch, tuple(runs))
 
@@ -164,7 +166,7 @@ def holds(run: Run, terms: Terms) -> bool:
 
 
 def continues(offer: Offer, end: int) -> bool:
-    """Whether the offer leaves out no record after `end`."""
+    """Whether the offered records go on from offset `end` without leaving any out."""
     return offer.first <= end < offer.end
 
 
@@ -174,7 +176,8 @@ def vacancies(runs: Iterable[Run], terms: Terms) -> int:
 
 
 def weight(runs: Iterable[Run]) -> int:
-    """How many records are in flight. Neighbours that are gone share one dead letter, so they count once."""
+    """How many records of these runs count towards the limit on records in flight. A run of deleted records
+    gets one dead letter, so it counts as one."""
     return sum(1 if run.until_ms == GONE else run.end - run.first for run in runs)
 
 
@@ -281,7 +284,10 @@ def acknowledge(window: Window, spans: Sequence[Span], terms: Terms) -> tuple[Wi
 
 
 def archive(window: Window, leader_epoch: int, spans: Sequence[Span]) -> Window:
-    """Finish the archiving records in `spans`. After an election, others may have taken their offsets."""
+    """Finishes the records in `spans`, whose dead letters are written.
+
+    Nothing changes if the leader epoch has, because other records may have those offsets after an election.
+    """
     if leader_epoch != window.leader_epoch:
         return window
     parts = cut(window.runs, spans)

@@ -30,7 +30,8 @@ class ShareGroup(Struct):
     epoch: int = 0
     members: dict[str, ShareMember] = {}
     windows: dict[Place, Window] = {}
-    """As they are stored. The dates at which their locks end decide nothing: see `window`."""
+    """Each partition's delivery state, as it is stored. Its locks end at dates that are never used to decide:
+    the method `window` gives their monotonic times."""
     timed: dict[Place, Window] = {}
     """Volatile: the windows with locks that this coordinator has written, on its monotonic clock."""
     resumed_ms: int | None = None
@@ -40,7 +41,8 @@ class ShareGroup(Struct):
     waiting: dict[Place, WaitingJobs] = {}
     waiting_count: int = 0
     full: bool = False
-    """Only in a description: whether the group takes no new jobs, for lack of room for waiting ones."""
+    """Whether the group takes no new jobs, for lack of room for waiting ones. It is set only in the copy that
+    `Describe` returns."""
 
     @property
     def state(self) -> GroupState:
@@ -108,7 +110,8 @@ class ShareGroup(Struct):
         return window._replace(runs=tuple(filter(delivery.archiving, self.current(place, terms).runs)))
 
     def unsettled(self, image: MetadataImage, places: Iterable[Place], steady_ms: int) -> str:
-        """Names what forbids a reset or a deletion even without members, or returns ""."""
+        """Returns the unfinished work that forbids resetting or deleting these partitions even when the group
+        has no members, in words for an error. It is empty if there is none."""
         terms = terms_of(image, self.group_id, "", steady_ms)
         for place in places if terms.dead_letters or terms.jobs else ():
             if terms.dead_letters and self.archiving(image, place, terms).runs:
@@ -136,7 +139,11 @@ class ShareGroup(Struct):
         return self.tombstones() if whole and not self.members and len(gone) == len(self.windows) else some
 
     def _removals(self, places: list[Place]) -> tuple[list[ShareStored], bool]:
-        """The tombstones that fit one command, and whether they are all. A page never outlasts its window."""
+        """Returns as many tombstones for these partitions as fit one command, and whether that is all of
+        them.
+
+        Pages of waiting jobs go first, so that none outlasts its partition's window.
+        """
         keys = chain[PageKey | Place]((key for key, _ in self.pages(places)), places)
         some = [ShareStored(self.group_id, key, None) for key in islice(keys, windows_at_once(self.group_id))]
         return some, next(keys, None) is None

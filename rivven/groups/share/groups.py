@@ -82,9 +82,9 @@ class _JobTurn(NamedTuple):
     """The time and the room for waiting jobs, as a member's command finds them."""
 
     expiry_ms: int
-    """A job is due only once its time has certainly been reached."""
+    """The date that has certainly been reached, which decides whether a job is due."""
     memory: int = PAGE_JOBS
-    """How many more jobs fit the share of the member's principal, even if each were in the window."""
+    """How many more jobs fit the memory share of the member's principal, even if each were in flight."""
     full: bool = False
     """Whether the group takes no new jobs."""
 
@@ -294,7 +294,8 @@ class ShareGroups:
         return _JobTurn(now.expiry_ms, memory, group.waiting_count >= most or not memory)
 
     def _around(self, group: ShareGroup, windows: dict[Place, Window | None]) -> dict[Place, Window]:
-        """Returns the extra windows that mark added partitions as such when an operator sets `windows`."""
+        """Returns the extra windows to store when an operator sets `windows`, so that partitions which were
+        added to those topics are still read from offset 0 (`growth`)."""
         topics = self._image().topics_by_id
         chosen = {place: window for place, window in windows.items() if window and place[0] in topics}
         sizes = growth.known_sizes({topic_id for topic_id, _ in chosen}, (), chosen)
@@ -418,7 +419,11 @@ def _look(
     terms: Terms,
     turn: _JobTurn,
 ) -> list[SharePosition]:
-    """Returns the partitions' read positions. A fetch may name an added partition before any heartbeat."""
+    """Returns where the leader should read each partition for a member.
+
+    A fetch may name a newly added partition before any heartbeat has, so such a partition gets its window
+    here.
+    """
     places = [place for place, _ in _first(group, [(place, ()) for place in places])]
     sizes = {topic_id: index + 1 for topic_id, index in sorted(p for p in places if p not in group.windows)}
     known = dict(member.assigned) if sizes else {}

@@ -39,7 +39,10 @@ def known_sizes(
 def grow(
     sizes: Mapping[UUID, int], known: Mapping[UUID, int], windows: Windows, room: int
 ) -> tuple[dict[UUID, int], dict[Place, Window]]:
-    """Returns the partition counts that up to `room` windows for added partitions reach, and the windows."""
+    """Makes windows at offset 0 for the partitions that were added to topics, at most `room` of them.
+
+    Returns how many partitions of each topic are covered then, and the new windows.
+    """
     reached, added = dict(sizes), dict[Place, Window]()
     for topic_id, count in sizes.items():
         for index in range(known.get(topic_id, count), count):
@@ -52,7 +55,8 @@ def grow(
 
 
 def boundaries(sizes: Iterable[tuple[UUID, int]], windows: Windows) -> list[Place]:
-    """Returns the partitions that need a window to record these counts, for topics the group has begun."""
+    """Returns the partitions that need a window so that the group remembers these topics' partition counts.
+    Topics of which it has read nothing are left out."""
     unmarked = [
         (topic_id, count)
         for topic_id, count in sizes

@@ -77,7 +77,8 @@ class WaitingJobs:
         """The numbers of the pages that are not full, the most recently changed last."""
         self.count = 0
         self.retrying = 0
-        """Those of the jobs that were delivered before. The others are delayed."""
+        """How many of the waiting jobs were delivered before, and wait for a retry. The others are
+        delayed."""
         self._dues, self._offsets = _PageIndex(), _PageIndex()
 
     @property

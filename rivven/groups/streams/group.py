@@ -39,7 +39,8 @@ class ApplicationRun(NamedTuple):
     """The state of one run of a streams application, from its first member's join until its last leaves."""
 
     assign_from_ms: int = 0
-    """The date at which the initial delay ends, or 0 without one. `StreamsGroup.delay_ends_ms` decides."""
+    """The date at which the initial rebalance delay ends, or 0 without one. The delay itself is timed by
+    `StreamsGroup.delay_ends_ms`, on the monotonic clock."""
     shutdown_by: str = ""
 
 

@@ -147,7 +147,8 @@ def lay_out(topology: StreamsTopology, topics: Mapping[str, Topic]) -> Steps[Tas
 
 
 def _input_sizes(topology: StreamsTopology, sources: dict[str, int]) -> Steps[dict[str, int]]:
-    """Returns the inputs' partition counts. An unsized repartition topic gets its writers' largest."""
+    """Returns the partition count of each input topic. A repartition topic that states none gets the largest
+    count among the inputs that lead to it."""
     readers, unvisited, sizes = topology.readers(), topology.parts.copy(), sources.copy()
     for part in topology.parts.values():
         sizes.update({topic.name: topic.partitions for topic in part.repartition_sources if topic.partitions})
