@@ -214,7 +214,9 @@ class GcpKmsProvider:
         return primary
 
     def _made_instead_of(self, name: str, shown: str) -> str | None:
-        """The version that this process has lately made primary, unless the service shows a newer one."""
+        """The key version that this process has recently made primary. None if there is none, or if the
+        version that the service has `shown` as primary is newer.
+        """
         made, until = self._made.get(name, (shown, float("-inf")))
         return made if self._clock.monotonic() < until and _split(shown)[1] <= _split(made)[1] else None
 

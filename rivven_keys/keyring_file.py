@@ -186,7 +186,7 @@ class KeyringFile:
 
     @contextmanager
     def _not_away(self) -> Iterator[None]:
-        """Treat a missing file as an outage, because KeyGone would mean that a key was destroyed."""
+        """Report a missing keyring file as an outage, because KeyGone would mean that a key was destroyed."""
         try:
             yield
         except KeyringAway as error:

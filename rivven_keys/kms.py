@@ -337,7 +337,9 @@ class KmsProvider:
             raise KeyRefused(str(error)) from None
 
     def _check_ours(self, key_id: str, current: str) -> None:
-        """Refuse keys for which "not found" would prove nothing. `current` is a key known to exist."""
+        """Refuse a key of another account or region than `current`, which is known to exist. For such a key,
+        "not found" would not prove that it is destroyed.
+        """
         ours, other = ARN.match(current), ARN.match(key_id)
         if ours is None or other is None:
             raise KeyRefused(f"{key_id} is not the ARN of a key")
@@ -350,10 +352,8 @@ class KmsProvider:
     def _call(
         self, operation: str, key_id: str, *, named: bool = True, bare: bool = False, **parameters: Any
     ) -> dict[str, Any]:
-        """Like `_ask`, but "not found" is not KeyGone for a key that was just changed. Raises
-        KeyProviderError.
-
-        See `_ask`.
+        """Make one KMS call, like `_ask`. Shortly after a change of the key, "not found" is reported as an
+        outage instead of KeyGone. Raises KeyProviderError.
         """
         ask = partial(self._ask, operation, key_id, named=named, bare=bare, **parameters)
         if not self._settling.recent(key_id):

@@ -85,7 +85,7 @@ class VaultSettings:
     """KEKs in the transit engine of Vault or OpenBao."""
 
     address: str
-    """https://HOST:PORT"""
+    """The URL of the Vault or OpenBao server, as https://HOST:PORT."""
     auth: VaultAuth
     key: str = "rivven"
     mount: str = "transit"

@@ -66,7 +66,7 @@ class Settling:
         return at is not None and self._clock.monotonic() - at < SETTLE_SECONDS
 
     def proves(self, name: str) -> bool:
-        """Whether "not found" means that there is no such key any more."""
+        """Whether the key service's "not found" can be trusted to mean that the key no longer exists."""
         if self.recent(name):
             return False
         return name in self._shown or self._clock.monotonic() - self._began >= SETTLE_SECONDS

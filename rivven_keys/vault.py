@@ -48,7 +48,7 @@ _ID: Final = re.compile(rf"(?P<name>{_NAME.pattern}):v(?P<version>[1-9][0-9]{{0,
 _BLOB: Final = re.compile(rb"vault:v(?P<version>[1-9][0-9]{0,8}):[A-Za-z0-9+/=]+")
 
 _OTHER_USE: Final = {"purpose": "none"}
-"""A context that no key is wrapped for."""
+"""An encryption context that no key is ever wrapped for. A server that accepts it ignores associated data."""
 
 _log = logging.getLogger("rivven.keys.vault")
 

@@ -130,7 +130,7 @@ class VaultSession:
     def _request(
         self, method: str, path: str, body: Mapping[str, object] | None, token: str, attempts: int
     ) -> dict[str, Any]:
-        """One request; raises KeyProviderError."""
+        """Send one HTTP request to the Vault server. Raises KeyProviderError."""
         what = f"{method} {path}"
         headers = {"X-Vault-Token": token} if token else {}
         for attempt in range(1, attempts + 1):
@@ -188,7 +188,9 @@ class VaultSession:
         return fresh if fresh != refused else None
 
     def _log_in(self) -> str:
-        """A new token; raises KeyProviderError. The caller holds `_logging_in`."""
+        """Log in to Vault, and return the new token. The caller holds `_logging_in`. Raises
+        KeyProviderError.
+        """
         auth = self._config.auth
         try:
             if auth.method == "token":

@@ -572,7 +572,9 @@ class Dispatch:
         return buffers
 
     def _denying(self, call: KafkaRequest, response: Answer) -> Generator[None, None, None]:
-        """Add the entries of denied items; yields wherever there may be a pause."""
+        """Add an error entry to `response` for each item that the gate removed from the request. Yields where
+        the caller may pause.
+        """
         version = call.context.api_version
         for rule, items in call.denied:
             for item in items:

@@ -68,7 +68,7 @@ class GatedRequest(ABC, Generic[_Answer]):
         """Keep the denied items from the handler. A denied `Permission` refuses the whole request."""
 
     def coverable(self, name: str) -> bool:
-        """Whether a permission on the cluster can replace the permission on this resource."""
+        """Whether a permission on the cluster can replace the permission on the resource `name`."""
         return False
 
     @abstractmethod

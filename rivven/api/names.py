@@ -49,7 +49,7 @@ _TOPIC = ResourceType.TOPIC
 
 
 class Names:
-    """What the caller of one request may name and see."""
+    """Authorises and resolves the topic, group and transactional id names that one request's handler uses."""
 
     __slots__ = ("_access", "_image", "_pinned", "_translation", "_version")
 
@@ -124,7 +124,9 @@ class Names:
         return None
 
     def knows(self, stored: str) -> bool:
-        """Whether the caller has a name for a stored topic. It has none for a withdrawn import."""
+        """Whether a stored topic has a name in the caller's namespace. An import that was withdrawn
+        has none.
+        """
         return self._translation is None or not stored or self._translation.knows(stored)
 
     def topic_name(self, stored: str) -> str:
@@ -252,7 +254,9 @@ class Names:
         return rule.unless is not None and self._access.probe_cluster(rule.unless)
 
     def _listed(self, operation: Operation, kind: ResourceType, name: str) -> bool:
-        """Whether a cluster permission lists this name. In a namespace, it omits the audit topic."""
+        """Whether a listing that a permission on the cluster covers may show `name`. In a namespace, the
+        reserved audit topic still needs a permission of its own.
+        """
         prefix = self.prefix
         if prefix and kind is _TOPIC and name.removeprefix(prefix) in RESERVED_TOPICS:
             return self._access.sees(operation, kind, name)

@@ -51,7 +51,9 @@ class Reach(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Open:
-    """No identity is needed. This is only for logging in and for probes that answer yes or no."""
+    """The rule for an API or route that needs no login: the login itself, and probes that answer
+    yes or no.
+    """
 
     why: str = ""
 
@@ -61,7 +63,9 @@ class Open:
 
 @dataclass(frozen=True, slots=True)
 class Self_:
-    """Callers who have logged in may ask about themselves."""
+    """The rule for an API or route that any logged-in caller may use, because it concerns only that
+    caller.
+    """
 
     why: str
 
@@ -91,11 +95,11 @@ class Each:
     operation: Operation
     resource_type: ResourceType | None = None
     unless: Operation | None = None
-    """A permission on the cluster that covers every name."""
+    """An operation on the cluster. A caller who is allowed it needs no permission on the single names."""
     audited: Literal["all", "grants", "none"] = "all"
     """Which of this rule's decisions are audited."""
     ids_from: int = 0
-    """The first version in which a topic id can stand for the name."""
+    """The first version of the API in which a topic id can stand for the topic's name."""
     describe_first: bool = False
     """Whether resolving a topic id first needs an audited Describe on the topic."""
 

@@ -87,10 +87,14 @@ _Found = tuple[list[Buffer], int, list[Aborted] | None]
 """The result of a read: the buffers, their total size, and the aborted transactions among them."""
 
 Opening = Callable[[], Awaitable[memoryview]]
-"""Finishes the checks of a batch off the loop, and returns the batch to append. Raises RivvenError."""
+"""A function that finishes the checks of a batch outside the event loop, and returns the batch to append. It
+raises RivvenError.
+"""
 
 Checked = tuple[Partition, memoryview, BatchHeader, Opening | None]
-"""A batch that `check` has accepted. If it has an `Opening`, append only the batch that this returns."""
+"""A batch that `check` has accepted: (partition, records, header, opening). If there is an `Opening`, await
+it, and append the records that it returns instead.
+"""
 
 
 class TopicHandles:
@@ -154,7 +158,9 @@ class TopicHandles:
 
 
 class TopicHandle:
-    """One topic for one caller. `config` is None if this node hosts no partition of that name."""
+    """Checks, appends and reads one topic's records for one caller. `config` is None if this node hosts no
+    partition of the topic.
+    """
 
     def __init__(
         self, shared: TopicHandles, subject: Subject, name: str, version: int, names: Names | None
@@ -254,7 +260,7 @@ class TopicHandle:
         return self._shared.replicas.by_index(self.name)
 
     def _closed(self, index: int, topic_id: UUID | None) -> RivvenError:
-        """The error of a batch for a topic that takes none."""
+        """The error for a batch whose topic is unknown, deleted or not writable by clients."""
         try:
             self._shared.replicas.leader(self.name, index)
         except RivvenError as error:
@@ -375,7 +381,9 @@ class TopicHandle:
                 meter.records.total += count
 
     def _admit(self, partition: Partition, header: BatchHeader) -> None:
-        """Raises RivvenError if the log does not know the batch's producer, and may not learn of it now."""
+        """Admit a producer that the partition's log does not know yet. Raises RivvenError if the batch may
+        overtake the producer's first, or if its principal may not add another producer.
+        """
         shared = self._shared
         if partition.log.usable().producers.get(header.producer_id) is None:
             # A busy rule engine may have refused the producer's first batch. Transactions check separately.

@@ -39,7 +39,7 @@ WAITING_PER_HOST_MAX = 8
 
 UNKNOWN_KIDS_MAX = 256
 UNKNOWN_KID_SECONDS = 30.0
-"""How many kids that a fetch did not find are remembered, and how long."""
+"""For how long a key id that a fetch did not find is refused without another fetch."""
 
 _log = logging.getLogger("rivven.oidc")
 

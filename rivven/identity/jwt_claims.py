@@ -14,7 +14,7 @@ from rivven.identity.jwk_set import KID_CHARACTERS_MAX
 from rivven.identity.jwt_format import shown
 
 LAST_SECOND = 253_402_300_799
-"""The end of the year 9999, in seconds since 1970."""
+"""The latest time that a JWT's claim can give: the end of the year 9999, in seconds since 1970."""
 
 CLAIM_PATH_MAX = 8
 """The maximum depth of a path into nested claims. Providers nest two levels deep."""

@@ -35,7 +35,9 @@ FETCH_SECONDS_MAX = 5.0
 """The time limit for fetching discovery document and key set together. Logins may wait for them."""
 
 _KEY_SET_TYPES = "application/jwk-set+json, application/json"
-"""Kubernetes' API server answers 406 unless the first is accepted."""
+"""The media types that a request for a key set accepts. Kubernetes' API server answers 406 without
+the first.
+"""
 
 Addresses = Callable[[str], Awaitable[list[str]]]
 """The addresses of a host to which a fetch may connect, at least one. Raises FetchFailed or OSError."""

@@ -190,7 +190,9 @@ def _configured(config: Config, file: FollowedFile | None) -> tuple[list[OidcIss
 
 
 def _service_accounts(settings: KubernetesLoginsConfig) -> OidcIssuerConfig:
-    """Each cluster has its own name as an issuer, and the broker's token tells it. Raises ConfigError."""
+    """Build the issuer's settings for Kubernetes service accounts. Each Kubernetes cluster has its own issuer
+    name, which is read from the broker's own token. Raises ConfigError.
+    """
     try:
         claims = parse_jwt(own_token(settings.token_path)).claims
     except FetchFailed as error:

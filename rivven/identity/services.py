@@ -36,7 +36,7 @@ class Passwords(Protocol):
 
 
 class AuthenticationServices:
-    """Implements `authenticator.Credentials`."""
+    """The users, tokens and verifiers that SASL mechanisms use. It implements `authenticator.Credentials`."""
 
     def __init__(self, users: Users, decoys: Decoys, passwords: Passwords) -> None:
         self.users = users
@@ -60,7 +60,7 @@ class AuthenticationServices:
         return self.users.identity(user)
 
     def name_digest(self, login: str) -> str:
-        """What logs and audit trails have instead of this name, if no user has it."""
+        """The keyed digest that logs and audit trails show in place of a user name that does not exist."""
         return self._decoys.name_digest(login)
 
     def shown(self, user: str) -> str:

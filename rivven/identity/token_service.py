@@ -119,7 +119,9 @@ def _visible(access: Access, tokens: Sequence[Token]) -> list[Token]:
 
 
 class TokenService:
-    """Belongs to the event loop. `is_local(name)` tells whether a user of this cluster has the name."""
+    """Issues, renews, rotates and revokes API tokens, on the event loop. `is_local(name)` tells whether a
+    user of this cluster has the name.
+    """
 
     def __init__(
         self,

@@ -36,7 +36,9 @@ LOOK_S = 60.0
 
 
 class ApiTokens:
-    """Runs on the event loop. Call `start` before any login, and `close` before the metadata closes."""
+    """Sets up a broker's API tokens and runs their background work, on the event loop. Call `start` before
+    any login, and `close` before the metadata closes.
+    """
 
     def __init__(
         self,

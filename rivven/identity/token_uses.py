@@ -16,7 +16,9 @@ LastUse = tuple[int | None, str]
 
 
 class TokenUses:
-    """Authentication calls `used`, listings call `last`, and the task that stores uses calls `due`."""
+    """Tracks when each API token was last used. Authentication calls `used`, listings call `last`, and the
+    task that stores the times calls `due`.
+    """
 
     def __init__(self) -> None:
         self._seen: dict[str, tuple[int, str]] = {}

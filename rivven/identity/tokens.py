@@ -174,6 +174,9 @@ class TokenAuthentication:
         return self._keys.digests(secret).values()
 
     def _identity(self, token: StoredToken, version: int, host: str, now_ms: int) -> Authenticated | Rejected:
+        """Finish a login whose peer has proved the secret `version`: check the token's state, address and
+        owner.
+        """
         what = f"API token {token.token_id} of {token.owner}"
         state = token.state(now_ms)
         if state != "active":
@@ -187,6 +190,7 @@ class TokenAuthentication:
         if realm is None:
             return Rejected(f"{what}: its namespace is gone")
         ends = token.expires_at_ms
+        # A session with the secret from before a rotation ends with the overlap of the two secrets.
         if version != token.version:
             ends = min(ends, token.previous_until_ms)
         self._used(token.token_id, now_ms, host)
@@ -207,6 +211,7 @@ class TokenAuthentication:
         owner = self._owners.find(token.owner.name) if token.owner.kind == "User" else None
         if owner is None:
             return "its owner was deleted" if token.local_owner else None
+        # An external user's token must not gain the permissions of a local user who got that name later.
         if token.origin is not None and token.creator == token.owner and not token.local_owner:
             return "its owner's name became a local user's"
         return None if owner.enabled else "its owner was disabled"

@@ -152,7 +152,9 @@ class _Lanes:
 
 
 class PasswordVerifications:
-    """Runs on the event loop. `decoy(user)` costs as much as a real user's verifier."""
+    """Queues password checks fairly and runs them on threads; it is used on the event loop. `decoy(user)`
+    returns a verifier for an unknown user, which takes as long as a real user's.
+    """
 
     def __init__(
         self,

@@ -93,8 +93,9 @@ class Keks:
         return found, problems
 
     async def known(self, described: Mapping[str, Sequence[KekInfo]]) -> dict[str, str]:
-        """Add `described` to the history, and return every KEK that was used and is not destroyed, with its
-        name."""
+        """Add the `described` KEKs to the key store's history of KEKs. Returns the key name of each KEK that
+        was used and is not destroyed, by its id.
+        """
         found = {
             info.key_id: name
             for name, infos in described.items()
@@ -160,8 +161,11 @@ class Keks:
 def due(
     described: Mapping[str, Sequence[KekInfo]], days: int, now_ms: int, ages: Mapping[int, int] | None = None
 ) -> list[str]:
-    """The names whose current KEK is older than `days`. A KEK whose age the provider does not know is never
-    due. `ages` has the ages of dates that a wrong clock may have written."""
+    """The key names whose current KEK is at least `days` old. A KEK whose age the provider does not know is
+    never due.
+
+    `ages` maps a creation time that a wrong clock may have written to the age that is used instead.
+    """
     return [
         name
         for name, infos in described.items()

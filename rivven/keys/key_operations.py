@@ -2,6 +2,17 @@
 
 It implements `keys.operations.KeyService`. One operation at a time changes keys. Shredding that was begun is
 finished after a restart, and after any number of failures of the provider.
+
+| operation    | effect                                                                          |
+|--------------|---------------------------------------------------------------------------------|
+| `rotate`     | makes a new KEK (key encryption key). Stored keys stay under the old one        |
+| `rewrap`     | wraps the stored keys under the newest KEKs. No segment changes                 |
+| `reencrypt`  | makes a new topic key, and has the topic's segments rewritten in the background |
+| `start_over` | gives new keys to a topic whose keys are lost                                   |
+| `shred`      | deletes a topic, and destroys every KEK that has wrapped its keys               |
+
+A second operation is refused with KeysBusy, and not queued. All of this concerns one node: `keys.cluster`
+runs these operations on each node of a cluster.
 """
 
 from __future__ import annotations
@@ -89,6 +100,7 @@ class KeyOperations:
         self.age = KeyAge(keks, trail, clock, rotation_days, self._exclusive, self._rewrap)
         self.completion = ErasureCompletion(files, signing, keks.provider, trail, clock, tasks)
         self._busy = ""
+        """A description of the operation that holds the exclusive lock; empty if none does."""
         self._copies = copies or StoreCopies()
         metrics.watch_key_work(
             lambda: sum(progress.done_bytes for progress in self.progress()),
@@ -132,7 +144,7 @@ class KeyOperations:
 
     @property
     def running(self) -> Erasure | None:
-        """The erasure under way."""
+        """The record of the shredding that is under way, or None."""
         return self.shredding.running
 
     @property
@@ -194,6 +206,7 @@ class KeyOperations:
         found = await self._uses.quick_inventory()
         retirable = tuple(kek.key_id for kek in found.keks if kek.retirable)
         try:
+            # The key store's backup must not need a KEK that the operator is told to retire.
             if retirable:
                 async with asyncio.timeout(UPLOAD_SECONDS):
                     await self._copies.renew()

@@ -105,7 +105,7 @@ class KeyService(Protocol):
 
     @property
     def running(self) -> Erasure | None:
-        """The erasure under way."""
+        """The record of the shredding that is under way, or None."""
         ...
 
     @property

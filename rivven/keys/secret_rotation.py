@@ -47,7 +47,7 @@ class SigningSecret:
 
 
 class SecretRotation:
-    """Implements `keys.secrets.SecretService`."""
+    """Rotates the symmetric secrets of a running broker. It implements `keys.secrets.SecretService`."""
 
     def __init__(
         self,

@@ -43,7 +43,9 @@ _FOLDERS: Final = {
 
 
 class StoreCopies:
-    """The key code's hooks into the bucket. The backup sets `upload`, which raises RivvenError on failure."""
+    """Callbacks by which key operations reach the bucket. The backup sets `upload`, which uploads the key
+    store and raises RivvenError on failure.
+    """
 
     def __init__(self, remote: RemoteConfig | None = None) -> None:
         self.remote = remote

@@ -54,7 +54,9 @@ class TopicKey:
         return bytes(wrapped)
 
     def unwrap(self, header: SegmentHeader) -> bytearray:
-        """The data key of a segment; the caller overwrites it. Raises FrameRefused."""
+        """Decrypt the data key in a segment's header. The caller must zero it after use. Raises
+        FrameRefused.
+        """
         wrapped = memoryview(header.wrapped_key)
         return bytearray(self._aead.open(wrapped[:NONCE_BYTES], wrapped[NONCE_BYTES:], header.binding))
 
@@ -97,7 +99,7 @@ class TopicRing:
 
     @property
     def newest(self) -> TopicKey:
-        """The key of new segments."""
+        """The topic key that wraps the data keys of new segments."""
         return self.keys[-1]
 
     @property
@@ -129,7 +131,9 @@ class TopicRing:
     def create(
         self, topic_id: UUID, partition: int, algorithm: int, entropy: Entropy
     ) -> tuple[SegmentHeader, DataKey]:
-        """Header and data key of a new segment."""
+        """Generate the data key of a new segment. Returns the segment's header, which has that key wrapped,
+        and the cipher.
+        """
         newest = self.newest
         header = SegmentHeader(
             algorithm,
@@ -146,7 +150,9 @@ class TopicRing:
         return header._replace(wrapped_key=wrapped), sealer
 
     def data_key(self, header: SegmentHeader) -> bytearray:
-        """The data key of a segment; the caller overwrites it. Raises KeyUnavailable, FrameRefused."""
+        """Decrypt the data key in a segment's header. The caller must zero it after use. Raises
+        KeyUnavailable or FrameRefused.
+        """
         key = self._by_id.get(header.topic_key_id)
         if key is None:
             raise KeyUnavailable(f"topic {header.topic_id} has no key {header.topic_key_id.hex()} any more")

@@ -26,9 +26,10 @@ _GroupKey = tuple[str, str, int]
 
 
 def _remove(table: dict[K, list[AclBinding]], key: K, gone: Iterable[AclBinding]) -> None:
-    """Take rules out of one list of a table, and the list too once it is empty.
+    """Remove `rules` from one list of a table, and drop the list once it is empty.
 
-    Rules are compared by identity, which is several times faster. One that is listed twice loses one place.
+    Rules are compared by identity, which is several times faster. A rule that is listed twice is removed
+    once.
     """
     places = Counter(map(id, gone))
     kept = []
@@ -126,7 +127,9 @@ class AclIndex:
                 self._by_type[resource_type].remove(gone)
 
     def index_names(self) -> None:
-        """Build now what `covers` would build at its first use. From then on it follows every change."""
+        """Build the index of resource names that `covers` would otherwise build at its first use. `add` and
+        `remove` keep it up to date from then on.
+        """
         for resource_type in ResourceType:
             self._of_type(resource_type)
 

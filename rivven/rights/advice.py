@@ -36,8 +36,11 @@ NEXT_RIGHTS: Mapping[tuple[Operation, ResourceType], tuple[tuple[str, Operation]
     (Operation.DESCRIBE, ResourceType.GROUP): (("join it", Operation.READ),),
     (Operation.DESCRIBE, ResourceType.TRANSACTIONAL_ID): (("produce", Operation.WRITE),),
 }
-"""What a client may need after a denied operation, and for what. It looks a name up before it uses it, so the
-broker denies Describe and never learns what was meant."""
+"""For a denied operation, the operations that the client probably needs next, each with its purpose.
+
+A client looks a name up before it uses it. So the broker denies Describe, and never sees the operation that
+the client intended.
+"""
 
 _WARNINGS = {
     (Operation.ALTER, ResourceType.CLUSTER): "This makes an administrator, who can grant itself every right.",
@@ -62,9 +65,9 @@ class Remedy(Struct, frozen=True):
 class Advice(Struct, frozen=True):
     remedies: tuple[Remedy, ...] = ()
     note: str = ""
-    """Why there is no remedy."""
+    """Why no ACL or role can be advised for the denied action."""
     warning: str = ""
-    """What else the remedies make possible."""
+    """A warning about other actions that the advised changes would allow too."""
 
 
 class Adviser:

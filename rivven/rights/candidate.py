@@ -52,7 +52,7 @@ class AclFile:
         )
 
     def open(self) -> None:
-        """The first load. Raises StartFailed."""
+        """Load the shadow policy's ACL file when the broker starts. Raises StartFailed."""
         self.watched.mark()
         try:
             self._bindings = self._load()
@@ -110,7 +110,7 @@ class _UncountedReloads:
 
 @dataclass(frozen=True, slots=True)
 class LiveParts:
-    """The live parts, which are used where the candidate has none of its own."""
+    """The broker's rules in force. A shadow policy uses them for whatever it does not replace."""
 
     settings: AuthorizerSettings
     rules: AclSource

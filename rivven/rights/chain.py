@@ -82,11 +82,11 @@ class Barrier(Protocol):
     """A check that runs before super users and engines. `TenantIsolation` implements it."""
 
     def refusal(self, subject: Subject) -> Decision | None:
-        """The denial for a subject that may do nothing here."""
+        """A denial if the subject may do nothing at all in this chain's realm, or else None."""
         ...
 
     def passed(self, subject: Subject, action: Action) -> Action | Decision:
-        """The action as the engines see it, or a denial."""
+        """Return the action in the form that the engines are to be asked about, or a denial."""
         ...
 
 
@@ -118,12 +118,10 @@ EngineFailed = Callable[[str, Exception], None]
 
 
 class AuthorizerChain:
-    """Itself an `Authorizer`. `engines` maps the name an engine has in the configuration to the engine.
+    """Asks several authorizers and combines their verdicts. `engines` has them by their configured names.
 
-    `stamp` gives a value that differs after any change of rules, roles, users or policies, and every
-    hour if policies use the time; `version` rises when it does. An engine with a true attribute `steady`
-    depends only on the subject's key, the action and what the stamp covers; one with a true attribute
-    `settled` on the whole subject, the action and what the stamp covers.
+    `stamp` returns a value that differs after any change of rules, roles, users or policies, and every hour
+    if policies use the time. `version` rises when it does.
 
     `super_users` are principals as text. If it is a dictionary with a decision for each, it is not copied, so
     the caller may change it later.

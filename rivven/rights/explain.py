@@ -60,7 +60,7 @@ class Account(Struct, frozen=True):
     """Why there is no remedy, although no denial is in the way."""
     warning: str = ""
     following: tuple[tuple[str, Account], ...] = ()
-    """The operations that a client may need next and is denied too, each after its purpose."""
+    """Further operations that a client may need next and that are denied too, as (purpose, explanation)."""
 
 
 class Effect(Struct, frozen=True):

@@ -16,7 +16,9 @@ from rivven.rights.roles import RoleDirectory
 
 
 class _OnlyFailures:
-    """Implements `ReloadObserver`. The metrics about loaded policies are those of the root."""
+    """A `ReloadObserver` for the tenants' policies, which reports only failed reloads. The metrics about
+    loaded policies describe those of the root.
+    """
 
     def __init__(self, observer: ReloadObserver) -> None:
         self.policy_reload_failed = observer.policy_reload_failed

@@ -54,7 +54,7 @@ class RolesFile:
         )
 
     def open(self) -> None:
-        """The first load. Raises StartFailed."""
+        """Load the roles file when the broker starts. Raises StartFailed."""
         self.watched.mark()
         try:
             self._load()

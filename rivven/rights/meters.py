@@ -96,7 +96,9 @@ class SharedRate:
         return self.bucket.use(0, now)
 
     def use(self, amount: float, now: float) -> float:
-        """Take `amount`, and return the seconds to wait."""
+        """Take `amount` from the token bucket, and return the seconds for which the client is to be
+        throttled.
+        """
         bucket = self.bucket
         if amount:
             self.used, self.used_at = self.used + amount, now
@@ -145,7 +147,7 @@ class Meter:
         self.full: str | None = None
         """The reason for refusing batches if the storage quota is used up, else None."""
         self.measured: float = 0
-        """How much had been produced and mutated when its storage was last measured."""
+        """The realm's produced bytes and partition changes at the time when its storage was last measured."""
         self.reported: Figures = {}
 
     def answered(
@@ -226,7 +228,9 @@ class Meter:
         return "tenant" if self.tenant is None else "namespace"
 
     def per_second(self, quota: str) -> float:
-        """A quota in the unit of its counter."""
+        """A rate quota per second, in the unit of its usage counter. A percentage of request time becomes
+        seconds.
+        """
         return self.quotas[quota] / (100 if quota == REQUEST_PERCENT else 1)
 
     def set_quotas(self, quotas: Mapping[str, float], now: float) -> None:
@@ -248,7 +252,9 @@ class Meter:
         self.add(name, amount - self.here.get(name, 0))
 
     def refusal(self, name: str, more: float = 1) -> str | None:
-        """Returns a message naming the quota that `more` of a sum would exceed, or None."""
+        """Return a message that names the quota which adding `more` to the sum `name` would exceed,
+        or None.
+        """
         for meter in self.lineage:
             limit = meter.quotas.get(name, math.inf)
             if meter.here.get(name, 0) + meter.elsewhere.get(name, 0) + more > limit:

@@ -21,7 +21,7 @@ COMPARISONS_MAX = 10_000
 """The most (wanted pattern, ACL) pairs that a token exchange compares per realm: a few milliseconds."""
 
 Rights = dict[Pattern, int]
-"""For each pattern the bits of its operations."""
+"""Permissions, as a bit field of allowed operations for each resource pattern."""
 
 _RBAC_BITS = bits(RBAC_ACTIONS.values())
 
@@ -39,6 +39,7 @@ def rights_of(grants: Iterable[Grant], *, implied: bool) -> Rights:
 
 
 def rights_of_scope(scope: Iterable[str], roles: RoleDirectory) -> Rights:
+    """The permissions that a token's scope lets through, with the roles that it names resolved."""
     permits: list[Permit] = []
     for parsed in map(parse_entry, scope):
         if isinstance(parsed, str):
@@ -54,6 +55,7 @@ def _allowed_by(rules: Iterable[AclBinding]) -> Rights:
 
 
 def common(first: Rights, second: Rights) -> Rights:
+    """The intersection of two sets of permissions. Of two nested patterns, the narrower one remains."""
     both: Rights = {}
     for one, its_bits in first.items():
         for other, other_bits in second.items():
@@ -93,7 +95,9 @@ def manages(subject: Subject, chain: AuthorizerChain) -> bool:
 
 
 def scope_of(rights: Rights) -> tuple[str, ...]:
-    """The entries of a scope. A name with a star in it cannot be written, and is left out."""
+    """Write permissions as the entries of a token's scope. A resource name that contains ``*`` cannot be
+    written in a scope, and is left out.
+    """
     return tuple(
         sorted(
             f"{pattern_text(*pattern)}:{','.join(_words(pattern, field))}"
@@ -104,6 +108,7 @@ def scope_of(rights: Rights) -> tuple[str, ...]:
 
 
 def _words(pattern: Pattern, field: int) -> Sequence[str]:
+    """The action words of a scope entry for the operations in the bit field `field`, without implied ones."""
     kind = pattern.resource_type
     beyond_wildcard = {**RBAC_ACTIONS, ERASE: Operation.ERASE}
     words = [word for word, operation in beyond_wildcard.items() if field & 1 << operation]
@@ -111,6 +116,7 @@ def _words(pattern: Pattern, field: int) -> Sequence[str]:
         return [WILDCARD, *words]
     named = {ACTIONS[word].get(TYPE_WORDS[kind]): word for word in ("produce", "consume")}
     left = [operation for operation in Operation if field & VALID_BITS[kind] & 1 << operation]
+    # Leave out an operation that another one implies, such as Describe beside Read.
     left = [each for each in left if not any(ALLOWED_BITS[o] & 1 << each for o in left if o is not each)]
     return [*(named.get((operation,), operation.name) for operation in left), *words]
 

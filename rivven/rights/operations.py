@@ -66,7 +66,7 @@ _IMPLIED_BY_ALLOW: Mapping[Operation, tuple[Operation, ...]] = {
 }
 
 EVERY_BIT = sum(1 << operation for operation in KAFKA_OPERATIONS)
-"""What ``ALL`` in a rule allows."""
+"""The bit field of the operations that ``ALL`` in an ACL allows."""
 
 
 def bits(operations: Iterable[Operation]) -> int:

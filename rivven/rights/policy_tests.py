@@ -157,7 +157,7 @@ def _principal(text: str) -> Principal:
 
 
 def _resource(text: str) -> tuple[ResourceType, str]:
-    """One resource by its whole name."""
+    """Parse a test's `resource`, which must name exactly one resource, into its type and name."""
     kind, colon, name = text.partition(":")
     patterns = parse_resource(text, None if not colon or kind.lower() == "cluster" else "literal")
     if len(patterns) != 1 or patterns[0].pattern_type is not PatternType.LITERAL or name == "*":

@@ -124,7 +124,7 @@ class RateBucket(NamedTuple):
     """The topic, if the bucket counts the bytes of a single topic."""
 
     def use(self, amount: float, now: float) -> float:
-        """Take `amount`; returns the seconds to wait."""
+        """Take `amount` from the token bucket, and return the seconds for which the client must wait."""
         return self.allowances.use(self.key, self.rate, self.burst, amount, now)
 
 
@@ -253,7 +253,9 @@ def resolve(
 
 
 def _of_one(kind: str, name: str, key: str, table: Mapping[QuotaEntity, Mapping[str, float]]) -> Limit | None:
-    """The quota of an entity that has only one type: its own, else the default."""
+    """The quota of an entity that is named by a single type, such as an address: its own, or else the
+    default.
+    """
     for entity in (((kind, name),), ((kind, None),)):
         rate = table.get(entity, {}).get(key)
         if rate is not None:

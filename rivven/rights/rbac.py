@@ -67,7 +67,7 @@ class RbacAuthorizer:
 
 
 def role_words(rule: AclBinding, place: str) -> tuple[str, str]:
-    """A rule of a role as (reason, id)."""
+    """Describe a role's permission for operators, as (reason, id of the rule). See `rule_index.Words`."""
     role = rule.principal.removeprefix("Role:")
     what = pattern_text(rule.resource_type, rule.resource_name, rule.pattern_type)
     where = f" ({place})" if place else ""
@@ -87,7 +87,7 @@ def parse_scope(entries: Iterable[str]) -> tuple[str, ...]:
 
 
 def parse_entry(entry: str) -> str | Permit:
-    """The name of a role, or a permission."""
+    """Parse one entry of a token's scope into the name of a role, or into a permission."""
     if entry.startswith(_ROLE):
         return check_role_name(entry.removeprefix(_ROLE))
     resource, colon, actions = entry.rpartition(":")
@@ -129,7 +129,7 @@ class ScopeCeiling:
         self._scopes: OrderedDict[tuple[str, ...], _Scope] = OrderedDict()
 
     def permits(self, scope: tuple[str, ...], action: Action) -> Decision:
-        """Allowed, or a denial that names the scope."""
+        """Return a grant if the token's scope includes the action, or else a denial that names the scope."""
         try:
             compiled = self._compiled(scope)
         except WordError as error:

@@ -1,4 +1,9 @@
-"""Decides whether data may cross between this cluster and a region, and reports each refusal (ADR 0029)."""
+"""Decides whether data may cross between this cluster and a region, and reports each refusal (ADR 0029).
+
+The cluster and each tenant may limit the regions in which data may be, and a realm's data must satisfy both.
+A *realm* is a tenant, a namespace or the root. Every violation is refused, but equal refusals are logged and
+audited only once in a period, because bridges keep retrying.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +45,9 @@ class RegionGuard:
         self._clock = clock
         self._began = clock.monotonic()
         self._reported: dict[str, set[tuple[str, str]]] = {}
+        """By tenant: the (resource, reason) of each refusal that was reported in the current period."""
         self._left_out: dict[str, int] = {}
+        """By tenant: the number of refusals that were not reported. Its next audit event states it."""
 
     def limits(self, realm: str) -> Iterator[tuple[str, tuple[str, ...]]]:
         """Yield (cluster or tenant, permitted regions) for each limit on where a realm's data may be."""
@@ -60,7 +67,9 @@ class RegionGuard:
             raise self.refuse(realm, resource, reason, principal)
 
     def consent_problem(self, realm: str, consent: Consent) -> str | None:
-        """Report and return why a consent's region is no longer permitted, or return None."""
+        """Why the target region of a consent to a bridge is no longer permitted, or None. A refusal is
+        audited.
+        """
         reason = self.refusal(realm, consent.region, "the target")
         return self.refuse(realm, f"bridge-consent:{consent.name}", reason).message if reason else None
 

@@ -30,7 +30,9 @@ class Recorded:
 
 @dataclass(frozen=True, slots=True)
 class ReplayRow:
-    """One kind of outcome that is not `same`: `reason` is the candidate's, or the missing attributes."""
+    """A group of replayed decisions whose outcome changed or is unknown. `reason` is the candidate rules'
+    reason, or lists the attributes that the audit trail lacks.
+    """
 
     outcome: str
     principal: Principal

@@ -59,7 +59,9 @@ class FileRoles:
     bindings: tuple[RoleBinding, ...] = ()
 
     def warnings(self) -> list[str]:
-        """Names what can never match. The file is used all the same, so that an upgraded broker starts."""
+        """Return a warning for each resource or member in the roles file that can never match. The file is
+        used all the same, so that an upgraded broker starts.
+        """
         found = [
             (role.place(number), doubt_about_resource(permit.resource))
             for role in self.roles
@@ -104,13 +106,17 @@ class UserRoles(Protocol):
 
 @dataclass(slots=True)
 class _Compiled:
-    """Everything derived from one state of all sources."""
+    """The roles, members and rules that a `RoleDirectory` has derived from one state of its sources."""
 
     roles: dict[str, Role] = field(default_factory=dict)
     inherited: dict[str, Role] = field(default_factory=dict)
+    """In a namespace: the roles that its tenant defines."""
     members: dict[str, dict[str, None]] = field(default_factory=dict)
+    """The role names of each member, as an ordered set."""
     rules: dict[AclBinding, str] = field(default_factory=dict)
+    """Each permission of each role as an ACL, with the place at which it is written."""
     of_user: dict[tuple[str, tuple[str, ...]], tuple[str, ...]] = field(default_factory=dict)
+    """A cache of the role names of each (user, groups)."""
 
 
 class Memberships(Protocol):
@@ -156,6 +162,9 @@ class _BelowTenant:
 
 
 def _below(store: Store, above: Store) -> Store:
+    """Join a namespace's role store with its tenant's. The joined object stays the same while both do,
+    because `RoleDirectory` takes another object for a change.
+    """
     joined: _BelowTenant | None = None
 
     def current() -> RoleStore | None:
@@ -194,6 +203,7 @@ class RoleDirectory:
         self._file = FileRoles()
         self._of_issuers: tuple[RoleBinding, ...] = ()
         self._generation = 0
+        """Counts the changes of the roles file and of the identity providers' bindings."""
         self._version = 0
         self._rules_version = 0
         self._seen: RoleStore | None = None
@@ -253,7 +263,7 @@ class RoleDirectory:
         return [roles[name] for roles in (self._compiled.roles, self._compiled.inherited) if name in roles]
 
     def stored_names(self) -> frozenset[str] | None:
-        """The names of the metadata's roles; None if they are unknown."""
+        """The names of the roles that are stored in the metadata."""
         store = self._store()
         return frozenset() if store is None else frozenset(store.roles)
 
@@ -277,12 +287,14 @@ class RoleDirectory:
         return found
 
     def rules(self) -> tuple[int, tuple[AclBinding, ...]]:
-        """What roles permit as rules whose principal is ``Role:name`` (a `rule_index.RuleSource`)."""
+        """The permissions of all roles as ACLs whose principal is ``Role:name``, and their version. This is a
+        `rule_index.RuleSource`.
+        """
         self._refresh()
         return self._rules_version, self._rules
 
     def place(self, rule: AclBinding) -> str:
-        """Where a rule of `rules` is written."""
+        """Where the role permission behind one of the ACLs from `rules` is written, such as ``file:line``."""
         return self._compiled.rules.get(rule, "")
 
     # -- changing --------------------------------------------------------------------------------------------
@@ -304,6 +316,9 @@ class RoleDirectory:
     # -- deriving --------------------------------------------------------------------------------------------
 
     def _refresh(self) -> None:
+        """Recompile the roles if a source has changed. A change of users only drops the cached
+        memberships.
+        """
         store, users = self._store(), self._users
         stored = -1 if store is None else store.version
         of_users = -1 if users is None else users.version

@@ -2,6 +2,10 @@
 
 If an answer depends on unknown details, it names them instead of guessing. It must not read files or logs,
 and its only state is in the engines' caches.
+
+A *candidate* is the set of rules on trial. Each of its engines either decides a `Question`, or names the
+attributes that it lacks. The answer is certain if all engines decide, or if one denies, because no other
+engine can undo a denial.
 """
 
 from __future__ import annotations
@@ -29,7 +33,7 @@ _NO_WORD = Decision.no_opinion("policies have no word for it")
 
 @dataclass(frozen=True, slots=True)
 class Question:
-    """One decision, as far as it is known.
+    """One authorisation request to evaluate, whose details may be partly unknown.
 
     `groups` is None if unknown. `roles` are added to those of the candidate. `scope` is the token's, None
     without one. `context` holds plain values of the attributes in `vocabulary.CONTEXT` that are known. A
@@ -51,6 +55,7 @@ class Question:
 
     @property
     def about_some(self) -> bool:
+        """Whether the question is about some resource of a type, and not about a named one."""
         return self.action.resource_name == WILDCARD
 
 
@@ -83,10 +88,10 @@ class _GivenRoles:
 
 
 class Candidate:
-    """Policies, roles, access rules, or several of them; roles decide only if `decides_by_roles`, else
-    policies and rules look them up.
+    """A set of Cedar policies, roles and ACLs to try out. Each of the three is optional.
 
-    `roles` is None if the role memberships are unknown.
+    Roles grant permissions only if `decides_by_roles`. Otherwise they just give the memberships that policies
+    and ACLs refer to. `roles` is None if the memberships are unknown.
     """
 
     def __init__(
@@ -157,6 +162,7 @@ class Candidate:
         return TrialAnswer(decision)
 
     def _ask_policies(self, rules: CompiledPolicies, question: Question) -> TrialAnswer:
+        """Ask the Cedar policies, unless the answer depends on an attribute that the question lacks."""
         operation, resource_type, name = question.action
         if question.principal.kind != USER or not is_valid(operation, resource_type):
             return TrialAnswer(_NO_WORD)
@@ -174,6 +180,7 @@ class Candidate:
                 if asked is operation:
                     break
                 continue
+            # An implying operation can only grant, so its unknowns matter only if a permit is involved.
             unsure, missing = self._missing(rules, question, asked, outcome)
             may_grant = bool(outcome.permits) or any(policy.permits for policy in unsure)
             if missing and (asked is operation or may_grant):
@@ -219,6 +226,7 @@ class Candidate:
 
 
 def _put(engine: Authorizer, question: Question) -> Decision:
+    """Ask one engine the question."""
     operation, resource_type, _name = question.action
     if question.about_some:
         return engine.authorize_any(question.subject, operation, resource_type)

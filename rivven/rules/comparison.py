@@ -28,7 +28,7 @@ class Miss(Struct):
     """An entry of a mask that matches nothing."""
 
     kind: str
-    """`field`, `tag` or `except`."""
+    """Which list of the mask the unmatched entry is in: `field`, `tag` or `except`."""
     entry: str
     nearest: str = ""
     likeness: float = -1.0

@@ -28,7 +28,9 @@ _FOR_NO_VALUE: Final = ("properties", "definitions", "$defs", "propertyNames", "
 
 class _Edge(NamedTuple):
     kind: str
-    """`field`, `item`, `entry`, or `same` for another type of the same value."""
+    """How one type contains another: as a `field`, an array's `item` or a map's `entry`. `same` leads to an
+    alternative type of the same value.
+    """
     node: Any
     names: tuple[str, ...] = ()
     identities: tuple[str, ...] = ()

@@ -13,8 +13,8 @@ _MARKED: Final = re.compile(MARKED_READER + "([0-9a-f]{16})")
 
 
 def mark_of(client_id: str | None) -> str:
-    """Returns the marker in a transform's client id, or "". With it, the transform gets placeholders for
-    withheld records, which it must tell from other offset gaps.
+    """Returns the marker that a transform has put into its client id, or "". With a marker, each withheld
+    record is replaced by a placeholder, so that the transform can tell it from other gaps in the offsets.
     """
     found = _MARKED.fullmatch(client_id or "")
     return found[1] if found else ""

@@ -169,7 +169,7 @@ class AvroWalker(Walker):
         return f".../{name}"
 
     def _value(self, place: _AvroPlace, data: bytes, at: i64, depth: i64) -> i64:
-        """Returns where the value ends."""
+        """Validate and mask the Avro value that begins at `at`, and return the position after it."""
         kind = place.kind
         if kind == _STRING:
             return self._string(place, data, at)

@@ -103,7 +103,7 @@ class RecordWalker:
         )
         self._watches = [watches for watches in (self._values.watches, detecting) if watches.all]
         self._listed: set[bytes] | None = None
-        """The headers that all masks let through. None without a mask."""
+        """The names of the record headers that every mask lets through. None if there is no mask."""
         for rule in rules:
             config = rule.config
             if isinstance(config, MaskField):
@@ -331,8 +331,11 @@ class RecordWalker:
         return b"".join(parts)
 
     def _delay(self, value: bytes | None, inspect: bool) -> bytes | None:
-        """A job without this header would start early. So a time stays, also where it resembles a pattern,
-        and a value that must be hidden becomes empty, which is no time either.
+        """Mask the header that delays a share group's job, without removing it: the job would then start
+        early.
+
+        A valid time stays, even if it resembles a pattern. A value that must be hidden becomes empty, which
+        is not a valid time either.
         """
         if not_before_ms(value) is not None:
             return value

@@ -29,7 +29,9 @@ from rivven.types import Operation, ResourceType
 
 
 class RulePages:
-    """Implements `http.console.data_rules.ConsoleRules`. `explainer` is that of the root."""
+    """Supplies the console's pages about a topic's data rules; it implements
+    `http.console.data_rules.ConsoleRules`. `explainer` evaluates permissions in the root realm.
+    """
 
     def __init__(
         self, services: AdminServices, rules_of: Callable[[str], TopicRules | None], explainer: Explainer
@@ -42,7 +44,8 @@ class RulePages:
         return (None, True) if is_imported(call, stored) else (self._rules_of(stored), False)
 
     def view_as(self, call: AdminRequest, reader: str) -> ReaderView:
-        """Narrows a caller who may read the topic by a scope, which lifts only masks that both may lift.
+        """Let a caller who may read the topic see it as another reader does. The caller gets a scope that
+        lifts only the masks that both may lift.
 
         The leader then applies all other masks in one pass. A second pass here would mask tokens again.
         """

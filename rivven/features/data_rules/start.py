@@ -22,7 +22,9 @@ if TYPE_CHECKING:
     from rivven.rights.explain import Explainer
 
 CONFIGURED_RULE = "config:pii_detection"
-"""The colon prevents a clash: no applied data rule can have one in its name."""
+"""The name of the rule for the PII detection in this node's configuration. It has a colon, which no name of
+an applied data rule can have.
+"""
 
 
 def _detecting_rule(config: PiiDetectionConfig) -> DataRule:

@@ -60,7 +60,9 @@ class KeyQuestion(Struct, frozen=True, array_like=True):
 
 
 class ClusterKeys:
-    """Implements `keys.operations.KeyService` and `api.encryption_rule.KeyNames`."""
+    """Serves the operations of `rivven keys` for a whole cluster, from any of its nodes. It implements
+    `keys.operations.KeyService` and `api.encryption_rule.KeyNames`.
+    """
 
     def __init__(
         self,
@@ -217,7 +219,9 @@ class ClusterKeys:
     # -- erasure ---------------------------------------------------------------------------------------------
 
     async def check_shred(self, topic: str, *, accept_plaintext: bool) -> None:
-        """The nodes are not asked as in `shred`, because their check creates keys."""
+        """Raise the error with which the metadata would refuse to shred this topic. Unlike `shred`, it does
+        not ask the nodes, because their check creates keys.
+        """
         for found in self._local.shredding.erasables(topic):
             if not accept_plaintext:
                 check_history(self._metadata.image, found)

@@ -215,7 +215,7 @@ def of_tenant(fields: dict[str, Any], tenant: dict[str, Any], *, statement: str 
 
 
 def with_remote(fields: dict[str, Any], remote: dict[str, Any] | None) -> dict[str, Any]:
-    """Adds the statement and the limits about the bucket's objects to a certificate's fields."""
+    """Add to a certificate's fields what the shredding does and does not cover in the bucket."""
     if remote is None:
         return fields
     place = f"s3://{remote['bucket']}/{remote['prefix']}" if remote["bucket"] else "the former bucket"
@@ -239,7 +239,9 @@ def with_remote(fields: dict[str, Any], remote: dict[str, Any] | None) -> dict[s
 
 
 def with_caveats(fields: dict[str, Any], caveats: dict[str, Any]) -> dict[str, Any]:
-    """Adds the fields of `key_orders.Caveats` that are set, and a limit for each."""
+    """Add to a certificate's fields those of `key_orders.Caveats` that are set, each with a sentence on what
+    the shredding does not cover.
+    """
     history, limits = caveats.get("before_restore", ""), []
     plain = [_BEFORE_RESTORE[history]] if history in _BEFORE_RESTORE else []
     if history:

@@ -123,9 +123,11 @@ class Erasure:
     remote: dict[str, Any] | None = None
     """The certificate's `remote` field, which describes the data in the bucket. None without one."""
     caveats: dict[str, Any] | None = None
-    """The fields of `key_orders.Caveats` that are set."""
+    """Further limitations for the certificate to state: the fields of `key_orders.Caveats` that are set."""
     held_plain: bool | None = None
-    """True if the cluster knows that this node had plaintext. Its replica may be gone, or new."""
+    """True if the cluster's metadata says that this node once stored the topic unencrypted. The node's
+    present replica may not show that, because it may have been removed or created anew.
+    """
 
     @property
     def topic_ids(self) -> tuple[UUID, ...]:
@@ -185,7 +187,9 @@ class ErasurePlan(NamedTuple):
 
 
 def remote_facts(key_ids: Iterable[str], plain_objects: bool) -> dict[str, Any] | None:
-    """Returns the metadata's share of `Erasure.remote`. None if the topic never had data in the bucket."""
+    """Returns the fields of `Erasure.remote` that come from the metadata. None if the topic never had data in
+    the bucket.
+    """
     facts = {"remote_keys": sorted(key_ids), "plain_objects": plain_objects}
     return facts if any(facts.values()) else None
 
@@ -212,7 +216,9 @@ def with_formerly_plain(
 
 
 def maybe_plain(partitions: Iterable[ErasedPartition]) -> list[ErasedPartition]:
-    """Marks all partitions, for a plaintext history that is known only of their topic."""
+    """Mark every partition as possibly once unencrypted. This is for a topic whose history is known only as a
+    whole.
+    """
     return [replace(partition, plaintext_history=True) for partition in partitions]
 
 

@@ -134,7 +134,7 @@ class TopicShredding:
 
     @property
     def running(self) -> Erasure | None:
-        """The erasure under way."""
+        """The record of the shredding that is under way, or None."""
         return self._shredder.running
 
     @property

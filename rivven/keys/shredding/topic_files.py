@@ -37,7 +37,9 @@ _log = logging.getLogger("rivven.keys")
 
 
 class TopicErasure:
-    """Implements `shredding.TopicDeletion`."""
+    """Inspects, rolls and deletes the segments of topics for key operations. It implements
+    `steps.TopicDeletion`.
+    """
 
     def __init__(self, metadata: MetadataService, replicas: Replicas, partitions_path: str) -> None:
         self._metadata = metadata
@@ -89,7 +91,9 @@ class TopicErasure:
             yield partition
 
     async def has_lost(self, topic: Topic, known: Collection[bytes], *, anywhere: bool) -> bool:
-        """Whether a partition's newest segment, or any with `anywhere`, has a key that is not `known`."""
+        """Whether some partition's newest segment is encrypted with a topic key that is not in `known`. With
+        `anywhere`, all segments are checked.
+        """
         async for partition in self._in_turns(topic):
             segments = partition.log.segments_view() if partition.online else []
             held = [segment for segment in segments if segment.stored_bytes]

@@ -95,7 +95,9 @@ def action_entities(schema: Any) -> list[dict[str, Any]]:
 
 
 def parse_entities(entities: list[dict[str, Any]]) -> Any:
-    """A handle of an entity graph; `with_added_json_str` adds to a copy. Raises ValueError."""
+    """Parse Cedar entities into a handle. Its `with_added_json_str` returns an extended copy. Raises
+    ValueError.
+    """
     return cedarpy().Entities.from_json_str(as_json(entities))
 
 

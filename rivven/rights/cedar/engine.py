@@ -37,7 +37,7 @@ _OF_SESSION = {
     "tls": "tls",
     "client_id": "client_id",
 }
-"""Attribute of the context -> attribute of the `Subject`."""
+"""Maps each attribute of a Cedar request's context to the `Subject` attribute that supplies it."""
 
 _SILENT = Decision.no_opinion("no policy permits it", engine=ENGINE)
 _NOT_A_USER = Decision.no_opinion("policies are about users", engine=ENGINE)
@@ -55,10 +55,12 @@ class CompiledPolicies:
         self.exact = Evaluator({name: policy.json for name, policy in book.policies.items()}, actions)
         blind = {name: without_resource(policy.json) for name, policy in book.policies.items()}
         self.blind = Evaluator({name: rule for name, rule in blind.items() if rule is not None}, actions)
-        """The policies without resource conditions, to decide about any resource of a type (KIP-679)."""
+        """An evaluator of the policies without their conditions on the resource. It decides whether an
+        operation is allowed on some resource of a type (KIP-679).
+        """
 
     def exactly(self, asker: Asker, operation: Operation, resource_type: ResourceType, name: str) -> Decision:
-        """The decision about one named resource."""
+        """Evaluate the Cedar policies for one operation on one named resource."""
         outcome = self.exact.evaluate(asker, operation, resource_type, name)
         if outcome.errors:
             return self._failed(outcome)
@@ -66,6 +68,7 @@ class CompiledPolicies:
             return self._forbidden(outcome)
         if outcome.permits:
             return self._permitted(outcome)
+        # No policy speaks of this operation. A permit for one that implies it, such as Read, still allows it.
         asked = {self.exact.reached(asker, operation, resource_type, name)}
         for other in implying(operation, resource_type):
             reached = self.exact.reached(asker, other, resource_type, name)
@@ -256,7 +259,9 @@ class CedarAuthorizer:
         return memory.on_some(memory.key(subject), operation, resource_type)
 
     def denials(self, subject: Subject, action: Action) -> list[Decision]:
-        """Everything that refuses the action, as decisions; the one of `authorize` is the first."""
+        """A decision for each policy that refuses the action. The first is the one that `authorize`
+        returns.
+        """
         decision = self.authorize(subject, [action])[0]
         if decision.verdict is not Verdict.DENY or not decision.rule:
             return [decision] if decision.verdict is Verdict.DENY else []
@@ -272,6 +277,9 @@ class CedarAuthorizer:
         return [policy for policy in self.policies if policy.principal.uid in uids]
 
     def _current(self) -> _Memory:
+        """Return the cache of decisions, replaced by an empty one if the policies, roles or hour have
+        changed.
+        """
         memory = self._memory
         if (
             memory.rules is not self._source()

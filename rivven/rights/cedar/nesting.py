@@ -55,7 +55,9 @@ class _Bracket:
     conditions: list[str] = field(default_factory=list)
     term: list[str] = field(default_factory=list)
     operators: int = 0
+    """The number of operators so far in the current condition. Each makes the tree one level deeper."""
     ifs: int = 0
+    """The number of ``if`` that the current expression is nested in."""
 
     @property
     def depth(self) -> int:
@@ -77,8 +79,11 @@ class _Bracket:
 
 
 def shallow(policy: str) -> str:
-    """A policy that means the same and has no long chains. Raises NestedTooDeep."""
+    """Return the text of a Cedar policy with brackets added that balance its long chains of operators. Raises
+    NestedTooDeep.
+    """
     if (
+        # Most policies have too few operators to be deep, wherever they stand.
         sum(map(policy.count, _DEEPENING)) + policy.count("if") <= NESTING_MAX
         and policy.count("||") + policy.count("&&") <= CHAIN_MAX
     ):
@@ -164,6 +169,7 @@ def _both(left: Any, right: Any = None) -> Any:
 
 
 def _halved(members: list[str], operator: str) -> str:
+    """Join `members` with `operator`, bracketed in pairs so that they form a balanced tree."""
     while len(members) > 2:
         members = [
             f"({operator.join(two)})" if len(two := members[index : index + 2]) == 2 else two[0]

@@ -51,7 +51,9 @@ def policy_files(directory: Path) -> list[Path]:
 
 
 def load_schema(path: Path | None = None) -> Any:
-    """A schema handle: the shipped one, or the file that stands in for it. Raises PoliciesRefused."""
+    """Parse the Cedar schema that policies are validated against: a custom file, or else the built-in one.
+    Raises PoliciesRefused.
+    """
     source = "the shipped schema" if path is None else str(path)
     text = schema_text() if path is None else _read(path)
     try:

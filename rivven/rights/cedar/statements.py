@@ -18,7 +18,9 @@ _LINE_END = re.compile(r"\r\n|\r|\n")
 
 
 class Statement(NamedTuple):
-    """One policy as written, the line (from 1) it begins on, and where in the text."""
+    """The source text of one Cedar policy, with its first line (counted from 1) and its offset in
+    the file.
+    """
 
     text: str
     line: int

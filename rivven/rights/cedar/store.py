@@ -113,9 +113,8 @@ def read_rules(
     known: Mapping[str, Container[str]] | None = None,
     forbids_only: bool = False,
 ) -> CompiledPolicies:
-    """The policies of a directory ready to answer; warnings of the linter are logged.
-
-    Raises PoliciesRefused, for what Cedar refuses and for errors of the linter.
+    """Read, validate and compile the Cedar policies of a directory, and log the linter's warnings. Raises
+    PoliciesRefused for errors that Cedar or the linter finds.
     """
     book = load_policies(directory, load_schema(schema))
     findings = lint(book.policies.values(), known)

@@ -89,5 +89,5 @@ def schema_text() -> str:
 
 
 def is_valid(operation: Operation, resource_type: ResourceType) -> bool:
-    """Whether policies can refer to the operation on the type at all."""
+    """Whether the Cedar schema has an action for this operation on this resource type."""
     return operation in NAMEABLE_OPERATIONS.get(resource_type, ())

@@ -46,7 +46,10 @@ class TopicMasks(BaseModel):
 async def _columns(
     services: AdminServices, call: AdminRequest, rules: Sequence[DataRule], detects: bool
 ) -> MaskedColumns | None:
-    """It names no rule, and no field but those that the caller can read in the topic anyway."""
+    """Return which parts of a topic's records `rules` mask, or None if that cannot be told.
+
+    The result names no rule, and only fields that the caller can read in the topic anyway.
+    """
     from rivven.features.data_rules.mask_review import MaskReview
     from rivven.features.data_rules.review import is_imported
     from rivven.http.relay.kafka import stored_topic
@@ -76,7 +79,9 @@ async def topic_masks(
     name: str,
     with_columns: bool = False,
 ) -> TopicMasks:
-    """The caller must have Read on the topic."""
+    """Return whether the caller reads the topic `name` masked or otherwise altered. It must already have been
+    checked that the caller has Read on the topic.
+    """
     topic, metadata = call.stored_topic(name), services.metadata
     rules, found = rules_of(topic), metadata.image.topics.get(topic)
     configs = [rule.config for rule in rules.on_write] if rules else []

@@ -259,7 +259,7 @@ class _Handlers:
         )
 
     async def _earlier_copies(self, call: AdminRequest, rules: Sequence[DataRule]) -> list[str]:
-        """Warns of the dead-letter topics that may have, in clear, what these rules' masks hide."""
+        """Warn of dead-letter topics that may hold unmasked copies of what these rules' masks hide."""
         if not (masks := [(rule, rule.config) for rule in rules if isinstance(rule.config, MaskField)]):
             return []
         sees = partial(call.access.sees, Operation.DESCRIBE, ResourceType.TOPIC)
