@@ -50,7 +50,7 @@ class PeerCaller:
         wire.listen(self._received)
 
     async def call(self, call: Call, request: Buffers, seconds: float) -> memoryview:
-        """See `Links.call`."""
+        """Sends a request on this connection and waits for its answer. `Links.call` describes the errors."""
         if self.wire.unsent_bytes > UNSENT_BYTES_MAX:
             raise Unreachable(f"node {self.peer.node_id} does not read what it is sent")
         call_id = self._last_id = self._last_id + 1
@@ -76,7 +76,7 @@ class PeerCaller:
             del self._waiting[call_id]
 
     def cast(self, call: Call, message: bytes) -> bool:
-        """See `Links.cast`."""
+        """Sends a message that gets no answer on this connection, as `Links.cast` describes."""
         wire = self.wire
         sent = wire.unsent_bytes <= UNSENT_BYTES_MAX and wire.send(REQUEST, call, CAST, (message,))
         return sent and wire.ended is None

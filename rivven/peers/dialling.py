@@ -39,7 +39,7 @@ class Lane:
         self._waiting = 0
 
     async def call(self, call: Call, request: Buffers, seconds: float) -> memoryview:
-        """See `Links.call`."""
+        """Connects to the node if needed, sends a request, and waits for its answer. See `Links.call`."""
         caller = self._caller
         # A call must not overtake those that waited for the connection.
         if caller is None or not caller.usable or self._waiting:
@@ -49,7 +49,8 @@ class Lane:
         return await caller.call(call, request, seconds)
 
     def cast(self, call: Call, message: bytes) -> bool:
-        """See `Links.cast`. Queued messages are lost if the next attempt to connect fails."""
+        """Sends a message that gets no answer. Queued messages are lost if the next attempt to connect
+        fails."""
         if self._caller is not None and self._caller.usable:
             return self._caller.cast(call, message)
         self._dial()

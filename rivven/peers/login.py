@@ -54,7 +54,7 @@ class LoginHello(Struct, array_like=True):
 
     @property
     def times(self) -> tuple[int, ...]:
-        """The machine's own clock comes first."""
+        """The times that the sender may have, in ms. That of its machine's own clock comes first."""
         return *self.other_times[:2], self.now_ms
 
 
@@ -241,9 +241,11 @@ def _difference(one: LoginHello, other: LoginHello) -> str | None:
 
 
 def _skew_seconds(one: LoginHello, other: LoginHello) -> float:
-    """How far the first node is ahead, or 0 if that is tolerable. Any of their times may match: a node
-    that was cut off while all clocks were set still has the former agreed time, and a leap of one of two
-    clocks must not part the nodes."""
+    """Returns how many seconds the first node's clock is ahead of the second's, or 0 if that is tolerable.
+
+    Each node states several times, and any pair may match. A node that was cut off while all clocks were set
+    still has the former agreed time, and a leap of one clock must not separate the nodes.
+    """
     seconds = min(((first - second) / 1000 for first in one.times for second in other.times), key=abs)
     return seconds if abs(seconds) > CLOCK_OFFSET_SECONDS_MAX else 0
 

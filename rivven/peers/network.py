@@ -1,4 +1,7 @@
-"""`cluster.links.Links` over sockets: puts the listener, the lanes and the credentials of a node together."""
+"""Implements `cluster.links.Links` over sockets, by joining a node's listener, lanes and credentials.
+
+A *lane* is one outgoing connection to another node.
+"""
 
 from __future__ import annotations
 

@@ -17,7 +17,8 @@ from rivven.tls.contexts import peer_context
 from rivven.tls.engines import rustls_pair, wheel_problem
 
 SSL_CHUNK_BYTES = 256 << 10
-"""The TLS chunk size between nodes. Their large frames cost a quarter less than at the clients' size."""
+"""The size of the chunks that OpenSSL encrypts between nodes. With it, their large frames cost a quarter less
+than with the chunk size of client connections."""
 
 
 def why_ssl(config: Config) -> str | None:

@@ -20,7 +20,7 @@ from rivven.server.low_water import LowWater
 from rivven.server.transport import CIPHERTEXT_BYTES, RECORD_BYTES, TlsTransport, WouldBlock, as_views
 
 HEADER: Final = struct.Struct(">IBHQ")
-"""The size of the body, the kind of the frame, a code, and the id of a call."""
+"""A frame's header: the size of the body, the kind of the frame, a code, and the id of a call."""
 
 LOGIN, ALIVE, REQUEST, ANSWER, FAILED, UNSERVED, RETIRE = range(7)
 """The kinds of frames. docs/internals/formats.md describes them."""
@@ -44,7 +44,7 @@ TURN_BYTES: Final = 2 << 20
 """After reading or writing this much, about 2 ms of work, a connection yields the loop."""
 
 Receiver = Callable[[int, int, int, memoryview], None]
-"""Gets the kind, code, call id and body of a frame."""
+"""A callback for each received frame, with the frame's kind, code, call id and body."""
 
 
 class BadFrame(OSError):

@@ -24,7 +24,8 @@ Sees = Callable[[str], bool]
 
 
 class DeadLetterTopics:
-    """The dead-letter topics that a caller `sees` in the namespace with this `prefix`, with the kept ones."""
+    """The dead-letter topics, soft-deleted ones too, that a caller `sees` in the namespace with this
+    `prefix`."""
 
     def __init__(self, image: MetadataImage, prefix: str, sees: Sees) -> None:
         named = {
@@ -50,6 +51,9 @@ class DeadLetterTopics:
                 self._of_transforms[name] = inputs.get(name, set())
 
     def of(self, is_source: Callable[[str], object]) -> list[str]:
-        """Returns those that may have copies from the topics that `is_source` picks. All names are local."""
+        """Returns the dead-letter topics that may have copies from the topics that `is_source` picks.
+
+        All names are without the namespace's prefix.
+        """
         fed = (name for name, inputs in self._of_transforms.items() if any(map(is_source, inputs)))
         return sorted(self._of_groups.union(fed))

@@ -32,7 +32,8 @@ NAME_CHARACTERS_MAX = 1_000
 """Limit (Consumer groups): name of a group with settings, in characters. Refusal: `INVALID_REQUEST` (42)."""
 
 JOBS_LEVEL = 9
-"""From this level on, every node takes the notes of workers."""
+"""From this cluster level on, every node understands the notes that workers of share groups attach to
+jobs."""
 
 STANDBYS = "streams.num.standby.replicas"
 OFFSET_RESET, ISOLATION = "share.auto.offset.reset", "share.isolation.level"
@@ -181,7 +182,8 @@ class GroupConfigs:
         self.version = 0
         self.by_group: dict[str, dict[str, str]] = {}
         self.writers: dict[str, DeadLetterWriter] = {}
-        """Has exactly the groups with a dead-letter topic."""
+        """By group id: the login with whose rights dead letters are written. Only groups with a dead-letter
+        topic have one."""
 
     def value(self, group_id: str, name: str, broker: Mapping[str, Any]) -> int:
         return _value(self.by_group.get(group_id, {}), name, broker)

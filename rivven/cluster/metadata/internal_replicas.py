@@ -1,4 +1,5 @@
-"""Internal topics follow the number of voters, so that they bear as many losses as the metadata does.
+"""Gives internal topics as many replicas as there are voters, so that they survive as many lost nodes as the
+metadata does.
 
 The controller adds and removes their replicas, and fits `min.insync.replicas` to them. It leaves alone what
 the operator has set, except that every internal topic keeps three replicas.
@@ -29,8 +30,11 @@ def voter_count(nodes: Nodes, voters_max: int) -> int:
 
 
 def internal_copies(nodes: Nodes, voters_max: int) -> int:
-    """Returns the replicas of a topic that follows the voters. A drained machine counts as gone, or it could
-    never be emptied. One that is down counts, so that a failure removes no replica."""
+    """Returns the number of replicas for an internal topic that follows the number of voters.
+
+    A drained machine counts as gone, or it could never be emptied. A machine that is down still counts, so
+    that a failure removes no replica.
+    """
     if nodes.level < INTERNAL_REPLICAS_LEVEL:
         return DEFAULT_REPLICAS
     hosts = len({node.machine for node in nodes.hosts})
@@ -38,8 +42,11 @@ def internal_copies(nodes: Nodes, voters_max: int) -> int:
 
 
 def follows_voters(topic: Topic) -> bool:
-    """Whether the controller chooses the number of replicas. Older versions chose three at most, so more
-    without a note are the operator's."""
+    """Whether the controller chooses this internal topic's number of replicas.
+
+    Older versions chose at most three, and did not record who chose. So without such a record, more than
+    three replicas are the operator's choice.
+    """
     if not topic.internal or topic.sizing.replicas_by:
         return topic.sizing.replicas_by == "voters"
     return all(len(row.target) <= DEFAULT_REPLICAS for row in topic.rows)
@@ -68,7 +75,8 @@ def resized(
 
 
 def fitted_minimum(image: Image, topic: Topic) -> tuple[Any, ...]:
-    """Returns the events, if any are due, that fit an internal topic's minimum to its replicas."""
+    """Returns the events, if any are due, that fit an internal topic's `min.insync.replicas` to its
+    replicas."""
     fitted, rows = topic.sizing.fitted_minimum, topic.rows
     wide = all(len(row.replicas) - max(len(row.adding), len(row.removing)) >= WIDE_REPLICAS for row in rows)
     fits = wide and rules_of(image, {}).min_insync < WIDE_MINIMUM

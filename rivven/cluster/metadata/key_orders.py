@@ -54,7 +54,7 @@ class MemberKeys(Struct, frozen=True):
 
 
 class Caveats(Struct, frozen=True, omit_defaults=True):
-    """What a certificate says beyond segments and keys. The fields have the certificate's names."""
+    """The limitations that an erasure certificate states. The fields are named as in the certificate."""
 
     before_restore: History = ""
     dead_letter_topics: tuple[str, ...] = ()

@@ -98,7 +98,7 @@ class QuotaFamily:
     def decide(
         self, command: Any, image: Image, now_ms: int
     ) -> tuple[tuple[Any, ...], list[RivvenError | None]]:
-        """See `AlterQuotas`."""
+        """Decides `AlterQuotas`: each entity's changes succeed or fail together."""
         wanted = dict(self._values)
         touched: dict[QuotaEntity, None] = {}
         replies: list[RivvenError | None] = []

@@ -54,7 +54,10 @@ class FolderGivenUp(Struct, frozen=True):
     swept_ms: int = 0
 
     def due(self, now_ms: int) -> bool:
-        """Whether a reported sweep counts. The sweeper measures the wait after a date in the future."""
+        """Whether a sweep of this folder that is reported now would count.
+
+        If the stored time of the first sweep is in the future, the sweeper measures the wait by itself.
+        """
         return not self.swept_ms or not -SKEW_MS < now_ms - self.swept_ms < SECOND_SWEEP_MS
 
 

@@ -113,7 +113,10 @@ class HoldRemoteKey(Struct, frozen=True):
 
 
 class ReleaseRemoteKey(Struct, frozen=True):
-    """Command: a member has `lost` a remote key, or asks to drop it. Reply: whether it is no holder now."""
+    """Command: a member has `lost` a remote key, or asks to drop it.
+
+    Reply: whether the member now no longer counts as a holder, and so may delete its copy.
+    """
 
     topic_id: UUID
     key_id: str
@@ -174,6 +177,8 @@ class RemoteKeys:
                 new = _held(old, command, nodes)
             case ReleaseRemoteKey(key_id=key_id, member=member):
                 hosts = {nodes.known(node).member for row in topic.rows for node in row.replicas}
+                # A lost key is gone in any case. Otherwise only a member without a replica may drop it, and
+                # only once every replica has it.
                 reply = key_id in old.holders and (
                     command.lost or (member not in hosts and old.is_everywhere(key_id, topic, nodes))
                 )
@@ -181,6 +186,7 @@ class RemoteKeys:
                     left = without(old.holders[key_id], (member,))
                     new = replace(old, holders=old.holders | {key_id: left})
             case AllowPlainObjects():
+                # Any partition may now get plaintext objects again, so none counts as re-encrypted.
                 new = replace(old, plain=True, was_plain=True, resealed=())
             case RenewRemoteKey() if topic.topic_id in self.by_topic and not old.resealing:
                 new = replace(old, round=old.round + 1)
@@ -188,6 +194,7 @@ class RemoteKeys:
                 new = _resealed(old, command, topic)
         if new == old:
             return (), reply
+        # Only a real change needs the level, since only that writes an event which older nodes lack.
         nodes.require_level(REMOTE_KEYS_LEVEL, "remote keys")
         return (new,), reply
 

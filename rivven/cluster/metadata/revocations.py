@@ -45,7 +45,7 @@ KINDS = (CERTIFICATE_FINGERPRINT, CERTIFICATE_SERIAL, JWT_ID, JWT_SUBJECT)
 
 
 _Key = tuple[str, str, str]
-"""Kind, value, issuer."""
+"""Identifies a revoked credential: (kind, value, issuer)."""
 
 _STORED_AS = {
     "kind": "of",
@@ -90,11 +90,12 @@ class Revoke(Struct, frozen=True):
 
     revocation: Revocation
     expiry_ms: int | None = None
-    """The sender's reading of that name. No entry is forgotten by a later time."""
+    """The sender's `Clock.expiry_ms()`. Old entries are forgotten by the earlier of this and the controller's
+    time, so that a clock that leaps ahead removes none early."""
 
 
 class TakeBack(Struct, frozen=True):
-    """Command: forget an entry, by its id. Its reply is the entry."""
+    """Command: remove the revocation with this id. Reply: the removed `Revocation`."""
 
     id: str
 

@@ -91,7 +91,7 @@ class MetadataService:
         self._runner: MetadataRunner = source
         self._clock = clock
         self.commit_timed: Callable[[float], None] = lambda _seconds: None
-        """Gets the seconds that each successful command has waited for its commit."""
+        """Called with the seconds that each successful command has waited for its commit."""
         self.disk_is_full: Callable[[], bool] = lambda: False
         """Whether the disk is full, so that nothing may be created that needs more room."""
         self.realm_views: dict[str, list[Any]] | None = None
@@ -175,7 +175,10 @@ class MetadataService:
         return self._runner.submit(self._with_expiry(command))
 
     def _with_expiry(self, command: Any) -> Any:
-        """These commands also drop expired entries for good, which the controller's date must not decide."""
+        """Adds this node's `expiry_ms` to a command that also drops expired tokens or revocations for good.
+
+        The controller's clock alone must not decide what has expired.
+        """
         if isinstance(command, InRealm):
             return replace(command, command=self._with_expiry(command.command))
         if isinstance(command, IssueToken | Revoke):
@@ -210,7 +213,8 @@ class MetadataService:
         return await self._create_or_take(CreateTopic(name, self.new_topic_id(), DEFAULT))
 
     async def note_trim(self, topic_id: uuid.UUID) -> None:
-        """Ends the topic's `untrimmed_since_ms`, if it has one. Raises RivvenError."""
+        """Records that a topic's records are about to be deleted on request, by resetting its
+        `untrimmed_since_ms`. Raises RivvenError."""
         topic = self.image.topics_by_id.get(topic_id)
         if topic is not None and topic.untrimmed_since_ms:
             await self.submit(WatchTrims(topic_id, trimmed=True))

@@ -71,7 +71,10 @@ class Deployed(Struct, frozen=True, omit_defaults=True):
 
 
 class Transform(Struct, frozen=True, omit_defaults=True):
-    """`state` is pending, running, waiting or stopped. `fallback` is the last deployment that has worked."""
+    """A deployed transform. `state` is pending, running, waiting or stopped.
+
+    `fallback` is the last deployment that has worked, to which a failure rolls back.
+    """
 
     name: str
     first_serial: int
@@ -106,7 +109,10 @@ class DeleteTransform(Struct, frozen=True):
 
 
 class ReportTransform(Struct, frozen=True):
-    """Command: `event` is started, committed, waiting or failed. Reply: the changed `Transform`, or None."""
+    """Command: record what a transform's runner reports. Reply: the changed `Transform`, or None.
+
+    `event` is started, committed, waiting or failed.
+    """
 
     name: str
     serial: int

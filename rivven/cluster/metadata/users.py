@@ -63,7 +63,10 @@ Limit (Users, ACLs and quotas): name of a user's group, in characters. Refusal: 
 
 
 class UserSettings(Struct, frozen=True):
-    """The settings of one user. `groups` are sorted. A super user may do all but erase, despite ACLs."""
+    """The settings of one user. `groups` are sorted.
+
+    A super user may do everything except erase records, whatever the ACLs say.
+    """
 
     enabled: bool = True
     groups: tuple[str, ...] = ()
@@ -152,7 +155,7 @@ class UserSettingsFamily:
         return (user for user, settings in self._settings.items() if settings.super_user)
 
     def decide(self, command: Any, image: Image, now_ms: int) -> tuple[tuple[Any, ...], UserSettings]:
-        """See `AlterUser`."""
+        """Decides `AlterUser`, which changes one user's settings."""
         if not image.of(ScramCredentials).verifiers(command.user):
             raise RivvenError(f"there is no user {command.user}", ErrorCode.RESOURCE_NOT_FOUND)
         present = self.settings(command.user)
@@ -359,7 +362,7 @@ def deleted_users(image: Image, events: Iterable[Any]) -> list[str]:
 
 
 def store_scram(image: Image, command: StoreScram) -> tuple[Any, ...]:
-    """See `StoreScram`."""
+    """Decides `StoreScram`, which stores SCRAM verifiers that the broker has computed."""
     user = command.user
     _check_user(user)
     known = bool(image.of(ScramCredentials).verifiers(user))

@@ -160,6 +160,7 @@ class WasmModules:
         return events, None
 
     def _events_of(self, change: Any, sha256: str) -> tuple[Any, ...]:
+        """Returns the events for one `ChangeWasm`: none if it repeats what is already stored."""
         match change:
             case WasmModule():
                 return (change,) if self._is_new(change) else ()
@@ -167,6 +168,7 @@ class WasmModules:
                 found = self.modules.get(module)
                 if found is None or found.sha256 != sha256 or number > len(self.pieces[module]):
                     raise _refused(f"the module {module} was revoked or removed during its import")
+                # Chunks must come in order. One that is stored already is ignored.
                 return (change,) if number == len(self.pieces[module]) else ()
             case WasmRevocation(digest, _, reason, at_ms):
                 ids = tuple(each.id for each in self.modules.values() if each.sha256 == digest)
@@ -179,7 +181,8 @@ class WasmModules:
         return (change,)
 
     def _is_new(self, module: WasmModule) -> bool:
-        """Whether an import changes anything. Repeating one is no error, so an interrupted one can finish."""
+        """Whether importing this module changes anything. A repeated import is no error, so that an
+        interrupted import can finish."""
         if module.sha256 in self.revoked:
             raise _refused(f"the module is revoked: its code has the SHA-256 {module.sha256}")
         if module.vendor not in self.vendors:

@@ -128,7 +128,8 @@ class RemotePart:
     def lacks(self, start: int) -> bool:
         """Whether the leader's log `start` lies in tiered records that this follower does not know of.
 
-        Its local log began later when tiering was turned on. As a leader it would delete those records.
+        That happens if the follower's local log began later than the leader's when tiering was turned on. If
+        it became the leader, it would delete those records.
         """
         log = self._partition.log
         unnoted = self._saved is None and log.config.remote_storage_enable

@@ -66,8 +66,8 @@ class MirrorPlan:
     commands: list[tuple[str, ForMirror | StopMirror]] = field(default_factory=list)
     problems: dict[str, str] = field(default_factory=dict)
     missing: dict[str, StopMirror] = field(default_factory=dict)
-    """Stops to submit only if the next round finds them again, since a source broker's metadata may be stale.
-    """
+    """The stops of mirrors whose source topics seem to be gone. They are submitted only if the next round
+    finds the same, since a source broker's metadata may be stale."""
 
 
 def mirrored_topics(bridge: Bridge, image: MetadataImage) -> dict[str, Topic]:
@@ -100,6 +100,7 @@ def plan_topics(
         own, stored = mirrored.get(name), bridge.prefix + name
         if own is None and stored in image.topics:
             plan.problems[name] = NAME_TAKEN
+        # A stopped mirror stays as it is until an operator resumes it.
         elif own is not None and WHOLE_TOPIC in image.mirrors[own.topic_id].stopped:
             continue
         elif theirs.problem:
@@ -107,6 +108,7 @@ def plan_topics(
         elif own is not None and not image.mirrors[own.topic_id].copies(theirs.topic_id):
             reason = "the topic was made anew at the source"
             plan.commands.append((name, StopMirror(own.topic_id, WHOLE_TOPIC, reason)))
+        # A topic cannot shrink. But a stale broker may say so, so the stop waits for a second round.
         elif own is not None and theirs.partitions < own.partitions:
             reason = "the topic has fewer partitions at the source, so it was made anew"
             plan.missing[name] = StopMirror(own.topic_id, WHOLE_TOPIC, reason)

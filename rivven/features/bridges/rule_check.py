@@ -73,8 +73,10 @@ class RuleCheck:
                 continue
             outcome = await engine.trial_write(batch)
             verb, names = "refuse", {each.rule for each in outcome.refusals}
+            # The rules have rewritten the batch. Compare the uncompressed records, since only they matter.
             if outcome.batch and await self._inflated(batch) != await self._inflated(outcome.batch):
                 verb, names = "change", {each.rule for each in outcome.findings if each.action == "mask"}
+                # If no finding names the rule that has changed a record, name all that could have.
                 names = names or {rule.name for rule in rules if isinstance(rule.config, MaskField)}
                 names = names or {rule.name for rule in rules}
             if names:

@@ -195,10 +195,12 @@ class SourceCluster:
         names, found = {name for name, _ in wanted}, dict[Place, int]()
         for node in list(self.nodes) if wanted else ():
             async for group in pausing(await self.groups_at(node), 256):
+                # An application's id is its group id, and begins the names of its repartition topics.
                 if own := {name for name in names if name.startswith(f"{group.group_id}-")}:
                     offsets, codes = await self.committed(node, group.group_id)
                     if code := codes.get(""):
                         raise SourceFailed("protocol", f"the source answers {error_name(code)} for a group")
+                    # If several groups match, only what all of them have processed counts.
                     for place in (each for each in wanted if each[0] in own and each in offsets):
                         found[place] = min(offsets[place][0], found.get(place, offsets[place][0]))
         return found

@@ -141,10 +141,12 @@ class CacheIndexes:
     async def _caught_up(self, slot: _Slot, handle: TopicHandle, partition: Partition) -> _Index:
         ttl_ms, end = ttl_of(partition.log.config), partition.last_stable_offset
         made_for = partition.leader_epoch, ttl_ms
+        # Start anew after a change of leader or time to live, or a leap of the clock.
         if (index := slot.index) is None or index.made_for != made_for or index.outlived_a_leap(self._clock):
             self._empty(slot)
             owner = tenant_of(realm_of(handle.name)) or (handle.name,)
             index = slot.index = _Index(owner, made_for, self._clock)
+            # Records that have expired already need not be read.
             if ttl_ms is not None and ttl_ms < index.made_ms:
                 first = await handle.offset_for_timestamp(partition, index.made_ms - ttl_ms, end)
                 index.end = end if first is None else first[0]
@@ -161,6 +163,7 @@ class CacheIndexes:
             found, following = cache_keys(*job) if is_small(data) else await workers.run("cache_keys", *job)
             await self._add(index, handle.name, found)
             index.end = following
+        # The leadership may have changed during the reads, and the index would then be stale.
         if handle.leader(partition.index) is not partition or partition.leader_epoch != made_for[0]:
             raise NotLeaderOrFollower
         return index

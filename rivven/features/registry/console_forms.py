@@ -38,7 +38,10 @@ class SchemaDraft(Input):
 
 
 async def _check(request: RegistryRequest) -> Raw:
-    """Also says what the schema was compared with, because any schema fits a mistyped subject."""
+    """Checks a schema's compatibility for the console.
+
+    The result also says what the schema was compared with, because any schema fits a mistyped subject.
+    """
     request.check_name(request.subject)
     verdict = await check_compatibility(request)
     index, subject = request.locate(request.subject)

@@ -42,6 +42,7 @@ def merged(*layers: Metadata | RuleSet | dict[str, Any] | None) -> str:
         for member, value in to_builtins(layer or {}).items():
             if isinstance(value, dict):
                 whole[member] = whole.get(member, {}) | value
+            # `sensitive` is a list of names. Every other list has rules.
             elif member == "sensitive":
                 whole[member] = sorted({*whole.get(member, ()), *value})
             elif isinstance(value, list):

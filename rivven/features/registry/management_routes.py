@@ -100,6 +100,7 @@ async def put_config(request: RegistryRequest) -> Any:
     if len(request.body) > SETTINGS_BYTES_MAX:
         raise RegistryRefusal(42209, f"Settings have at most {SETTINGS_BYTES_MAX >> 10} KiB")
     changes = to_builtins(request.document(OfferedSettings, 42203))
+    # The typed document cannot tell a missing setting from null, which removes it. So read it again.
     for name, value in request.document(dict[str, Any], 42203).items():
         if name not in OfferedSettings.__struct_encode_fields__:
             if value is not None:
@@ -108,6 +109,7 @@ async def put_config(request: RegistryRequest) -> Any:
             changes[name] = None
     if changes.get("validateRules"):
         raise RegistryRefusal(42203, "validateRules is not supported: only clients understand their rules")
+    # Requests and this response say `compatibility`, while the stored name is `compatibilityLevel`.
     if "compatibility" in changes:
         level = changes.pop("compatibility")
         changes["compatibilityLevel"] = changes.get("compatibilityLevel") if level is None else level
@@ -120,6 +122,7 @@ async def put_config(request: RegistryRequest) -> Any:
                 raise RegistryRefusal(42203, f"Invalid compatibility {what}. Valid values are {valid}")
     if changes.get("alias"):
         request.check_name(changes["alias"])
+    # The audit trail gets simple values. Of the others it says only that they have changed.
     request.call.outcome = {
         name: v if isinstance(v, str | bool) else "removed" if v is None else "changed"
         for name, v in changes.items()

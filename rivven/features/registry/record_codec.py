@@ -17,7 +17,8 @@ DECODING_SECONDS_MAX = 4.0
 
 _LAST_BATCH_SECONDS = 0.5
 _LACKING_MAX = 100
-"""The most key and value schema ids, each, that one step looks up. Any leading zero byte looks like an id."""
+"""The most unknown schema ids that one search step looks up, for keys and for values each. The limit is
+needed because any data that begins with a zero byte looks like it has a schema id."""
 
 _ID_HEADERS = (b"__key_schema_id", b"__value_schema_id")
 

@@ -205,6 +205,7 @@ class CandidateSchema:
         config = index.config(subject)
         level, lenient = config["compatibilityLevel"], config.get("compatibilityPolicy") == "LENIENT"
         earlier = [(version, index.schema_of(version)) for version in versions if level != "NONE"]
+        # Only versions with the same value of this metadata property must be compatible.
         if group := config.get("compatibilityGroup"):
             own = property_of(schema.metadata, group)
             earlier = [each for each in earlier if property_of(each[1].metadata, group) == own]
@@ -216,6 +217,7 @@ class CandidateSchema:
             new, before, reasons = tuple(self.source), tuple(index.source(old)), []
             if old.type != schema.type:
                 reasons = [f"Incompatible because of different schema type: {schema.type} after {old.type}"]
+            # Each direction is checked unless the level asks only for the other. FULL checks both.
             for skipped, pair, sides in (
                 ("FORWARD", (new, before), ("new", "old")),
                 ("BACKWARD", (before, new), ("old", "new")),
@@ -226,6 +228,7 @@ class CandidateSchema:
                     reasons += [_by_age(reason, *sides) for reason in found[:_REASONS_SHOWN]]
             if reasons:
                 reasons.append(f"{{oldSchemaVersion: {version.version}}}")
+                # The old schema's text goes only to a caller who may read it.
                 if self._request.sees(self._request.subject):
                     rest = "..." * (len(old.text) > _OLD_SCHEMA_SHOWN)
                     reasons.append(f"{{oldSchema: '{old.text[:_OLD_SCHEMA_SHOWN]}{rest}'}}")
@@ -333,6 +336,7 @@ async def _register(
     request: RegistryRequest, candidate: CandidateSchema, subject: str
 ) -> tuple[SubjectVersion, StoredSchema]:
     own, offered = request.own, candidate.offered
+    # The subject may change during any await. Then the checks are void, and the caller tries again.
     before = own.revision(subject, ())
     given, schema = await candidate.forms(own, subject)
     revision = own.revision(subject, schema.references)
@@ -343,10 +347,12 @@ async def _register(
     if before != own.revision(subject, ()):
         raise RegistryRefusal(REVISION_MOVED, "")
     for version in found:
+        # Registering a schema that the subject has already returns that version.
         if schema_id in (-1, version.id) and number in (0, version.version):
             return version, own.schema_of(version)
     own.check_mode(subject, with_id=schema_id >= 0)
     if schema_id >= 0:
+        # An import chooses its own id and skips the compatibility check, so it needs more rights.
         request.call.require(Operation.ALTER_CONFIGS, ResourceType.CLUSTER)
         schema = replace(schema, id=schema_id, guid=offered.guid or schema.guid)
     elif reasons := await candidate.incompatibilities(own, subject, schema, own.live(subject)):

@@ -103,7 +103,10 @@ class RegistryRequest(RegistryView):
         return self.unaliased(self.named)
 
     def require(self, operation: Operation, subject: str) -> None:
-        """Its 403 names the missing right, but only for the subject that the caller has sent."""
+        """Raises a 403 unless the caller may do this to the subject's topic.
+
+        The 403 names the missing right, but only for the subject that the caller has sent.
+        """
         try:
             super().require(operation, subject)
         except Problem:

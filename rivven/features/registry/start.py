@@ -25,7 +25,7 @@ class RegistryFeature:
         return build_registry(dispatch, self.backend(), host_names)
 
     def backend(self) -> RegistryBackend:
-        """Returns the one backend, also if two threads race to create it."""
+        """Returns the registry's only `RegistryBackend`, even if two threads race to create it."""
         from rivven.features.registry.backend import RegistryBackend
 
         s = self._s

@@ -131,8 +131,10 @@ class TransformDesk:
             if topic is None or transform is None:
                 continue
             deployment = transform.current.deployment
+            # Before its first commit, a transform stands at the offsets noted at its deployment.
             if deployment.input_id == topic.topic_id.hex and offsets.keys().isdisjoint(places):
                 offsets = dict(zip(places, deployment.start_offsets, strict=False))
+            # Otherwise it starts at the latest offsets, which are unknown, so no lag is shown.
             if row.start == "earliest" or deployment.input_id or all(at in offsets for at in places):
                 wanted[group] = {at: offsets.get(at, 0) for at in places}
         for group, lags in (await self._consumers.lags(call, wanted))[0].items():
@@ -416,8 +418,9 @@ def _reads_as_well(call: AdminRequest, rights: TransformRights, topic: str, mask
 
 
 async def _masked(call: AdminRequest, rights: TransformRights, transform: Transform) -> tuple[str, ...]:
-    """Returns the masks that have always applied to a transform. Its module remembers what it has read, so a
-    mask that was lifted once counts as lifted for all later logs.
+    """Returns the masks that have applied to a transform ever since its deployment.
+
+    Its module remembers what it has read, so a mask that was lifted once counts as lifted for all later logs.
     """
     masked = rights.still_masked(transform.current, call.subject)
     if len(masked) < len(transform.current.masked):

@@ -39,7 +39,7 @@ _UNDER_ALL = ":.__GLOBAL:"
 """Confluent's global context, whose settings apply when no other scope has any."""
 
 SchemaKey = tuple[str, int]
-"""A context and an id, or a subject and a version."""
+"""The key of a schema as (context, schema id), or of a subject's version as (subject, version number)."""
 
 
 class SubjectIndex:

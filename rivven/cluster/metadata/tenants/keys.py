@@ -16,7 +16,10 @@ from rivven.protocol.namespaces import realm_of, tenant_of
 
 
 def with_tenant_key(command: Any, image: MetadataImage) -> Any:
-    """Returns the command with the configs that its tenant forces. Raises if another owns the key."""
+    """Returns a topic command with the encryption settings that the topic's tenant forces.
+
+    Raises RivvenError if the command names a key that belongs to somebody else.
+    """
     if isinstance(command, CreateTenant) and (key := command.tenant.key):
         taken = any(topic.configs.get(KEY_SETTING) == key for topic in image.topics_by_id.values())
         if taken and command.tenant.name not in image.realms.tenants:

@@ -38,7 +38,10 @@ Limit (Topics and records): topic imports of a namespace. Refusal: `POLICY_VIOLA
 
 
 class TopicExport(Struct, frozen=True, omit_defaults=True):
-    """Event: a topic is exported to the namespace `to`. It goes by id, so a re-created topic is not."""
+    """Event: a topic is exported to the namespace `to`.
+
+    It names the topic by id, so a new topic with the same name is not exported.
+    """
 
     topic_id: UUID
     to: str

@@ -158,7 +158,10 @@ class BridgeReaders:
         return found
 
     async def _newest_terms(self, context: RequestContext, reader: BridgeReader, stored: str) -> str:
-        """Returns the policy's JSON after a metadata catch-up: a stale node would remove the newest mask."""
+        """Returns the JSON of a topic's policy, after this node has caught up with the metadata.
+
+        A stale policy would make the target remove the newest mask.
+        """
         if context.terms_bytes >= TERMS_BYTES_MAX:
             raise RivvenError("the answer is full", ASK_AGAIN)
         if not context.terms_bytes:

@@ -86,7 +86,10 @@ class TenantAuditTopics:
         return await self._ask(ReadLines(topic, offset), LinesPage)
 
     async def offset_since(self, topic: str, since_ms: int) -> int:
-        """An offset before which no line has a time from `since_ms` on. It may be lower than need be."""
+        """Returns an offset at which a search for audit lines since `since_ms` can begin without missing any.
+
+        It may be lower than necessary.
+        """
         if since_ms <= CLOCKS_APART_MS or topic not in self._metadata.image.topics:
             return 0
         return (await self._ask(ReadLines(topic, None, since_ms - CLOCKS_APART_MS), LinesPage)).since_offset

@@ -38,7 +38,8 @@ _log = logging.getLogger("rivven.quotas")
 ANSWER_SECONDS = 2.0
 
 REFUSAL_LOGGED_S = 10.0
-"""The minimum interval between equal log lines on quota refusals. Some have no message in the protocol."""
+"""The minimum interval between equal log lines about quota refusals. They are logged because Kafka's protocol
+has no error message for some of them."""
 
 
 class _Question(Struct, frozen=True):
@@ -175,7 +176,11 @@ class NodeUsage:
         self.meters.check_storage()
 
     def _share_loop(self, used: dict[Meter, float], *, root: bool) -> None:
-        """Throttles tenants on a busy loop. `used` is their request time; `root`, if the root had traffic."""
+        """Throttles tenants while the event loop is busy.
+
+        `used` is the time of each tenant's requests, and `root` says whether clients outside of tenants were
+        active.
+        """
         pacing, now = self._s.handles.throttling.pacing, self.meters.now()
         pacing.begin_period(next(iter(used)).name if len(used) == 1 and not root else None)
         before, self._loop_at = self._loop_at, (now, time.thread_time(), pacing.lined_up_s)
