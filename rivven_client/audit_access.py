@@ -1,4 +1,14 @@
-"""Judges grants, tokens and users by the trail. Whatever is in doubt is never called unused."""
+"""Judges for the access report whether each grant, token and user was used during the period.
+
+The evidence is the sums of `audit_uses`, which also defines the terms. There are three verdicts:
+
+- `USED`: the trail has a request or a login that it covers.
+- `UNUSED`: the trail has none, and nothing could hide one.
+- `CANNOT_TELL`: the trail has none, but it has a gap, a line lacks names, such a use leaves no line, or the
+  thing was set only after the period.
+
+An operator may revoke what is called unused, so whatever is in doubt is never called that.
+"""
 
 from __future__ import annotations
 
@@ -13,11 +23,14 @@ USED, UNUSED, CANNOT_TELL = "used", "unused", "cannot tell"
 _ONLY_CONNECTED = "it had an open session, whose listings are not recorded"
 _MAYBE_CONNECTED = "it may have had an open session: some sessions were counted without their names"
 _UNRECORDED = ("describe", "rbac-")
-"""These actions also filter listings, which leaves no line."""
+"""The beginnings of the actions that also filter listings. Filtering leaves no audit line."""
 
 
 class AccessJudge:
-    """`dated` is False if the trail may lack changes without a gap that says so."""
+    """Gives each grant, token and user its verdict.
+
+    `dated` is False if the trail may lack changes without a gap that says so.
+    """
 
     def __init__(self, uses: TrailUses, gaps: TrailGaps, since: str, *, dated: bool) -> None:
         self._uses, self._since, self._until = uses, since, uses.until
@@ -31,7 +44,12 @@ class AccessJudge:
         self._dated = dated and not any(CHANGES in gap.hides for gap in gaps.within(since, END))
 
     def _state(self, last: str, doubt: str, made: str, needs: Collection[str], *, dated: bool = True) -> Item:
-        """`unused_since` begins the time without a use or a gap that lasts until the period's end."""
+        """Returns the verdict's fields of one row.
+
+        `last` is the time of the last use, `doubt` a reason why a use may be unrecorded, and `made` the time
+        at which the thing was last set. Each may be empty. `needs` names the kinds of events whose gaps could
+        hide a use. From `unused_since` to the period's end there is neither a use nor such a gap.
+        """
         state, since, note = CANNOT_TELL, "", ""
         gaps_end = max(self._gaps_end[hidden] for hidden in needs)
         if last:
@@ -52,7 +70,10 @@ class AccessJudge:
         return {"state": state, "last_used": last or None, "unused_since": since or None, "note": note}
 
     def _matches(self, namespace: str, names: Iterable[str], allows: Sequence[Item]) -> tuple[str, bool]:
-        """The last decision that such a grant covers, and whether one without a resource may be another."""
+        """Returns when a request of `names` that `allows` covers was last allowed.
+
+        The second result is whether a decision without a recorded resource may be such a request too.
+        """
         last, unnamed = "", False
         for name in names:
             for each in allows:
@@ -97,6 +118,7 @@ class AccessJudge:
             yield {key: grant[key] for key in ("kind", "namespace", "holder", "name")} | state
 
     def _right(self, grant: Item, members: Iterable[Item]) -> Item:
+        """Judges an ACL or a role's permission, by the requests of its holder and of the role's members."""
         namespace, holder, allows = grant["namespace"], grant["holder"], grant["allows"]
         found = [self._matches(namespace, [holder, grant["name"]], allows)]
         found += [
@@ -114,6 +136,7 @@ class AccessJudge:
         return self._state(last, doubt, made, [REQUESTS], dated=grant["source"] == "metadata")
 
     def _membership(self, grant: Item, parts: Iterable[Item]) -> Item:
+        """Judges a membership in a role. `parts` are the grants that the role holds."""
         namespace, member, role = grant["namespace"], grant["holder"], grant["name"]
         parts = [each for each in parts if _overlap(grant, each)]
         found = [self._matches(namespace or each["namespace"], [member], each["allows"]) for each in parts]
@@ -125,12 +148,14 @@ class AccessJudge:
         return self._state(last, doubt, made, [REQUESTS], dated=grant["source"] == "metadata")
 
     def _doubt(self, holder: str, found: Iterable[tuple[str, bool]], allows: Sequence[Item]) -> str:
+        """Returns why a use of a grant may be missing from the trail, or "" if none can be."""
         if any(unnamed for _, unnamed in found):
             return "the names in some of its holder's requests are not known"
         if holder.startswith("group:") and self._uses.lacks_groups:
             return "some requests are recorded without all groups of their user"
         actions = [action for each in allows for action in each["actions"]]
         if actions and all(action.startswith(_UNRECORDED) for action in actions):
+            # Only a single user who provably never logged in cannot have listed anything.
             absent = holder.startswith("user:") and holder != "user:*" and holder not in self._uses.users
             if not absent or self._uses.may_have_connected(holder) or self._gaps_end[LOGINS]:
                 return "it may have shown names in a listing, which is not recorded"
@@ -177,4 +202,5 @@ class AccessJudge:
 
 
 def _overlap(one: Item, other: Item) -> bool:
+    """Whether two grants apply in a common namespace. An empty namespace stands for all."""
     return not one["namespace"] or other["namespace"] in ("", one["namespace"])

@@ -1,5 +1,12 @@
 """Follows one node's chain of audit lines: whether it is unbroken, and for which times it proves nothing.
 
+Each line has a sequence number and the hash of the line before it. A `hidden` line stands for lines that the
+reader may not see, and says where the chain goes on. A *run* is the time from a broker's start to its stop.
+
+A *finding* is a break in the chain, and voids all of it. A *gap* is a time in which events may be missing
+from an intact chain: the broker crashed, dropped events, ran without its trail or with a wrong clock, or did
+not record that type of event. Each gap names the kinds of events that it hides.
+
 Times are texts as in the lines, which compare like the moments that they name.
 """
 
@@ -17,9 +24,13 @@ from rivven_client.calls import Item
 
 REQUESTS, LOGINS, UNMASKING, CHANGES, DETAILS = "requests", "logins", "unmasked reads", "changes", "details"
 EVERYTHING = REQUESTS, LOGINS, UNMASKING, CHANGES
-"""What a gap may hide. One that hides only `DETAILS` says nothing against other users' rights."""
+"""All kinds of events that a gap can hide from the judgement of rights.
+
+A gap that hides only `DETAILS` does not keep a right from being called unused.
+"""
 
 END = "9999"
+"""A time after all others, for a period or gap without an end."""
 COUNT_SECONDS = 65
 """Repeated decisions are recorded as a count, up to a minute later.
 
@@ -35,6 +46,7 @@ HIDDEN_WITHOUT = {
     "role_change": (CHANGES,),
     "user_change": (CHANGES,),
 }
+"""For each type of event, what a gap hides if events of that type are missing."""
 _WRONG_CLOCK = "the lines go back in time, so the clock was wrong"
 _SPANS_KEPT = 100
 _FINDINGS_KEPT = 20
@@ -42,7 +54,10 @@ _REPEATS_KEPT = 1_000
 
 
 class TrailEvent(msgspec.Struct, gc=False):
-    """The fields of a line that a report reads. Only a `hidden` line has the last two."""
+    """The fields of an audit line that a report reads.
+
+    Only a `hidden` line has `next_sequence` and `hash`.
+    """
 
     event_type: str
     sequence: int
@@ -73,7 +88,10 @@ class TrailGap(NamedTuple):
 
 
 class TrailGaps:
-    """Gaps of one kind are joined if they touch or become many, so that their number has a bound."""
+    """The times for which audit trails prove nothing.
+
+    Gaps of one kind are joined if they touch or become many, so that their number has a bound.
+    """
 
     def __init__(self) -> None:
         self._spans: dict[tuple[str, tuple[str, ...], str], list[list[str]]] = {}
@@ -101,7 +119,7 @@ def time_of(ms: int) -> str:
 
 
 def shifted(at: str, seconds: float) -> str:
-    """A time some seconds later. One that is open, or has no such neighbour, stays as it is."""
+    """Returns the time `seconds` after `at`. An open bound ("" or `END`) or an overflow returns `at`."""
     try:
         return time_text(datetime.fromisoformat(at) + timedelta(seconds=seconds))
     except (ValueError, OverflowError):
@@ -127,7 +145,7 @@ class ChainReading:
         self._findings: list[str] = []
         self._recent: dict[str, None] = {}
         self._busy = ""
-        """The time of the last line but checkpoints, which go on while events are being dropped."""
+        """The time of the last line other than a checkpoint. Checkpoints go on while events are dropped."""
         self._behind = ""
         """The time from which the clock went back, until a line has reached it again."""
         self._run_since = ""
@@ -163,7 +181,7 @@ class ChainReading:
             self._find(f"what follows line {self._next - 1} is no audit line")
 
     def _is_repeat(self, digest: str) -> bool:
-        """A node sends lines again if it got no answer."""
+        """Whether this line was just read. A node sends a tenant's lines again if it got no answer."""
         known = digest in self._recent
         self._recent[digest] = None
         if len(self._recent) > _REPEATS_KEPT:
@@ -245,7 +263,11 @@ class ChainReading:
         self._run_since, self._recorded, self.stopped_at = at, event.details.get("events"), ""
 
     def _end_run(self, at: str) -> None:
-        """`audit.events` is fixed for a run. If the start does not name it, one event proves its type."""
+        """Notes gaps for the types of events that the broker did not record during the run that ends.
+
+        `audit.events` is fixed for a run. If the start's line does not list it, one event of a type proves
+        that the type was recorded.
+        """
         since, recorded, seen = self._run_since, self._recorded, self._seen
         self._run_since, self._recorded, self._seen = "", None, set()
         if self.of_tenant or not since or not self._busy:
@@ -255,6 +277,7 @@ class ChainReading:
                 self.gap(since, at, f"audit.events lacks {kind}", hides)
             elif recorded is None and kind not in seen and hides[0] in (REQUESTS, LOGINS):
                 self.gap(since, at, f"nothing shows that {kind} events were recorded", hides)
+            # A run without changes is ordinary, so this is no gap. It only leaves the age of grants open.
             elif recorded is None and kind not in seen and hides[0] == CHANGES:
                 self.dates_changes = False
         if self.in_cluster and recorded is not None and "cluster_change" not in recorded:
@@ -274,16 +297,26 @@ class ChainReading:
         self._end_run(self.last)
 
     def verdict(self, checked: Iterable[Item], unchecked: str = "", note: str = "") -> Item:
-        """Adds what a check of the signatures has found, or why there was none. Doubt voids the chain."""
+        """Returns the chain's row of the report.
+
+        `checked` has the findings of the check of signatures, and `unchecked` says why there was no check. A
+        finding or a missing check makes the whole chain a gap.
+        """
         findings = [
             f"{each['file']}:{each['line']}: {each['reason']}".removeprefix(":0: ") for each in checked
         ]
         findings += self._findings
-        if findings or unchecked:
-            self.gap("", END, "the chain is broken" if findings else "the signatures were not checked")
+        if findings:
+            verdict = "broken"
+            self.gap("", END, "the chain is broken")
+        elif unchecked:
+            verdict = "not checked"
+            self.gap("", END, "the signatures were not checked")
+        else:
+            verdict = "intact"
         return {
             "trail": self.name,
-            "verdict": "broken" if findings else "not checked" if unchecked else "intact",
+            "verdict": verdict,
             "lines": self._lines,
             "since": self.first or None,
             "until": self.last or None,

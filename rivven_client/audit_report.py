@@ -1,4 +1,9 @@
-"""Makes the report of who uses what, from the trails of all nodes or from a tenant's own."""
+"""Makes the report of who uses what, from the audit trails of all nodes or from a tenant's own.
+
+`audit_chain` checks each node's lines and finds the gaps, `audit_uses` sums up their events, and
+`audit_access` judges today's grants, tokens and users by those sums. A node that cannot be read becomes a gap
+over the whole period, so that its absence never makes a right look unused.
+"""
 
 from __future__ import annotations
 
@@ -76,7 +81,10 @@ class ReportDraft:
         self.verdicts.append(self.chain(name).verdict(()) | {"verdict": "missing", "note": reason})
 
     def finish(self, held: Mapping[str, list[Item]], left_out: Mapping[str, str]) -> Item:
-        """`held` has the grants, tokens and users, and `left_out` the reasons for what it lacks."""
+        """Returns the finished report.
+
+        `held` has today's grants, tokens and users, and `left_out` the reason for each section that it lacks.
+        """
         uses, read = self.uses, [chain for chain in self.chains.values() if chain.first]
         oldest = min((chain.first for chain in read), default=END)
         since = uses.since or oldest
@@ -91,9 +99,10 @@ class ReportDraft:
             chain.gap("", begins, f"the trail begins here: older lines were {why}")
         if not read:
             self._gaps.add("", "", END, EVERYTHING, "the trail has no lines")
-        for name, at in uses.nodes_changed.items() if held else ():
-            if name not in self.chains:
-                self._gaps.add(name, "", at, EVERYTHING, "the node has left the cluster with its trail")
+        if held:
+            for name, at in uses.nodes_changed.items():
+                if name not in self.chains:
+                    self._gaps.add(name, "", at, EVERYTHING, "the node has left the cluster with its trail")
         if any(chain.hides_tenants for chain in self.chains.values()):
             left_out = {**left_out, "topics of tenants": "they need Alter on the cluster"}
         judge = AccessJudge(uses, self._gaps, since, dated=all(chain.dates_changes for chain in read))
@@ -125,7 +134,7 @@ def _ordered(rows: Iterable[Item]) -> list[Item]:
 
 
 def report_of(api: AdminApi, since: str, until: str) -> Item:
-    """Asks the brokers, and ends the period where the trail is complete. Raises ClientFailed."""
+    """Fetches the trails and makes the report, up to where all trails are complete. Raises ClientFailed."""
     tenant = rest.whoami(api).get("tenant", "")
     held, left_out = {}, {}
     for name, listing in zip(SECTIONS, (rest.audit_grants, rest.list_tokens, rest.list_users), strict=True):
@@ -152,7 +161,10 @@ def _coverage(api: AdminApi) -> Item:
 
 
 def _verdicts(api: AdminApi, chains: Iterable[ChainReading]) -> list[Item]:
-    """The client has followed every hash, so the newest signatures cover the older lines too."""
+    """Has the node check its signatures, and returns the verdict of each chain.
+
+    The client has followed every hash, so the newest signatures cover the older lines too.
+    """
     try:
         checked = rest.verify_audit(api)
     except ClientFailed as failure:
@@ -174,8 +186,9 @@ def _read_nodes(api: AdminApi, since: str, until: str) -> tuple[ReportDraft, Ite
         try:
             while after is not None:
                 page = rest.audit_file(own, query={"since": since, "after": after})
-                for line in page["lines"].encode().split(b"\n") if page["lines"] else ():
-                    chain.feed(line)
+                if page["lines"]:
+                    for line in page["lines"].encode().split(b"\n"):
+                        chain.feed(line)
                 after = page["next"]
         except ClientFailed as failure:
             failures[node] = failure

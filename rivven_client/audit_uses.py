@@ -1,4 +1,24 @@
-"""Sums up audit events: who used which topic, and what was allowed to whom. It grows only with the names."""
+"""Sums up audit events for the access report: who used which topic, and what was allowed to whom.
+
+`audit_report` feeds each node's events to `TrailUses.take`, and `audit_access` then judges grants, tokens and
+users by the sums. No event is kept, so memory grows with the number of names and not with the trail.
+
+Terms:
+
+- The *period* is the time that the report covers, from `since` up to but excluding `until`. Times are ISO
+  texts in UTC, which compare like the moments that they name.
+- A *decision* is an `authorization` event: a request was allowed or denied.
+- A *count* is one line that stands for repeated events. A count by the minute is written up to
+  `COUNT_SECONDS` after its events. A count by the hour has `counted_since` and `counted_until`.
+- In a flood, events are *counted together*: their line lacks the resource, and perhaps the principal.
+- A *place* is "" for the root, or else `TENANT` or `TENANT/NAMESPACE`.
+- A *lift* is a read for which a data rule's mask was lifted.
+- A *gap* is a time for which the trail proves nothing about some kind of event.
+
+An operator may revoke what the report calls unused, so doubt must never look like disuse. A count that may
+reach into the period is taken as a use, and its topic's row gets a note. A line that lacks a name becomes a
+gap or a use of `UNKNOWN_RESOURCE`, which the judge turns into "cannot tell".
+"""
 
 from __future__ import annotations
 
@@ -28,7 +48,7 @@ IMPLIED = {
     **dict.fromkeys(("produce", "consume", "join", "write", "delete", "alter"), "describe"),
     "alter-configs": "describe-configs",
 }
-"""What a grant of an action also allows."""
+"""For an action, the other action that a grant of it also allows."""
 
 UNKNOWN_RESOURCE = "?"
 """Stands for the resource of a decision whose line does not name it."""
@@ -37,33 +57,56 @@ ANYBODY = ""
 """Stands for the principal of a count that does not name one."""
 
 _TEXT_CHARACTERS = 1_024
+"""A name of this length may have been cut off when its audit line was written."""
 _PLAIN_ENGINES = ("acl", "rbac", "super-users")
 _ROLE_OF_RULE = re.compile(r"role:([^ ]+)|ALLOW .* for Role:([^ ]+) from [^ ]+$")
 _PENDING_KEPT = 10_000
 _GROUPS_RECORDED = 100
 _NAMES_KEPT = 10_000
-"""For one principal and action, or its refusals. Some clients invent a group or an id for each request."""
+"""How many resources are kept for one principal and action, or for one principal's refusals.
 
-_Decided = tuple[str, str, tuple[str, ...], tuple[str, ...], str, str, str]
-"""The namespace, principal, groups, scope, rule, action and resource of an allowed decision."""
-
+Some clients invent a group or an id for each request.
+"""
 
 _AT_THE_EDGE = "this may have happened in the minute before or after the period"
 _ESTIMATED = "the numbers are estimates, because the period's edge cuts a count of up to an hour"
 
 
+class _Decision(NamedTuple):
+    """What was allowed to whom, and by which rule."""
+
+    namespace: str
+    principal: str
+    groups: tuple[str, ...]
+    scope: tuple[str, ...]
+    rule: str
+    action: str
+    resource: str
+
+
+class _Lift(NamedTuple):
+    """A principal's reads without the mask of one data rule."""
+
+    place: str
+    principal: str
+    rule: str
+    names_topic: bool
+
+
 class _CountPart(NamedTuple):
-    """The part of a count by the hour that lies in the period."""
+    """The part of an hourly count of audit events that lies in the report's period."""
 
     since: str
     until: str
     number: int
     certain: bool
-    """Whether at least one of its events surely lies in the period."""
+    """Whether at least one of the counted events surely lies in the period."""
     estimated: bool
 
 
 class _TopicUse(msgspec.Struct, gc=False):
+    """One principal's use of one topic. `note` is emptied once a use surely lies in the period."""
+
     since: str
     until: str
     wrote: int = 0
@@ -73,7 +116,7 @@ class _TopicUse(msgspec.Struct, gc=False):
     note: str = _AT_THE_EDGE
 
 
-def _later(times: dict[str, str], name: str, at: str) -> None:
+def _keep_latest(times: dict[str, str], name: str, at: str) -> None:
     if at > times.get(name, ""):
         times[name] = at
 
@@ -83,7 +126,10 @@ def _seconds_between(first: str, last: str) -> float:
 
 
 def _part_in_period(details: Item, since: str, until: str) -> _CountPart | None:
-    """A count's first event was within a minute of `counted_since`, and its last of `counted_until`."""
+    """Cuts an hourly count down to the period, or returns None if the two do not overlap.
+
+    The count's first event was within a minute of `counted_since`, and its last of `counted_until`.
+    """
     first, last = str(details["counted_since"]), str(details["counted_until"])
     if last < since or first >= until:
         return None
@@ -93,8 +139,10 @@ def _part_in_period(details: Item, since: str, until: str) -> _CountPart | None:
     has_first = first >= since and shifted(first, COUNT_SECONDS) < until
     has_last = last < until and shifted(last, -COUNT_SECONDS) >= since
     certain = has_first or has_last or (first >= since and last < until)
+    # Less than a minute sticks out, which is within the precision of the count's own times.
     if whole - inside <= COUNT_SECONDS:
         return _CountPart(begin, end, number, certain, estimated=False)
+    # Assume steady use, and never round a possible use down to none.
     share = max(1, math.ceil(number * inside / whole))
     return _CountPart(begin, end, share, certain, estimated=inside > COUNT_SECONDS)
 
@@ -104,52 +152,74 @@ def _is_incomplete(name: str) -> bool:
 
 
 class TrailUses:
-    """Takes the events of all nodes, in any order of nodes. Only `tenant`'s own count as uses of rights."""
+    """The sums of the audit events of all nodes. The nodes may come in any order.
+
+    The use of topics is summed for every tenant, but only events of `tenant` count as uses of rights.
+    """
 
     def __init__(self, since: str, until: str, tenant: str, gaps: TrailGaps) -> None:
-        self.since, self.until, self._late = since, until, shifted(until, COUNT_SECONDS)
-        self._tenant, self._gaps, self._early = tenant, gaps, shifted(since, COUNT_SECONDS)
+        self.since, self.until = since, until
+        self._early = shifted(since, COUNT_SECONDS)
+        """A count by the minute that is dated before this may stand for events before the period."""
+        self._late = shifted(until, COUNT_SECONDS)
+        """A count by the minute that is dated before this may still stand for events in the period."""
+        self._tenant = tenant
+        self._gaps = gaps
         self.users: dict[str, str] = {}
+        """When each principal last logged in or made a request."""
         self.tokens: dict[str, str] = {}
+        """When each token was last used, by its id."""
         self.unnamed_tokens: dict[str, str] = {}
         """When a principal last acted in a line that does not say with which token."""
         self.connected: set[str] = set()
-        """The principals and tokens that had an open session. Its listings leave no line."""
+        """The principals and tokens that had an open session, and so may have listed names unrecorded."""
         self.connected_unnamed: set[str] = set()
         """The principals, or `ANYBODY`, that had a session which was counted without its token."""
         self.lacks_groups = False
+        """Whether some decision was recorded without all groups of its user."""
         self.by_policy: set[str] = set()
         """The principals and groups that a policy has allowed something, perhaps for a role of theirs."""
         self.changed: dict[str, str] = {}
         """When a grant or user was last set, during the period or later."""
         self.nodes_changed: dict[str, str] = {}
-        self._decided: dict[_Decided, str] = {}
+        """When each node was last the subject of a change to the cluster."""
+        self._decided: dict[_Decision, str] = {}
+        """When each decision was last made."""
         self._topics: dict[tuple[str, str, str], _TopicUse] = {}
+        """The use of topics by place, topic and principal."""
         self._topic_notes: dict[tuple[str, str], str] = {}
-        self._lifts: dict[tuple[str, str, str, bool], list[str]] = {}
-        """The first and last lift by place, principal, data rule, and whether the line names the topic."""
+        self._lifts: dict[_Lift, list[str]] = {}
+        """The first and the last time at which each mask was lifted."""
         self._intended: dict[tuple[str | None, str], list[str]] = {}
+        """The ACLs whose creation was announced and has no result yet, by request id and resource."""
         self._names = Counter[tuple[str, ...]]()
+        """How many names `_has_room` was asked to admit, for each owner."""
         self._begun_later: set[str] = set()
+        """The kinds of decisions whose first use is recorded after the period."""
         self._part: _CountPart | None = None
         """Set while the event that is being taken is a count by the hour."""
         self._estimated: set[tuple[str, str, str]] = set()
+        """The keys of `_topics` whose numbers are estimates."""
 
     def had_sessions(self, sessions: Iterable[tuple[str, int]]) -> None:
+        """Notes the principals and tokens whose session began before the period's end."""
         self.connected.update(name for name, since_ms in sessions if time_of(since_ms) < self.until)
 
     def may_have_connected(self, principal: str) -> bool:
         return principal in self.connected or ANYBODY in self.connected_unnamed
 
     def take(self, trail: str, event: TrailEvent) -> None:
+        """Adds one event of the node `trail` to the sums, as far as it concerns the period."""
         at, kind, details = event.timestamp, event.event_type, event.details
         if at < self.since:
             return
         ours = (event.tenant or "") == self._tenant
+        # Changes after the period matter too: today's grant may not have existed during the period.
         if kind.endswith("_change"):
             if ours:
-                self._date(event)
+                self._note_change(event)
             return
+        # A line after the period can tell of a session that was already open during it.
         if kind == "session" and ours and (at < self.until or "connected_at_ms" in details):
             token = details.get("credential_id") if details.get("credential") == "token" else ""
             since_ms = int(details.get("connected_at_ms", 0))
@@ -169,6 +239,11 @@ class TrailUses:
             self._flooded(event)
             if not event.principal:
                 return
+        self._add_use(event, ours=ours, together=together)
+
+    def _add_use(self, event: TrailEvent, *, ours: bool, together: bool) -> None:
+        """Sums up an event that may lie in the period. `ours` is whether it is of the report's tenant."""
+        kind, details = event.event_type, event.details
         if kind == "authorization":
             self._decision(event, ours)
         elif kind == "authentication" and event.result == "success" and ours:
@@ -191,7 +266,10 @@ class TrailUses:
         return self._part.since if self._part else shifted(event.timestamp, -COUNT_SECONDS)
 
     def _flooded(self, event: TrailEvent) -> None:
-        """Notes the gap of a count without names. If it has no user either, anybody's use may be in it."""
+        """Notes a gap for events that were counted together, without their names.
+
+        If the line has no principal either, anybody's use may be hidden in it.
+        """
         kind, who = event.event_type, event.principal
         hides: tuple[str, ...] = (DETAILS,)
         if not who and event.result in ("allowed", "success"):
@@ -200,18 +278,21 @@ class TrailUses:
         self._gaps.add(_place(event), self._since(event), shifted(event.timestamp, 0.001), hides, reason)
 
     def _counts_back(self, trail: str, event: TrailEvent) -> bool:
-        """Whether a line after the period may count uses in its last minute."""
+        """Whether a line just after the period may stand for uses in the period's last minute."""
         if event.event_type != "authorization":
             return event.action == "bridge-copy"
         details = event.details | {"count": 0, "first_use": None}
+        # Lines that differ only in their number, time and count are repeats of one decision.
         kind = trail + repr(
             replace(event, sequence=0, previous="", timestamp="", request_id="", details=details)
         )
         if event.details.get("first_use"):
             self._begun_later.add(kind)
-        return not event.request_id and kind not in self._begun_later  # A single decision has that id.
+        # A line with a request id is a single decision, made at its own time and thus after the period.
+        return not event.request_id and kind not in self._begun_later
 
     def _has_room(self, *whose: str) -> bool:
+        """Counts a new name for the owner `whose`, and returns whether it may still be kept."""
         self._names[whose] += 1
         return self._names[whose] <= _NAMES_KEPT
 
@@ -225,13 +306,15 @@ class TrailUses:
             )
 
     def _acted(self, event: TrailEvent, token: object, *, named: bool) -> None:
-        _later(self.users, event.principal or "", event.timestamp)
+        """Notes a use of the event's principal and token. `named` is False if the token is not known."""
+        _keep_latest(self.users, event.principal or "", event.timestamp)
         if token:
-            _later(self.tokens, str(token), event.timestamp)
+            _keep_latest(self.tokens, str(token), event.timestamp)
         if not named:
-            _later(self.unnamed_tokens, event.principal or "", event.timestamp)
+            _keep_latest(self.unnamed_tokens, event.principal or "", event.timestamp)
 
     def _decision(self, event: TrailEvent, ours: bool) -> None:
+        """Adds a decision to the use of its topic and, if it is `ours`, to the use of rights."""
         at, details, allowed = event.timestamp, event.details, event.result == "allowed"
         who, action, resource = event.principal or "", event.action or "", event.resource or ""
         together = is_counted_together(event.reason, event.details)
@@ -241,12 +324,13 @@ class TrailUses:
             self._gaps.add(_place(event), self._since(event), until, (DETAILS,), reason)
         elif resource.startswith("topic:") and resource not in ("topic:*", "topic:"):
             count = int(details.get("count", 1))
+            topic = resource.removeprefix("topic:")
             if not allowed:
-                self._refused(event, resource[6:])
+                self._refused(event, topic)
             elif action == "produce":
-                self._topic(event, resource[6:], who).wrote += count
+                self._topic(event, topic, who).wrote += count
             elif action == "consume":
-                self._topic(event, resource[6:], who).read += count
+                self._topic(event, topic, who).read += count
         if allowed and action == "unmask":
             self._lifted(event, resource.removeprefix("rule:"), named=False)
         if not ours:
@@ -254,7 +338,8 @@ class TrailUses:
         self._acted(event, details.get("token_id"), named="token_id" in details and not together)
         if not allowed:
             return
-        groups, rule = tuple(details.get("groups") or ()), str(details.get("rule") or "")
+        groups = tuple(details.get("groups") or ())
+        rule = str(details.get("rule") or "")
         if together or _is_incomplete(resource):
             resource = UNKNOWN_RESOURCE
         self.lacks_groups |= len(groups) > _GROUPS_RECORDED or any(map(_is_incomplete, groups))
@@ -265,13 +350,15 @@ class TrailUses:
         engine = details.get("engine")  # A count of one minute's excess names has none.
         if engine not in _PLAIN_ENGINES and (engine or not together):
             self.by_policy.update((who, *(f"group:{group}" for group in groups)))
-        key = event.namespace or "", who, groups, tuple(details.get("scope") or ()), rule, action, resource
-        if key not in self._decided and not self._has_room(key[0], who, action):
-            key = *key[:6], UNKNOWN_RESOURCE
-        if at > self._decided.get(key, ""):
-            self._decided[key] = at
+        scope = tuple(details.get("scope") or ())
+        decision = _Decision(event.namespace or "", who, groups, scope, rule, action, resource)
+        if decision not in self._decided and not self._has_room(decision.namespace, who, action):
+            decision = decision._replace(resource=UNKNOWN_RESOURCE)
+        if at > self._decided.get(decision, ""):
+            self._decided[decision] = at
 
     def _topic(self, event: TrailEvent, topic: str, who: str) -> _TopicUse:
+        """Returns the row of this topic and principal, with its times widened to include the event."""
         key, at = (_place(event), topic, who), event.timestamp
         use = self._topics.get(key)
         if use is None:
@@ -286,16 +373,18 @@ class TrailUses:
                 use.note = ""
             if self._part.estimated:
                 self._estimated.add(key)
+        # A single decision and a first use are dated exactly, even in the period's first minute.
         elif at < self.until and (at >= self._early or event.request_id or event.details.get("first_use")):
             use.note = ""
         return use
 
     def _lifted(self, event: TrailEvent, rule: str, *, named: bool) -> None:
         at = event.timestamp
-        span = self._lifts.setdefault((_place(event), event.principal or "", rule, named), [at, at])
+        span = self._lifts.setdefault(_Lift(_place(event), event.principal or "", rule, named), [at, at])
         span[:] = min(self._part.since if self._part else at, span[0]), max(at, span[1])
 
     def _note_topic(self, event: TrailEvent) -> None:
+        """Notes a deletion or a restore, after which one name stands for two different topics."""
         topic, at = (event.resource or "").removeprefix("topic:"), event.timestamp
         if event.details.get("operation") == "restore":
             name = str(event.details.get("name"))
@@ -303,9 +392,11 @@ class TrailUses:
         elif event.event_type == "topic_delete" and event.principal and "operation" not in event.details:
             self._topic_notes[_place(event), topic] = f"a topic of this name was deleted at {at}"
 
-    def _date(self, event: TrailEvent) -> None:
+    def _note_change(self, event: TrailEvent) -> None:
+        """Notes when a grant, a user or a node was last changed."""
         kind, resource, details = event.event_type, event.resource or "", event.details
-        namespace, names = event.namespace or "", list[str]()
+        namespace = event.namespace or ""
+        names: list[str] = []
         if kind == "acl_change" and event.action == "create":
             # Only the intent says which ACL it is. The results follow in the same order.
             waiting = self._intended.pop(request := (event.request_id, resource), [])
@@ -317,7 +408,7 @@ class TrailUses:
                 self._intended[request] = waiting
         elif kind == "cluster_change" and resource.startswith("node:") and event.action != "ask-to-join":
             if event.result != "failure":
-                _later(self.nodes_changed, resource.replace(":", " "), event.timestamp)
+                _keep_latest(self.nodes_changed, resource.replace(":", " "), event.timestamp)
         elif kind == "role_change" and event.action != "delete":
             if "user" in details:  # A tenant's grouping.
                 member = re.sub("^p:", "user:", str(details["user"]))
@@ -328,45 +419,56 @@ class TrailUses:
         elif kind == "user_change" and event.action != "delete":
             # Kafka's protocol does not tell a new user from a new password.
             names = [resource] if details.get("change") == "create" or "route" not in details else []
-        for name in names if event.result == "success" else ():
-            _later(self.changed, name, event.timestamp)
+        if event.result == "success":
+            for name in names:
+                _keep_latest(self.changed, name, event.timestamp)
 
     def allowed(self) -> dict[tuple[str, str, str], dict[str, str]]:
         """When each resource was last allowed, by namespace ("" for any), holder or rule, and action.
 
         An implied action also stands as `only ACTION` if the principal did nothing there that implies it.
         """
-        implied = {(key[0], key[1], IMPLIED[key[5]], key[6]) for key in self._decided if key[5] in IMPLIED}
+        implied = {
+            (decision.namespace, decision.principal, IMPLIED[decision.action], decision.resource)
+            for decision in self._decided
+            if decision.action in IMPLIED
+        }
         index: dict[tuple[str, str, str], dict[str, str]] = {}
         for (namespace, who, groups, scope, rule, action, resource), at in self._decided.items():
             members = [who, *(f"group:{group}" for group in groups)]
             names = [*members, "user:*", rule, *(entry for entry in scope if entry.startswith("role:"))]
             actions = [action]
-            if action in IMPLIED.values() and (namespace, who, action, resource) not in implied:
+            is_implicit = action in IMPLIED.values()
+            stands_alone = is_implicit and (namespace, who, action, resource) not in implied
+            if stands_alone:
                 actions.append(f"only {action}")
             keys = [(name, each) for name in names for each in actions]
             if found := _ROLE_OF_RULE.match(rule):  # The role's members and permissions may differ by now.
                 role = f"role:{found[1] or found[2]}"
                 keys += [(role, each) for each in actions]
-                if action not in IMPLIED.values() or len(actions) > 1:
+                if not is_implicit or stands_alone:
                     keys += [(member, role) for member in members]
             for place in {namespace, ""}:
                 for name, each in keys:
-                    _later(index.setdefault((place, name, each), {}), resource, at)
+                    _keep_latest(index.setdefault((place, name, each), {}), resource, at)
         return index
 
     def topics(self) -> Iterator[Item]:
+        """Yields the report's rows about topics, one for each place, topic and principal."""
+        # A lift without a topic is explained if the same reader's lifts with a topic span its time. Otherwise
+        # it may concern any topic that this reader has read.
         unnamed: dict[tuple[str, str], list[str]] = {}
         for (place, who, rule, named), (first, last) in sorted(self._lifts.items()):
-            known = self._lifts.get((place, who, rule, True), ["", ""])
+            known = self._lifts.get(_Lift(place, who, rule, names_topic=True), ["", ""])
             slack = 2 * COUNT_SECONDS
             if not named and not shifted(known[0], -slack) <= first <= last <= shifted(known[1], slack):
                 unnamed.setdefault((place, who), []).append(rule)
         for (place, topic, who), use in sorted(self._topics.items()):
             doubtful = unnamed.get((place, who), []) if use.read else []
-            notes = [self._topic_notes.get((place, topic)), use.note]
+            doubt = use.note
             if (place, topic, who) in self._estimated:
-                notes[1:] = [_ESTIMATED if not use.note else f"{_ESTIMATED}, whose uses may all lie outside"]
+                doubt = f"{_ESTIMATED}, whose uses may all lie outside" if use.note else _ESTIMATED
+            notes = [self._topic_notes.get((place, topic)), doubt]
             yield {
                 "namespace": place,
                 "topic": topic,
@@ -383,7 +485,7 @@ def _place(event: TrailEvent) -> str:
 
 
 def _acl_text(resource: str, details: Item) -> str:
-    """An ACL as decisions name it."""
+    """Writes the ACL of an `acl_change` event in the form in which decisions name their rule."""
     kind, _, name = ("cluster:kafka-cluster" if resource == "cluster" else resource).partition(":")
     what = f"{details.get('permission')} {details.get('operation')}".upper()
     pattern = "prefixed " if details.get("pattern") == "prefixed" else ""

@@ -62,7 +62,9 @@ def people_of(
     read = cache(_listed)  # Several options may name standard input.
 
     def identifiers(given: str) -> list[str]:
-        return read(given[1:]) if given[:1] == "@" != given[1:2] else [given.removeprefix("@")]
+        if given.startswith("@") and not given.startswith("@@"):
+            return read(given[1:])
+        return [given.removeprefix("@")]  # "@@" stands for a literal "@".
 
     def by_name(option: str, pairs: Sequence[str]) -> dict[str, list[str]]:
         found: dict[str, list[str]] = {}
