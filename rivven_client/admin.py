@@ -250,13 +250,15 @@ class AdminApi:
 
     def _answer(self, status: int, text: bytes) -> Any:
         if len(text) > ANSWER_BYTES_MAX:
-            raise ClientFailed(f"{self.url}: an answer of more than {ANSWER_BYTES_MAX} bytes")
+            raise ClientFailed(
+                f"{self.url}: the Admin API sent an answer of more than {ANSWER_BYTES_MAX} bytes"
+            )
         if status >= 400:
             _raise_problem(status, _problem_in(text))
         try:
             return json.loads(text) if text.strip() else None
         except ValueError:
-            raise ClientFailed(f"{self.url}: an answer that is not JSON") from None
+            raise ClientFailed(f"{self.url}: the Admin API sent an answer that is not JSON") from None
 
     def _connection(self) -> http.client.HTTPConnection:
         url, seconds = self._urls[0], self._timeout_s
@@ -271,7 +273,7 @@ class AdminApi:
             return tls_context({**self._profile.settings, **own})
         except OSError as error:  # This includes ssl.SSLError.
             raise ClientFailed(
-                f"{self._profile.name}: the certificate files of the profile: {error.strerror or error}",
+                f"{self._profile.name}: cannot read its certificate files: {error.strerror or error}",
                 FailureKind.TLS,
             ) from None
 

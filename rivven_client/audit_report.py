@@ -91,7 +91,7 @@ class ReportDraft:
         if uses.until == END:
             uses.until = shifted(max((chain.last for chain in read), default=""), 0.001)
         if since >= uses.until:
-            raise ClientFailed("the trail has nothing in this period", FailureKind.INVALID)
+            raise ClientFailed("the audit trail has nothing in this period", FailureKind.INVALID)
         for chain in read:
             # All nodes write a tenant's trail into one topic, and each from its first event on.
             begins = oldest if chain.of_tenant else chain.first

@@ -63,7 +63,7 @@ class Avro(RegistryFormat[Any]):
             self._avro.schemaless_writer(out, self._parsed, value, strict_allow_default=True)
         except self._avro.validation.ValidationError as error:  # Its message would reveal the value.
             field = max((str(each.field or "") for each in error.errors), key=len, default="")
-            raise misfit(f"{field or 'it'} is missing or has another type") from None
+            raise misfit(f"{field or 'the value'} is missing or has another type") from None
         except (ValueError, TypeError, ArithmeticError, LookupError, RecursionError) as error:
             told = str(error).startswith(("record contains more fields", "Field ", "no value and no default"))
             raise misfit(
@@ -82,7 +82,7 @@ class Avro(RegistryFormat[Any]):
             stream = BytesIO(payload)
             value = read(stream, writer, wanted)
             if stream.tell() != len(payload):
-                raise ValueError("bytes follow the end of the value")
+                raise ValueError("extra bytes follow the end of the Avro value")
             return value
 
         return load

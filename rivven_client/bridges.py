@@ -26,7 +26,7 @@ def source_properties(source: str | Path | Mapping[str, str]) -> dict[str, str]:
         if (location := given.pop(f"{part}.location", "probe")) != "probe":
             given[f"{part}.pem"] = read_text(Path(location))
     if not given.get("bootstrap.servers"):
-        raise ProfileError("the properties of a source need bootstrap.servers")
+        raise ProfileError("the properties of a bridge's source need bootstrap.servers")
     return given
 
 
@@ -71,7 +71,10 @@ def delete(api: AdminApi, name: str, seconds: float) -> None:
     deadline = time.monotonic() + seconds
     while any(each["name"] == name for each in rest.list_bridges(api)):
         if time.monotonic() > deadline:
-            raise ClientFailed("the bridge goes once all its partitions have a leader", FailureKind.TIMEOUT)
+            raise ClientFailed(
+                "the bridge is not removed yet: it goes once all its partitions have a leader",
+                FailureKind.TIMEOUT,
+            )
         time.sleep(_LOOK_SECONDS)
 
 

@@ -67,7 +67,9 @@ def check_consumer_arguments(
         raise WrongArgument("group must not be empty: leave it out to read without a group")
     partitions = options.get("partitions")
     if group is not None and partitions is not None:
-        raise WrongArgument("a group shares partitions out by itself: leave out partitions")
+        raise WrongArgument(
+            "`group` cannot be combined with `partitions`: a group assigns its partitions itself"
+        )
     if partitions is not None and not partitions:
         raise WrongArgument("partitions must not be empty: leave it out to read all")
 

@@ -105,7 +105,10 @@ class RecordReader:
                 self._connection.check()
                 patience_s = max(END_TIMEOUT_S, self._connection.timeout_s)
                 if self._ends is not None and time.monotonic() - quiet_since > patience_s:
-                    raise ClientFailed("no record came, though the end is not reached", FailureKind.TIMEOUT)
+                    raise ClientFailed(
+                        "timed out: no record came, though the partition's end is not reached",
+                        FailureKind.TIMEOUT,
+                    )
                 continue
             topic, partition = message.topic() or "", message.partition() or 0
             offset = message.offset() or 0

@@ -78,7 +78,7 @@ def profile_for(login: Login, env: Mapping[str, str] | None = None) -> Profile:
     env = os.environ if env is None else env
     if "given" in login:
         if others := sorted({*_WAYS, "tls", "profile", "servers"} & login.keys()):
-            raise ProfileError(f"given says how to connect: leave out {others[0]}")
+            raise ProfileError(f"`given` already holds all connection settings: leave out {others[0]}")
         found = login["given"]
     else:
         found = _explicit(login) if {*_WAYS, "tls"} & login.keys() else _stored(login, env)
@@ -103,7 +103,9 @@ def _of_environment(env: Mapping[str, str]) -> Login:
     ca, cert, key = (env.get(f"RIVVEN_{name}") for name in ("CA", "CERT", "KEY"))
     encrypted = env.get("RIVVEN_TLS", "on").lower() not in ("off", "no", "false", "0")
     if (ca or cert or key) and not encrypted:
-        raise ProfileError("RIVVEN_TLS is off, and there are files for it: unset one or the other")
+        raise ProfileError(
+            "RIVVEN_TLS is off, but a TLS certificate or key file is set: unset one or the other"
+        )
     found = Login(
         servers=env.get("RIVVEN_SERVERS", ""), tls=TLS(ca, cert, key) if ca or cert or key else encrypted
     )
@@ -123,7 +125,7 @@ def _explicit(login: Login) -> Profile:
     if len(ways) > 1:
         raise ProfileError(f"{' and '.join(ways)} are two ways to log in: give one")
     if "profile" in login:
-        raise ProfileError("a profile says how to log in: give either it or the rest")
+        raise ProfileError("`profile` cannot be combined with other login arguments")
     if not _servers(login):
         raise ProfileError("servers is missing: host:port of the broker")
     tls = login.get("tls", True)
@@ -138,7 +140,7 @@ def _explicit(login: Login) -> Profile:
     elif "token_file" in login:
         settings["sasl.mechanism"] = "OAUTHBEARER"
     if tls is False and ways and "auth" not in login:
-        raise ProfileError("a token is sent as it is, so its connection must be encrypted: not tls=False")
+        raise ProfileError("a token is sent as it is, so its connection must be encrypted: remove tls=False")
     protocol = "PLAINTEXT" if tls is False else "SSL"
     settings["security.protocol"] = f"SASL_{protocol}" if ways else protocol
     source = login.get("oidc")

@@ -30,7 +30,7 @@ def find_admin_url(profile: Profile, timeout_s: float) -> str:
             raise
         found = None  # The broker is Kafka, or an earlier version.
     if not found:
-        raise ClientFailed("the broker names none", FailureKind.NOT_FOUND)
+        raise ClientFailed("the broker does not announce the address of its Admin API", FailureKind.NOT_FOUND)
     if not profile.settings.get("security.protocol", "").upper().endswith("SSL"):
         # Anybody on the way could have forged the answer, so the password goes only to a host that was typed.
         found = _at_host(found.split(",")[0], servers[0][0])

@@ -297,7 +297,9 @@ def target_offsets(
     from confluent_kafka.admin import OffsetSpec
 
     if to not in ("earliest", "latest", "offset", "time"):
-        raise WrongArgument(f'{to!r} is no place to go to: give "earliest", "latest", an offset or a time')
+        raise WrongArgument(
+            f'{to!r} is not a position in a partition: give "earliest", "latest", an offset or a time'
+        )
     targets: dict[TopicPartitionKey, int] = {}
     for topic in topics:
         numbers = partition_numbers(connection, topic)

@@ -125,7 +125,7 @@ class WorkerState:
         """Returns the job's value. May block on the key provider or the schema registry."""
         value: Any = message.value()
         if value is None:
-            raise Reject("it has no value")
+            raise Reject("the job's record has no value")
         if self._load is None and self._payloads is None:
             return value
         headers = headers_of(message)

@@ -161,7 +161,9 @@ class NoteLine:
         refusal = self._connection.refusal()
         self._connection.accepted()
         if all(error is not None and error.code() < 0 for error in self._errors.values()):  # Not a broker's.
-            raise refusal or ClientFailed("the coordinator does not answer", FailureKind.TIMEOUT)
+            raise refusal or ClientFailed(
+                "the share group's coordinator does not answer", FailureKind.TIMEOUT
+            )
         return self._errors
 
     def _committed(self, error: KafkaError | None, parts: list[TopicPartition]) -> None:

@@ -74,7 +74,7 @@ class JsonSchema(RegistryFormat[Value]):
     def encode(self, value: Value) -> bytes:
         if self._model is not None:
             if not isinstance(value, self._model):
-                raise misfit(f"it must be {self._model.__name__}, not this {type(value).__name__}")
+                raise misfit(f"the value must be {self._model.__name__}, not this {type(value).__name__}")
             return bytes(self._dump_model(value, by_alias=True))  # It leaves out the fields of a subclass.
         payload = JSON.dump(value)
         try:
@@ -98,7 +98,7 @@ class JsonSchema(RegistryFormat[Value]):
 
 
 def _no_number(name: str) -> None:
-    raise ValueError(f"JSON has no {name}")
+    raise ValueError(f"{name} is not a valid number in JSON")
 
 
 def _of_model(kind: Any) -> dict[str, Any]:
@@ -118,7 +118,7 @@ def _validator(root: Any, others: Mapping[str, Any]) -> Any:
     def given(uri: str) -> Any:
         names = [name for name in others if uri == name or uri.endswith("/" + name.lstrip("./"))]
         if not names:
-            raise LookupError("give it in `references`")
+            raise LookupError("the referenced schema is unknown: give it in `references`")
         return others[max(names, key=len)]
 
     # Like the registry, assume draft 7 if the schema names no draft.

@@ -59,7 +59,7 @@ def trusted(content: bytes, password: str) -> str:
     else:
         certificates = _pkcs12(content, password)[1]
     if not certificates:
-        raise StoreError("it holds no certificate: put the authority's into it")
+        raise StoreError("the trust store holds no certificate: put the authority's into it")
     if all(each.subject != each.issuer for each in certificates):
         raise StoreError("librdkafka follows a chain up to its root: add the root authority's certificate")
     return _as_pem(certificates)
@@ -71,7 +71,7 @@ def identity(content: bytes, password: str, key_password: str) -> ClientIdentity
     if content.startswith(_JKS):
         entries = [(sealed, chain) for sealed, chain in _jks_entries(content, password) if sealed]
         if len(entries) > 1:
-            raise StoreError(f"it holds several keys: copy one with {_CONVERT} and -srcalias NAME")
+            raise StoreError(f"the key store holds several keys: copy one with {_CONVERT} and -srcalias NAME")
         for sealed, chain in entries:
             key, certificates = _jks_key(sealed, key_password or password), chain
     elif _is_pem(content):
@@ -79,7 +79,7 @@ def identity(content: bytes, password: str, key_password: str) -> ClientIdentity
     else:
         key, certificates = _pkcs12(content, password or key_password)
     if key is None:
-        raise StoreError("it holds no private key: a key store has the client's key and its certificate")
+        raise StoreError("the key store holds no private key: it needs the client's key and its certificate")
     return ClientIdentity(
         _key_as_pem(key, serialization.NoEncryption()), _as_pem(_chain_of(key, certificates))
     )
@@ -95,7 +95,7 @@ def _chain_of(key: PrivateKeyTypes, certificates: Sequence[x509.Certificate]) ->
     """The key's certificate and those that signed it. A store may hold others, and in any order."""
     chain = [each for each in certificates if each.public_key() == key.public_key()][:1]
     if not chain:
-        raise StoreError("it holds no certificate of its key: add that")
+        raise StoreError("the key store holds no certificate of its key: add that")
     while signers := [
         each for each in certificates if each.subject == chain[-1].issuer and each not in chain
     ]:
@@ -134,7 +134,7 @@ def _pem_certificates(content: bytes) -> list[x509.Certificate]:
     try:
         return [x509.load_pem_x509_certificate(block) for block in _pem_blocks(content, "CERTIFICATE")]
     except ValueError:
-        raise StoreError("a certificate in it is damaged: copy it anew") from None
+        raise StoreError("a certificate in the store is damaged: copy the file anew") from None
 
 
 def _pem_key(content: bytes, password: str) -> PrivateKeyTypes | None:
@@ -144,7 +144,9 @@ def _pem_key(content: bytes, password: str) -> PrivateKeyTypes | None:
             return serialization.load_pem_private_key(block, password.encode() if encrypted else None)
         except (ValueError, TypeError, UnsupportedAlgorithm):
             raise (
-                WrongKeyPassword() if encrypted else StoreError("its key is damaged: copy it anew")
+                WrongKeyPassword()
+                if encrypted
+                else StoreError("the store's private key is damaged: copy the file anew")
             ) from None
     return None
 
@@ -156,14 +158,14 @@ def _pkcs12(content: bytes, password: str) -> tuple[PrivateKeyTypes | None, list
     if content.startswith(_JCEKS):
         raise StoreError(f"JCEKS is not read: convert it with {_CONVERT}")
     if not content.startswith(_DER_SEQUENCE):
-        raise StoreError("it must be PEM, PKCS#12 or JKS")
+        raise StoreError("the store must be PEM, PKCS#12 or JKS")
     try:
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")  # These concern encodings that Java and OpenSSL accept.
             key, own, others = pkcs12.load_key_and_certificates(content, password.encode() or None)
     except (ValueError, UnsupportedAlgorithm) as error:
         if "deserialize" in str(error):
-            raise StoreError("it is damaged, or is not PEM, PKCS#12 or JKS: copy it anew") from None
+            raise StoreError("the store is damaged, or is not PEM, PKCS#12 or JKS: copy it anew") from None
         raise WrongPassword from None
     return key, [own, *others] if own else others
 
@@ -200,7 +202,7 @@ def _jks_entries(content: bytes, password: str) -> list[tuple[bytes, list[x509.C
             sealed = stream.read(number(4)) if has_key else b""
             entries.append((sealed, [certificate() for _ in range(number(4) if has_key else 1)]))
     except ValueError:
-        raise StoreError("it is damaged: copy it anew") from None
+        raise StoreError("the JKS store is damaged: copy it anew") from None
     return entries
 
 
@@ -218,7 +220,9 @@ def _jks_key(sealed: bytes, password: str) -> PrivateKeyTypes:
         if hmac.compare_digest(check, _sha1(password, plain)):
             return serialization.load_der_private_key(plain, None)
     except (ValueError, IndexError, UnsupportedAlgorithm):
-        raise StoreError(f"its key cannot be read: convert it with {_CONVERT}") from None
+        raise StoreError(
+            f"the store's private key cannot be read: convert the store with {_CONVERT}"
+        ) from None
     raise WrongKeyPassword
 
 

@@ -143,7 +143,7 @@ class LetterRun:
                         outcome = LetterOutcome(*at, *await self._handle(at, letter, originals, dry_run))
                         if outcome.result in ("gone", "invalid") and not self._skip:
                             yield outcome
-                            raise self._stop(at, "the letter cannot be sent back")
+                            raise self._stop(at, "the dead letter cannot be sent back")
                         position = letter.offset + 1
                         yield outcome
                 finally:
@@ -265,7 +265,7 @@ class LetterRun:
     async def _store(self, partition: int, position: int) -> None:
         stored = await self._logs.positions(self._bookmark, self._source)
         if stored.get(partition, 0) != self._positions.get(partition, 0):
-            raise ClientFailed("another run is sending these letters", FailureKind.BUSY)
+            raise ClientFailed("another redrive is sending these dead letters", FailureKind.BUSY)
         if self._positions.get(partition) != position:
             await self._logs.store(self._bookmark, self._source, partition, position)
             self._positions[partition] = position

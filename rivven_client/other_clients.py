@@ -46,7 +46,7 @@ def _of_registry(profile: Profile) -> dict[str, Any]:
         return found  # Secrets go over TLS only.
     settings = profile.settings
     if "ssl.keystore.location" in settings or any(name.endswith(".pem") for name in settings):
-        raise ProfileError(f"{_REGISTRY}: it takes certificates from PEM files only")
+        raise ProfileError(f"{_REGISTRY}: this client takes certificates from PEM files only")
     found |= {name: settings[name] for name in _TLS_FILES if name in settings}
     if profile.admin_ca:
         found["ssl.ca.location"] = profile.admin_ca
@@ -68,7 +68,9 @@ def _of_ours(settings: Mapping[str, str]) -> dict[str, Any]:
     found: dict[str, Any] = {"servers": settings.get("bootstrap.servers", ""), "tls": False}
     if _protocol(settings).endswith("SSL"):
         if any(name.endswith(".pem") for name in settings):
-            raise ProfileError("rivven: stores go through a profile: see `rivven profile create --from`")
+            raise ProfileError(
+                "rivven: key and trust stores need a profile: see `rivven profile create --from`"
+            )
         found["tls"] = TLS(*map(settings.get, _TLS_FILES))
     if _protocol(settings).startswith("SASL_"):
         mechanism = settings.get("sasl.mechanism", settings.get("sasl.mechanisms", ""))
@@ -78,7 +80,7 @@ def _of_ours(settings: Mapping[str, str]) -> dict[str, Any]:
         elif mechanism.startswith("SCRAM"):
             found["auth"] = settings.get("sasl.username", ""), password
         else:
-            raise ProfileError(f"rivven: logins by {mechanism} go through a profile: profile=...")
+            raise ProfileError(f"rivven: logins by {mechanism} need a profile: pass profile=...")
     return found
 
 

@@ -43,7 +43,7 @@ class Fields:
         self.needed = frozenset(path for path in given if not path.endswith("?"))
         self._chosen: Chosen = {}
         if not self.paths:
-            raise FieldsRefused("there must be one field at least")
+            raise FieldsRefused("name at least one field to encrypt")
         for path in self.paths:
             self._choose(path)
 

@@ -80,9 +80,13 @@ class KeyHeader:
             key_id, provider, kek, wrapped = names
             found = cls(key_id, WrappedKey(provider, kek, b64decode(wrapped, validate=True)), tuple(fields))
         except (ValueError, KeyError, TypeError, RecursionError):
-            raise PayloadDamaged(f"{topic}: the header {HEADER} is not one of this format") from None
+            raise PayloadDamaged(
+                f"{topic}: the header {HEADER} is not a valid header of an encrypted payload"
+            ) from None
         if version != VERSION:
-            raise PayloadDamaged(f"{topic}: the header {HEADER} is of format {version}, this reads {VERSION}")
+            raise PayloadDamaged(
+                f"{topic}: the header {HEADER} is of format {version}, this client reads {VERSION}"
+            )
         return found
 
 
@@ -112,7 +116,9 @@ class SealingRules:
         wanted = self._fields.get(topic)
         lacking = {"the whole value"} if wanted is None else set(wanted.paths).difference(sealed)
         if lacking and topic not in self._plain:
-            raise PayloadNotSealed(f"{topic}: a record has not sealed {min(lacking)}")
+            raise PayloadNotSealed(
+                f"{topic}: a record has not sealed {min(lacking)}, which must be encrypted"
+            )
         needed = wanted.needed if wanted is not None else frozenset[str]()
         try:
             return Fields(path if path in needed else f"{path}?" for path in sealed)
@@ -178,4 +184,6 @@ class PayloadSeal:
         except InvalidTag:
             pass
         what = f"the field {path} of a payload" if path else "a payload"
-        raise PayloadDamaged(f"{self._topic}: {what} was changed, or was not sealed for here")
+        raise PayloadDamaged(
+            f"{self._topic}: {what} was changed, or was not sealed for this topic and header"
+        )

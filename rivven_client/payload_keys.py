@@ -180,7 +180,9 @@ class PayloadKeys:
         try:
             data_key = self._provider.unwrap(named.wrapped, _context(topic))
         except KeyMismatch as error:
-            raise PayloadDamaged(f"{topic}: a payload was sealed for something else: {error}") from None
+            raise PayloadDamaged(
+                f"{topic}: a payload's data key was wrapped for another topic or is damaged: {error}"
+            ) from None
         if len(data_key) != KEY_BYTES:
             raise PayloadDamaged(f"{topic}: the header of a payload names something that is no data key")
         seal = PayloadSeal(topic, header, data_key, fields)

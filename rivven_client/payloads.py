@@ -126,7 +126,9 @@ class Payloads:
             return self._keys.opening(topic, header).open(value)
         if self._rules.plain(topic):
             return value
-        raise PayloadNotSealed(f"{topic}: a record is in plain; if that is right, name the topic in `plain`")
+        raise PayloadNotSealed(
+            f"{topic}: a record is not encrypted; if that is right, name the topic in `plain`"
+        )
 
     def rotate(self) -> None:
         """Seal with new data keys from now on, wrapped by the newest KEK. Older records open as ever.

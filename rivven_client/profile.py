@@ -166,7 +166,7 @@ def find_profile(
     if found is None:
         if not servers:
             raise ProfileError(
-                "no server to connect to: none of --bootstrap-server, --command-config, a profile"
+                "no server to connect to: give --bootstrap-server, --command-config or a profile"
             )
         return Profile("command line", {"bootstrap.servers": servers})
     if servers:

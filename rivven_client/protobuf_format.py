@@ -34,7 +34,7 @@ class Protobuf(RegistryFormat[Generated]):
     def encode(self, value: Generated) -> bytes:
         message: Any = value
         if not isinstance(message, self._kind):
-            raise misfit(f"it must be {self.record_name}, not this {type(value).__name__}")
+            raise misfit(f"the value must be {self.record_name}, not this {type(value).__name__}")
         if not message.IsInitialized():
             raise misfit(f"the required field {message.FindInitializationErrors()[0]} is missing")
         payload: bytes = message.SerializeToString()

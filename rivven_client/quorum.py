@@ -88,7 +88,9 @@ def _results(connection: Connection, futures: Collection[Future[Any]], about: st
         except NoQuorum as failure:
             refusal = failure
     if refusal is not None and results:
-        raise OutcomeUnknown(f"only a part was done: {refusal.reason}", FailureKind.UNREACHABLE)
+        raise OutcomeUnknown(
+            f"only a part of the request was done: {refusal.reason}", FailureKind.UNREACHABLE
+        )
     if refusal is not None:
         raise refusal
     return results

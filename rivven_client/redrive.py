@@ -75,7 +75,7 @@ def _at_once(step: Awaitable[T]) -> T:
     except StopIteration as end:
         result: T = end.value
         return result
-    raise AssertionError("a step has suspended")
+    raise AssertionError("a coroutine of the redrive has suspended, but it runs without an event loop")
 
 
 class _ClientLogs:

@@ -62,7 +62,7 @@ class RegistryApi(AdminApi):
         super().__init__(profile, timeout_s)
         if profile.realm and (profile.admin_token or profile.login[1] != profile.realm):
             raise WrongArgument(
-                f"the registry goes by the login's own namespace: use a token or user of {profile.realm}"
+                f"the registry serves only the login's own namespace: use a token or user of {profile.realm}"
             )
 
     def subjects(self, prefix: str | None = None, *, deleted: bool = False) -> list[str]:

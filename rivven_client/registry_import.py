@@ -50,9 +50,13 @@ class ForeignRegistry(RegistryApi):
     def _answer(self, status: int, text: bytes) -> Any:
         # Not every registry has every route, and not all give their errors the usual shape.
         if status == 404:
-            raise ClientFailed("it has no such route, subject or version", FailureKind.NOT_FOUND)
+            raise ClientFailed(
+                "the source registry has no such route, subject or version", FailureKind.NOT_FOUND
+            )
         if 300 <= status < 400:
-            raise ClientFailed("it redirects, and a login is sent to no other address", FailureKind.SETTINGS)
+            raise ClientFailed(
+                "the source registry redirects, and a login is sent to no other address", FailureKind.SETTINGS
+            )
         return super()._answer(status, text)
 
 

@@ -77,7 +77,7 @@ class Resilience:
                 self._trying = True
                 return
         raise CircuitOpen(
-            f"the cluster has not answered too often; it is tried again in {max(left, 0):.1f} s",
+            f"too many requests to the cluster went unanswered; it is tried again in {max(left, 0):.1f} s",
             FailureKind.UNREACHABLE,
         )
 

@@ -71,7 +71,9 @@ class RegistryFormat(ABC, Generic[Value]):
     def __init__(self, own: OwnSchema | None, record_name: str, options: SchemaOptions) -> None:
         check_options(options, SchemaOptions)
         if "{record}" in options.get("subject", "") and own is not None and not record_name:
-            raise WrongArgument("the subject has {record}, and the schema has no name or title")
+            raise WrongArgument(
+                "the subject contains {record}, but the schema has no name or title to fill in"
+            )
         self.own, self.record_name, self.options = own, record_name, options
         self.indexes = b""
         """The bytes after the schema id: Protobuf's message indexes, and empty for other formats."""
@@ -93,7 +95,7 @@ class RegistryFormat(ABC, Generic[Value]):
         self, topic: str, profile: Profile, timeout_s: float, part: str = "value"
     ) -> Format[Value]:
         if self.options.get("id_in") == "header":
-            raise WrongArgument('there are no headers here: leave out id_in="header"')
+            raise WrongArgument('this value is stored without headers: leave out id_in="header"')
         return _OfTopic(SchemaCodec(self, profile, timeout_s, part), topic)
 
     def codec(self, profile: Profile) -> SchemaCodec[Value]:

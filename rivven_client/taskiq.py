@@ -315,7 +315,7 @@ class _TaskWorker(Worker[bytes]):
             message = self._broker.formatter.loads(job.value)
             message.parse_labels()
         except Exception as error:  # noqa: BLE001 - formats are plug-ins, and their errors quote the value
-            raise Reject(f"it is no message of Taskiq ({type(error).__name__})") from None
+            raise Reject(f"the job is no message of Taskiq ({type(error).__name__})") from None
         state = self._slots.state
         run = _TaskRun(job.value, message.task_id, partial(state.is_last, job._message))
         if (task := self._broker.find_task(message.task_name)) is None:

@@ -84,7 +84,9 @@ def trim_topic(connection: Connection, name: str) -> None:
     """Raises ClientFailed unless the topic's records may be deleted, which needs DELETE on the topic."""
     _deletable(connection, name)
     if visible_settings(connection, name).get("cleanup.policy") == "compact":
-        raise ClientFailed(f"{name}: records of a topic that is only compacted stay", FailureKind.INVALID)
+        raise ClientFailed(
+            f"{name}: records cannot be deleted from a topic that is only compacted", FailureKind.INVALID
+        )
 
 
 def delete_group(connection: Connection, name: str) -> int:

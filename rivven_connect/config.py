@@ -60,7 +60,9 @@ def load_connect(path: Path) -> ConnectConfig:
     content = {key: value for key, value in read_yaml(path).items() if value is not None}
     config = section(content, ConnectConfig, str(path))
     if config.transforms is None and not config.sources:
-        raise ConfigError.of(str(path), "there is nothing to run: give it `transforms`, `sources` or both")
+        raise ConfigError.of(
+            str(path), "there is nothing to run: give the configuration `transforms`, `sources` or both"
+        )
     for name, written in config.sources.items():
         if not _NAME.fullmatch(name):
             raise ConfigError.of(str(path), f"sources: {name!r} must be 1 to 50 letters, digits, _ and -")

@@ -187,7 +187,7 @@ def token_keys(transforms: Sequence[Mapping[str, Any]]) -> list[SecretReference]
     """Returns a list of the source's `token_key`, if it has one. Raises ValueError if it has several."""
     written = {str(each["config"][_TOKEN_KEY]) for each in transforms if _TOKEN_KEY in each["config"]}
     if len(written) > 1:
-        raise ValueError("a source has only one; token_domain keeps tokens apart")
+        raise ValueError("a source can have only one key for tokens; token_domain keeps tokens apart")
     return [SecretReference(each) for each in written]
 
 
@@ -195,7 +195,7 @@ def _token_key(transforms: Sequence[Mapping[str, Any]]) -> bytes:
     try:
         key = "".join(each.reveal() for each in token_keys(transforms)).encode()
         if 0 < len(key) < _KEY_BYTES_MIN:
-            raise ValueError(f"it must have at least {_KEY_BYTES_MIN} random characters")
+            raise ValueError(f"the key must have at least {_KEY_BYTES_MIN} random characters")
     except ValueError as error:
         raise ValueError(f"transforms: {_TOKEN_KEY}: {error}") from None
     return key

@@ -207,7 +207,10 @@ class TransformLoop:
                     # No poll happens before the commit, so after a rebalance the broker refuses the offsets.
                     self._group = reading.client.consumer_group_metadata()
                     if not reading.client.memberid():  # Brokers do not fence commits that lack a member id.
-                        raise Unavailable("the runner has lost its place in the group", FailureKind.BUSY)
+                        raise Unavailable(
+                            "the runner has lost its place in the transform's consumer group",
+                            FailureKind.BUSY,
+                        )
                     self._work(records)
                 elif time.monotonic() - self._asked_at > INPUT_CHECK_S:
                     self._check_input()
@@ -224,7 +227,7 @@ class TransformLoop:
             topic = self._connection.read(lambda admin: admin.describe_topics(wanted)[name], name)
         except ClientFailed as failure:
             if failure.kind is FailureKind.NOT_FOUND:
-                raise Unavailable(f"its input {name} does not exist", FailureKind.BUSY) from None
+                raise Unavailable(f"the transform's input {name} does not exist", FailureKind.BUSY) from None
             raise
         high, low = topic.topic_id.get_most_significant_bits(), topic.topic_id.get_least_significant_bits()
         return UUID(int=(high % 2**64) << 64 | low % 2**64).hex
@@ -272,7 +275,7 @@ class TransformLoop:
             if (headers := _headers(record)) is None:
                 raise _Fault("record", "the name of a header is not UTF-8", index)
             if headers == mark:
-                raise _Fault("withheld", "it is withheld, because a mask cannot read it", index)
+                raise _Fault("withheld", "the record is withheld, because a mask cannot read it", index)
             inputs.append(Input(record.key, record.value, headers, record.timestamp_ms, record.offset))
         return inputs
 

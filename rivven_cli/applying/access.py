@@ -92,7 +92,7 @@ class UserHandler(Handler):
         if entry.enabled is not None:
             members["enabled"] = truth_of(entry.enabled)
             if not isinstance(members["enabled"], bool):
-                raise ValueError("enabled is true or false")
+                raise ValueError("enabled must be true or false")
         key = ThingKey(self.kind, self.site.tenant, entry.name)
         password = entry.password(folder)
         if entry.iterations and password is None:
@@ -252,7 +252,7 @@ class RoleHandler(Handler):
         if change.before is None and "permissions" not in change.after:
             raise ValueError("there is no such role yet, so it needs permissions")
         if (source := self._sources.get(change.key.name, "metadata")) != "metadata":
-            raise ValueError(f"its source is {source}, so only its members can be named here")
+            raise ValueError(f"the role's source is {source}, so only its members can be named here")
 
     def make(self, changes: Sequence[PlannedChange]) -> None:
         [change], site = changes, self.site
@@ -337,7 +337,7 @@ class AclHandler(Handler):
             principal, entry.resource, tuple(entry.actions), allow, entry.pattern, entry.host
         ):
             if rule.operation.startswith(("rbac", "manage")) or rule.operation.endswith("tokens"):
-                raise ValueError(f"use a role for {rule.operation}")
+                raise ValueError(f"an ACL cannot grant this: use a role for {rule.operation}")
             yield WantedThing(self._key(rule), {})
 
     def present(self, keys: Collection[ThingKey] | None) -> dict[ThingKey, Members]:

@@ -63,7 +63,9 @@ class BridgeHandler(Handler):
             change.needs, change.note = "bridges", "its mirrors become ordinary topics"
             return
         if change.before is not None and (fixed := [name for name in _FIXED if name in change.differing]):
-            raise ValueError(f"its {fixed[0]} is {change.before[fixed[0]] or 'not set'}, and cannot change")
+            raise ValueError(
+                f"the bridge's {fixed[0]} is {change.before[fixed[0]] or 'not set'}, and cannot change"
+            )
         if "properties" not in change.wanted.more and (change.before is None or "key_id" in change.differing):
             file = change.wanted.more["file"]
             raise ValueError(

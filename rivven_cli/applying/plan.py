@@ -97,7 +97,9 @@ class ApplyPlan:
         if change.wanted is None and change.key.kind in ("tenant", "namespace"):
             for key, thing in self.wanted.items():
                 if f"{key.realm}/".startswith(f"{change.key.name}/"):
-                    raise ValueError(f"it would be pruned, but {thing.where} has {self.shown(key)} in it")
+                    raise ValueError(
+                        f"--prune would remove this, but {thing.where} has {self.shown(key)} in it"
+                    )
 
     def _ordered(self, planned: dict[ThingKey, PlannedChange]) -> list[PlannedChange]:
         """Sorts the changes for execution. The caller's own rights and user go last: the apply needs them."""

@@ -111,7 +111,7 @@ class SubjectHandler(Handler):
             raise ValueError(f"{entry.subject!r} is not the name of a subject")
         versions = [DeclaredVersion(subject, each, _source(each, folder)) for each in (*entry.earlier, entry)]
         if entry.compatibility is None and any(each.entry.breaking for each in versions):
-            raise ValueError("breaking needs compatibility: the level that the subject returns to")
+            raise ValueError("the key breaking needs compatibility: the level that the subject returns to")
         if self._declared.setdefault(subject, versions) != versions:
             raise ValueError(f"schema {subject} is given twice; list its older versions under `earlier`")
         members = {name: _chosen(name, value) for name, value in entry.given(*SUBJECT_SETTINGS).items()}
@@ -149,12 +149,14 @@ class SubjectHandler(Handler):
         if version.targets is not None:
             return version
         if version in chain or len(chain) > _CHAIN_MAX:
-            raise ValueError(f"its references form a circle, or a chain of more than {_CHAIN_MAX}")
+            raise ValueError(f"the schema's references form a circle, or a chain of more than {_CHAIN_MAX}")
         targets, texts = [], dict[str, str]()
         for reference in version.entry.references:
             targets.append(target := self._resolved(self._target(version, reference), (*chain, version)))
             if target.number and reference.version not in (None, target.number, target.entry.version):
-                raise ValueError(f"it refers to version {reference.version}, which {target.subject} lacks")
+                raise ValueError(
+                    f"the schema refers to version {reference.version}, which {target.subject} lacks"
+                )
             for name, text in (*target.source.references, (reference.name, target.source.text)):
                 texts.setdefault(name, text)
         version.targets, version.source = targets, version.source._replace(references=tuple(texts.items()))
@@ -182,7 +184,9 @@ class SubjectHandler(Handler):
             if failure.kind is not FailureKind.NOT_FOUND:
                 raise
             what = f"version {number} of {subject}" if number else subject
-            raise ValueError(f"it refers to {what}, which is in no file and not in the registry") from None
+            raise ValueError(
+                f"the schema refers to {what}, which is in no file and not in the registry"
+            ) from None
 
     def _stored(self, subject: str, number: int | str) -> DeclaredVersion:
         found = self._registry.version(subject, number)
@@ -201,7 +205,7 @@ class SubjectHandler(Handler):
         for operation in filter(rights.get, rights):
             self.site.require(change.key.realm, operation, f"topic:{topic_of_subject(subject)}")
         if (mode := self._registry.setting("mode", subject)["mode"]) != READWRITE:
-            raise ValueError(f"its mode is {mode}; see `rivven schema mode {subject}`")
+            raise ValueError(f"the subject's mode is {mode}; see `rivven schema mode {subject}`")
         if change.wanted is None:
             self._check_deletion(change, planned)
             return
@@ -259,7 +263,7 @@ class SubjectHandler(Handler):
         for referrer in sorted(referrers - {subject}):
             other = planned.get(change.key._replace(name=referrer))
             if other is None or other.wanted is not None:
-                raise ValueError(f"it would be pruned, but {referrer} refers to it")
+                raise ValueError(f"the subject would be pruned, but {referrer} refers to it")
             self._needs.setdefault(referrer, set()).add(subject)
 
     def place(self, key: ThingKey) -> int:

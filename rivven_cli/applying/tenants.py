@@ -86,7 +86,7 @@ class TenantHandler(Handler):
     def wanted(self, entry: TenantEntry, folder: Path) -> Iterator[WantedThing]:
         check_name("tenant", entry.name)
         if self.site.tenant not in ("", entry.name):
-            raise ValueError(f"you are logged in to the tenant {self.site.tenant}")
+            raise ValueError(f"you are logged in to the tenant {self.site.tenant}, and cannot change another")
         members = entry.members(of_tenant=True) | entry.given("key", "key_rotation_days", "audit_days")
         if entry.audit_bytes is not None:
             size = members["audit_bytes"] = int(
@@ -94,7 +94,7 @@ class TenantHandler(Handler):
             )
             if not TRAIL_BYTES_MIN <= size <= TRAIL_BYTES_MAX:
                 raise ValueError(
-                    f"audit_bytes is {size_text(TRAIL_BYTES_MIN)} to {size_text(TRAIL_BYTES_MAX)}"
+                    f"audit_bytes must be from {size_text(TRAIL_BYTES_MIN)} to {size_text(TRAIL_BYTES_MAX)}"
                 )
         if entry.networks is not None:
             members["networks"] = list(dict.fromkeys(str(ip_network(each)) for each in entry.networks))
@@ -148,7 +148,9 @@ class TenantHandler(Handler):
             else:
                 change.note = f"`rivven tenant recover-admin {name}` gives its administrator a password"
         elif "key" in new:
-            raise ValueError(f"its key is {change.before['key'] or 'none'}, and a tenant never gets another")
+            raise ValueError(
+                f"the tenant's key is {change.before['key'] or 'none'}, and a tenant never gets another"
+            )
         elif "networks" in new and _widens(change.before["networks"], new["networks"]):
             change.needs, change.note = "denials", "it lets in further addresses"
         elif (
@@ -195,7 +197,7 @@ class NamespaceHandler(Handler):
         if not (tenant := tenant or self.site.tenant):
             raise ValueError("a namespace is written TENANT/NAME")
         if self.site.tenant not in ("", tenant):
-            raise ValueError(f"you are logged in to the tenant {self.site.tenant}")
+            raise ValueError(f"you are logged in to the tenant {self.site.tenant}, and cannot change another")
         check_name("tenant", tenant)
         check_name("namespace", short)
         name = f"{tenant}/{short}"
@@ -226,7 +228,7 @@ class NamespaceHandler(Handler):
             raise ValueError(f"there is no tenant {tenant}")
         if change.wanted is None:
             if change.key.name == site.realm:
-                raise ValueError("you are logged in to it")
+                raise ValueError("the namespace cannot be removed while you are logged in to it")
             change.needs, change.note = "namespaces", "with its topics, groups and rules"
 
     def make(self, changes: Sequence[PlannedChange]) -> None:

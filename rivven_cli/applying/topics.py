@@ -181,7 +181,9 @@ class TopicHandler(Handler):
         by_password = "sasl.username" in mechanisms and "OAUTHBEARER" not in mechanisms.values()
         if tenant not in self.site.logins or not by_password:
             other = ", or give the tenant an `admin` with a password in the file" if by_password else ""
-            raise ValueError(f"no right in the root acts inside a tenant: apply it as USER@{realm}{other}")
+            raise ValueError(
+                f"rights outside tenants do not apply inside a tenant: apply it as USER@{realm}{other}"
+            )
 
     def make(self, changes: Sequence[PlannedChange]) -> None:
         [change] = changes
@@ -214,9 +216,11 @@ class TopicHandler(Handler):
         if "replicas" in new:
             command = f"rivven topic alter TOPIC --replication-factor {new['replicas']}"
             how = f"the operator moves data with `{command}`"
-            raise ValueError(f"it has {before['replicas']} replicas, and apply does not change that: {how}")
+            raise ValueError(
+                f"the topic has {before['replicas']} replicas, and apply does not change that: {how}"
+            )
         if new.get("partitions", before["partitions"]) < before["partitions"]:
-            raise ValueError(f"it has {before['partitions']} partitions, and can never have fewer")
+            raise ValueError(f"the topic has {before['partitions']} partitions, and can never have fewer")
         if "config" in new:
             settings, removed = (
                 dict(new["config"].items() - before["config"].items()),

@@ -235,7 +235,7 @@ def _read_one(queue: int, topic: str, timeout_s: float) -> int:
     deadline = time.monotonic() + timeout_s
     while not (message := _lib.rd_kafka_consume_queue(queue, 100)):
         if time.monotonic() > deadline:
-            raise ClientFailed(f"{topic}: no more records came", FailureKind.TIMEOUT)
+            raise ClientFailed(f"{topic}: timed out: no more records came", FailureKind.TIMEOUT)
     code = message.contents.err
     _lib.rd_kafka_message_destroy(message)
     if code:

@@ -192,7 +192,7 @@ def _consume(connection: Connection, consumer: Consumer, topic: str, count: int)
     while not (found := consumer.consume(count, 1.0)):
         connection.check()
         if time.monotonic() > deadline:
-            raise ClientFailed(f"{topic}: no more records came", FailureKind.TIMEOUT)
+            raise ClientFailed(f"{topic}: timed out: no more records came", FailureKind.TIMEOUT)
     error = found[-1].error() or found[0].error()
     if error is not None:
         raise from_kafka_error(error, topic)

@@ -69,7 +69,7 @@ def bridge() -> None:
 def create(session: CliSession, /, source: Path, dry_run: bool, output: str, **given: Any) -> None:
     """Try the source, and create the bridge NAME. Its topics refuse producers until it is promoted."""
     if session.admin.realm:
-        raise click.UsageError("Bridges are the operator's: name the namespace with --into.")
+        raise click.UsageError("Only the operator creates bridges: name the namespace with --into.")
     body = {key: value for key, value in given.items() if value is not None}
     body |= {"properties": bridges.source_properties(source), "validate_only": dry_run}
     made = rest.create_bridge(session.admin, body=body)

@@ -60,7 +60,9 @@ def admit(
     """Approve a node that waits to join. It can then read all metadata and change it."""
     waiting = node_in(fetch(session), node)
     if waiting["state"] != "waiting":
-        raise CommandFailed(f"node {node} does not wait: it is {waiting['state']}", "", Exit.REFUSED)
+        raise CommandFailed(
+            f"node {node} does not wait to join the cluster: it is {waiting['state']}", "", Exit.REFUSED
+        )
     key = waiting["fingerprint"] if fingerprint is None else fingerprint
     if fingerprint is None and not dry_run:
         confirm(f"Node {node} at {waiting['address']} has the key {key}. Does its log show the same?", yes)

@@ -108,7 +108,7 @@ def _machine(node: dict[str, Any]) -> int:
 def _check_room(found: Status, staying: list[dict[str, Any]]) -> None:
     machines = len({_machine(node) for node in staying if not node["draining"]})
     if not machines:
-        raise CommandFailed("no node would stay", "see `rivven cluster status`", Exit.REFUSED)
+        raise CommandFailed("no node would stay in the cluster", "see `rivven cluster status`", Exit.REFUSED)
     # An older broker omits `replicas_max`. The drain then finds the replicas stranded.
     if (most := found.get("replicas_max", 0)) > machines:
         raise CommandFailed(

@@ -16,7 +16,9 @@ GUARDED = ("topics", "tenants", "namespaces", "masks", "denials", "bridges", "sc
 def _guarded(_context: click.Context, _option: click.Parameter, given: tuple[str, ...]) -> set[str]:
     kinds = {word.strip().lower().removesuffix("s") + "s" for each in given for word in each.split(",")}
     if not kinds <= set(GUARDED):
-        raise click.BadParameter(f"there are {', '.join(GUARDED)}; all else needs only --prune.")
+        raise click.BadParameter(
+            f"choose from {', '.join(GUARDED)}; removing anything else needs only --prune."
+        )
     return kinds | ({"namespaces"} if "tenants" in kinds else set())
 
 

@@ -88,7 +88,7 @@ def get(session: CliSession, name: str, key: str, output: str) -> None:
 
     value = rest.get_cache_entry(session.admin, *entry_names(name, key))
     if value is None:
-        raise CommandFailed("this key has no value", code=Exit.NOT_FOUND)
+        raise CommandFailed("this key has no value in the cache", code=Exit.NOT_FOUND)
     text = value.decode(errors="backslashreplace")
     if output != "table":
         done(

@@ -94,7 +94,7 @@ def _alter(
 def _named(options: dict[str, str | None]) -> dict[str, str | None]:
     given = {name.replace("_", "-"): value for name, value in options.items() if value is not None}
     if not given:
-        raise click.UsageError("Say whom: --user, --client-id, --ip or --topic.")
+        raise click.UsageError("Say whom the quota is for: --user, --client-id, --ip or --topic.")
     return {name: None if value == DEFAULT else value for name, value in given.items()}
 
 

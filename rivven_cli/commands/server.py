@@ -68,7 +68,7 @@ def server(
     """Run a broker in the foreground until SIGTERM or Ctrl-C; a second Ctrl-C stops at once."""
     if ctx.invoked_subcommand is not None:
         if dev or any(given is not None for given in (config_path, port, data_dir, ready_file, processes)):
-            raise click.UsageError("Options of `server` stand behind the subcommand.")
+            raise click.UsageError("Put the options of `server` behind the subcommand.")
         return None
     if port is not None and not dev:
         raise click.UsageError("--port goes with --dev; elsewhere listeners[].bind names the port.")
@@ -170,7 +170,7 @@ def reload(pid: int, output: str) -> None:
         raise CommandFailed(f"there is no process {pid}", "", Exit.NOT_FOUND) from None
     except OSError as error:
         hint = "run one reload at a time, as root or as the broker's user"
-        raise CommandFailed(f"process {pid} cannot be asked: {error.strerror}", hint) from None
+        raise CommandFailed(f"process {pid} cannot be asked to reload: {error.strerror}", hint) from None
     for line in refused[:-1]:
         complain(visible(f"rivven: refused: {line}"))
     if refused:

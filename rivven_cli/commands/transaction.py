@@ -106,7 +106,9 @@ def delete(
         raise click.UsageError("give either an ID, or --prefix with or without --unused-for")
     elif dry_run:
         if _described(session, name)["open_for_ms"] is not None:
-            raise ClientFailed("the id has an open transaction: abort that first", FailureKind.EXISTS)
+            raise ClientFailed(
+                "the transactional id has an open transaction: abort that first", FailureKind.EXISTS
+            )
         done(output, f"would delete the transactional id {name}", {"deleted": name, "dry_run": True})
     else:
         confirm(f"Delete the transactional id {name}?", yes)

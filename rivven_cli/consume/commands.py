@@ -99,7 +99,7 @@ def consume(
             "--group reads from its committed offsets: no --partition, --offset or --since."
         )
     if form is not None and (keys or headers or output != "table"):
-        raise click.UsageError("--format says all about the output: no -o, --keys or --headers.")
+        raise click.UsageError("--format cannot be combined with -o, --keys or --headers.")
     show = _shower(output, form, keys, headers)
     wanted = _pattern(grep)
     start = _start(from_beginning, offset, since)

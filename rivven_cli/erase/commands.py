@@ -99,7 +99,7 @@ def records(
     from rivven_client.erasure.search import RecordSearch
 
     if (people := people_of(**selectors)) is None:
-        raise click.UsageError("Name somebody with --key, --header, --field or --key-field.")
+        raise click.UsageError("Name the person to erase with --key, --header, --field or --key-field.")
     try:
         people.check_ticket(ticket)
     except WrongArgument as error:

@@ -103,7 +103,9 @@ def produce(
     if files and (values or tombstone):
         raise click.UsageError("--file takes no values beside it.")
     if as_json and (values or tombstone or headers or (key, key_separator) != (None, None)):
-        raise click.UsageError("With --json the lines say what keys, values and headers there are.")
+        raise click.UsageError(
+            "With --json, keys, values and headers come from the input lines, not from arguments."
+        )
     if keep_partitions and (not as_json or partition is not None):
         raise click.UsageError("--keep-partitions goes with --json, and without --partition.")
     source = _Input(values, files, input_format, keyed=key_separator is not None)

@@ -126,7 +126,7 @@ def _end_of_value(text: str, at: int, ended: bool) -> int | None:
     try:
         end = _DECODER.raw_decode(text, at)[1]
     except RecursionError:
-        raise ValueError("it is nested too deeply") from None
+        raise ValueError("a value is nested too deeply") from None
     except json.JSONDecodeError as error:
         # The decoder points at the start of a cut string, word or escape.
         if ended or not (error.msg.startswith("Unterminated") or len(text) - error.pos < 16):

@@ -141,4 +141,6 @@ def _recoded(first: bytes, stream: BufferedIOBase, encoding: str) -> Iterator[by
             yield decoder.decode(content).encode()
         yield decoder.decode(b"", final=True).encode()
     except UnicodeError:
-        raise click.UsageError(f"the text begins as {encoding} and does not go on so.") from None
+        raise click.UsageError(
+            f"the input begins as {encoding}, but later bytes are not valid in it."
+        ) from None

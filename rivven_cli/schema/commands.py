@@ -363,7 +363,7 @@ def _setting(
     """Applies the given values or the reset to a registry setting, and returns the effective setting."""
     body = {name: value for name, value in given.items() if value is not None}
     if body and reset:
-        raise click.UsageError("--reset takes no new setting beside it.")
+        raise click.UsageError("--reset cannot be combined with a new setting.")
     if body or reset:
         registry.change_setting(kind, subject, body or None, force=force)
     return registry.setting(kind, subject)

@@ -338,7 +338,7 @@ def _kept(
         elif not crl.is_signature_valid(authority.key.public_key()):
             name = authority.certificate.subject.rfc4514_string()
             raise CommandFailed(
-                f"{path}: its list was signed with another key of {name}",
+                f"{path}: its revocation list was signed with another key of {name}",
                 "name another file with --out",
                 Exit.CONFIG,
             )

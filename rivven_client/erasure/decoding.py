@@ -81,7 +81,7 @@ class SubjectDecoder:
             raise
         except Exception:  # noqa: BLE001, S110 - the libraries raise many kinds, whose texts may quote the record
             pass
-        raise Unsearchable(f"it cannot be read with schema {schema_id}")
+        raise Unsearchable(f"the record cannot be read with schema {schema_id}")
 
     def _fetch(self, schema_id: SchemaId) -> _Schema | str:
         try:

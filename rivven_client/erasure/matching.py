@@ -72,7 +72,7 @@ class RecordMatcher:
             except Unsearchable as error:
                 doubt = str(error)
             except RecursionError:
-                doubt = "it is nested too deeply"
+                doubt = "the record is nested too deeply"
         if has_field:
             self._having.add(self._writer)
         elif decoded:

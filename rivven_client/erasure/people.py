@@ -48,7 +48,7 @@ def json_in(content: bytes | str) -> Any:
     try:
         return _decode(content if isinstance(content, str) else content.decode(json.detect_encoding(content)))
     except (RecursionError, ArithmeticError):
-        raise ValueError("it is nested too deeply, or a number is too large") from None
+        raise ValueError("the JSON is nested too deeply, or a number is too large") from None
 
 
 def values_in(node: Any, path: str) -> Iterator[Any]:
@@ -136,7 +136,7 @@ class People:
             *(self._place("field", name, each) for name, each in (fields or {}).items()),
         ]
         if not self.places:
-            raise WrongArgument("name somebody by a key, a header or a field")
+            raise WrongArgument("name the person to erase by a key, a header or a field")
 
     def _place(self, part: Any, name: str, identifiers: Iterable[Identifier]) -> SoughtPlace:
         if not name and part != "key":

@@ -62,7 +62,7 @@ class RecordSearch:
         self._payloads, self._context = payloads, context
         self._visible = [each.name for each in list_topics(connection)]
         if not topics:
-            raise WrongArgument("name a topic")
+            raise WrongArgument("name a topic to search")
         # A stray identifier among the topics must not be sent to the broker as a name.
         if unknown := [name for name in topics if name not in self._visible]:
             reason = f"{unknown[0]}: there is no such topic, it is internal, or you may not describe it"
@@ -206,10 +206,10 @@ class RecordSearch:
             if listed or not searched:
                 raise
         if listed:
-            raise Unsearchable("the dead letter is about a match, but its copy differs")
+            raise Unsearchable("the dead letter refers to a matching record, but its copy differs from it")
         by_headers = all(place.part == "header" for place in self._people.places)
         if by_headers and copied and not searched and prefix == HEADER_PREFIX:
-            raise Unsearchable("the dead letter lacks the headers of its record, which is gone")
+            raise Unsearchable("the dead letter lacks the headers of its original record, which is gone")
         return False
 
     def _matches_as(self, topic: str, key: Any, value: Any, headers: Headers) -> bool:

@@ -176,7 +176,7 @@ class TombstoneRun:
         name = topic.listed["topic"]
         yield from stored_records(self._connection, name, ranges, self._progress, aborted=aborted)
         if not self._exists(topic.listed):
-            raise Refused(f"{name} is no longer the topic that the order names", FailureKind.INVALID)
+            raise Refused(f"{name} is no longer the topic that the erasure order names", FailureKind.INVALID)
 
     def _read_keys(self, topic: _TopicKeys) -> None:
         ranges = {number: range(min(offsets), max(offsets) + 1) for number, offsets in topic.offsets.items()}

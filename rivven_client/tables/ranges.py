@@ -169,7 +169,10 @@ class RangeReader:
             connection.check()
         if quiet_s > max(END_TIMEOUT_S, connection.timeout_s):
             partition_numbers(connection, topic)  # Buffered records may have hidden the start of an outage.
-            raise ClientFailed(f"{topic}: no record came, though the end is not reached", FailureKind.TIMEOUT)
+            raise ClientFailed(
+                f"{topic}: timed out: no record came, though the partition's end is not reached",
+                FailureKind.TIMEOUT,
+            )
 
 
 def _without_events(messages: list[Any], topic: str) -> tuple[list[Any], dict[int, int]]:

@@ -111,7 +111,7 @@ class TopicSchemas:
         try:
             return self._loaders[writer](payload)
         except Exception:  # noqa: BLE001 - the libraries raise many kinds, whose texts may quote the record
-            raise Undecodable(f"it cannot be read with schema {schema_id}") from None
+            raise Undecodable(f"the record cannot be read with schema {schema_id}") from None
 
     def _split(self, schema_id: SchemaId, content: bytes) -> tuple[_Registered, _Writer, bytes]:
         if schema_id not in self._schemas:
@@ -123,7 +123,7 @@ class TopicSchemas:
             raise Undecodable(schema)
         found = split_indexes(content) if schema.format == "PROTOBUF" else ((), content)
         if found is None:
-            raise Undecodable("it names no message of its schema")
+            raise Undecodable("the record names no message of its Protobuf schema")
         return schema, (schema_id, found[0]), found[1]
 
     def _fetch(self, schema_id: SchemaId) -> _Registered | str:

@@ -356,7 +356,7 @@ def _readable(value: Any) -> Any:
 def _object(content: bytes) -> dict[str, Any]:
     if isinstance(value := decoded_json(content), dict):
         return value
-    raise ValueError("it is no object")
+    raise ValueError("the value is not a JSON object")
 
 
 def _objects(contents: list[Any], headers: list[Any]) -> list[Any] | None:

@@ -146,7 +146,7 @@ class Capture:
             self._outbox.make_topic(topic)
             if not self._outbox.learn_limit(topic) and skips:
                 raise SourceStopped(
-                    f"`skip_bad_rows` needs the limit of {topic}; give the runner DESCRIBE_CONFIGS on it"
+                    f"`skip_bad_rows` needs the size limit of {topic}; give the runner DESCRIBE_CONFIGS on it"
                 )
         if any(each.skipped for each in self._topics.values()):
             self._outbox.make_topic(skipped, 1, {"cleanup.policy": "delete"})
@@ -334,7 +334,7 @@ class Capture:
             self._reached, self._expected = position.last[0], position.last
         self._stream = ChangeStream(self._replication, self._slot, self._publication, self._reached)
         if self._check_slot() > self._reached:  # The slot is in use now, so nobody else can advance it.
-            raise StreamEnded("the slot has moved while the stream began")
+            raise StreamEnded("the replication slot has moved while the stream began")
         with self._noting_refusals(""):
             if "" in position.suspects:
                 self._rehearse(position.suspects[""])

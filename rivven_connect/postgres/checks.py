@@ -148,7 +148,9 @@ def _check_publication(
     if missing and not own:
         table, alter = missing[0], f"alter publication {quoted(publication)}"
         if root := next((each for each in table.ancestors if each in published), None):
-            raise SourceStopped(f"the publication {publication} has {table.name} within {root}; follow that")
+            raise SourceStopped(
+                f"the publication {publication} has {table.name} within {root}; follow that parent table"
+            )
         drop = f"{alter} drop table {table.sql}; " if table.name in published else ""
         raise SourceStopped(
             f"the publication {publication} lacks changes of {table.name}; let its owner run: "

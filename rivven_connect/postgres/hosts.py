@@ -70,7 +70,7 @@ def lookout(settings: PostgresSettings, primary: Primary) -> Iterator[None]:
         yield
     except psycopg2.Error:
         if promoted.is_set():
-            raise psycopg2.OperationalError("another host was promoted") from None
+            raise psycopg2.OperationalError("another host was promoted to primary") from None
         raise
     finally:
         ended.set()

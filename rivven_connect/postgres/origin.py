@@ -39,7 +39,9 @@ def origin_of(
 ) -> Origin:
     """Describes the server. Raises StreamEnded while the source has to wait for a promotion."""
     if replication.started() != catalog.started():
-        raise StreamEnded(f"{primary.host} leads to two servers")
+        raise StreamEnded(
+            f"{primary.host} leads to two servers: the source's connections reached different ones"
+        )
     system, timeline, *_ = replication.ask("IDENTIFY_SYSTEM")[0]
     if catalog.is_standby() and (catalog.slot(slot) or {}).get("failover"):
         raise StreamEnded(f"{primary.host} is a standby")

@@ -357,7 +357,7 @@ class Outbox:
         if (refusal := self._connection.refusal()) is not None:
             raise refusal
         if monotonic() - heard > PATIENCE_S:
-            raise Unavailable(f"no answer in {PATIENCE_S} s", FailureKind.UNREACHABLE)
+            raise Unavailable(f"the broker gave no answer in {PATIENCE_S} s", FailureKind.UNREACHABLE)
 
 
 def _size(record: Change) -> int:

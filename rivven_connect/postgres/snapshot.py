@@ -68,7 +68,7 @@ class Snapshot:
         reader = self._reader
         with closing(Database(self._settings, replication=True)) as exporter:
             if exporter.started() != catalog.started():
-                raise StreamEnded("the host leads to another server than before")
+                raise StreamEnded("the database's host name leads to another server than before")
             slot = f"rivven_snapshot_{exporter.connection.get_backend_pid()}"
             self.lsn, name = waiting.run(
                 "take a snapshot", exporter, lambda: exporter.create_slot(slot, for_snapshot=True)

@@ -132,7 +132,7 @@ def test_sdk_names_invalid_login_arguments_in_its_error(
         ({"token": "rvn_x", "tls": False}, "must be encrypted"),
         ({"auth": ("a", "b"), "servers": ""}, "servers is missing"),
         ({"tls": TLS(cert="a.crt")}, "give cert and key"),
-        ({"auth": ("a", "b"), "profile": "p"}, "a profile says how"),
+        ({"auth": ("a", "b"), "profile": "p"}, "`profile` cannot be combined"),
     ):
         with pytest.raises(ProfileError, match=reason):
             profile_for({**place, **login})  # type: ignore[typeddict-item]

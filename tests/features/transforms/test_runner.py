@@ -233,7 +233,7 @@ def test_access_denial_pauses_a_transform_and_a_withheld_record_stops_it(runner,
     pipe.admin.grant(pipe.output, f"user:{user}")
     pipe.becomes("stopped", "withheld")
     pipe.delivers(b'{"card":"****"}')
-    runner.says(f"{pipe.input}-0@1: it is withheld")
+    runner.says(f"{pipe.input}-0@1: the record is withheld")
 
     pipe.deploy(guests.copy())
     pipe.delivers(b'{"card":"****"}', b"no JSON", b'{"card":"4112"}')

@@ -50,7 +50,7 @@ def test_erase_unescapes_quotes_and_at_signs_in_identifiers(tmp_path):
 @pytest.mark.parametrize(
     ("words", "why"),
     [
-        (["t"], "Name somebody"),
+        (["t"], "Name the person"),
         (["t", "--key", ""], "is empty"),
         (["--field", "id= ", "t"], "is empty"),
         (["t", "--header", "4711"], "NAME=ID"),

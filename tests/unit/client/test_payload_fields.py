@@ -82,7 +82,7 @@ def test_non_json_payload_is_refused_without_quoting_its_content(text: str) -> N
 @pytest.mark.parametrize(
     ("paths", "why"),
     [
-        ([], "one field at least"),
+        ([], "at least one field"),
         (["name"], "'name' is no path"),
         ([""], "'' is no path"),
         (["/a~2"], "is no path"),

@@ -108,12 +108,12 @@ def test_encrypted_field_opens_only_at_its_own_path() -> None:
     ids=lambda header: header[:20],
 )
 def test_malformed_payload_encryption_header_is_refused(header: bytes) -> None:
-    with pytest.raises(PayloadDamaged, match=r"^t: the header rivven-payload is not one of this format"):
+    with pytest.raises(PayloadDamaged, match=r"^t: the header rivven-payload is not a valid header"):
         KeyHeader.decode("t", header)
 
 
 def test_payload_of_a_newer_encryption_format_is_reported_as_such() -> None:
-    with pytest.raises(PayloadDamaged, match="is of format 2, this reads 1"):
+    with pytest.raises(PayloadDamaged, match="is of format 2, this client reads 1"):
         KeyHeader.decode("t", WHOLE["header"].replace('"version":1', '"version":2').encode())
 
 
@@ -130,7 +130,9 @@ def test_payload_header_cannot_claim_fewer_encrypted_fields_than_the_rules_requi
         ("customers", ("/name",), "/phone"),
         ("customers", ("/x",), "/name"),
     ):
-        with pytest.raises(PayloadNotSealed, match=f"^{topic}: a record has not sealed {lacking}$"):
+        with pytest.raises(
+            PayloadNotSealed, match=f"^{topic}: a record's producer has not encrypted {lacking}$"
+        ):
             rules.accepted(topic, sealed)
     more = rules.accepted("customers", ("/name", "/phone", "/x"))
     assert more is not None and more.needed == {"/name"}, "what may be missing for one side may be for both"

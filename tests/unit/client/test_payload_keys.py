@@ -161,7 +161,9 @@ def test_payload_data_key_cache_is_bounded(world: World) -> None:
 
 def test_data_key_is_bound_to_one_topic(world: World) -> None:
     seal = world.process().sealing("t", 1)
-    with pytest.raises(PayloadDamaged, match=r"^other: a payload was sealed for something else: .* not open"):
+    with pytest.raises(
+        PayloadDamaged, match=r"^other: a payload's data key was wrapped for another .* not open"
+    ):
         world.process().opening("other", seal.header)
 
 

@@ -76,7 +76,7 @@ def test_payloads_can_seal_and_open_without_waiting_once_the_key_is_cached(
 
 def test_plaintext_record_is_refused_on_a_topic_that_requires_encrypted_payloads(payloads: Payloads) -> None:
     for headers in (None, [("trace", b"1")]):
-        with pytest.raises(PayloadNotSealed, match=r"^orders: a record is in plain; if that is right"):
+        with pytest.raises(PayloadNotSealed, match=r"^orders: a record is not encrypted; if that is right"):
             payloads.open("orders", RECORD.encode(), headers)
     assert payloads.open("news", b"x", None) == b"x"
 
@@ -87,9 +87,9 @@ def test_forged_header_does_not_make_a_plaintext_record_pass_as_encrypted(payloa
     header = dict(headers)["rivven-payload"]
     assert isinstance(header, bytes)
     by_field = header.replace(b"}", b',"fields":["/nothing"]}')
-    with pytest.raises(PayloadNotSealed, match=r"^orders: a record has not sealed the whole value"):
+    with pytest.raises(PayloadNotSealed, match=r"^orders: a record's producer has not encrypted the whole value"):
         payloads.open("orders", b"{}", {"rivven-payload": by_field})
-    with pytest.raises(PayloadNotSealed, match=r"^customers: a record has not sealed /name"):
+    with pytest.raises(PayloadNotSealed, match=r"^customers: a record's producer has not encrypted /name"):
         payloads.open("customers", b"{}", {"rivven-payload": by_field})
     for topic, value in (("orders", RECORD), ("customers", RECORD), ("customers", "{}")):
         _, headers = payloads.seal(topic, RECORD)
