@@ -50,8 +50,9 @@ def write_directory(
     }
     try:
         make_ignored_directory(directory)
-        for name in ("ca.crt", replacing, ADMIN_FILE) if replacing else ():
-            (directory / name).unlink(missing_ok=True)
+        if replacing:
+            for name in ("ca.crt", replacing, ADMIN_FILE):
+                (directory / name).unlink(missing_ok=True)
         if authority := operator.settings.get("ssl.ca.pem"):
             _write(directory / "ca.crt", authority)
             settings["ssl.ca.location"] = str(directory / "ca.crt")

@@ -73,7 +73,7 @@ def path(*parts: str) -> str:
 
 
 class AdminApi:
-    """Calls routes of the broker a profile names. One connection per call: commands make few."""
+    """Calls the Admin API of the broker that a profile names, with a new connection for each call."""
 
     def __init__(self, profile: Profile, timeout_s: float = 15.0) -> None:
         self._urls = [urlsplit(url.strip()) for url in profile.admin_url.split(",")]
@@ -182,14 +182,15 @@ class AdminApi:
                 self._urls = self._urls[1:] + self._urls[:1]
         # No node has a quorum. One may still answer from its local metadata, or wait out an election.
         deadline = time.monotonic() + self._timeout_s / 2
-        for url in without_quorum if several else ():
-            self._urls.sort(key=url.__ne__)
-            try:
-                return self._attempt(method, target, body, raw, quorum_required=False)
-            except Unspent as unspent:
-                failures.append(unspent.failure)
-            if time.monotonic() > deadline:
-                break
+        if several:
+            for url in without_quorum:
+                self._urls.sort(key=url.__ne__)
+                try:
+                    return self._attempt(method, target, body, raw, quorum_required=False)
+                except Unspent as unspent:
+                    failures.append(unspent.failure)
+                if time.monotonic() > deadline:
+                    break
         raise max(reversed(failures), key=lambda failure: isinstance(failure, NoQuorum))
 
     def _attempt(
@@ -216,6 +217,7 @@ class AdminApi:
         try:
             with closing(self._connection()) as connection:
                 connection.connect()
+                # From here on a change may have reached the node, so it must not be tried at another one.
                 sent = method != "GET"
                 connection.request(method, target, content, headers)
                 answer = connection.getresponse()

@@ -88,8 +88,9 @@ def roll_back(
 
 
 def _changed(api: AdminApi, answer: Item) -> Item:
-    for lifted in () if answer["dry_run"] else answer["lifted"]:
-        _log.warning("the mask %s is lifted: %s", lifted["rule"], lifted["shows"])
+    if not answer["dry_run"]:
+        for lifted in answer["lifted"]:
+            _log.warning("the mask %s is lifted: %s", lifted["rule"], lifted["shows"])
     return {**answer, "unheard_nodes": sorted(api.unheard)}
 
 

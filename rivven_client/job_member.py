@@ -1,7 +1,23 @@
 """One share consumer of a worker: fetches jobs, decodes them, and acknowledges their outcomes.
 
-The consumer is not thread-safe, so only the member's thread uses it. Handlers report through a queue.
-In a group with share.jobs.enable, a job that is slow or has failed leaves its member for `job_notes`.
+Terms:
+
+- A *job* is one record of a share group. The broker locks it for one *delivery* at a time, and delivers it
+  again if it is released or its lock expires. After the last delivery it becomes a dead letter.
+- A *member* (`JobMember`) is one share consumer. It cannot fetch again until it has acknowledged every job of
+  its last fetch, with accept, release or reject. `Holding` looks after those jobs.
+- A *note* renews or ends a job's lock without the member (`job_notes`). It needs share.jobs.enable.
+
+In a `Holding`, a job is first *waiting* (for a slot, a schema or a key), then *running*. If it fails, it is
+*pausing* until its release. With notes, a job that is slow or has failed is *taken over* instead: the notes
+keep its lock, and the member only *owes* librdkafka an acknowledgement, which frees it to fetch again.
+
+The consumer is not thread-safe, so only the member's thread uses it. Handlers report through a queue, which
+that thread empties. After `Holding.leave_member`, the handlers that still run settle their jobs themselves
+under `_reporting`. The notes have all those jobs, so this does not touch the consumer.
+
+A job is accepted only after its handler has returned. So a crash or a lost acknowledgement can make a job run
+again, but cannot mark an unfinished job as done.
 """
 
 from __future__ import annotations
@@ -37,21 +53,30 @@ if TYPE_CHECKING:
 Outcome = tuple[Job[Any], BaseException | None]
 Report = Callable[[Outcome], None]
 Start = Callable[[list[Job[Any]], Report], object]
-"""Starts jobs without waiting. Each is reported once, with what its handler has raised."""
+"""A function that starts jobs without waiting. It reports each job once, with what its handler raised."""
 Lost = Callable[[Job[Any]], None]
-"""Is told of a running job that has lost its lock."""
+"""A function that is called when a running job has lost its lock."""
 
 TICK_S = 0.02
 POLL_S = 0.2
 IDLE_S = 30.0
 """A member that is not needed for this long leaves the group."""
 PAUSE_SHARE = 0.8
-"""A pause ends within this part of the lock, so that the release arrives in time."""
+"""Without notes, a failed job's pause ends within this fraction of the lock's duration.
+
+That leaves time for the release to arrive before the lock expires.
+"""
 QUICK_S = 2.0
-"""After this time, or a quarter of the lock, notes take a job over or repeat an unconfirmed accept."""
+"""A job that runs longer than this, or than a quarter of its lock, is taken over by the notes.
+
+An accept that stays unconfirmed for as long is repeated in a note.
+"""
 WARN_EVERY_S = 30.0
 RETRY_AFTER_S = 10.0
-"""The first pause in a group of jobs. With a queue's ten deliveries, the pauses add up to 85 minutes."""
+"""The pause after a job's first failure, in a group that takes notes.
+
+Each pause doubles, so with a queue's ten deliveries they add up to 85 minutes.
+"""
 PAUSE_S_MAX = 1e9
 
 _DEFAULTS = {
@@ -68,7 +93,7 @@ _log = logging.getLogger("rivven_client")
 
 
 class WorkerState:
-    """What the members of a worker share."""
+    """The settings, decoders and stop flags that all members of one worker share."""
 
     def __init__(
         self, topics: Sequence[str], group: str, values: Format[Any], options: WorkerOptions, profile: Profile
@@ -79,8 +104,11 @@ class WorkerState:
         self._decoding = threading.Lock()
         self.terms = GroupTerms()
         self.notes: JobNotes | None = None
-        """Only for a group that takes notes."""
-        self.stopping = self.abandoned = False
+        """The worker's notes to the coordinator, or None if the group does not have share.jobs.enable."""
+        self.stopping = False
+        """Whether the worker starts no more jobs."""
+        self.abandoned = False
+        """Whether the worker no longer waits for its running jobs either. It implies `stopping`."""
         self.failure: BaseException | None = None
         self._warned: dict[str, float] = {}
 
@@ -100,13 +128,19 @@ class WorkerState:
         return pause_s > QUICK_S and outlasts_retention(self.terms, message, pause_s)
 
     def text_of(self, error: BaseException) -> str:
-        """The text for a dead letter. It may quote the job, which the broker must not see with `payloads`."""
+        """The error's text for a dead letter.
+
+        It is empty with end-to-end encryption, because it may quote the job, which the broker must not see.
+        """
         with suppress(Exception):
             return "" if self._payloads is not None else str(error)
         return ""
 
     def stop(self, *, at_once: bool = False) -> None:
-        """Takes no lock, because signal handlers call it."""
+        """Asks the worker to stop, and with `at_once` to abandon its running jobs.
+
+        It takes no lock, because signal handlers call it.
+        """
         self.stopping = True
         if at_once:
             self.abandoned = True
@@ -146,8 +180,17 @@ class JobMember:
         self.state, self.size = state, size
         self.turn = threading.Event()
         self.fetching = False
-        """Whether slots are reserved for it. After one poll, librdkafka fetches until it has records."""
-        self.idle = self.used = self.retired = self.refused = False
+        """Whether slots are reserved for this member. After one poll, librdkafka fetches until it has
+        records.
+        """
+        self.idle = False
+        """Whether the member has no jobs, and waits for its next turn."""
+        self.used = False
+        """Whether the member has ever fetched a job."""
+        self.retired = False
+        """Whether the member is to close, to make room for one of another size."""
+        self.refused = False
+        """Whether the member is to close, because the group is full or its settings were refused."""
         self._connection = Connection(state.profile, program="rivven-client")
         self._files = Watched(self._connection.files())
         self._unconfirmed: dict[tuple[str | None, int | None, int | None], tuple[float, Message]] = {}
@@ -195,7 +238,10 @@ class JobMember:
                     self._repeat_accept(found[1])
 
     def _repeat_accepts(self, before: float) -> None:
-        """librdkafka loses accepts with their connection, and may take longer than a lock to notice."""
+        """Repeats in notes the accepts that were made before `before` and are still unconfirmed.
+
+        librdkafka loses accepts with their connection, and may take longer than a lock to notice.
+        """
         while self._unconfirmed and self._unconfirmed[key := next(iter(self._unconfirmed))][0] < before:
             self._repeat_accept(self._unconfirmed.pop(key)[1])
 
@@ -258,19 +304,24 @@ class JobMember:
 
 
 class Holding:
-    """The jobs of one fetch. Those that notes have taken over may outlast the member's part in them."""
+    """The jobs of one member's fetch, from their start to their acknowledgement.
+
+    Jobs that the notes have taken over may run on after the member has fetched again.
+    """
 
     def __init__(self, member: JobMember, messages: list[Message], start: Start, lost: Lost) -> None:
         self._member, self._state, self._start, self._lost = member, member.state, start, lost
         self._taken_at = self._committed_at = _now()
         self._waiting = deque(messages)
         self._running: dict[int, tuple[Job[Any], Message]] = {}
-        """By the `id` of their jobs."""
+        """The jobs whose handlers run, each with its record, by the `id` of the job."""
         self._pausing: list[tuple[float, Message]] = []
+        """The jobs that are to be released, each with the end of its pause. Infinity waits for the stop."""
         self._locks: dict[int, JobLock] = {}
         """The jobs that notes look after, by the `id` of their messages."""
         self._owed: list[tuple[Message, JobLock]] = []
-        """Those of them that librdkafka must still have acknowledged, before it fetches again."""
+        """The jobs that the notes look after, and that librdkafka still needs acknowledged before it fetches.
+        """
         self._outcomes: SimpleQueue[Outcome] = SimpleQueue()
         self._reporting = threading.Lock()
         self._freed: Callable[[], None] | None = None
@@ -300,6 +351,8 @@ class Holding:
             self._expired = True
             self._warn_of_expiry()
         if state.stopping:
+            # Hold these back until no member fetches. Else the stopping worker could get them again, and use
+            # up their deliveries.
             self._pausing += [(math.inf, message) for message in self._waiting]
             self._waiting.clear()
         if state.abandoned:
@@ -307,6 +360,7 @@ class Holding:
             self._running.clear()
         if self._pausing or self._owed:
             self._release(math.inf if state.stopping and may_release() else now)
+        # A running job that the notes have taken over no longer needs the member.
         left = bool(self._waiting or self._pausing or self._owed)
         left = left or any(id(message) not in self._locks for _, message in self._running.values())
         if left and now - self._committed_at > TICK_S:
@@ -315,7 +369,10 @@ class Holding:
         return left
 
     def leave_member(self, freed: Callable[[], None]) -> int:
-        """Call it after the last `step`. Returns how many jobs run on; each calls `freed` when it ends."""
+        """Detaches the running jobs from the member, after the last `step`.
+
+        Returns how many jobs run on. Each calls `freed` when it ends.
+        """
         with self._reporting:
             while self._running and not self._outcomes.empty():
                 self._settle(*self._outcomes.get())
@@ -349,6 +406,7 @@ class Holding:
         return lock
 
     def _unlocked(self, message: Message) -> bool:
+        """Whether the job's lock has expired or was lost, so that another worker may have the job."""
         if (lock := self._locks.get(id(message))) is None or lock.state == "left":
             return _now() - self._taken_at > self._state.terms.lock_s
         return lock.state == "over"
@@ -395,6 +453,7 @@ class Holding:
             self._start(jobs, self._report)
 
     def _settle(self, job: Job[Any], error: BaseException | None) -> None:
+        """Turns the outcome of a handler into an accept, a reject or a retry."""
         if (running := self._running.pop(id(job), None)) is None:
             return  # A stop has given it up.
         lock = self._locks.get(id(message := running[1]))
@@ -415,6 +474,7 @@ class Holding:
         self._end(message, failed("reject", 0, kind, text))
 
     def _retry(self, message: Message, kind: type, why: str, error: BaseException | None = None) -> None:
+        """Releases a failed job after its pause, or gives it up if it can have no further delivery."""
         state, deliveries = self._state, message.delivery_count() or 1
         pause_s = state.pause_s(deliveries)
         if state.notes is None:
@@ -434,6 +494,7 @@ class Holding:
         return self._taken_at + PAUSE_SHARE * self._state.terms.lock_s
 
     def _end(self, message: Message, ending: JobEnding) -> None:
+        """Ends a job by a note if the notes have it or it has a cause to report, else by the member."""
         if self._state.notes is not None and (ending.error or id(message) in self._locks):
             self._lock_of(message, ending)
         elif ending.verdict == "release":
@@ -442,6 +503,7 @@ class Holding:
             self._member.acknowledge(message, ending.verdict)
 
     def _release(self, until: float) -> None:
+        """Releases the jobs whose pause ends by `until`, and acknowledges those that the notes have taken."""
         for end, message in self._pausing:
             if end <= until and id(message) in self._locks:
                 self._lock_of(message, STOPPED)
@@ -451,7 +513,7 @@ class Holding:
         self._owed = [each for each in self._owed if not self._pay(*each, until)]
 
     def _pay(self, message: Message, lock: JobLock, until: float) -> bool:
-        """Acknowledges a job that the notes have, if the time has come, and returns whether it has."""
+        """Acknowledges to librdkafka a job that the notes have, if that is due. Returns whether it did."""
         state, ending = lock.state, lock.ending
         if state in ("taken", "over"):
             # The broker skips this. Were it to hit a later delivery, a release would lose no job.

@@ -1,6 +1,20 @@
 """A worker's notes to its group's coordinator, which renew and finish jobs without a member (ADR 0033).
 
-A note names its job's delivery, so sending it twice or late does no harm.
+A *note* is a small JSON object that travels in the metadata of an offset commit. It either renews the lock of
+one delivery of a job, or is *final*: it accepts, releases or rejects the job. A note names its job's
+delivery, so sending it twice or late does no harm.
+
+The states of a `JobLock`:
+
+- `member's`: the coordinator has confirmed no note yet, so the member that fetched the job must keep it.
+- `taken`: the coordinator has confirmed a renewal, and the lock is now the worker's. It is renewed until the
+  job has an ending.
+- `over`: the final note was answered, or the lock is lost.
+- `left`: notes cannot be sent, because the group no longer takes them or their thread has failed. Whatever
+  the member has not yet acknowledged is its task again.
+
+Members and handlers call `JobNotes.keep`. One thread sends all notes and changes the states. If the worker
+dies, the renewals stop, the locks expire, and the jobs are delivered again.
 """
 
 from __future__ import annotations
@@ -43,6 +57,8 @@ _log = logging.getLogger("rivven_client")
 
 
 class JobEnding(NamedTuple):
+    """How a delivery of a job ends. `error` and `text` are the cause that a dead letter shows."""
+
     verdict: Literal["accept", "release", "reject"]
     at: float = 0.0
     """The end of the pause before a release, on the monotonic clock."""
@@ -51,11 +67,14 @@ class JobEnding(NamedTuple):
 
 
 STOPPED = JobEnding("release", math.inf, "WorkerStopped")
-"""Waits until no member of the stopping worker could take the job again."""
+"""The ending of a job that a stop gives up.
+
+Its release waits until no member of the stopping worker could fetch the job again.
+"""
 
 
 def failed(verdict: Literal["release", "reject"], at: float, error: type, text: str) -> JobEnding:
-    """An ending whose cause keeps to the broker's bounds."""
+    """Makes the ending of a failed job, with the error's name and text cut to the broker's limits."""
     name = re.sub(r"\W", "_", error.__name__, flags=re.ASCII)[:100]
     return JobEnding(verdict, at, name, text[:CAUSE_CHARACTERS].encode(errors="replace").decode())
 
@@ -71,7 +90,7 @@ class JobLock:
     ending: JobEnding | None = None
     on_loss: Callable[[], None] | None = None
     state: Literal["member's", "taken", "over", "left"] = "member's"
-    """It is `left` to the member if the coordinator takes no notes."""
+    """The module's overview explains the states."""
     repeated: bool = False
     """Whether the ending may have arrived before, so that its refusal means nothing."""
 
@@ -134,7 +153,9 @@ class NoteLine:
         }
         self._consumer: Consumer | None = None
         self._serial = 0
-        """Is sent as the offset, which the broker ignores, and tells an answer from a late one."""
+        """The request's number. It is sent as the offset, which the broker ignores, to recognise late
+        answers.
+        """
         self._errors: dict[Place, KafkaError | None] = {}
 
     def tend(self) -> None:
@@ -148,7 +169,10 @@ class NoteLine:
         self._consumer.poll(0)
 
     def ask(self, texts: dict[Place, str]) -> dict[Place, KafkaError | None]:
-        """Call `tend` first. Raises ClientFailed."""
+        """Sends one text of notes for each partition, and returns each partition's error or None.
+
+        Call `tend` first. Raises ClientFailed.
+        """
         from confluent_kafka import TopicPartition
 
         assert self._consumer is not None
@@ -177,7 +201,7 @@ class NoteLine:
 
 
 class JobNotes:
-    """Keeps locks until their jobs end. It has its own thread, and any thread may call it."""
+    """Renews the locks of jobs and sends their endings, on a thread of its own. Any thread may call it."""
 
     def __init__(self, state: NotingWorker, line: NoteLine, may_release: Callable[[], bool]) -> None:
         self._state, self._line, self._may_release = state, line, may_release
@@ -236,6 +260,7 @@ class JobNotes:
             self._line.close()
 
     def _due(self, *, renewing: bool) -> list[_NoteBatch]:
+        """Returns the notes to send now: endings, first takeovers and, if `renewing`, renewals."""
         now, state = _now(), self._state
         releasing = state.stopping and self._may_release()
         batches, filling = [], dict[tuple[object, ...], tuple[_NoteBatch, int]]()
@@ -244,6 +269,7 @@ class JobNotes:
             if ending is None and releasing and state.abandoned:
                 ending = lock.ending = STOPPED
             note: dict[str, Any] = {"offset": lock.offset, "delivery": lock.delivery, "verdict": "renew"}
+            # An ending at infinity is `STOPPED`. Until it may be released, its lock is renewed.
             if final := ending is not None and (releasing or ending.at < math.inf):
                 assert ending is not None
                 note |= {"verdict": ending.verdict, "error": ending.error, "text": ending.text}
@@ -253,6 +279,7 @@ class JobNotes:
                 continue
             text = json.dumps(note | {"taken": taken}, separators=(",", ":"))
             batch, size = filling.get(key := (lock.topic, lock.partition, taken, final), (None, 0))
+            # A batch has a limit of size, and names no offset twice, as two deliveries of a job would.
             if batch is None or size + len(text) > BATCH_CHARACTERS or batch.locks[-1].offset == lock.offset:
                 batches.append(batch := _NoteBatch([], [], final))
                 size = 0
@@ -262,7 +289,7 @@ class JobNotes:
         return batches
 
     def _send(self, batches: list[_NoteBatch]) -> None:
-        """Raises ClientFailed if some must be sent again."""
+        """Sends the batches, one per partition and request. Raises ClientFailed if some must be resent."""
         failure = None
         while batches and not self._closed:
             asked, later = dict[Place, _NoteBatch](), []
@@ -280,15 +307,20 @@ class JobNotes:
                     else:
                         failure = from_kafka_error(error, f"{place[0]}-{place[1]}")
             finally:
+                # An ending may have arrived even if its answer has not.
                 for batch in asked.values():
-                    for lock in batch.locks if batch.final else ():
-                        lock.repeated = True
+                    if batch.final:
+                        for lock in batch.locks:
+                            lock.repeated = True
             batches = later
         if failure is not None:
             raise failure
 
     def _answered(self, batch: _NoteBatch, error: KafkaError | None) -> list[_NoteBatch]:
-        """Returns the batches that find out which renewals were refused."""
+        """Applies the coordinator's answer to a batch's locks, and returns the batches to send next.
+
+        One code answers a whole batch, so refused renewals are halved until the lost lock is found.
+        """
         locks = batch.locks
         if error is not None and error.name() == "GROUP_ID_NOT_FOUND" and locks[0].state == "member's":
             self._state.warn("locks are not renewed", "the group no longer has share.jobs.enable=true")

@@ -116,9 +116,7 @@ class SealingRules:
         wanted = self._fields.get(topic)
         lacking = {"the whole value"} if wanted is None else set(wanted.paths).difference(sealed)
         if lacking and topic not in self._plain:
-            raise PayloadNotSealed(
-                f"{topic}: a record has not sealed {min(lacking)}, which must be encrypted"
-            )
+            raise PayloadNotSealed(f"{topic}: a record's producer has not encrypted {min(lacking)}")
         needed = wanted.needed if wanted is not None else frozenset[str]()
         try:
             return Fields(path if path in needed else f"{path}?" for path in sealed)

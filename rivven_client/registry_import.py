@@ -97,12 +97,13 @@ def plan_import(source: RegistryApi, target: RegistryApi, keep_settings: bool = 
         if changes:
             plan.settings[scope] = changes
     changing = {subject for subject, _ in plan.to_add + plan.to_delete} | plan.settings.keys()
-    for scope in (_ALL, *contexts, *sorted(changing & set(subjects))) if changing else ():
-        mode = _own(target, "mode", scope).get("mode", "")
-        if mode.startswith("READONLY"):
-            plan.conflicts.append(f"{_called(scope)} is in the mode {mode}")
-        elif mode == "READWRITE" and plan.to_add:
-            plan.modes[scope] = mode
+    if changing:
+        for scope in (_ALL, *contexts, *sorted(changing & set(subjects))):
+            mode = _own(target, "mode", scope).get("mode", "")
+            if mode.startswith("READONLY"):
+                plan.conflicts.append(f"{_called(scope)} is in the mode {mode}")
+            elif mode == "READWRITE" and plan.to_add:
+                plan.modes[scope] = mode
     return plan
 
 
@@ -156,12 +157,14 @@ def _importing(target: RegistryApi, modes: Mapping[str, str]) -> Iterator[None]:
 
 
 def _compare_versions(plan: ImportPlan, there: Versions, target: RegistryApi) -> None:
+    """Fills the plan with conflicts, additions and deletions. `there` has the target registry's versions."""
     by_id = {(context_of(subject), each["id"]): each for (subject, _), each in there.items()}
     by_guid = {each["guid"]: each for each in there.values() if each.get("guid")}
     for (subject, number), version in plan.found.items():
         named, guid = f"version {number} of {subject}", version.get("guid")
         own = there.get((subject, number))
         holder = by_id.get((context_of(subject), version["id"]))
+        # Stored records name their schema by id or GUID, so each must keep its meaning in the target.
         if own is not None and own["id"] != version["id"]:
             plan.conflicts.append(f"{named} has the id {own['id']} here and {version['id']} in the source")
         elif holder is not None and not _is_same(version, holder, target):

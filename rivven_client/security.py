@@ -54,9 +54,10 @@ class UserInfo:
 def create_rules(connection: Connection, rules: Sequence[Rule], *, doubtful: bool = False) -> None:
     """Creates ACLs, or none if one can never match, unless `doubtful`. One that exists is no error."""
     bindings = [_binding(rule) for rule in rules]
-    for rule in () if doubtful else rules:
-        if doubt := rule.doubt():
-            raise WrongArgument(f"an ACL for {rule.principal}: {never_matches(doubt)}")
+    if not doubtful:
+        for rule in rules:
+            if doubt := rule.doubt():
+                raise WrongArgument(f"an ACL for {rule.principal}: {never_matches(doubt)}")
     changed(connection, lambda admin: admin.create_acls(bindings))
 
 

@@ -51,9 +51,11 @@ def read_entries(
                 faults[file.resolve()] = fault
     except OSError as error:
         raise _refused(f"{error.filename}: {error.strerror}") from None
-    for _, entry, _, folder in found if faults else ():  # A directory's .json file may be a schema.
-        for version in (entry, *entry.earlier) if isinstance(entry, SubjectEntry) else ():
-            faults.pop((folder / (version.file or "")).resolve(), None)
+    if faults:
+        for _, entry, _, folder in found:  # A directory's .json file may be a schema.
+            if isinstance(entry, SubjectEntry):
+                for version in (entry, *entry.earlier):
+                    faults.pop((folder / (version.file or "")).resolve(), None)
     if faults:
         raise next(iter(faults.values()))
     return found

@@ -47,12 +47,14 @@ def _view(things: Things, site: ApplySite) -> RightsView:
     for key, members in things.items():
         if key.kind == "user" and members.get("enabled", True):
             view.users[f"User:{key.name}"] = members
+        # A membership's name is `ROLE MEMBER`. It gives nothing if its role is not among `things`.
         elif key.kind == "member" and ThingKey("role", key.realm, key.name.partition(" ")[0]) in things:
             role, _, member = key.name.partition(" ")
             view.roles.setdefault(member, set()).add(f"Role:{role}")
         elif key.kind == "role" and key.realm == site.tenant:
             permits = (Permit(each["resource"], tuple(each["actions"])) for each in members["permissions"])
             for operation, pattern in (grant for permit in permits for grant in grants_of(permit)):
+                # An administrator is whoever may alter the cluster.
                 if pattern.resource_type is ResourceType.CLUSTER and operation in (
                     Operation.ALTER,
                     Operation.ALL,
@@ -94,8 +96,9 @@ def guard_rights(site: ApplySite, changes: Iterable[PlannedChange]) -> None:
     rules = [rule_of(key) for key in before if key.kind == "acl"]
     if beyond_a_namespace:
         _keep_an_administrator(site, users.known, old, _view(after, site))
-        for namespace in rest.list_namespaces(site.api) if site.tenant else ():
-            rules += security.list_rules(site.connection(namespace["name"]), [{"permission": "deny"}])
+        if site.tenant:
+            for namespace in rest.list_namespaces(site.api):
+                rules += security.list_rules(site.connection(namespace["name"]), [{"permission": "deny"}])
     _mark_lifted_denials(site, taking, old, {rule.principal for rule in rules if rule.permission == "deny"})
 
 

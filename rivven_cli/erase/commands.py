@@ -43,7 +43,7 @@ _Order = dict[str, Any]
 
 
 class _EraseGroup(click.Group):
-    """Whatever names no subcommand begins the arguments of `records`."""
+    """The `erase` command group. Arguments that name no subcommand go to the subcommand `records`."""
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
@@ -309,8 +309,9 @@ def describe(session: CliSession, order: str, wait: bool, output: str) -> int:
                     raise
                 found = {**found, "problems": [failure.reason]}
     show_one(output, _shown(found) if output == "table" else found)
-    for line in _obstacles(found) if output == "table" else ():
-        click.echo(visible(line))
+    if output == "table":
+        for line in _obstacles(found):
+            click.echo(visible(line))
     if not wait or found["state"] == "complete":
         return Exit.OK
     return Exit.UNFINISHED if found["state"] == "needs_tombstones" else Exit.FAILED

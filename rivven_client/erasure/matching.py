@@ -23,7 +23,10 @@ SEALED = "its producer has encrypted the value"
 
 
 class RecordMatcher:
-    """It also notes which places no record had, because a mistyped name finds nothing too."""
+    """Tests the records of one topic for the identifiers of the people to erase.
+
+    It also notes which sought places no record had, because a mistyped name finds nothing too.
+    """
 
     def __init__(
         self, connection: Connection, topic: str, people: People, payloads: Payloads | None, context: str
@@ -47,8 +50,13 @@ class RecordMatcher:
         self._having: set[SchemaId | None] = set()
 
     def matches(self, key: bytes | None, value: bytes | None, headers: Headers) -> bool:
-        """Raises Unsearchable if nothing matches and a place could not be searched."""
+        """Whether the record names one of the people.
+
+        Raises Unsearchable if nothing matches and a place could not be searched.
+        """
         matched, doubt, has_field = False, "", False
+        # The value is decoded on first need, and kept here. A match does not end the loop, because `found`
+        # and the warnings need every place.
         decoded: list[Any] = []
         for number, place in enumerate(self._places):
             try:
@@ -88,7 +96,9 @@ class RecordMatcher:
                     "name a field of a key that has several" if place.part == "key" else "is the name right?"
                 )
                 yield f"{self._topic}: no record has a plain value in {place}; {cure}"
-        for writer, count in self._lacking.items() if self._having else ():
+        if not self._having:
+            return  # No record had any of the fields, which the warnings above have said.
+        for writer, count in self._lacking.items():
             if writer is None or writer not in self._having:
                 which = "records" if writer is None else f"records of schema {writer}"
                 yield f"{self._topic}: {count:,} {which} have none of the fields; was one renamed?"
@@ -110,7 +120,11 @@ class RecordMatcher:
             raise Unsearchable("the key is not JSON, and names no schema") from None
 
     def _whole_key(self, place: SoughtPlace, key: bytes, marked: tuple[SchemaId, bytes] | None) -> Any:
-        """A Long, a UUID or a hash may look as if it named a schema. A lookup would send a part of it."""
+        """Returns a key decoded by its schema or as JSON, or else its bytes.
+
+        A Long, a UUID or a hash may look as if it began with a schema id. Looking that id up would send a
+        part of the identifier to the registry, so such a key is decoded only if the id is expected.
+        """
         named = place.named_by(key) is not None
         if marked is not None:
             in_header = len(marked[1]) >= len(key)
@@ -140,7 +154,10 @@ class RecordMatcher:
         return node
 
     def _opened(self, value: bytes, headers: Headers) -> bytes:
-        """Without keys, a value can be searched if only other fields are encrypted."""
+        """Returns the searchable form of a value that its producer has encrypted. Raises Unsearchable.
+
+        Without keys, a value can still be searched if only other fields are encrypted.
+        """
         with suppress(PayloadError):
             if self._payloads is not None:
                 return self._payloads.open(self._topic, value, headers) or b""
@@ -162,7 +179,7 @@ def _header(place: SoughtPlace, headers: Headers) -> Iterator[Any]:
 
 
 def _only_value(key: Any) -> Any:
-    """A key with one field is that field. Connect's JSON has it in `payload`, beside a `schema`."""
+    """Unwraps a key that has a single field, or Kafka Connect's JSON envelope of `schema` and `payload`."""
     while isinstance(key, (tuple, dict)):
         members = dict(key)
         if members.keys() == {"schema", "payload"}:

@@ -1,4 +1,19 @@
-"""Writes the tombstones of an order's compacted topics. A run may be interrupted, and repeated."""
+"""Writes the tombstones of an erasure order's compacted topics.
+
+A consumer of a compacted topic may keep the newest value of each key, and forgets it only for a tombstone.
+The order lists offsets and no keys, so a run reads the keys from the *listed* records, and then follows each
+key to its newest committed record. That record gives the key its state:
+
+- `due`: it is listed, or matches the people. The key gets a tombstone.
+- `newer`: it is another value, which stays.
+- `tombstone`: the key is deleted already. The broker is told of this record.
+
+A run may be interrupted and repeated, because it keeps nothing: the next run finds the tombstones in the
+topic. If compaction has removed a listed record meanwhile, its tombstone is known by `ORDER_HEADER`.
+
+Producers are not locked out. A value that arrives between the last read and the tombstone is deleted with its
+key, and is counted as `overtaken`.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +42,10 @@ if TYPE_CHECKING:
     from rivven_client.payloads import Payloads
 
 ORDER_HEADER = "rivven.erasure"
-"""It has the order's id, so that a later run knows a tombstone whose listed record is compacted away."""
+"""The header in which a tombstone names its erasure order.
+
+By it a later run recognises a tombstone whose listed record was compacted away.
+"""
 
 _Key = tuple[int, bytes]
 """A partition and a key."""
@@ -42,6 +60,8 @@ class _Newest(NamedTuple):
 
 @dataclass(slots=True)
 class _TopicKeys:
+    """What a run knows about the listed keys of one compacted topic."""
+
     listed: dict[str, Any]
     """The topic as the order has it."""
     matcher: RecordMatcher | None
@@ -54,11 +74,15 @@ class _TopicKeys:
     gone: dict[int, int] = field(default_factory=dict)
     """How many listed records of each partition are compacted away."""
     marked: Counter[int] = field(default_factory=Counter)
+    """For each partition, how many tombstones were recognised only by `ORDER_HEADER`."""
     written: int = 0
     overtaken: int = 0
 
     def takes_mark(self, partition: int) -> bool:
-        """Any producer can write the order's header, so only one counts for each record that is gone."""
+        """Whether one more tombstone with `ORDER_HEADER` may count in this partition.
+
+        Any producer can write that header, so only one counts for each listed record that is gone.
+        """
         takes = self.marked[partition] < self.gone[partition]
         self.marked[partition] += takes
         return takes
@@ -110,7 +134,10 @@ class TombstoneRun:
             return False
 
     def _ask(self) -> None:
-        """The broker refuses during the wait, and for an order that is held or cancelled."""
+        """Asks in a dry run whether the order takes tombstones now. Raises ClientFailed if not.
+
+        The broker refuses during the order's waiting time, and for an order that is held or cancelled.
+        """
         rest.report_tombstones(self._api.dry_run(), self._order, body=self._body())
 
     def check(self) -> list[dict[str, Any]]:
@@ -201,7 +228,12 @@ class TombstoneRun:
         for message in self._read(topic, ranges, aborted=False):
             key, value = (message.partition(), message.key()), message.value()
             if key in topic.keys:
-                state = "tombstone" if value is None else "due" if self._is_due(topic, message) else "newer"
+                if value is None:
+                    state = "tombstone"
+                elif self._is_due(topic, message):
+                    state = "due"
+                else:
+                    state = "newer"
                 if value is None and written and key in written:
                     written.discard(key)
                     topic.overtaken += topic.newest[key].state == "newer"
@@ -221,7 +253,10 @@ class TombstoneRun:
         return False
 
     def _settled_ends(self, topic: _TopicKeys) -> dict[int, int]:
-        """An open transaction may hide a newer value, which a tombstone would delete."""
+        """Waits for the open transactions to end, and returns the partitions' ends.
+
+        An open transaction may hide a newer value, which a tombstone would delete.
+        """
         connection, name = self._connection, topic.listed["topic"]
         written, deadline = ends_of(connection, name, stable=False), time.monotonic() + connection.timeout_s
         while True:

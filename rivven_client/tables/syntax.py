@@ -12,10 +12,13 @@ Node: TypeAlias = dict[str, Any]
 
 
 def nodes(tree: Any) -> Iterator[Node]:
-    """All nodes, each after those within it."""
-    for each in tree.values() if isinstance(tree, dict) else tree if isinstance(tree, list) else ():
-        yield from nodes(each)
-    if isinstance(tree, dict):
+    """Yields all nodes of a statement's syntax tree, children before their parent."""
+    if isinstance(tree, list):
+        for each in tree:
+            yield from nodes(each)
+    elif isinstance(tree, dict):
+        for each in tree.values():
+            yield from nodes(each)
         yield tree
 
 

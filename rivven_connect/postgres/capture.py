@@ -1,4 +1,27 @@
-"""One run of a PostgreSQL source, from its stored position to a failure: checks, snapshots, streaming."""
+"""One run of a PostgreSQL source, from its stored position to a failure: checks, snapshots, streaming.
+
+Terms:
+
+- An *LSN* is a position in PostgreSQL's write-ahead log (WAL). The replication *slot* keeps the WAL from the
+  LSN that the source has last *confirmed*.
+- The *position* (`SourcePosition`) says what the topics already hold. `Outbox` stores it in a topic.
+- A *look* is one reading of the database's catalog. A table is *stale* if its topic may have missed changes,
+  and then gets a new snapshot.
+- *Suspects* are the rows that the broker refused in the last run. They are *rehearsed*: sent alone and never
+  committed, so that a lasting refusal does not fill the topics with aborted records at every retry.
+
+`prepare` fences the previous run, checks the position against the server, creates what is missing, and takes
+the snapshots that are due. `stream` then follows the slot, and ends only by an exception. One thread does all
+this. During a snapshot in mid-stream, a second keeps the unread stream alive (`_beside`).
+
+Why a crash loses and repeats no streamed change, for consumers that read committed records:
+
+1. Records and the position that covers them are committed in one Kafka transaction.
+2. The slot is confirmed only up to the committed position, so PostgreSQL can replay everything after it.
+3. A replayed change is skipped if the position covers it (`_is_new`), or its table's snapshot does (`_send`).
+
+A snapshot that was interrupted starts again. A chunked one has committed some rows, and sends them again.
+"""
 
 from __future__ import annotations
 
@@ -97,13 +120,18 @@ class Capture:
         self._suspects: set[str] | None = None
         """While refused changes are being retried: their ids. Only they are sent; nothing is committed."""
         self._in_snapshot = False
-        self._uncommitted = self._stored = 0
+        self._uncommitted = 0
+        """How many rows or changes the open Kafka transaction holds."""
+        self._stored = 0
+        """The LSN of the position that the broker has committed. No later LSN may be confirmed."""
         self._transaction: tuple[int, int, int] | None = None
         """The commit LSN, commit time and id of the database transaction that is being read."""
         self._seen = 0
+        """How many changes of the current database transaction have been read, including skipped ones."""
         self._reached = 0
         """The LSN that the stream has reached. At first it may be before the stored position."""
         self._expected: tuple[int, int, int] | None = None
+        """The transaction that the stream must replay first. If another comes, the database was restored."""
         self._last_commit: int | None = None
 
     def prepare(self, primary: Primary) -> None:
@@ -381,12 +409,14 @@ class Capture:
         urgent = message is not None and self._take(message)
         idle = monotonic() - self._confirmed_at > IDLE_S
         if self._suspects is not None:
-            due = False
+            due = False  # A rehearsal skips all other changes, so its position must never be stored.
         elif not self._uncommitted:
+            # Only the LSN has moved. Storing it now and then lets the slot free the WAL of other tables.
             due = (urgent or idle) and self._position.lsn > self._stored
         elif self._transaction is None:
             due = urgent or self._outbox.open_s > COMMIT_S
         else:
+            # A database transaction stays whole, unless it is too large for one Kafka transaction.
             due = self._is_full()
         if due:
             self._commit()
@@ -449,11 +479,13 @@ class Capture:
         return True
 
     def _send(self, oid: int, op: str, lsn: int, before: list[Any] | None, after: list[Any] | None) -> None:
+        """Writes a change to its table's topic. `op` is c, u, d or t: create, update, delete, truncate."""
         self._root = None
         if (table := self._tables.get(oid)) is None or self._transaction is None:
             return
         followed, (commit, at_us, txid) = self._position.tables[table.name], self._transaction
         mark = f"{commit} {lsn}"
+        # The table's snapshot already contains this transaction.
         if commit < followed.lsn:
             return
         if op == "t":
@@ -465,11 +497,13 @@ class Capture:
         writer = self._writers[oid]
         if writer is None or (self._suspects is not None and mark not in self._suspects):
             return
+        # A change without its whole key cannot be written. A new snapshot repairs that, if allowed.
         if self._settings.snapshot == "never" or (
             writer.envelope.has_key(before) and writer.envelope.has_key(after)
         ):
             writer.write(mark, op, before, after, lsn, txid, at_us + EPOCH_US, "false", self._last_commit)
             self._uncommitted += 1
+            # An enum label that the catalog has not shown yet may be new, or a renamed one.
             for place, type_oid, labels in self._enums[oid]:
                 if after and isinstance(label := after[place], str) and label not in labels:
                     self._followed.check_label(table, type_oid, label)

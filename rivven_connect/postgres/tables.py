@@ -1,4 +1,11 @@
-"""Tracks a source's captured tables, by comparing the current catalog with the stored position."""
+"""Tracks a source's captured tables, by comparing the current catalog with the stored position.
+
+Each reading of the catalog (`CatalogLook`) is used twice. `compare` runs at once, and finds what needs no
+knowledge of the stream: a replaced table, an altered publication, key or type. `find_gaps` runs once the
+stream has reached the reading's LSN, because only then are all streamed truncations before it known.
+
+A table whose topic may no longer match its rows is marked *stale*, and `capture` takes a new snapshot of it.
+"""
 
 from __future__ import annotations
 
@@ -168,7 +175,9 @@ class FollowedTables:
 
     def find_gaps(self, look: CatalogLook) -> None:
         """Marks the tables stale that changed outside the stream. The stream must have reached `look`."""
-        for table in look.found.tables if self._settings.snapshot != "never" else ():
+        if self._settings.snapshot == "never":
+            return  # Only a snapshot could repair a gap.
+        for table in look.found.tables:
             followed, skip = self._position.tables[table.name], self._settings.skip_truncates
             if followed.stale:
                 continue
