@@ -30,7 +30,10 @@ def kept_topics(session: CliSession, names: tuple[str, ...]) -> list[Row] | None
 
 
 def how_to_undo(row: Row) -> str:
-    """The command has the id, so it still means this topic after a later one of that name is deleted."""
+    """Says how to restore a deleted topic.
+
+    The command names the topic's id, so it stays right after a later topic of that name is deleted.
+    """
     ms = row["until_ms"] - row["deleted_ms"]
     period = next(f"{ms // size} {unit}" for unit, size in _UNITS if not ms % size)
     until = f", until {time_text(row['until_ms'])}" if ms < 1000 * 365 * 86_400_000 else ""

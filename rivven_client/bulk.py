@@ -24,7 +24,7 @@ Record = bytes | tuple[Any, ...]
 
 ANY_PARTITION = -1
 MANY = 10_000
-"""From this many records on, they are sent without a delivery report for each."""
+"""A write of at least this many records is sent without a delivery report for each."""
 SETTINGS = {
     "linger.ms": 5,
     "message.max.bytes": 100_000_000,  # The topic's own limit decides.

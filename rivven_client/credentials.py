@@ -121,6 +121,7 @@ def _of_environment(env: Mapping[str, str]) -> Login:
 
 
 def _explicit(login: Login) -> Profile:
+    """Makes a profile from login arguments. Raises ProfileError."""
     ways = [name for name in _WAYS if name in login]
     if len(ways) > 1:
         raise ProfileError(f"{' and '.join(ways)} are two ways to log in: give one")
@@ -139,6 +140,7 @@ def _explicit(login: Login) -> Profile:
         settings |= _of_oidc(login["oidc"])
     elif "token_file" in login:
         settings["sasl.mechanism"] = "OAUTHBEARER"
+    # SCRAM never sends the password itself, so it is the only login that may go without TLS.
     if tls is False and ways and "auth" not in login:
         raise ProfileError("a token is sent as it is, so its connection must be encrypted: remove tls=False")
     protocol = "PLAINTEXT" if tls is False else "SSL"

@@ -36,7 +36,7 @@ class GroupTerms(NamedTuple):
     committed_only: bool = False
     takes_notes: bool = False
     retentions_ms: Mapping[str, float] = {}
-    """By topic. Only a group that takes notes has them."""
+    """Each topic's retention time. It is known only for a group with share.jobs.enable."""
 
 
 def outlasts_retention(terms: GroupTerms, message: Message, pause_s: float) -> bool:

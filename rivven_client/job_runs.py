@@ -1,4 +1,12 @@
-"""The jobs that run in one worker. Each runs only once at a time, and within its time limit."""
+"""The jobs that run in one worker. Each runs only once at a time, and within its time limit.
+
+A job can be delivered again while its handler still runs, if its lock has expired. The handler is then not
+started twice: the newest delivery gets the outcome of the run that is under way.
+
+A run that passes its limit, or loses its lock, is *given up*: it is cancelled if that is possible. If it
+cannot be cancelled, or does not end within `CANCEL_S`, it *hangs*: its delivery is reported as failed, but it
+keeps its slot until the handler returns.
+"""
 
 from __future__ import annotations
 
@@ -37,12 +45,13 @@ class _JobRun:
     delivery: tuple[Job[Any], Report] | None
     """The latest delivery, which gets the outcome. None while the job hangs."""
     due: float
+    """When the run is given up or, if it has been, when it counts as hung."""
     verdict: BaseException | None = None
     """Why the job was given up. This is its outcome, whatever the handler does afterwards."""
 
 
 class JobRuns:
-    """Stands between deliveries and handlers. Any thread may call it."""
+    """Starts the handlers for delivered jobs, and watches their time. Any thread may call it."""
 
     def __init__(self, limit_s: float, start: Start, cancel: Cancel | None) -> None:
         self.hung = 0

@@ -4,6 +4,13 @@ librdkafka's share consumer fetches a fixed number of records, and cannot fetch 
 acknowledged. So a worker has several, as members of its group. One member serves all slots while jobs are
 quick. When slow or pausing jobs hold it, a member that fits the free slots fetches instead. In a group with
 share.jobs.enable, such jobs soon leave their member.
+
+A *slot* is the room for one running job, and a worker has `concurrency` of them. Each is free, reserved for a
+member that fetches, or taken by a job. `_hand_out` reserves a member's whole size before it fetches, and
+`_serve` gives back what the fetch did not fill, and then each slot whose job ends.
+
+`JobSlots.run` has one thread and each member has another. `_lock` guards the count of free slots and the list
+of members. `job_member` describes the life of a job.
 """
 
 from __future__ import annotations
@@ -72,7 +79,9 @@ class JobSlots:
 
     @contextmanager
     def running(self, *signals: int) -> Iterator[None]:
-        """Surrounds the only run. Those of the signals that the program does not handle stop the worker."""
+        """Surrounds the worker's only run. Each of `signals` that the program does not handle stops the
+        worker.
+        """
         if self._pid not in (None, os.getpid()):
             raise inherited("worker")
         if self._pid is not None:
@@ -96,7 +105,7 @@ class JobSlots:
                 signal.signal(number, handler)
 
     def after_fork(self) -> None:
-        """A process that a job has forked must still end on SIGTERM."""
+        """Restores the signal handlers, so that a process that a job has forked still ends on SIGTERM."""
         self._restore_signals()
 
     def run(self, start: Start, cancel: Cancel | None = None, *, until_empty: bool = False) -> None:
@@ -148,7 +157,10 @@ class JobSlots:
             time.sleep(TICK_S)
 
     def _stop_when_empty(self, connection: Connection) -> None:
-        """Two equal answers are needed, because a job may queue another between the parts of one answer."""
+        """Stops the worker once all jobs of its queue are finished.
+
+        Two equal answers are needed, because a job may queue another between the parts of one answer.
+        """
         state, before = self.state, None
         try:
             while not state.stopping:
@@ -241,6 +253,9 @@ class JobSlots:
             return member.fetching and not self.state.stopping
 
     def _may_release(self) -> bool:
-        """A member that is closing would take the jobs that a stop releases, and use up their deliveries."""
+        """Whether a stopping worker may release its jobs: only once no member fetches.
+
+        Such a member would get the released jobs again, and use up their deliveries.
+        """
         with self._lock:
             return not any(each.fetching for each in self._members)

@@ -56,7 +56,8 @@ class Worker(Generic[Value]):
         self._slots = JobSlots(topics, group, handler, values, options)
         self._handler = handler
         self._tasks: dict[int, asyncio.Task[None]] = {}
-        """By the `id` of their jobs. Each job has its own, so that none sees another's context variables."""
+        """The running jobs' tasks, by the `id` of the job. A task each keeps their context variables apart.
+        """
 
     async def run(self, *, until_empty: bool = False) -> None:
         """Works until `stop`, SIGTERM, or with `until_empty` until every job is done or a dead letter.

@@ -16,7 +16,7 @@ from rivven_client.failures import ClientFailed, FailureKind, Refused
 HEADER_PREFIX = "__dlq.errors."
 ERROR_HEADER, CAUSE_HEADER = "rivven.dlq.error", "rivven.dlq.cause"
 LAST_OFFSET_HEADER = "rivven.dlq.last.offset"
-"""Only a letter about jobs that have vanished has it."""
+"""The header with the last offset of a range of vanished jobs. Other dead letters lack it."""
 _OF_THE_BROKER = HEADER_PREFIX, "rivven.dlq."
 _DELAY_ERRORS = b"BeyondRetention", b"InvalidDelay"
 GAP_MAX = 1_000
@@ -30,7 +30,7 @@ _Place = tuple[int, int]
 
 
 class Stuck(Refused):
-    """A letter is doubtful or cannot be sent back. The next run begins with it."""
+    """A dead letter is doubtful or cannot be sent back. The next redrive begins with it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +51,7 @@ class ReadRecord(NamedTuple):
     key: bytes | None
     value: bytes | None
     headers: list[tuple[str, bytes | None]] | None
-    """None if a name is not UTF-8."""
+    """The record's headers, or None if the name of one is not UTF-8."""
 
 
 class LetterLogs(Protocol):
@@ -204,6 +204,8 @@ class LetterRun:
         self, letter: ReadRecord, place: _Place, original: ReadRecord | None
     ) -> tuple[ReadRecord | None, str]:
         """Returns the record to send, if any, and a doubt. A recreated topic uses its offsets again."""
+        # A redrive must not bring back what was erased or deleted. So the letter's own copy is sent without
+        # doubt only if retention alone can have removed the original.
         (partition, offset), copy = place, (letter.key, letter.value)
         held, copied = self._held.get(partition, range(0)), copy != (None, None)
         if original is not None:

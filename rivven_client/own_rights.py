@@ -14,7 +14,7 @@ from rivven_client.topics import topic_settings
 
 
 def visible_settings(connection: Connection, name: str) -> dict[str, str]:
-    """All settings of a topic, or none without that right. Raises ClientFailed."""
+    """Returns a topic's settings, or none if the caller may not describe them. Raises ClientFailed."""
     from confluent_kafka import TopicCollection
 
     asked = connection.read_each(

@@ -23,7 +23,7 @@ class Owner(Protocol):
     """An object that owns a librdkafka client, and must be told of a fork."""
 
     def after_fork(self) -> None:
-        """Called in the child."""
+        """Is called in the child process after a fork."""
 
 
 class Finishing(Protocol):

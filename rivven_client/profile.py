@@ -107,6 +107,7 @@ class Profile:
             return self
         user, own = self.login
         named, _, short = (namespace or "").rpartition("/")
+        # The arguments and the login may each name a tenant, and all that do must name the same.
         tenants = {tenant or "", named, own.partition("/")[0]} - {""}
         if len(tenants) != 1:
             several = f"a login stays in one tenant, and these are named: {', '.join(sorted(tenants))}"
@@ -179,7 +180,7 @@ def find_profile(
 def stored_profile(
     command_config: Path | None, name: str | None, env: Mapping[str, str], directory: Path
 ) -> Profile | None:
-    """What `find_profile` finds in files; None when there is nothing."""
+    """Returns the profile that `find_profile` finds in files, or None if there is none."""
     if command_config is not None:
         return read_properties(command_config)
     stored = profiles_path(env)

@@ -49,7 +49,7 @@ class QueueReport:
     group: str
     dead_letter_topic: str
     new_topics: dict[str, dict[str, str]] = field(default_factory=dict)
-    """With their settings."""
+    """The queue's new topics, with their settings."""
     new_group_settings: dict[str, str] = field(default_factory=dict)
     not_applied: list[str] = field(default_factory=list)
     """What was asked for, and is different in the existing topic."""
@@ -235,7 +235,7 @@ def _losses(name: str, what: str, found: Mapping[str, str], chosen: Mapping[str,
 
 
 def _make(connection: Connection, report: QueueReport, partitions: int | None, copies: int | None) -> None:
-    """The topic comes last, so that no worker starts on a half-made queue."""
+    """Creates what a queue lacks. Its topic comes last, so that no worker starts on a half-made queue."""
     steps: dict[str, Callable[[], None]] = {}
 
     def add_topic(name: str, count: int | None) -> None:

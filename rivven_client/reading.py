@@ -424,6 +424,7 @@ class BatchReading:
                 if self._codec is not None and opened is not None:
                     opened = self._codec.decode(topic, opened, headers, unknown)
             except _NOT_THE_RECORDS as outage:
+                # This is no fault of the record, and the following ones would meet the same outage.
                 self._unopened |= dict.fromkeys(map(id, messages[number:]), outage)
                 return
             except (PayloadError, KeyProviderError, ValueError) as problem:

@@ -42,7 +42,7 @@ class SchemaOptions(TypedDict, total=False):
     subject: str
     """`{topic}-value` by default. Confluent's other names are `{record}` and `{topic}-{record}`."""
     register: bool
-    """With False, the subject must have the schema already."""
+    """Whether a missing schema is registered. With False, the subject must have it already."""
     normalize: bool
     id_in: Literal["prefix", "header"]
     """Where the schema id is written: in the prefix, by default, or a header. Reading accepts both."""

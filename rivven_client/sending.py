@@ -89,7 +89,7 @@ _BAD_RECORD = frozenset(
     {"INVALID_RECORD", "MSG_SIZE_TOO_LARGE", "RECORD_LIST_TOO_LARGE", "INVALID_TIMESTAMP", "TOPIC_EXCEPTION"}
 )
 _LOST_TRANSACTION = frozenset({"UNKNOWN_PRODUCER_ID", "INVALID_PRODUCER_ID_MAPPING", "INVALID_TXN_STATE"})
-"""These errors concern the transaction, not the record, and the next transaction may well succeed."""
+"""The errors that concern a transaction and not its record. The next transaction may well succeed."""
 _MAYBE_WRITTEN = frozenset(
     {"NOT_ENOUGH_REPLICAS_AFTER_APPEND", "KAFKA_STORAGE_ERROR", "UNKNOWN", "NETWORK_EXCEPTION"}
 )
@@ -464,6 +464,8 @@ class Sender:
         if name in ("_PURGE_QUEUE", "_MSG_TIMED_OUT") and self._outage.certain:
             cause = self.refusal or self._connection.unreachable()
             age_s = None if message is None else message.latency()
+            # "Not sent" invites a retry, so it is said only of a record that was queued during this outage.
+            # An older one may have reached a broker.
             if self._outage.since == self._unsent[0] and time.monotonic() - (age_s or 0) > self._unsent[1]:
                 return ClientFailed(f"{topic}: not sent: {cause.reason}", cause.kind)
             return OutcomeUnknown(f"{topic}: no answer: {cause.reason}", cause.kind)

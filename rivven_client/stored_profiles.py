@@ -90,12 +90,14 @@ def delete_profile(path: Path, name: str) -> None:
     if content.get("default") == name:
         del content["default"]
         gone += [pair for pair in root if pair[0].value == "default"]
+    # Edit the text, to keep the user's comments. Cut from the end, so that earlier positions stay valid.
     for key, value in sorted(gone, key=lambda pair: -pair[0].start_mark.index):
         text = _spliced(text, key, _last(value), "", keep=False)
     _replace(path, _checked(path, text, content), _mode(path))
     shared = {file for _, file in _files_named(content["profiles"].values())}
     for setting, file in own:
         kept = path.absolute().parent / f"{name}.{setting.replace('.location', '.pem')}"
+        # Delete only a file that was made for this profile, and that no other profile uses.
         if _NAME.fullmatch(name) and file == kept and file not in shared:
             try:
                 file.unlink(missing_ok=True)

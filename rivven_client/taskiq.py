@@ -156,7 +156,10 @@ class RivvenBroker(taskiq.AsyncBroker):
         await _TaskWorker(self, self._outcomes).work(until_empty=True)
 
     def _producer(self) -> Producer[bytes | str]:
-        """A producer belongs to one event loop, while a broker is a global that any loop may use."""
+        """Returns the producer for the running event loop.
+
+        A producer belongs to one loop, while a Taskiq broker is a global that any loop may use.
+        """
         if (found := self._producers.get(loop := asyncio.get_running_loop())) is None:
             for ended in [each for each in list(self._producers) if each.is_closed()]:
                 self._producers.pop(ended, None)
@@ -184,7 +187,7 @@ class _TaskRun:
         return self.is_last() or self.accepted or isinstance(error, (Reject, TaskRejectedError))
 
     def _ack(self) -> None:
-        """Only an acknowledgement that the program wants early counts: see Taskiq's `ack_type`."""
+        """Accepts the job if Taskiq acknowledges it before the task has run, as its `ack_type` may ask."""
         if not self.executed and self.error is None and not self.given_up:
             self.accepted = True
             self.ended.set()
@@ -373,7 +376,10 @@ class _CachedResults(taskiq.AsyncResultBackend[Any]):
             await cache.close()
 
     async def check_writable(self) -> None:
-        """Without this check, a wrong name or a missing right would make every task run again and again."""
+        """Raises if results cannot be written to the cache.
+
+        Without this check, a wrong name or a missing right would make every task run again and again.
+        """
         if self._name is not None:
             await self._ask(lambda cache: cache.delete("check"))
 

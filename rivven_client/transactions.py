@@ -354,7 +354,7 @@ class ProducerTransactions:
 
 
 def outcome_of(failure: BaseException) -> BlockOutcome:
-    """What became of a transaction whose `commit` raised this."""
+    """Tells from the error of a failed `commit` what became of the transaction."""
     return BlockOutcome.ABORTED if isinstance(failure, Unavailable) else BlockOutcome.UNKNOWN
 
 

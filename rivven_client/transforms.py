@@ -61,7 +61,10 @@ class TransformCalls(Calls):
 
     @reads
     def transform_assignments(self, runner: str) -> list[Item]:
-        """For a runner: `name`, `serial` and signed `statement` of all that is to run. Renews tokens."""
+        """For a runner: lists the transforms to run, each with `name`, `serial` and signed `statement`.
+
+        The call also renews the runner's tokens.
+        """
         return list(rest.transform_assignments(self.api, body={"runner": runner})["items"])
 
     @changes

@@ -1,4 +1,12 @@
-"""A runner's trust: it runs only deployments signed by its pinned key or a successor, and refuses replays."""
+"""A runner's trust: it runs only deployments signed by its pinned key or a successor, and refuses replays.
+
+The operator pins the cluster's id and public key in the runner's configuration. A *succession* is a statement
+by which a trusted key hands over to a new one. Each deployment of a transform has a *serial* number, and one
+below the highest that the runner has seen is a replay.
+
+Serials, successions and the runner's id are kept in a state file, which is replaced atomically. A serial is
+stored before its deployment is returned to be run.
+"""
 
 from __future__ import annotations
 

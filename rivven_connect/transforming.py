@@ -1,6 +1,19 @@
 """Runs one deployment of a transform, committing its output and input offsets in one transaction.
 
-After any client failure, consumer and producer are recreated and resume from the committed offsets.
+The *guest* is the deployment's Wasm module. `TransformLoop` reads a batch, passes it to the guest, and
+commits the outputs together with the batch's offsets. A crash therefore leaves both or neither, and consumers
+that read committed records see each output once. The loop runs on one thread, in a process that the watchdog
+may kill.
+
+There are three kinds of failure:
+
+- A client fails. Consumer and producer are recreated, and resume from the committed offsets.
+- Records fail (`_Fault`). The batch is split until one record is left, and the records before it are
+  committed. That record becomes a dead letter, if the deployment allows it.
+- The deployment would fail again (`_Final`). It stops at the record, and the broker is told why.
+
+A record that a mask has *withheld* always stops the deployment. The broker delivers only a marker in its
+place, so a dead letter would lose the record.
 """
 
 from __future__ import annotations
@@ -67,7 +80,10 @@ Records = list[Record[bytes]]
 
 
 class _Fault(Exception):
-    """Records failed. `word` is the reason code for the broker; `index` is the failing record's, if known."""
+    """A batch of records has failed.
+
+    `word` is the reason's code for the broker, and `index` the place of the failing record, if known.
+    """
 
     def __init__(self, word: str, text: str, index: int | None = None) -> None:
         super().__init__(text)
@@ -123,6 +139,8 @@ def run_transform(order: Message, stop: threading.Event, say: Callable[[Message]
 
 
 class TransformLoop:
+    """Reads, transforms and commits the records of one deployment, until it is stopped or fails for good."""
+
     def __init__(
         self,
         job: SignedDeployment,
@@ -163,6 +181,7 @@ class TransformLoop:
                 self._stop.wait(min(pauses.next(), RETRY_S_MAX))
 
     def _be(self, event: str, **why: str) -> None:
+        """Reports the transform's state to the runner, if it has changed."""
         if (state := event + why.get("word", "")) != self._state:
             self._state = state
             self._say({"event": event, **why})

@@ -47,6 +47,7 @@ def try_runner(config: ConnectConfig, admin: Admin | ProfileError) -> Iterator[T
 
 def _try_transforms(trust: TransformTrust, admin: Admin | None) -> Iterator[tuple[str, str]]:
     state = Path(trust.state_dir).absolute()
+    # The runner creates a missing state directory, so test the nearest one that exists.
     existing = next(each for each in (state, *state.parents) if os.path.exists(each))
     try:
         if not existing.is_dir() or not os.access(existing, os.W_OK | os.X_OK):

@@ -163,6 +163,7 @@ def warn_of_missing_topics(site: ApplySite, wanted: Mapping[ThingKey, WantedThin
     known = {each.name for each in list_topics(site.session.connection, internal=True)}
     known |= {key.name for key in wanted if key.kind == "topic"}
     for thing, topic in named:
+        # A name that ends in * is a prefix, for which one matching topic is enough.
         if topic in known or (topic.endswith("*") and any(name.startswith(topic[:-1]) for name in known)):
             continue
         hint = "".join(f"; did you mean {name}?" for name in get_close_matches(topic, known, 1))

@@ -114,6 +114,7 @@ def apply_entries(
     prune: bool,
     dry_run: bool,
 ) -> None:
+    """Plans the changes that the entries need, shows them, and makes them unless this is a dry run."""
     plan = ApplyPlan(ApplySite(session), entries, name, prune=prune)
     runner, counts = ApplyRunner(plan), Counter(change.action for change in plan.changes)
     unchanged = len(plan.wanted) - counts["create"] - counts["change"]
@@ -121,6 +122,7 @@ def apply_entries(
         _show(plan)
     warn_of_missing_topics(plan.site, plan.wanted)
     try:
+        # Check every guarded deletion before the first change, so that a refusal changes nothing.
         if missing := [each for each in plan.changes if each.needs and each.needs not in allowed]:
             flags = " ".join(f"--allow-delete {kind}" for kind in sorted({each.needs for each in missing}))
             more = f" and {len(missing) - 1} more" if missing[1:] else ""
@@ -133,6 +135,7 @@ def apply_entries(
             if dry_run or not changes:
                 plan.handlers[kind].review(changes)
     finally:
+        # A script gets its result even after a failure, with the changes that were made marked as done.
         if output != "table":
             rows = [_row(plan, change) | {"done": at < runner.done} for at, change in enumerate(plan.changes)]
             facts = {"set": name, "dry_run": dry_run, "changes": rows, "unchanged": unchanged}

@@ -212,6 +212,8 @@ class SubjectHandler(Handler):
         self._needs[subject] = set().union(*(each.waits_for for each in coming)) - {subject}
         for place, version in enumerate(coming):
             try:
+                # The registry can judge only against what it has now. If this apply first changes the
+                # subject's versions, references or settings, the check is made here.
                 if place or version.waits_for or rights["ALTER_CONFIGS"]:
                     reasons = self._objections(version, coming[:place], self._settings(change))
                 else:

@@ -151,6 +151,7 @@ class TenantHandler(Handler):
             raise ValueError(
                 f"the tenant's key is {change.before['key'] or 'none'}, and a tenant never gets another"
             )
+        # Widening networks or regions removes a protection, so it needs the same flag as deleting a denial.
         elif "networks" in new and _widens(change.before["networks"], new["networks"]):
             change.needs, change.note = "denials", "it lets in further addresses"
         elif (

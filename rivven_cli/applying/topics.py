@@ -96,6 +96,7 @@ class TopicHandler(Handler):
         realms = {site.namespace} if keys is None else {key.realm for key in keys}
         if realms - self._namespaces:
             self._namespaces.update(each["name"] for each in rest.list_namespaces(site.api))
+        # The operator cannot connect inside a tenant, and so learns of its topics from the metadata.
         if not site.tenant and realms != {""}:
             found, realms = (
                 {key: each for key, each in self._in_metadata().items() if key.realm},

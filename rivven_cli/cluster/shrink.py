@@ -66,6 +66,7 @@ def shrink(
                 break
             confirm(f"Drain nodes {ids}, and remove them for good?", yes)
         try:
+            # Wait while a node that is to stay is not up, because the replicas must move to those nodes.
             if all(node["state"] == "up" for node in staying):
                 _go_on(session, found, leaving, marked)
         except ClientFailed as failure:

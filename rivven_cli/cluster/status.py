@@ -322,7 +322,9 @@ def _named(nodes: list[int]) -> str:
 
 
 def _upkeep(nodes: list[dict[str, Any]], level: int) -> Iterator[tuple[str, str]]:
+    """Yields what an operator should tidy up in the cluster, each with the next step."""
     members = [node for node in nodes if node["version"]]
+    # A node that runs beside another shares its machine, and would be lost with it.
     machines = sum(node.get("beside") is None for node in members)
     for node in members:
         number = node["id"]

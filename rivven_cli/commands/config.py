@@ -136,6 +136,7 @@ def _check_start(loaded: Config) -> None:
 
 
 def _flat(value: Any, path: str = "") -> list[tuple[str, str]]:
+    """Turns a nested configuration into rows of a dotted key and its value as text."""
     if isinstance(value, dict) and value:
         return [
             row for key, inner in value.items() for row in _flat(inner, f"{path}.{key}" if path else str(key))

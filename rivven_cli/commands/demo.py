@@ -145,7 +145,7 @@ def _fill_root(admin: Admin, existing: set[str]) -> None:
 
 
 def _allow_erasure(admin: Admin, existing: set[str]) -> None:
-    """Not even a super user may erase without a role that names the right."""
+    """Lets the demo's user erase. Not even a super user may, without a role that names the right."""
     try:
         admin.alter_topic(CLICKS, {"erasure.enable": "true"})
         if f"role {ERASERS}" in existing:

@@ -58,7 +58,10 @@ def people_options(command: Command) -> Command:
 def people_of(
     keys: Sequence[str], headers: Sequence[str], fields: Sequence[str], key_fields: Sequence[str]
 ) -> People | None:
-    """None without any option. Raises UsageError, which quotes no identifier."""
+    """Returns the people that the options name, or None if there are no such options.
+
+    Raises UsageError, which quotes no identifier.
+    """
     read = cache(_listed)  # Several options may name standard input.
 
     def identifiers(given: str) -> list[str]:
@@ -110,15 +113,20 @@ def _listed(name: str) -> list[str]:
 
 
 def identifiers_in(content: bytes, name: str) -> list[str]:
-    """One on each line. A line that may not mean what it says raises UsageError, unless it is quoted."""
+    """Reads a list with one identifier on each line.
+
+    A line that may not mean what it says raises UsageError, unless it is quoted.
+    """
     if len(content) > LIST_BYTES_MAX:
         raise click.UsageError(f"{name} is larger than {LIST_BYTES_MAX >> 20} MiB.")
+    # UTF-32 is tested first, because its little-endian byte order mark begins with that of UTF-16.
     wide = "utf-32" if content.startswith((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE)) else "utf-16"
     marked = wide == "utf-32" or content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     try:
         text = content.decode(wide if marked else "utf-8")
     except UnicodeDecodeError:
         text = "\0"
+    # UTF-16 without a byte order mark can decode as UTF-8 with NULs, and would then match nobody.
     if "\0" in text:
         raise click.UsageError(
             f"{name} is not UTF-8: save it as UTF-8 text, with one identifier on each line."

@@ -341,6 +341,8 @@ def verify_certificate(file: Path, public_key: Path, output: str) -> None:
         return
     chosen = ("state", "pending_until", "requested_by", "requested_at", "finished_at", "cluster_id")
     facts: dict[str, Any] = {"valid": True, "signed by": verified.key_id}
+    # A certificate is about a tenant or a topic. It may complete an earlier one, and may consist of parts
+    # that single nodes have signed.
     if "tenant" in fields:
         facts |= {"tenant": fields["tenant"]["name"], "key": fields["tenant"]["key"]}
         facts |= {"topics": fields["topic_count"], "only deleted": fields["only_deleted"]}

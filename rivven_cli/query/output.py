@@ -27,7 +27,7 @@ def _rows(batch: pa.RecordBatch) -> Iterator[tuple[Any, ...]]:
 
 
 def _table(engine: QueryEngine, batches: Batches, stream: IO[bytes]) -> None:
-    """Each batch has its own widths, which never fall below those of the batches before."""
+    """Writes the result as a text table, batch by batch. A column may widen, but never narrows."""
     rows, widths = [list(map(cell, engine.schema.names))], [0] * len(engine.schema)
     for batch in batches:
         rows += [["-" if text is None else cell(text) for text in row] for row in _rows(batch)]
@@ -38,7 +38,10 @@ def _table(engine: QueryEngine, batches: Batches, stream: IO[bytes]) -> None:
 
 
 def _csv(engine: QueryEngine, batches: Batches, stream: IO[bytes]) -> None:
-    """A negative number is no formula, so only other columns are guarded."""
+    """Writes the result as CSV, and guards cells that a spreadsheet would take for formulas.
+
+    A negative number is no formula, so only other columns are guarded.
+    """
     numeric = [bool(_NUMERIC.fullmatch(kind)) for kind in engine.types]
     stream.write(f"{csv_line(engine.schema.names)}\r\n".encode())
     for batch in batches:

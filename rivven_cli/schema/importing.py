@@ -94,6 +94,7 @@ def _source(
         usable = parts.scheme in ("http", "https") and parts.hostname and parts.port != 0
     except ValueError:
         usable = False
+    # This is tested first, so that a password in the address gets its own advice.
     if "@" in url:
         raise click.UsageError(
             "--from takes no login, which other users could read: use --from-user and --from-password-file."

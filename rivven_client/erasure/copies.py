@@ -28,12 +28,15 @@ def _unless_hidden() -> Iterator[None]:
 
 
 class KnownCopies:
-    """Its requests name no record. They raise ClientFailed."""
+    """Finds where else the searched topics' records may have been copied.
+
+    Its requests name no record, and raise ClientFailed.
+    """
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
         self.unlisted: list[str] = []
-        """What the caller may not list."""
+        """The kinds of copies that the caller has no right to list."""
         self._transforms = self._list(rest.list_transforms, "transforms")
 
     def _list(self, call: rest.GetAll[()], what: str, *, allowed: bool = True) -> list[Any]:
@@ -44,7 +47,10 @@ class KnownCopies:
         return []
 
     def letter_topics(self, visible: Collection[str], sources: Collection[str]) -> list[str]:
-        """Nothing says which groups have read a topic, so each topic that takes their letters counts."""
+        """Returns the dead-letter topics that may hold copies of records of `sources`.
+
+        Nothing says which groups have read a topic, so every topic that takes groups' dead letters counts.
+        """
         connection, prefix = self._connection, dead_letter_prefix(self._connection)
         found = {each["dead_letter"] for each in self._transforms if each["input"] in sources} & {*visible}
         described = connection.read_each(

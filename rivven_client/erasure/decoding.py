@@ -130,9 +130,11 @@ class SubjectDecoder:
         return lambda payload: self._plain(parse(payload))
 
     def _learn(self, schema: _Schema) -> None:
+        """Notes the names that a schema gives its fields, so that a renamed field is still found."""
         kind, text, references = schema
         if kind == "AVRO":
             for record in named_types(_avro_root(text, references)):
+                # Avro links a field's old and new names by aliases. Protobuf links them by its number.
                 owners = [_short(name) for name in (record["name"], *record.get("aliases", ()))]
                 for field in record.get("fields", ()):
                     names = {field["name"], *field.get("aliases", ())}
@@ -159,7 +161,7 @@ class SubjectDecoder:
         )
 
     def _plain(self, message: Any) -> Any:
-        """Only the fields that are set, since a default names nobody."""
+        """Turns a Protobuf message into plain values. Unset fields are left out: a default names nobody."""
         if (described := getattr(message, "DESCRIPTOR", None)) is None:
             return message
         if described.file.name == "google/protobuf/wrappers.proto":

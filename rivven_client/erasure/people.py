@@ -21,7 +21,7 @@ Identifier = str | int | UUID
 
 IDENTIFIERS_MAX = 100_000
 BINARY_SIZES = (4, 8, 16)
-"""Those of Java's Integer and Long, and of a UUID."""
+"""The lengths in bytes of a binary identifier: Java's Integer, Java's Long, and a UUID."""
 
 _INTEGER = re.compile(r"0|-?[1-9][0-9]{0,18}")
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|[0-9a-f]{32}", re.IGNORECASE)

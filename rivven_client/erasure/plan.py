@@ -20,14 +20,18 @@ _PARTITION_BYTES, _COPY_CHARACTERS = 130, 200
 
 @dataclass(slots=True)
 class PartitionMatches:
-    """All of `start` to `end` was read. The arrays have one entry for each match."""
+    """The matches in one partition, whose offsets from `start` to before `end` were all searched.
+
+    The arrays have one entry for each match.
+    """
 
     start: int
     end: int
     offsets: array[int] = field(default_factory=lambda: array("q"))
     timestamps: array[int] = field(default_factory=lambda: array("q"))
     checksums: array[int] = field(default_factory=lambda: array("I"), repr=False)
-    """Of key and value, to recognise their copy in a dead letter. They never leave this process."""
+    """The CRC of each match's key and value, to recognise a copy in a dead letter. They stay in this process.
+    """
 
     @property
     def first(self) -> int:
@@ -69,7 +73,7 @@ class ErasureFindings:
     copies: list[str] = field(default_factory=list)
     """The known copies that an order would leave."""
     ids: list[str] = field(default_factory=list, repr=False)
-    """The ids of its orders. They stay, so that ordering the same plan again adds nothing."""
+    """The ids of the erasure orders. They are kept, so that ordering the same findings again adds nothing."""
 
     @property
     def records(self) -> int:
@@ -81,7 +85,10 @@ class ErasureFindings:
         return sum(topic.undecodable_records for topic in self.topics)
 
     def bodies(self, ticket: str) -> Iterator[dict[str, Any]]:
-        """The requests, as few as the broker's limits allow. Raises WrongArgument for a telling ticket."""
+        """Yields the request body of each erasure order, as few as the broker's limits allow.
+
+        Raises WrongArgument if the ticket contains an identifier.
+        """
         self.people.check_ticket(ticket)
         copies = [each[:_COPY_CHARACTERS] for each in self.copies]
         if len(copies) > ORDER_COPIES:
@@ -101,7 +108,10 @@ class ErasureFindings:
 
 
 def _packed(topics: Sequence[TopicMatches]) -> Iterator[list[dict[str, Any]]]:
-    """Each order that has some offsets of a topic lists all its partitions, unless they are too many."""
+    """Splits the matches into orders within the broker's limits, and yields each order's list of topics.
+
+    Each order that has some offsets of a topic lists all its partitions, unless they are too many.
+    """
     order: list[dict[str, Any]] = []
     offsets = partitions = size = 0
     for topic in topics:
@@ -114,6 +124,8 @@ def _packed(topics: Sequence[TopicMatches]) -> Iterator[list[dict[str, Any]]]:
                 for i in range(p.first, len(p.offsets))
             )
             match = next(left, None)
+            # Each turn adds one entry for these partitions, even without a match, to record that they were
+            # searched. Matches that do not fit go into the next order.
             while True:
                 room = size + (len(parts) + 1) * _PARTITION_BYTES < ORDER_BYTES and offsets < ORDER_OFFSETS
                 if not room or partitions + len(parts) > ORDER_PARTITIONS or len(order) == ORDER_TOPICS:

@@ -50,7 +50,10 @@ def stored_records(
     aborted: bool,
     skipped: Callable[[int, int], object] = lambda _partition, _start: None,
 ) -> Iterator[Any]:
-    """Raises ClientFailed. `skipped` gets a partition's new start if retention has overtaken the read."""
+    """Yields the unmasked records in `ranges`. Raises ClientFailed.
+
+    If retention overtakes the read, it goes on at the partition's new start, which `skipped` is told.
+    """
     reader, positions = (
         RangeReader(connection, progress, aborted=aborted),
         {n: r.start for n, r in ranges.items()},
@@ -69,6 +72,8 @@ def stored_records(
             )
             raise ClientFailed(reason, FailureKind.DENIED) from None
         except OutOfRange:
+            # Retention may have deleted records ahead of the read, and then they need no search. If no start
+            # has moved, the log was cut at its end instead.
             starts = starts_of(connection, topic, [number for number, offsets in left.items() if offsets])
             moved = {n: min(start, ranges[n].stop) for n, start in starts.items() if start > positions[n]}
             if all(start <= positions[number] for number, start in moved.items()):

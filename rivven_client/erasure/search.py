@@ -1,4 +1,23 @@
-"""Searches topics and their dead letters under the caller's rights. It keeps matches, and no record."""
+"""Searches topics and their dead letters for the records of people who are to be erased.
+
+The search runs in the client, under the caller's rights. Of a match it keeps the offset, the timestamp and a
+checksum, and never the record. `plan` turns the matches into erasure orders.
+
+Terms:
+
+- A *place* is where an identifier is sought: the key, a field of the key or value, or a header.
+- A *letter* is a record in a dead-letter topic. Its headers name its *origin*, the record that failed.
+- A *followed* topic is a dead-letter topic that the caller did not name, and that the search has added. Only
+  its letters about searched topics can match.
+- A record is *undecodable* if it does not match and some place in it could not be searched. Such records are
+  counted by reason, and become matches only with `undecodable="erase"`.
+
+Finding too little must not pass for a complete search. So a topic that the caller reads masked is refused,
+and the result names what may hide records: open transactions, masks on write, and copies that were not
+searched. Records of aborted transactions are searched too, because they are stored.
+
+The search changes nothing on the broker, so it can be interrupted and repeated.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +45,7 @@ if TYPE_CHECKING:
     from rivven_client.payloads import Payloads
 
 MATCHES_MAX = 200_000
-"""Ten orders. More is likelier a wrong selector than a person."""
+"""The most matches of one search, which fill ten orders. More suggests a wrong selector."""
 REASONS_MAX = 20
 
 _ORIGINS = [
@@ -37,7 +56,10 @@ _ORIGINS = [
 
 
 def masks_of(connection: Connection, topic: str) -> dict[str, Any]:
-    """The broker looks for the masked fields only if records are stored masked."""
+    """Returns the masks that apply to a topic.
+
+    The broker is asked which fields they cover only if the topic's records are stored masked.
+    """
     api = admin_api(connection)
     found: dict[str, Any] = rest.topic_masks(api, topic)
     stored = found["on_write"] or found["on_detection"]
@@ -45,7 +67,10 @@ def masks_of(connection: Connection, topic: str) -> dict[str, Any]:
 
 
 class RecordSearch:
-    """The constructor fixes the topics' ranges, and `run` reads them. Both raise ClientFailed."""
+    """One search for people's records.
+
+    The constructor fixes the ranges of offsets, and `run` reads them. Both raise ClientFailed.
+    """
 
     def __init__(
         self,
@@ -75,6 +100,7 @@ class RecordSearch:
         self._matches = 0
 
     def _begin(self, topic: str, *, followed: bool = False) -> TopicMatches:
+        """Checks that a topic can be searched, notes its warnings, and fixes its ranges of offsets."""
         connection, warnings = self._connection, self.plan.warnings
         topic_id, masks = topic_id_of(connection, topic), masks_of(connection, topic)
         if masks["on_read"]:
@@ -139,7 +165,10 @@ class RecordSearch:
         return self._matchers[topic]
 
     def _scan(self, result: TopicMatches, progress: OnProgress) -> set[str]:
-        """Returns the searched topics that its records name as their origins."""
+        """Reads one topic, and replaces its earlier matches.
+
+        Returns the searched topics that its dead letters name as their origins.
+        """
         self._matches -= sum(len(each.offsets) for each in result.partitions.values())
         parts = {number: PartitionMatches(each.start, each.end) for number, each in result.partitions.items()}
         result.partitions, result.searched, result.undecodable = parts, 0, {}
@@ -185,7 +214,10 @@ class RecordSearch:
     def _letter_matches(
         self, origin: tuple[str, str, int, int], key: Any, value: Any, headers: Headers, own: TopicMatches
     ) -> bool:
-        """A letter matches if it copies a match, or if its content does. A recreated topic reuses offsets."""
+        """Whether a dead letter is a copy of a match, or matches by its own content. Raises Unsearchable.
+
+        The origin's offset alone is no proof, because a recreated topic reuses offsets.
+        """
         prefix, topic, number, offset = origin
         part = self._results[topic].partitions.get(number, PartitionMatches(0, 0))
         at, copied = bisect_left(part.offsets, offset), (key, value) != (None, None)
@@ -203,6 +235,7 @@ class RecordSearch:
             if not self._results[topic].followed and self._matcher(topic).matches(key, value, headers):
                 return True
         except Unsearchable:
+            # If the original was searched and did not match, an unreadable copy raises no doubt.
             if listed or not searched:
                 raise
         if listed:
@@ -220,6 +253,10 @@ class RecordSearch:
 
 
 def _origin(headers: Headers) -> tuple[str, str, int, int] | None:
+    """Returns the header prefix, topic, partition and offset of a dead letter's original record.
+
+    A record that is no dead letter gives None.
+    """
     named = dict(headers)
     for prefix, *names in _ORIGINS:
         if names[0] in named:
@@ -234,6 +271,7 @@ def _checksum(key: bytes | None, value: bytes | None) -> int:
 
 
 def _replaced(place: SoughtPlace, masks: dict[str, Any]) -> bool:
+    """Whether a mask on write may have replaced the identifier at `place` before it was stored."""
     if not masks["on_write"] and not masks["on_detection"]:
         return False
     if (columns := masks["columns"]) is None or columns["texts"]:

@@ -57,11 +57,15 @@ class Census:
         self.tallies: dict[Path, FieldTally] = {}
 
     def note(self, path: Path, values: list[Any], records: list[Any]) -> None:
-        """`records` has the message of each value."""
+        """Counts the kinds of one field's values, and of the fields within them.
+
+        `records` has the message of each value.
+        """
         room = PATHS_KEPT * (2 if path[-1].lower() in self._named else 1)
         if path not in self.tallies and (len(self.tallies) >= room or len(path) > DEPTH_MAX + 1):
             return
         tally, classes = self.tallies.setdefault(path, FieldTally()), set(map(type, values))
+        # The values are taken class by class, so that each test runs over a whole list at once.
         for found in sorted(classes - {NoneType}, key=str):
             some, own = values, records
             if len(classes) > 1:

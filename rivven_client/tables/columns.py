@@ -40,7 +40,10 @@ _encode = msgspec.json.Encoder(decimal_format="number").encode
 
 
 def decoded_json(content: bytes) -> Any:
-    """Also takes NaN and Infinity, as Python writes them. Raises one of MISFITS, or msgspec's DecodeError."""
+    """Decodes JSON, including NaN and Infinity as Python writes them.
+
+    Raises one of MISFITS, or msgspec's DecodeError.
+    """
     try:
         return msgspec.json.decode(content)
     except msgspec.DecodeError:
@@ -93,11 +96,13 @@ def merged(one: Type, other: Type) -> Type:
         return pa.list_(merged(one.value_type, other.value_type))
     if all(map(types.is_map, both)):
         return pa.map_(merged(one.key_type, other.key_type), merged(one.item_type, other.item_type))
+    # Nested values of different shapes have only JSON in common.
     if JSON in both or any(map(types.is_nested, both)):
         return JSON
     if all(types.is_integer(each) and each != pa.uint64() for each in both):
         return pa.int64()
     if all(types.is_integer(each) or types.is_decimal(each) for each in both):
+        # Twenty digits hold any 64-bit integer.
         sizes = [(each.precision, each.scale) if types.is_decimal(each) else (20, 0) for each in both]
         scale = max(after for _, after in sizes)
         return decimal(max(digits - after for digits, after in sizes) + scale, scale)

@@ -60,7 +60,10 @@ _LATEST = """
 
 
 class QueryEngine:
-    """Its calls raise ClientFailed. DuckDB runs on another thread, so that the caller's sees signals."""
+    """Runs SQL over topics with DuckDB. Its calls raise ClientFailed.
+
+    DuckDB runs on another thread, so that the caller's thread still sees signals.
+    """
 
     def __init__(self, connection: Connection, memory_limit: int, progress: OnProgress) -> None:
         self._reader = RangeReader(connection, progress)

@@ -6,7 +6,7 @@ from msgspec import Struct
 
 
 class LeftOut(Struct):
-    """It is true if any record was left out, and its text is a warning for people."""
+    """The records that a query has left out. It is true if there are any, and its text is a warning."""
 
     topic: str
     withheld: int = 0

@@ -40,7 +40,7 @@ class Typing(Enum):
 
     CASTS = auto()
     COLUMNS = auto()
-    """It has no casts, and the times that it uses are columns of times."""
+    """The statement gets no casts. Instead, the fields that it uses as times become columns of times."""
     NULLS = auto()
     """Times are text, and only fields that are always null get their own type."""
     TEXT = auto()
@@ -82,7 +82,7 @@ def fields_of(table: TopicTable) -> Iterator[TableField]:
 
 
 def _loose_fields(known: list[TableField]) -> Iterator[TableField]:
-    """What the census has found within maps and JSON."""
+    """Yields the fields that the census has found inside maps and JSON columns."""
     holders = {(f.table, f.path): f for f in known if f.type == JSON or pa.types.is_map(f.type)}
     for table in dict.fromkeys(table for table, _ in holders):
         for path in list(table.census.tallies):
@@ -226,6 +226,8 @@ class QueryPlan:
         def place(*kinds: str) -> str:
             return "partition {}, offset {}".format(*min(firsts[kind] for kind in kinds if kind in firsts))
 
+        # The result is a warning about how this field's uses may mislead, or "". The cases are, in order:
+        # values of mixed kinds, numbers that compare as text, NaN, and times that compare as text.
         families: dict[str, list[str]] = {}
         for kind in counts:
             families.setdefault(_FAMILIES.get(kind, kind), []).append(kind)
@@ -254,6 +256,7 @@ class QueryPlan:
         elif shown_as and hows & _ORDERED:
             times = sum(counts.get(kind, 0) for kind in (*_TIMES, census.ODD_TIME))
             others = counts.keys() - _TIMES
+            # Warn if at least a tenth are times. Plain dates have the right order even as text.
             if 10 * times >= sum(counts.values()) and counts.keys() != {census.DATE}:
                 why = (
                     f"the value at {place(*others)} is no ISO time"
@@ -283,7 +286,10 @@ def _is_to_date(use: Use) -> bool:
 
 
 def _meant(path: Path, fields: list[TableField]) -> list[TableField]:
-    """Those of the fields with its last name that a reference may mean. It may begin with a table's name."""
+    """Returns the fields that a column reference may mean, among `fields`, which share its last name.
+
+    The reference `path` may begin with a table's name.
+    """
 
     def at(names: Path) -> list[TableField]:
         return [each for each in fields if tuple(name.lower() for name in each.names) == names]

@@ -44,7 +44,7 @@ _SETTINGS = {
 
 
 class MaskedTopic(Exception):
-    """A read as UNMASKED_READER was refused. `left` has what it has not read."""
+    """The broker refused to serve a topic unmasked. `left` has the ranges that were not read."""
 
     def __init__(self, left: Ranges) -> None:
         self.left = left

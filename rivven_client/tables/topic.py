@@ -42,7 +42,7 @@ SAMPLE = 1000
 
 _OWN = ("_key", "_partition", "_offset", "_time", "_headers", "_rivven_gone")
 _ID_COLUMNS = {"_schema_id": "value", "_key_schema_id": "key"}
-"""These are columns only where a statement names them, so that `*` does not have them."""
+"""The columns of schema ids. They exist only if a statement names them, so `*` leaves them out."""
 _ID_HEADERS = {id_header("key"), id_header("value")}
 _TIME_MAX_MS = 253_402_300_800_000  # Python's dates end at the year 10000.
 _NOT_JSON = (*MISFITS, msgspec.DecodeError)
@@ -87,7 +87,7 @@ class TopicTable:
         self._scans: list[Generator[pa.RecordBatch, None, None]] = []
         self.left_out = LeftOut(topic)
         self.failure: Exception | None = None
-        """What ended a scan. DuckDB passes on only its text."""
+        """The error that ended a scan. It is kept here because DuckDB passes on only its text."""
 
     def is_surveyed(self, path: Path) -> bool:
         """Whether the census had all values of a field before the first scan."""
@@ -134,7 +134,7 @@ class TopicTable:
             yield messages
 
     def _probe(self) -> None:
-        """Notices a mask that has come since the survey."""
+        """Reads one record unmasked, to notice a mask that was added after the topic was surveyed."""
         last = {number: offsets[-1:] for number, offsets in list(self._ranges.items())[:1]}
         try:
             with suppress(ClientFailed):
@@ -154,7 +154,10 @@ class TopicTable:
         return {place[1]: range(starts.get(place, 0), end) for place, end in self._ends.items()}
 
     def _in_time(self, messages: list[Any]) -> list[Any]:
-        """Each record is tested, because producers choose timestamps, in any order."""
+        """Keeps the records within the query's time range.
+
+        Each is tested, because producers choose timestamps, in any order.
+        """
         since, until = self._options.since_ms, self._options.until_ms
         if since is None and until is None:
             return messages
@@ -221,6 +224,7 @@ class TopicTable:
             self.census.note_fields(("headers",), texts, messages, every=False)
 
     def _settle(self) -> None:
+        """Fixes the names and types of the table's columns, from the keys and values that were seen."""
         asks = self._reader.connection.profile.admin_url and not self._options.raw
         if asks and (self._has_ids or not self._has_values):
             self._values.note_latest()
@@ -253,7 +257,7 @@ class TopicTable:
         return self.schema.__arrow_c_schema__()
 
     def __arrow_c_stream__(self, requested_schema: object = None) -> object:
-        """Each call starts a scan, so a topic can be joined with itself."""
+        """Gives DuckDB the records. Each call starts a new scan, so a topic can be joined with itself."""
         self._scans.append(scan := self._scan())
         return pa.RecordBatchReader.from_batches(self.schema, scan).__arrow_c_stream__(requested_schema)
 
@@ -387,7 +391,10 @@ def _decoded(
 
 
 def _fitted(values: list[Any], kind: columns.Type, bad: dict[int, str], start: int = 0) -> pa.Array:
-    """A column. A value that it cannot hold is found by halving, becomes null, and is noted in `bad`."""
+    """Makes an Arrow column of the values.
+
+    A value that its type cannot hold is found by halving, becomes null, and is noted in `bad`.
+    """
     try:
         return column(values, kind)
     except MISFITS:

@@ -13,26 +13,28 @@ from rivven_client.tables.syntax import Node, Syntax, nodes, replace
 
 
 class How(Enum):
+    """The ways in which an SQL statement can use a field."""
+
     PASSED = auto()
-    """Its type does not matter here."""
+    """The field is passed on, and its type does not matter here."""
     SHOWN = auto()
     RENAMED = auto()
-    """It gets another name, whose uses count."""
+    """The field gets another name, and the uses of that name count."""
     CAST = auto()
     CUT = auto()
-    """A function takes it that takes no time."""
+    """The field goes to a function that accepts no time value."""
     SPELLED = auto()
-    """It is turned into text, whatever its type."""
+    """The field is turned into text, whatever its type."""
     TEXT_COMPARED = auto()
-    """It is compared with a text that is no time."""
+    """The field is compared with a text that is not a time."""
     COMPARED = auto()
     COMPUTED = auto()
     ORDERED = auto()
-    """Its values are compared only with each other."""
+    """The field's values are compared only with each other."""
     KEYED = auto()
-    """The same, where no cast can be written, as under DISTINCT or GROUP BY."""
+    """The field's values are compared only with each other, where no cast fits: in DISTINCT or GROUP BY."""
     OPAQUE = auto()
-    """It may be compared with anything where no cast can be written, as in a UNION."""
+    """The field may be compared with anything, where no cast can be written, as in a UNION."""
 
 
 AS_TEXT = {How.CUT, How.SPELLED, How.TEXT_COMPARED}
@@ -79,7 +81,7 @@ class Uses:
         """The names in each comparison, by the `id` of its operands."""
         self._joined: list[str] = []
         self._calls: dict[int, Node] = {}
-        """By the `id` of their operands."""
+        """The statement's calls, by the `id` of each of their operands."""
         self._query(tree["statements"][0]["node"], How.SHOWN)
         self.all += [Use((name,), How.OPAQUE if name in self.aliases else How.KEYED) for name in self._joined]
         self.names = {name for use in self.all for name in use.path}
@@ -110,6 +112,7 @@ class Uses:
         ordered = [
             each["expression"] for modifier in node["modifiers"] for each in modifier.get("orders", ())
         ]
+        # A set operation compares its parts' columns, unless it is a UNION ALL that is merely shown.
         if node["type"] != "SELECT_NODE":
             plain = (
                 how is How.SHOWN and node.get("setop_all") and node.get("setop_type", "").startswith("UNION")
@@ -133,6 +136,7 @@ class Uses:
     def _items(self, node: Node, how: How, keys: list[Node]) -> None:
         """`keys` are what the query orders or groups by."""
         items = node["select_list"]
+        # A key may name an item by its position, as in ORDER BY 2. `every` is set if all items are keys.
         numbers = {each["literal"]["text"] for each in keys if each["class"] == "CONSTANT"}
         every = any(each["class"] == "STAR" for each in keys)
         every |= any(modifier.get("distinct_on_targets") == [] for modifier in node["modifiers"])
@@ -258,6 +262,8 @@ class Uses:
         lambdas = [each for each in operands if each["class"] == "LAMBDA" and _text(each["expr"]) is None]
         for parameter in filter(None, map(_path, nodes([each["lhs"] for each in lambdas]))):
             self.aliases.setdefault(parameter[0], []).extend(map(_path, operands))
+        # The function decides how its operands are used. One that hands a value on passes down the use of its
+        # own result. Any other turns its operands into text, or computes with them.
         takes_item = node["type"] == "ARRAY_EXTRACT" or name == "unnest"
         if node["type"] in _NO_TIME_MATTERS or (name == "count" and not node["distinct"]):
             self._within(operands, How.PASSED)
@@ -296,7 +302,7 @@ class Uses:
         return bool(self._type_of(call, value))
 
     def _type_of(self, call: Node, value: str) -> str:
-        """That of the call with this as its first variable, and NULL as the others."""
+        """Returns a call's SQL type, with `value` as its first variable operand and NULL as the others."""
         trial = deepcopy(call)
         first = next(filter(_may_be_time, _operands(trial)), None)
         for each in _operands(trial):

@@ -313,6 +313,8 @@ def _identity_of(table: str, leaf: _Relation, key: list[str], version: int) -> l
             f"ALTER TABLE {leaf.sql} SET LOGGED"
         )
     columns = list(leaf.generated)
+    # The identity is FULL (f), the primary key (d), an index (i) or nothing (n). Unless it is FULL, a delete
+    # carries only its columns, so they must include the records' key.
     if leaf.identity != "f":
         chosen = (each for each in leaf.indexes if {"d": each.primary, "i": each.identity}.get(leaf.identity))
         columns = next((each.columns for each in chosen if each.immediate), [])
@@ -475,9 +477,11 @@ class Database:
                 f"there is no table {name}; names are case sensitive, and if it was renamed or dropped, "
                 "change `tables`"
             )
+        # A partitioned table (p) stores no rows. An ordinary table is both the root and the only leaf.
         root, leaves = tree[0], [each for each in tree if each.kind != "p"]
         key = _key_of(root, self.version)
         generated = [column for leaf in leaves for column in _identity_of(name, leaf, key, self.version)]
+        # Records have a generated column only if it is part of the key.
         left_out = [column for column in root.generated if column not in key]
         rows = [row for row in self.ask(_COLUMNS, root.oid) if row[0] not in left_out]
         constraint = self.ask(

@@ -1,4 +1,13 @@
-"""Detects changes to a table's rows that the replication stream omits, from their traces in the catalog."""
+"""Detects changes to a table's rows that the replication stream omits, from their traces in the catalog.
+
+The stream says nothing when a partition is attached, detached, dropped or truncated by itself, when ALTER
+TABLE rewrites the rows, or when an enum's label is renamed. So the source compares the catalog with what it
+has stored in `FollowedTable`.
+
+A *leaf* is a relation that stores rows: a partition, or the table itself. Its *file* changes when it is
+truncated or rewritten, and its *links* are the transactions that attached it. A change of either counts as a
+gap unless something proves it harmless, because a false alarm costs only a new snapshot.
+"""
 
 from __future__ import annotations
 
@@ -16,12 +25,15 @@ def leaves_of(table: SourceTable) -> dict[int, tuple[int, list[int]]]:
 
 
 def marks_of(types: UserTypes) -> dict[int, tuple[int, str]]:
-    """Returns what `FollowedTable.types` stores."""
+    """Returns the fingerprints of a table's enum and composite types, for `FollowedTable.types`."""
     return {oid: (max(parts), _fingerprint(parts, max(parts))) for oid, parts in types.parts.items()}
 
 
 def has_altered_type(types: UserTypes, followed: FollowedTable) -> bool:
-    """Whether stored values now read differently. A label that was merely added has a higher OID."""
+    """Whether a type has changed so that stored values now read differently.
+
+    An enum label that was merely added has a higher OID, and so is outside the stored fingerprint.
+    """
     return any(
         oid in types.parts and _fingerprint(types.parts[oid], highest) != fingerprint
         for oid, (highest, fingerprint) in followed.types.items()

@@ -1,4 +1,12 @@
-"""A source's producer. It writes records and the source's new position in the same Kafka transaction."""
+"""A source's producer. It writes records and the source's new position in the same Kafka transaction.
+
+The position is the newest committed record with the key `position` in the compacted topic
+`connect.NAME.position`. A crash therefore leaves both the records and their position, or neither. All runs of
+a source share one transactional id, so `take_over` fences the previous run before it reads the position.
+
+Only the run's thread uses an `Outbox`. librdkafka reports a refused record later, in a callback, and `_check`
+raises that failure before anything is committed.
+"""
 
 from __future__ import annotations
 
@@ -340,6 +348,7 @@ class Outbox:
             self._check(began)
 
     def _check(self, heard: float) -> None:
+        """Raises a record's failure, a stop or a refused login, or Unavailable if `heard` is too long ago."""
         if self._failure is not None:
             error, topic = self._failure
             if error.name() in _TOO_LARGE:

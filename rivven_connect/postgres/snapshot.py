@@ -1,4 +1,12 @@
-"""Reads tables as of one LSN of the write-ahead log, and makes their topics match those rows."""
+"""Reads tables as of one LSN of the write-ahead log, and makes their topics match those rows.
+
+Creating a replication slot exports a database snapshot together with its exact LSN. Every transaction is then
+either in the snapshot or streamed after it, and never both. `Snapshot.begin` makes a slot only for this.
+
+For each table, `sweep` first writes deletes for the keys that the topic has and the table has lost, and
+`copy` then writes every row. Nothing is committed here: `capture` commits, together with the source's
+position.
+"""
 
 from __future__ import annotations
 
@@ -60,11 +68,15 @@ class Snapshot:
         self._pid = self._reader.connection.get_backend_pid()
         self.lsn = 0
         self._origin: tuple[Any, ...] = ()
+        """What each record says about its origin: the LSN, no transaction id, the time,
+        and `snapshot: true`.
+        """
 
     def close(self) -> None:
         self._reader.close()
 
     def begin(self, tables: Sequence[SourceTable], catalog: Database, waiting: Waiting) -> None:
+        """Takes the snapshot and locks the tables. Raises StreamEnded if one was altered in between."""
         reader = self._reader
         with closing(Database(self._settings, replication=True)) as exporter:
             if exporter.started() != catalog.started():
@@ -145,6 +157,8 @@ class Snapshot:
     def copy(
         self, table: SourceTable, writer: TableWriter, progress: SnapshotProgress, sent: Callable[[], None]
     ) -> None:
+        """Writes every row of the table, and calls `sent` after each."""
+
         def take(mark: str, row: list[Any]) -> None:
             writer.write(mark, "r", None, row, *self._origin)
             progress.rows += 1

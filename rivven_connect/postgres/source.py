@@ -77,6 +77,7 @@ def _run(name: str, source: SourceEntry, connection: Connection, stop: Event, st
 def _capture(
     name: str, source: SourceEntry, connection: Connection, stop: Event, status: SourceStatus
 ) -> None:
+    """Makes one run of the source: finds the primary, waits for the source's lock, and captures changes."""
     primary = primary_of(source.config)
     settings, status.host = source.config.at(primary.host), primary.host
     with lookout(source.config, primary), closing(Database(settings, replication=True)) as replication:

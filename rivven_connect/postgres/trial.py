@@ -121,6 +121,7 @@ def _try_broker(name: str, settings: PostgresSettings, found: Findings, admin: A
     needs = [("WRITE", f"transactional-id:connect.{name}"), ("READ", f"topic:{position}")]
     needs += [("WRITE", f"topic:{topic}") for topic in topics]
     needs += [("DESCRIBE_CONFIGS", f"topic:{topic}") for topic in skipping]
+    # Only a new snapshot reads a table's topic, so lacking this right is a warning and no failure.
     for_snapshots = [("READ", f"topic:{topic}") for topic in of_tables if settings.snapshot != "never"]
     try:
         lacking = [each for each in (*needs, *for_snapshots) if not admin.explain("", *each)["allowed"]]
