@@ -23,7 +23,7 @@ from msgspec import Struct
 from rivven.config.problems import ConfigError
 from rivven.config.wording import from_msgspec
 from rivven_connect.config import TransformTrust
-from rivven_keys.files import KeyFileRefused, check_directory_of
+from rivven_keys.files import KeyFileRefused, PrivateFiles, check_directory_of
 from rivven_shared.wasm_signatures import (
     SignatureRefused,
     follow,
@@ -155,6 +155,8 @@ class Pins:
             file.flush()
             os.fsync(file.fileno())
         os.replace(file.name, self.path)
+        # Else a power loss could bring back the old serials, under which a replay would be accepted.
+        PrivateFiles().sync_directory(str(self.path.parent))
 
 
 def _free_file(directory: Path) -> Path:

@@ -1,6 +1,8 @@
 """What a runner accepts under its pinned key."""
 
 import hashlib
+import json
+import os
 
 import pytest
 
@@ -101,3 +103,18 @@ def test_damaged_runner_state_file_is_not_treated_as_empty(tmp_path):
     pins.path.write_text("{")
     with pytest.raises(ConfigError, match="runner-0"):
         restarted(pins, tmp_path)
+
+
+def test_deployment_is_returned_only_after_the_rename_of_its_serial_is_synced(tmp_path, monkeypatch):
+    pins = pins_in(tmp_path)
+    states_at_directory_syncs = []
+    fsync = os.fsync
+
+    def noting_fsync(descriptor):
+        if os.path.samestat(os.fstat(descriptor), pins.path.parent.stat()):
+            states_at_directory_syncs.append(json.loads(pins.path.read_bytes()))
+        fsync(descriptor)
+
+    monkeypatch.setattr(os, "fsync", noting_fsync)
+    pins.deployment("clean", 5, statement())
+    assert [state["serials"] for state in states_at_directory_syncs] == [{"here/acme/prod/clean": 5}]
