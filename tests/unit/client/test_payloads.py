@@ -87,7 +87,9 @@ def test_forged_header_does_not_make_a_plaintext_record_pass_as_encrypted(payloa
     header = dict(headers)["rivven-payload"]
     assert isinstance(header, bytes)
     by_field = header.replace(b"}", b',"fields":["/nothing"]}')
-    with pytest.raises(PayloadNotSealed, match=r"^orders: a record's producer has not encrypted the whole value"):
+    with pytest.raises(
+        PayloadNotSealed, match=r"^orders: a record's producer has not encrypted the whole value"
+    ):
         payloads.open("orders", b"{}", {"rivven-payload": by_field})
     with pytest.raises(PayloadNotSealed, match=r"^customers: a record's producer has not encrypted /name"):
         payloads.open("customers", b"{}", {"rivven-payload": by_field})
