@@ -21,7 +21,8 @@ _FURTHER_NODES: Final = 2
 
 
 def admin_entries(own_url: str, listener: ListenerFacts, metadata: MetadataService) -> list[ConfigEntry]:
-    """`admin.url`, with the hosts by which the clients of this listener know the nodes."""
+    """Returns the `admin.url` settings, with the host names by which this listener's clients know the
+    nodes."""
     others = [
         (node.admin, node.endpoints[listener.name][0])
         for key, node in sorted(metadata.image.nodes.by_id.items())

@@ -43,7 +43,7 @@ def describe_loggers(wanted: Collection[str] | None, documentation: bool) -> lis
 
 
 def alter_loggers(changes: Sequence[ConfigChange], validate_only: bool) -> None:
-    """Makes all changes or none. Raises RivvenError."""
+    """Change the levels of loggers, all of them or none. Raises RivvenError for an invalid change."""
     wanted = {}
     for change in changes:
         if change.name in wanted:

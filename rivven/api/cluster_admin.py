@@ -67,7 +67,7 @@ def _moves_failed(
 def describe_cluster_failed(
     _request: m.DescribeClusterRequest, _version: int, code: ErrorCode
 ) -> m.DescribeClusterResponse:
-    """The answer to an unexpected error."""
+    """Returns the DescribeCluster response for an unexpected error."""
     return m.DescribeClusterResponse(error_code=code)
 
 
@@ -153,6 +153,7 @@ class ClusterHandlers:
         self, context: RequestContext, request: m.DescribeLogDirsRequest
     ) -> m.DescribeLogDirsResponse:
         """Returns the only log directory, with the sizes of the requested replicas (of all, for null)."""
+        # A tenant sees a stand-in for the path, and its storage quota in place of the size of the disk.
         in_namespace = bool(context.names.prefix)
         result = _LogDir(
             log_dir=NAMESPACE_LOG_DIR if in_namespace else self._disk.log_dir,
@@ -165,6 +166,7 @@ class ClusterHandlers:
         turn = this_turn()
         wanted: dict[str, dict[int, Partition]] = {}
         if request.topics is None:
+            # A kept partition belongs to a deleted topic that can still be restored, and is not listed.
             for partition in self._copies(context) if in_namespace else list(self._replicas):
                 if not partition.kept:
                     wanted.setdefault(partition.topic_name, {})[partition.index] = partition

@@ -92,7 +92,7 @@ class ConfigResource(IntEnum):
 def describe_configs_failed(
     request: m.DescribeConfigsRequest, _version: int, code: ErrorCode
 ) -> m.DescribeConfigsResponse:
-    """The answer to an unexpected error."""
+    """Returns the DescribeConfigs response for an unexpected error."""
     return m.DescribeConfigsResponse(
         results=[
             _Described(
@@ -109,14 +109,14 @@ def describe_configs_failed(
 def alter_configs_failed(
     request: m.AlterConfigsRequest, _version: int, code: ErrorCode
 ) -> m.AlterConfigsResponse:
-    """The answer to an unexpected error."""
+    """Returns the AlterConfigs response for an unexpected error."""
     return m.AlterConfigsResponse(responses=_all_failed(_Altered, request, code))
 
 
 def incremental_alter_configs_failed(
     request: m.IncrementalAlterConfigsRequest, _version: int, code: ErrorCode
 ) -> m.IncrementalAlterConfigsResponse:
-    """The answer to an unexpected error."""
+    """Returns the IncrementalAlterConfigs response for an unexpected error."""
     return m.IncrementalAlterConfigsResponse(responses=_all_failed(_Incremented, request, code))
 
 
@@ -176,7 +176,7 @@ class ConfigHandlers:
         self._explicit = explicit
 
     def entries_of(self, topic: Topic, wanted: Collection[str] | None = None) -> list[ConfigEntry]:
-        """The settings a topic runs with, all or the wanted ones."""
+        """Returns a topic's effective settings: all of them, or only the wanted ones."""
         return topic_entries(topic.configs, self._layers(), self._metadata.topic_defaults, wanted)
 
     def _layers(self) -> BrokerLayers:
@@ -327,7 +327,8 @@ class ConfigHandlers:
     async def alter_configs(
         self, context: RequestContext, request: m.AlterConfigsRequest
     ) -> m.AlterConfigsResponse:
-        """Replace all settings of each resource (librdkafka, aiokafka and kafkajs still do)."""
+        """Replace all settings of each resource. librdkafka, aiokafka and kafkajs still use this older
+        API."""
         return m.AlterConfigsResponse(responses=await self._alter(context, request, _Altered))
 
     async def incremental_alter_configs(

@@ -95,7 +95,7 @@ class ConsumerGroupHandlers:
         return response
 
     async def describe(self, context: RequestContext, request: m.ConsumerGroupDescribeRequest) -> _Describe:
-        """Clients try DescribeGroups for a group that is not found here."""
+        """Describe groups of type `consumer`. If a group is not found here, clients try DescribeGroups."""
         one = partial(self._describe, context)
         return _Describe(groups=await describe_each(context, request, one, _Describe.DescribedGroup))
 

@@ -1,4 +1,4 @@
-"""What one request brings to its handler besides its body."""
+"""The context that a handler gets with each Kafka request: its header, its caller and their rights."""
 
 from __future__ import annotations
 

@@ -40,21 +40,21 @@ def create_failed(
 def renew_failed(
     _request: m.RenewDelegationTokenRequest, _version: int, code: ErrorCode
 ) -> m.RenewDelegationTokenResponse:
-    """The answer to a renewal that is refused."""
+    """Returns the error response of RenewDelegationToken."""
     return m.RenewDelegationTokenResponse(error_code=code, expiry_timestamp_ms=-1)
 
 
 def expire_failed(
     _request: m.ExpireDelegationTokenRequest, _version: int, code: ErrorCode
 ) -> m.ExpireDelegationTokenResponse:
-    """The answer to an expiry that is refused."""
+    """Returns the error response of ExpireDelegationToken."""
     return m.ExpireDelegationTokenResponse(error_code=code, expiry_timestamp_ms=-1)
 
 
 def describe_failed(
     _request: m.DescribeDelegationTokenRequest, _version: int, code: ErrorCode
 ) -> m.DescribeDelegationTokenResponse:
-    """The answer to a failed description."""
+    """Returns the error response of DescribeDelegationToken."""
     return m.DescribeDelegationTokenResponse(error_code=code)
 
 

@@ -185,7 +185,7 @@ class RecentDenials:
                 self._take(who, key)
 
     async def run(self) -> None:
-        """End a period every minute, and a last one when cancelled."""
+        """Log the sums of repeated denials every minute, and once more when cancelled."""
         while True:
             try:
                 await asyncio.sleep(PERIOD_SECONDS)

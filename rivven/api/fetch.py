@@ -3,10 +3,23 @@
 A request works on the due partitions of its session (`fetch_sessions`). A connection that fetches without a
 session gets one that its client does not know of. Rights are decided for every topic of every request.
 
-A partition is registered before it is checked. A parked fetch counts the available bytes by position, and
-reads only when the answer is due. With read_committed, the last stable offset takes the place of the high
-watermark, and the answer names the aborted transactions, whose batches the consumer drops.
-Records in the bucket count once they are in memory, so a download holds up no other partition.
+A request runs as one task on the event loop, in these steps:
+
+1. Authorise each topic, and check each due partition (`_resolve`). An error, a divergence or a redirection
+   *settles* the partition: its entry is final, and the request does not wait. A partition with nothing new
+   goes to rest.
+2. If too few bytes are available, *park* until more arrive or the time is up (`_wait_for_bytes`), and
+   authorise again. Bytes are counted by their positions in the log; nothing is read yet.
+3. Read the partitions that are not settled, within a lease from the memory budget (`_read`).
+4. Build the response, and keep the session if there is room for it.
+
+The task pauses whenever its turn on the loop is over, so anything may change between two partitions. The
+session is registered with a partition before it looks at the offsets, so it misses no wake-up. Leadership and
+deletion are checked again at the read, and masks and the bridge policy after it.
+
+With read_committed, the last stable offset takes the place of the high watermark, and the response names the
+aborted transactions, whose batches the consumer drops. Records in the bucket count as available once they are
+in memory, so a download holds up no other partition.
 
 Every caller is a consumer, whatever replica id it states: followers fetch on the listener for peers.
 """
@@ -186,6 +199,7 @@ class FetchHandler:
                 self._sessionless.keep(session, now_s)
             else:
                 session.close()
+            # A small fetch may be repeated cheaply. A huge one is freed in steps, not to block the loop.
             if waited and session.size <= PARTITIONS_MAX:
                 self._prepare_repeat(context, request, response, session)
             elif session.size > PARTITIONS_OF_ONE_MAX:
@@ -209,7 +223,7 @@ class FetchHandler:
         response: m.FetchResponse,
         session: FetchSession,
     ) -> None:
-        """Lets a repeat of this request skip the handler, if it has waited in vain and nothing is pending."""
+        """Lets a repeat of this request skip the handler, if it found no records and nothing is pending."""
         in_session = response.session_id != NO_SESSION
         if (
             response.session_id != request.session_id
@@ -243,12 +257,15 @@ class FetchHandler:
         may_rest = not near and not context.bridged and session.size <= PARTITIONS_OF_ONE_MAX
         # Only a client that names its rack is sent to followers, which serve while this node is informed.
         facts = (self._handles.commits, topology.informed, topology.cut_off) if topology and rack else None
+        # If any of these has changed, the resting partitions must be checked again. The view is stored only
+        # after the loop, so that an interrupted request leaves it outdated.
         view = (self._handles.replicas.version, context.api_version, committed_only, may_rest, facts)
         outdated, session.view = view != session.view, None
         answer_now = denied = False
         for topic in session.topics.values():
             key, before = topic.key, topic.name
             name = topic.name = context.names.resolve(READ_TOPIC, key)
+            # An unknown topic id is an error too, but does not count as a denial.
             if isinstance(name, ErrorCode) and (isinstance(key, str) or context.names.by_id(key)):
                 denied = True
             if (outdated or name != before) and len(session.due) < session.size:
@@ -268,7 +285,7 @@ class FetchHandler:
             elif may_rest and want.asked.fetch_offset >= (partition := want.partition).high_watermark:
                 if not partition.leads and (facts is None or want.asked.last_fetched_epoch >= 0):
                     pass  # A follower learns of epochs by appends, which wake nobody.
-                elif sessionless:
+                elif sessionless:  # Every response repeats this entry, so it is kept while resting.
                     want.entry = _entry(partition, committed_only)
                     if session.size >= REMEMBERED_FROM:
                         want.entry = encode_partition(context.api_version, want.entry)
@@ -321,7 +338,8 @@ class FetchHandler:
         return None
 
     def _check(self, version: int, topic: str, want: WantedPartition) -> Partition:
-        """Returns the readable partition, with which `want` is then registered. Raises RivvenError."""
+        """Returns the partition if this node may serve the read, and registers `want` with it. Raises
+        RivvenError otherwise."""
         asked, topology = want.asked, self._topology
         partition = None if want.role is None else want.partition
         if partition is None or not partition.leads or partition.deleted or partition.topic_name != topic:
@@ -351,7 +369,8 @@ class FetchHandler:
         return self._handles.replicas.is_mirror(partition.topic_name)
 
     def _may_serve(self, follower: Partition, asked: Asked) -> bool:
-        """Whether a follower may serve. Only the leader may reject an offset, as that resets a consumer."""
+        """Whether this follower may serve the read. It leaves an offset out of range to the leader,
+        because that error makes the consumer reset its position."""
         return (
             self._topology is not None
             and not self._is_mirror(follower)
@@ -363,8 +382,8 @@ class FetchHandler:
     async def _wait_for_bytes(
         self, context: RequestContext, session: FetchSession, request: m.FetchRequest
     ) -> bool:
-        """Park until min_bytes are below the high watermarks, a partition fails, or time is up; returns
-        whether it had to."""
+        """Park until min_bytes can be read, a partition fails, or the time is up. Returns whether the
+        fetch waited. It does not wait if the pool of parked partitions is full."""
         min_bytes = min(request.min_bytes, request.max_bytes, self._fetch_bytes_max)
         committed_only, look_at = request.isolation_level == READ_COMMITTED, list(session.due)
         if min_bytes <= 0 or (min_bytes == 1 and _any_readable(look_at, committed_only)):
@@ -387,6 +406,7 @@ class FetchHandler:
         self._parked.add(who, session.size)
         try:
             while not timed_out:
+                # Armed before counting, so that an append during one of the pauses below is not missed.
                 moved = waiter.arm()
                 for want in look_at:
                     if want.must_answer:
@@ -420,6 +440,8 @@ class FetchHandler:
     ) -> None:
         """Read in order within the request's, the broker's and the memory budget's limits."""
         limit, turn = min(request.max_bytes, self._fetch_bytes_max), this_turn()
+        # A tenant's quota lowers the limit. An overdrawn tenant does not even get the first batch, which
+        # otherwise is sent whatever its size (KIP-74).
         subject, overdrawn = context.access.subject, False
         if subject and subject.principal.realm and (meter := self._handles.throttling.meter_of(subject)):
             room = meter.fetch_room()
@@ -429,6 +451,7 @@ class FetchHandler:
         committed_only, commits = request.isolation_level == READ_COMMITTED, self._handles.commits
         used = at = 0
         estimated = False
+        # Runs of partitions are read from memory without awaiting. The one that ends a run is read alone.
         while at < len(wanted):
             some, room = wanted[at : at + READS_AT_ONCE], min(limit, context.lease.granted)
             done, used = self._read_tails(context, some, room, used, committed_only, overdrawn)
@@ -443,6 +466,7 @@ class FetchHandler:
                 at += 1
             if turn.over():
                 await turn.next()
+        # The metadata may have changed during the pauses, and with it the masks that apply.
         if context.masks is not None or self._handles.commits != commits:
             used -= await self._drop_unmasked(context, wanted)
         if context.bridged:
@@ -539,7 +563,8 @@ class FetchHandler:
         committed_only: bool,
         first: bool,
     ) -> int:
-        """Gives a partition its entry and returns the size of its records. `first` grants one batch."""
+        """Gives a partition its entry and returns the size of its records. With `first`, one batch is
+        returned even if it exceeds the limits, so that the consumer makes progress."""
         partition, asked = want.partition, want.asked
         try:
             if want.moved:
@@ -566,6 +591,7 @@ class FetchHandler:
             if aborted is not None and want.moved:
                 raise NotLeaderOrFollower
         except RivvenError as error:
+            # Only the leader may reject an offset, because that makes the consumer reset its position.
             on_follower = isinstance(error, OffsetOutOfRange) and not partition.leads
             code = ErrorCode.NOT_LEADER_OR_FOLLOWER if on_follower else error.code
             want.entry = _entry(partition, committed_only, code)
@@ -599,7 +625,7 @@ def _bound(partition: Partition, committed_only: bool) -> int:
 
 
 def _any_readable(wanted: list[WantedPartition], committed_only: bool) -> bool:
-    """Whether any partition has a readable byte. Offsets mostly tell, without an index."""
+    """Whether any partition has a readable byte. Only a tiered partition needs more than its offsets."""
     for want in wanted:
         partition, offset = want.partition, want.asked.fetch_offset
         if offset >= partition.high_watermark or offset >= (bound := _bound(partition, committed_only)):
@@ -650,6 +676,7 @@ def _divergence(partition: Partition, asked: Asked) -> _EpochEnd | None:
 async def _name_leaders(
     topology: Topology, context: RequestContext, response: m.FetchResponse, answered: list[WantedPartition]
 ) -> None:
+    """Tell the client the current leader of each partition whose error says that the leader has moved."""
     turn, listener = this_turn(), context.session.listener
     for want in [want for want in answered if want.entry.error_code in LEADER_MOVED]:
         topology.name_leader(response, want.entry, str(want.topic.name), want.asked.partition, listener)

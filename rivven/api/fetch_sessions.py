@@ -4,9 +4,13 @@ A session stays registered with its partitions. A partition is either *due*, and
 or it *rests*: the client has read it to its end and knows its offsets. A resting partition costs a request
 nothing, and becomes due when it wakes the session or when a request names it.
 
-Ids and times come from outside, and long work yields where it can pause. A session belongs to its
-creator and may continue on another connection. A session that no longer fits is dropped. The client then gets
-session id 0 and sends a full request.
+A `FetchSession` has `WantedTopic`s, which have `WantedPartition`s. `FetchSessions` is a bounded pool of
+sessions. A session belongs to the principal that created it, and may continue on another connection. One that
+no longer fits the pool is dropped; the client then gets session id 0 and sends a full request.
+
+Everything runs on the event loop. Long methods are generators that yield where the caller may pause. The
+session is *busy* for the whole request, and a second request for it is refused. If it is closed meanwhile, it
+leaves the pool at once, but keeps its partitions until `finish_request`.
 """
 
 from __future__ import annotations
@@ -124,6 +128,7 @@ class WantedPartition:
         self.high_watermark = self.log_start_offset = -1
 
     def follow(self, partition: Partition) -> None:
+        """Register with the partition, which from now on calls `wake` when it changes."""
         self.release()
         self.partition, self.role = partition, ()
         partition.add_fetch_waiter(self)
@@ -135,6 +140,7 @@ class WantedPartition:
             del self.partition
 
     def wake(self, _partition: object, /) -> None:
+        """Make this partition due, and wake the parked request if there is one."""
         session = self.session
         if self.role is None:
             return  # Another waiter of the partition has just ended the session.
@@ -204,12 +210,14 @@ class FetchSession:
         """The number of partitions."""
         self.due: dict[WantedPartition, None] = {}
         self.view: object = None
-        """What the resting partitions depend on without being woken by it. A change makes all of them due."""
+        """The facts whose change wakes no partition, such as the request's version and isolation level. If
+        a request finds them changed, it makes all partitions due."""
         self.waiter: Wakeable | None = None
         """The parked request. It is woken with the `WantedPartition` whose partition changed."""
         self.counted = 0
-        """This session's share of the total number of partitions."""
+        """The number of partitions that the pool has counted for this session. `keep` updates it."""
         self.used_s = 0.0
+        """When the last request was answered. A full pool evicts only sessions that have long been idle."""
         self._ranks = 0
 
     def _topic(self, key: TopicKey) -> WantedTopic:
@@ -245,8 +253,10 @@ class FetchSession:
                 yield
 
     def replace(self, request: m.FetchRequest) -> Generator[None, None, list[list[WantedPartition]]]:
-        """Take exactly the partitions of a request without a session, and return them in its order, topic by
-        topic. Those that the last request asked for in the same way go on resting."""
+        """Make the session hold exactly the partitions of a request that has no session id. Returns them
+        in request order, with a list for each run of one topic. A partition goes on resting if the
+        previous request asked for the same offset and epochs."""
+        # Ranks only grow, so a rank above `before` marks a partition that this request has named.
         due, before, listed = self.due, self._ranks, list[list[WantedPartition]]()
         for named in request.topics:
             if named.partitions:
@@ -258,6 +268,7 @@ class FetchSession:
                 for rank, asked in enumerate(named.partitions, first):
                     want = known.get(asked.partition)
                     if want is None or want.rank > before:
+                        # New, or named twice. A repeat gets its own entry, under a key that is no index.
                         key = asked.partition if want is None else (rank,)
                         want = known[key] = WantedPartition(self, topic, asked, rank)
                         self.size += 1
@@ -275,6 +286,7 @@ class FetchSession:
                         yield
             yield
         if self.size > self._ranks - before:
+            # Some partitions are left from the previous request.
             for topic in list(self.topics.values()):
                 for place in [place for place, want in topic.partitions.items() if want.rank <= before]:
                     self._remove(topic, place)
@@ -298,10 +310,9 @@ class FetchSession:
         return sorted(self.due, key=_RANK)
 
     def news(self, answered: list[WantedPartition]) -> Generator[None, None, list[list[WantedPartition]]]:
-        """Returns those whose entry the client must get, topic by topic, and remembers them as sent.
-
-        Partitions that return records move to the end, so that the same ones do not fill every answer.
-        """
+        """Returns the partitions whose entries tell the client something new, with a list for each run of
+        one topic, and notes their offsets as sent. Partitions that return records move to the end of the
+        reading order, so that the same ones do not fill every response."""
         runs, topic = list[list[WantedPartition]](), None
         for count, want in enumerate(answered, 1):
             entry = want.entry
@@ -340,6 +351,7 @@ class FetchSession:
             self.topics.popitem()
 
     def finish_request(self) -> None:
+        """End the request in progress: close the session if no pool keeps it, and drop the sent records."""
         self.busy = False
         if self.holder is None:
             self.close()
@@ -416,7 +428,7 @@ class FetchSessions:
         return session is not None and session.epoch == epoch and not session.busy
 
     def repeat(self, session_id: int, now_s: float) -> int:
-        """Count an expected request that changed nothing, and return the epoch of the next."""
+        """Advance the session for a request that changed nothing. Returns the epoch of the next request."""
         session = self._sessions[session_id] = self._sessions.pop(session_id)
         session.epoch, session.used_s = session.epoch % EPOCH_MAX + 1, now_s
         return session.epoch
@@ -446,6 +458,7 @@ class FetchSessions:
         return session.id
 
     def forget(self, session: FetchSession) -> None:
+        """Take the session out of the pool, and give its owner the share back."""
         del self._sessions[session.id]
         session.holder = None
         self._counts.add(session.owner, -1)

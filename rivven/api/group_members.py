@@ -1,4 +1,4 @@
-"""Takes a member's request to its group, and does the long work that the group's machine asks for."""
+"""Passes a member's request to its group's coordinator, and does the slow work that the coordinator needs."""
 
 from __future__ import annotations
 

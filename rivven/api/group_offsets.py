@@ -38,7 +38,7 @@ _FetchEntry = TypeVar("_FetchEntry", _Fetched, _GroupFetched)
 _Topic = TypeVar("_Topic")
 
 NO_OFFSET = CommittedOffset(offset=-1, leader_epoch=-1, metadata="", commit_ms=-1)
-"""What a partition without a committed offset answers, without an error."""
+"""What OffsetFetch reports for a partition without a committed offset, which is not an error."""
 
 OFFSETS_AT_ONCE = 500
 """Offsets committed or removed by one command. Each is a record to write, which blocks the event loop."""
@@ -153,7 +153,8 @@ class GroupOffsetHandlers:
         entry_type: type[_CommitEntry],
         topic_type: Callable[..., _Topic],
     ) -> list[_Topic]:
-        """The topics of an answer to OffsetCommit or TxnOffsetCommit. An unknown partition stops no other."""
+        """Commit the offsets of an OffsetCommit or TxnOffsetCommit, and return the topics of its response.
+        An unknown partition does not fail the others."""
         topics, turn = [], this_turn()
         entries: list[_CommitEntry] = []
         offsets: list[OffsetToCommit] = []
@@ -321,7 +322,7 @@ class GroupOffsetHandlers:
 async def _wanted(
     context: RequestContext, table: OffsetTable, topics: Sequence[_Asked | _GroupAsked] | None
 ) -> AsyncIterator[tuple[str, UUID, list[int], ErrorCode]]:
-    """Name, id, partitions and error of each topic that an OffsetFetch is told about."""
+    """Returns the name, id, partitions and error code of each topic in an OffsetFetch response."""
     names = context.names
     view = names.pin() if context.api_version >= IDS_FROM else None
     if topics is None:

@@ -262,7 +262,8 @@ class GroupHandlers:
     async def leave_group(
         self, context: RequestContext, request: m.LeaveGroupRequest
     ) -> m.LeaveGroupResponse:
-        """v0-2 name one member and get a top-level error. Later versions get an entry per member."""
+        """Remove members from a group. v0-2 name one and get a top-level error; later versions get an entry
+        per member."""
         if len(request.members) > MEMBERS_MAX:
             return m.LeaveGroupResponse(error_code=ErrorCode.INVALID_REQUEST)
         if context.api_version < 3:
@@ -301,7 +302,7 @@ class GroupAdminHandlers:
     async def describe_groups(
         self, context: RequestContext, request: m.DescribeGroupsRequest
     ) -> m.DescribeGroupsResponse:
-        """A group that does not exist is Dead without an error before v6, GROUP_ID_NOT_FOUND since."""
+        """Describe groups. An unknown one gets GROUP_ID_NOT_FOUND, or before v6 the state Dead."""
         response, turn = m.DescribeGroupsResponse(), this_turn()
         for group_id in request.groups:
             entry = await self._describe(group_id, context.api_version)
@@ -416,7 +417,7 @@ def _not_found(key: str, code: ErrorCode, text: str) -> _Coordinator:
 
 
 def _single(found: _Coordinator) -> m.FindCoordinatorResponse:
-    """FindCoordinator v0-3 answer one key in the response itself."""
+    """Build a FindCoordinator response for v0-3, which have top-level fields for their single key."""
     return m.FindCoordinatorResponse(
         error_code=found.error_code,
         error_message=found.error_message if found.error_code else "NONE",  # As Kafka does.
@@ -427,7 +428,7 @@ def _single(found: _Coordinator) -> m.FindCoordinatorResponse:
 
 
 def _join_response(reply: JoinReply, version: int) -> m.JoinGroupResponse:
-    """Before v7 the protocol name cannot be null."""
+    """Build a JoinGroup response. Before v7, its protocol name cannot be null."""
     return m.JoinGroupResponse(
         error_code=reply.error,
         generation_id=reply.generation,

@@ -25,7 +25,7 @@ class Lease:
         self._who = who
         self.granted = granted
         self._shared = shared
-        """The bytes charged to the shared budget. A floor is not charged, so it takes nothing from others."""
+        """The bytes charged to the shared budget. A guaranteed minimum is not charged to it."""
         budget._count(who, granted, shared)
 
     def settle(self, used: int) -> None:

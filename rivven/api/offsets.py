@@ -1,4 +1,4 @@
-"""ListOffsets (2), OffsetForLeaderEpoch (23): where in the log a time or an epoch lies."""
+"""ListOffsets (2) and OffsetForLeaderEpoch (23), which find the offset of a time or of a leader epoch."""
 
 from __future__ import annotations
 

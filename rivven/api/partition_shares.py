@@ -36,7 +36,7 @@ class PartitionShares:
     def __init__(self, metadata: MetadataService) -> None:
         self._metadata = metadata
         self._deciding = WeakValueDictionary[Principal, asyncio.Lock]()
-        """A principal's requests are decided one at a time, because each must see those before it."""
+        """Serialises each principal's requests, so that each counts the partitions of the earlier ones."""
 
     async def submit_all(self, access: Access, commands: Sequence[Growth]) -> list[Topic | BaseException]:
         """As `MetadataService.submit_all`. A command beyond the caller's share gets POLICY_VIOLATION."""

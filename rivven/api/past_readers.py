@@ -40,10 +40,10 @@ QUESTIONS_MAX = 200_000
 
 EVERYBODY = "user:*"
 UNKNOWN = "unknown"
-"""Stands for readers that cannot be named."""
+"""The placeholder for readers of a topic who cannot be listed by name."""
 
 _ELSEWHERE = "192.0.2.255"
-"""Stands for every address that no ACL names. It is reserved for documentation."""
+"""The placeholder for every client address that no ACL names, from a range reserved for documentation."""
 _READ, _DENIED = "+", "-"
 """The marks among a principal's rights. No mask can have these names."""
 _TOKENS = ("token:", "bridge:")
@@ -64,7 +64,7 @@ class ReadersNote(Struct, frozen=True, omit_defaults=True):
     forbids: tuple[str, ...] = ()
     """The digests of the policies that depend on circumstances."""
     digest: str = ""
-    """Set instead of all the rest if that was too long."""
+    """The hash of the other fields, which replaces them if the note would be too large to store."""
 
     def of(self, member: str, host: str) -> tuple[str, ...]:
         there = self.rights.get(host) or self.rights[_ELSEWHERE]
@@ -83,7 +83,8 @@ def unpacked(note: bytes) -> ReadersNote:
 
 
 class ReaderSurvey:
-    """Asks about the principals that the root, or else `realm`, has now. It serves one request."""
+    """Finds out which of the present principals of `realm`, or of the root realm, may read a topic name.
+    An instance serves one request."""
 
     def __init__(
         self,
@@ -137,8 +138,10 @@ class ReaderSurvey:
         return ReadersNote(rights, masks, own_rules, permits, forbids)
 
     def gains(self, before: ReadersNote, stored: str) -> Generator[None, None, dict[str, str]]:
-        """What each principal may do under a name now, and could not according to `before`."""
+        """Returns, by principal, the access to the topic `stored` that it has now and lacked in `before`.
+        What cannot be compared is reported under UNKNOWN."""
         after = yield from self.note(stored, before)
+        # A note that was too large keeps only a digest, which can tell "unchanged" and nothing more.
         if after.digest:
             return {UNKNOWN: "there are too many principals and addresses to check"}
         if before.digest:
@@ -158,6 +161,7 @@ class ReaderSurvey:
                     gain = "is no longer denied, and may read through a group"
                 else:
                     continue
+                # A gain from any address replaces one that holds for a single address.
                 if not where or member not in found:
                     found[member] = gain + where
             yield
@@ -170,7 +174,7 @@ class ReaderSurvey:
         return member.startswith("user:") and self._users.find(member.removeprefix("user:")) is not None
 
     def _subject(self, member: str, host: str) -> Subject | None:
-        """None for a principal that cannot log in."""
+        """Returns the subject as which a principal is authorised, or None if it cannot log in."""
         token = self._tokens.get(member)
         if token is not None:
             owner = self._subject(f"user:{token.owner.name}", host)

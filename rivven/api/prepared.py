@@ -16,7 +16,7 @@ from rivven.rights.authorizer import Subject
 Buffers = list[bytes | bytearray | memoryview]
 
 PRODUCES_MAX = 8
-"""Prepared topics of one connection. Requests for further topics are decoded each time."""
+"""The most topics with a prepared Produce on one connection. Requests for others are decoded each time."""
 
 HEAD_BYTES_MAX = 448
 """The longest frame prefix by which a Produce is recognised. It includes the client id and the topic."""

@@ -1,12 +1,21 @@
 """Produce (key 0): check, append in arrival order, answer when the high watermark covers it.
 
-The request is the unit: one pass checks a topic's batches, one appends them, and one callback answers.
+The topic handle checks and appends batches. This module decides when each batch is appended, and builds the
+response. It runs on the event loop. The batches of a request are numbered across its topics (their
+*positions*), and one `RequestWait` collects an outcome for each: where it was appended, or an error. The
+response is sent when all have an outcome or the request times out. A timeout does not undo an append.
 
-`start` is synchronous. Batches that are cheap to check are appended before it returns, so that pipelined
-requests of one connection keep their order while their waits overlap. Other batches (large compressed ones,
-or those that need recompression or further checks) reserve a place in their principal's order while a
-thread or a worker process opens them. A transactional batch may have to wait for its coordinator, and then
-holds back only the later batches of its own producer. The checks and the append are the topic handle's.
+A producer's batches must reach a partition in the order in which they arrived. Each takes one of three ways:
+
+- Most are appended before `start` returns. `start` never awaits, so pipelined requests keep their order.
+- A batch that is expensive to check comes with an *opening*, which finishes the checks in a thread or a
+  worker process. The batch reserves a *slot* in the partition's queue for its principal. That principal's
+  later batches queue behind it, and other principals are not delayed.
+- A transactional batch may need the consent of its coordinator. It waits in a task, and the task of the same
+  producer's next batch awaits that task. It takes no slot, so a slow coordinator delays no other producer.
+
+In a cluster, refusals are reported to `sequence_gaps`, so that the producer's next batch gets a retriable
+error for the gap that the refused one leaves.
 """
 
 from __future__ import annotations
@@ -123,14 +132,17 @@ class ProduceHandler:
             )
             ready: list[tuple[int, Checked]] = []
             for position, batch in enumerate(found, first):
+                # An accepted batch is a `Checked` tuple, and a refused one is an error.
                 if not isinstance(batch, tuple):
                     if self._topology is not None:
                         at = position - first
                         self._gaps.refused(topic.name, indexes[at], batches[at], batch)
+                    # The request named this topic by an id that resolved to no valid name.
                     if topic_id is not None and name_problem(topic.name):
                         batch = RivvenError(str(batch), ErrorCode.UNKNOWN_TOPIC_ID)
                     self._refuse(context, topic.name, wait, position, batch)
                     continue
+                # Cheap test first: is there a transaction, an opening, or a reserved slot?
                 may_wait = transactional_id or batch[3] or batch[0].slots
                 if not may_wait or not self._defer(context, request, wait, position, batch):
                     ready.append((position, batch))
@@ -138,6 +150,7 @@ class ProduceHandler:
             topics.append((topic, indexes, [each[0] if isinstance(each, tuple) else None for each in found]))
             first += len(found)
         timeout_ms = request.timeout_ms if request.timeout_ms > 0 else DEFAULT_TIMEOUT_MS
+        # Without a timeout of its own, a request on a single node waits only for the disk.
         timed = acks and (request.timeout_ms > 0 or self._topology is not None)
         answer = partial(self._answer, context, acks, topics, wait, respond)
         wait.then(answer, self.timers, timeout_ms if timed else None)
@@ -145,6 +158,7 @@ class ProduceHandler:
     def _refuse(
         self, context: RequestContext, topic: str, wait: RequestWait, position: int, error: RivvenError
     ) -> None:
+        """Make `error` the outcome of the batch at `position`, and note a refused timestamp."""
         if error.code == ErrorCode.INVALID_TIMESTAMP and context.principal is not None:
             self._untimely.note(topic, context.principal, error, context.now_ms)
         wait.settle(position, error)
@@ -174,6 +188,7 @@ class ProduceHandler:
         entries: list[_Entry] = []
         response.responses.append(_TopicEntry(name=name, topic_id=topic_id, partition_responses=entries))
         for index, partition, outcome in batches:
+            # `Appended` is a named tuple; the other outcome is an error.
             if isinstance(outcome, tuple):
                 assert partition is not None
                 entry = _new_entry()  # The constructor with its keywords takes twice as long.
@@ -208,6 +223,7 @@ class ProduceHandler:
                 f"open batch for {partition.topic_name}-{partition.index}",
             )
         elif partition.slots and context.principal in partition.slots:
+            # The batch is ready, but must not overtake an earlier one that is still being opened.
             partition.reserve_slot(context.principal).run(partial(append, batch[1]))
         else:
             return False
@@ -216,7 +232,8 @@ class ProduceHandler:
     def _defer_transactional(
         self, context: RequestContext, transactional_id: str, batch: Checked, append: _Append, refuse: _Refuse
     ) -> bool:
-        """A transactional batch waits without a slot, so that it blocks only its own producer."""
+        """Arrange the append of a transactional batch. Returns False if it need not wait: its transaction
+        is open in the partition, it is fully checked, and no earlier batch of its producer waits."""
         partition, records, header, opening = batch
         producer = ProducerEpoch(header.producer_id, header.producer_epoch)
         key = partition, producer
@@ -235,6 +252,7 @@ class ProduceHandler:
                 try:
                     view = records if opening is None else await opening()
                 finally:
+                    # Even a batch that fails waits for the earlier one, because the next awaits only this.
                     refusal = None if earlier is None else await earlier
                 refusal = refusal or await self._admit(transactional_id, partition, header, context)
             except RivvenError as error:
@@ -250,6 +268,7 @@ class ProduceHandler:
                         self._gaps.refused(partition.topic_name, partition.index, header, refusal)
                     refuse(refusal)
             finally:
+                # A later batch may have taken the entry over.
                 if self._admitting.get(key) is asyncio.current_task():
                     del self._admitting[key]
             return refusal
@@ -260,7 +279,8 @@ class ProduceHandler:
     async def _admit(
         self, transactional_id: str, partition: Partition, header: BatchHeader, context: RequestContext
     ) -> RivvenError | None:
-        """Why a transactional batch may not be appended now, in a code that its producer understands."""
+        """Ask the coordinator whether a transactional batch may be appended. Returns None if so, and
+        otherwise the refusal, with an error code that the producer understands."""
         assert self._transactions is not None
         producer, add = (
             ProducerEpoch(header.producer_id, header.producer_epoch),
@@ -291,7 +311,7 @@ class ProduceHandler:
         partition: Partition,
         records: memoryview,
     ) -> None:
-        """Append a batch that has waited, through the handle that its topic has by now."""
+        """Append a batch that has waited. The handle is looked up again, as the topic may have changed."""
         batch = partition, records, parse_header(records), None
         self.handles.get(context, partition.topic_name).append(
             [(position, batch)], wait, acks, context.now_ms
@@ -324,7 +344,8 @@ async def _open_then_append(slot: AppendSlot, opening: Opening, append: _Append,
 
 
 def close_on_error(context: RequestContext, wait: RequestWait) -> None:
-    """acks=0 has no response: Kafka closes the connection so that the client notices."""
+    """Close the connection if a batch with acks=0 was refused. There is no response to carry the error, so
+    this is how the client notices, as in Kafka."""
     for outcome in wait.outcomes:
         if not isinstance(outcome, tuple):
             context.session.closing = f"produce with acks=0 failed: {outcome.code.name}"

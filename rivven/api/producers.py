@@ -22,13 +22,13 @@ _Partition = m.DescribeProducersResponse.PartitionResponse
 _Topic = m.DescribeProducersResponse.TopicResponse
 
 NONE = -1
-"""A producer id or epoch that is not there."""
+"""The value by which the protocol says "no producer id" or "no epoch"."""
 
 
 def init_producer_id_failed(
     _request: m.InitProducerIdRequest, _version: int, code: ErrorCode
 ) -> m.InitProducerIdResponse:
-    """The answer to an error: no id."""
+    """Returns the error response of InitProducerId, which has no producer id."""
     return m.InitProducerIdResponse(error_code=code, producer_id=NONE, producer_epoch=NONE)
 
 
@@ -111,7 +111,7 @@ class ProducerHandlers:
     async def describe_producers(
         self, context: RequestContext, request: m.DescribeProducersRequest
     ) -> m.DescribeProducersResponse:
-        """The producers each partition remembers."""
+        """Returns the state of the producers that each requested partition knows."""
         response, turn = m.DescribeProducersResponse(), this_turn()
         for topic in request.topics:
             partitions = []

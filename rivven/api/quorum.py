@@ -47,7 +47,7 @@ TRANSACTION_VERSION = 2
 """Clients that see this level raise their epoch with every transaction (KIP-890)."""
 
 LEVEL_FEATURE = "rivven.cluster.version"
-"""The level of a cluster, `Nodes.level`."""
+"""The name of the feature under which Kafka's APIs show and raise the cluster level (`Nodes.level`)."""
 
 
 def _describe_failed(_request: m.DescribeQuorumRequest, _version: int, code: ErrorCode) -> _Described:
@@ -79,7 +79,7 @@ class QuorumHandlers:
         self._membership = membership
 
     def versions(self, telemetry: bool = False) -> ApiVersionsAnswers:
-        """The answers of ApiVersions at the present level."""
+        """Returns the ApiVersions responses for the current cluster level."""
         return _versions_at(self._level, telemetry)
 
     @property
@@ -112,7 +112,7 @@ class QuorumHandlers:
     async def update_features(
         self, _context: RequestContext, request: m.UpdateFeaturesRequest
     ) -> m.UpdateFeaturesResponse:
-        """All updates take effect or none, as in Kafka 4. No level is lowered, whatever the client allows."""
+        """Raise feature levels, all or none, as in Kafka 4. Downgrades are always refused."""
         levels: dict[str, int] = {}
         for update in request.feature_updates:
             if update.feature in levels:

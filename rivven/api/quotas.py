@@ -44,7 +44,7 @@ class QuotaHandlers:
     async def describe_client_quotas(
         self, context: RequestContext, request: m.DescribeClientQuotasRequest
     ) -> _Described:
-        """The entities whose types and names the components match; all of them without components."""
+        """Returns the quotas of the entities that match the filter, or of all if the filter is empty."""
         components = request.components[: len(ENTITY_TYPES) + 1]  # Any more must include an invalid one.
         wanted = {component.entity_type: component for component in components}
         if len(wanted) != len(components):

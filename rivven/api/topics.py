@@ -159,6 +159,7 @@ class TopicHandlers:
         unique, repeated = await _by_name(turn, request.topics)
         async for names in turn.slices(repeated):
             response.topics += [_failed_creation(name, _twice()) for name in names]
+        # First the checks that this node makes alone, so that only valid topics are submitted.
         wanted = []
         for item in unique:
             try:

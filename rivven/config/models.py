@@ -302,6 +302,7 @@ class Config(Strict):
         return self
 
     def _check_listeners(self) -> None:
+        """Refuse listeners that are inconsistent or unsafe, and fill in their default SASL mechanisms."""
         seen: set[str] = set()
         for index, listener in enumerate(self.listeners):
             where = f"listeners[{index}]"
@@ -324,6 +325,7 @@ class Config(Strict):
                 )
             if listener.by_server_name and not self.authenticates(listener):
                 raise ValueError(f"{where}.advertised: with {{namespace}}, every client has to log in")
+            # `insecure` waives only the two checks below. Passwords and tokens never travel in the clear.
             if self.insecure:
                 continue
             if not self.authenticates(listener):

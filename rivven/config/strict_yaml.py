@@ -124,6 +124,7 @@ def _merge_keys(node: yaml.Node) -> None:
             if not isinstance(key, yaml.ScalarNode):
                 raise YamlProblem(_where(key.start_mark), "a key must be a plain text")
             _merge_keys(value)
+            # A quoted "<<" has a style, and is an ordinary key.
             if key.value != "<<" or key.style:
                 own.append((key, value))
             elif sources:
@@ -195,6 +196,8 @@ class _Unfolded:
 
 def _check_shape(text: str, aliases: bool) -> None:
     """Refuse deep nesting, and aliases that unfold a small file to a huge one, before anything is built."""
+    # `begun` is the stack of open lists and mappings, `anchors` has the sizes of finished values, and
+    # `aliased` counts the values that aliases stand for. `ended` is the value that an event completes.
     begun, anchors, aliased = list[_Unfolded](), dict[str | None, _Unfolded](), 0
     for event in yaml.parse(text, _Loader):
         ended, reason = None, ""
@@ -208,6 +211,7 @@ def _check_shape(text: str, aliases: bool) -> None:
             elif (aliased := aliased + ended.values) > ALIASED_VALUES_MAX:
                 reason = f"the aliases stand for more than {ALIASED_VALUES_MAX} values"
         elif isinstance(event, yaml.ScalarEvent):
+            # A long text counts as several values, so that aliases cannot multiply it freely.
             ended = _Unfolded(event.anchor, 1 + len(event.value) // 100)
             if not event.style and event.value != event.value.strip():
                 reason = f"{_UNUSUAL_SPACE}, or put the text in quotes"
@@ -251,6 +255,7 @@ def _explained(text: str, error: yaml.MarkedYAMLError) -> YamlProblem:
         return YamlProblem("", _NOT_YAML)
     lines = [*_LINE_END.split(text), ""]
     line = lines[min(mark.line, len(lines) - 1)]
+    # A no-break space looks like an ordinary one, so it is named before any other cause.
     for number in (mark.line, mark.line - 1):
         if 0 <= number < len(lines) and "\xa0" in lines[number]:
             return YamlProblem(f"line {number + 1}", _UNUSUAL_SPACE)

@@ -1,9 +1,28 @@
 """One client connection: a driver between its socket, the sans-IO protocol core and dispatch.
 
-Order on a connection: consecutive Produce requests overlap their waits; every other request starts after all
-earlier ones are answered. Reading stops while too many requests are in flight, while the peer does not take
-its answers, or while the request memory budget is exhausted. Closing is decided here, once, with one log
-line.
+Everything here runs on the event loop. A request passes through these stages:
+
+1. `_receive` reads bytes, and the core cuts them into numbered *frames*, which wait in `_queue`.
+2. `_pump` starts the queued requests in order. A short Produce has no task and is only counted in
+   `_produces`, so consecutive ones overlap their waits. Any other request is *exclusive*: it starts after all
+   earlier ones are answered, and nothing else starts while it runs. A long Produce is exclusive until it has
+   begun its appends (`_overlap`).
+3. `_complete` gives the response to the core, which releases responses in request order into `_out`.
+4. `_flush` sends `_out`, and then releases the memory leases of the responses.
+
+`_may_read` lists the reasons to stop reading, which bound the memory that a connection takes. A *muted*
+connection is over its quota. A *paced* one belongs to a tenant that has sent a burst, and starts requests
+only in the time slices that dispatch gives it.
+
+States, which only move forward:
+
+    HANDSHAKE  TLS is being set up. A plaintext connection skips this state.
+    OPEN       Requests are read and started, unless `drain` was called.
+    CLOSING    Queued requests are dropped. Those that have started are still answered.
+    CLOSED     `abort` has closed the socket and released the memory. Every way of closing ends there.
+
+A send can fail and close the connection, and a request can finish after the close. That is why the state is
+checked again after calls that may send, and whenever a response arrives.
 """
 
 from __future__ import annotations
@@ -40,15 +59,15 @@ _log = logging.getLogger("rivven.server")
 _requests = logging.getLogger("rivven.requests")
 
 WRITE_HIGH_WATER_BYTES = 1 << 20
-"""Above this many unsent answer bytes the connection is not read and starts no further request."""
+"""Above this many unsent response bytes, the connection is not read and starts only Produce requests."""
 
 READ_AHEAD_BYTES = 128 * 1024
 """Above this many bytes of small requests that cannot start yet the connection is not read. They take no
 lease, so a parked request would otherwise let each connection keep megabytes of them."""
 
 OVERLAPPED_LONG = 4
-"""Behind this many waiting Produce requests, a long one lets no further one start. Idempotent producers send
-five at a time, and one commit round must not have many more long requests to answer."""
+"""A long Produce stays exclusive if this many earlier ones still wait for their responses. Idempotent
+producers send five at a time, and one commit round must not have many more long requests to answer."""
 
 BURST_FRAMES = 8
 """The most requests that a tenant's connection starts at once. Larger bursts run in time slices."""
@@ -169,14 +188,19 @@ class ClientConnection:
         self._turn_ends = 0.0
         """The end of the connection's time slice, or 0 while it is not time-sliced."""
         self._short_reads = 0
+        """Consecutive reads of a paced connection that found little. The second one ends the pacing."""
         self._produces = 0
+        """The Produce requests that have started and wait for their responses, except an exclusive one."""
         self._exclusive: asyncio.Task[None] | PreparedFetch | None = None
+        """The running request that lets no other start."""
         self._exclusive_key = -1
+        """The API key of the latest exclusive request."""
         self._out: deque[memoryview] = deque()
         self._out_bytes = 0
         self._spans: SpanSender | None = None
         """Sends in place of the transport while `_out` may hold spans of files."""
         self._response_leases: list[Lease] = []
+        """The memory reserved for the responses in `_out`. It is released when `_out` is empty."""
         self._reader_on = False
         self._writer_on = False
         self._draining = False
@@ -222,6 +246,7 @@ class ClientConnection:
         self._maybe_finish()
 
     def _drop_parked(self) -> None:
+        """Cancel the running request and close, if the request is of a kind that may wait for minutes."""
         task = self._exclusive
         if task is not None and self._exclusive_key in _PARKED:
             task.cancel()
@@ -283,7 +308,9 @@ class ClientConnection:
         self._queue.clear()
 
     def _maybe_finish(self) -> None:
+        """Close a draining or closing connection once its last response has been sent."""
         if (self._draining or self.state is _CLOSING) and self.idle:
+            # Closing with unread input resets the connection, and the client may lose its last response.
             self.transport.discard_input()
             self.abort("")
 
@@ -314,10 +341,12 @@ class ClientConnection:
             and not self._in_line
             and self._out_bytes <= WRITE_HIGH_WATER_BYTES
             and (not self._queue or self._unleased_bytes() <= READ_AHEAD_BYTES)
+            # Before its login, a client gets one request at a time.
             and self._core.pending < (1 if self.session.subject is None else self._in_flight_max)
         )
 
     def _unleased_bytes(self) -> int:
+        """The total size of the queued frames that are too small to have taken a memory lease."""
         return sum(size for frame in self._queue if (size := len(frame.data)) <= LEASED_FRAME_BYTES)
 
     def _update_reading(self) -> None:
@@ -331,6 +360,7 @@ class ClientConnection:
             self._set_reader(False)
 
     def _resume(self) -> None:
+        """Start queued requests and read again, after a pause such as a mute or a wait for a time slice."""
         if self.state is _OPEN:
             self.last_activity = self._clock.monotonic()
             self._pump()
@@ -383,6 +413,7 @@ class ClientConnection:
             self._on_readable()
 
     def _shake_hands(self) -> bool:
+        """Advance the TLS handshake. Returns True once it is complete and the client has been admitted."""
         try:
             self.transport.handshake()
         except WouldBlock as wait:
@@ -415,6 +446,8 @@ class ClientConnection:
         return True
 
     def _receive(self) -> None:
+        """Read and start requests, until no more bytes are ready, reading must pause, or the connection
+        has had its share of this loop iteration."""
         core, transport = self._core, self.transport
         budget = transport.read_turn_bytes
         self.last_activity = self._clock.monotonic()
@@ -427,6 +460,7 @@ class ClientConnection:
             except WouldBlock:
                 return
             if size == 0:
+                # The peer has closed its end.
                 self.abort("", level=logging.DEBUG)
                 return
             filled = size == len(buffer)
@@ -439,10 +473,12 @@ class ClientConnection:
             self._metrics.received(size)
             frames = core.bytes_received(size)
             if frames:
+                # Only a frame that began in an earlier read can have a lease.
                 if begun:
                     self._memory.arrived(frames[0].sequence)
                 self._queue.extend(frames)
                 self._pump()
+                # The valid frames before a malformed one have had their chance to start.
                 if core.failure is not None:
                     raise core.failure
                 if self.state is not _OPEN:
@@ -475,6 +511,8 @@ class ClientConnection:
                     dispatch.may_hold_back and dispatch.holds_back(self._resume, self.session.subject)
                 ):
                     return
+                # Only a Produce may start behind unanswered requests or many unsent bytes. A raw SASL token
+                # has no header, so its first bytes are no API key.
                 if (self._produces or self._out_bytes > WRITE_HIGH_WATER_BYTES) and (
                     queue[0].data[0:2] != PRODUCE_KEY or self.session.expects_raw_token
                 ):
@@ -490,10 +528,13 @@ class ClientConnection:
             self._pumping = False
 
     def _take_turn(self, seconds: float) -> None:
+        """Dispatch calls this to give a paced connection a time slice of `seconds`."""
         self._in_line, self._turn_ends = False, self._clock.monotonic() + seconds
         self._resume()
 
     def _start(self, frame: Frame, started: float) -> None:
+        """Hand a frame to dispatch. A short Produce ends in `_produced`, a parked repeat of an idle Fetch
+        in `_waited`, and any other request runs as the task `_answer`."""
         produced = partial(self._produced, frame.sequence, started)
         self._produces += 1  # It is counted first, because the answer may come before `serve` returns.
         try:
@@ -519,6 +560,7 @@ class ClientConnection:
                 pending.park(frame.data, partial(self._waited, frame, started))
 
     def _waited(self, frame: Frame, started: float, buffers: Buffers | None) -> None:
+        """End the wait of a prepared Fetch. Without `buffers`, its frame must be served again."""
         self._exclusive = None
         if buffers is None:
             self._start(frame, started)
@@ -533,6 +575,7 @@ class ClientConnection:
             self._mute.extend(milliseconds)
 
     def _produced(self, sequence: int, started: float, buffers: Buffers | None) -> None:
+        """Take the response of a short Produce. `buffers` is None for acks=0."""
         self._produces -= 1
         if self._pacing.waiting and not self._produces:
             self._pacing.answered(self)
@@ -556,6 +599,8 @@ class ClientConnection:
             self._loop.call_soon(self._resume)  # The next request must not start in this one's context.
 
     async def _answer(self, frame: Frame, pending: PendingAnswer, started: float) -> None:
+        """Run an exclusive request and send its response. Any failure closes the connection, because later
+        responses could not be sent before the missing one."""
         task, key = self._exclusive, self._exclusive_key
         try:
             try:
@@ -563,7 +608,7 @@ class ClientConnection:
             finally:
                 if self._exclusive is task:
                     self._exclusive = None
-                else:
+                else:  # `_overlap` has moved this request to `_produces`.
                     self._produces -= 1
                     if self._pacing.waiting and not self._produces:
                         self._pacing.answered(self)
@@ -579,10 +624,12 @@ class ClientConnection:
             self.abort("unexpected error", level=logging.ERROR)
             return
         if lease is not None:
+            # Noted before the state is checked, so that a closed connection releases it too.
             self._response_leases.append(lease)
         if self.state is _CLOSED:
             self._release_all()
             return
+        # This request may have completed the login, which lifts the limits for anonymous clients.
         if key != _FETCH and self.session.authenticated:
             self._core.authenticated()
         seconds = self._clock.monotonic() - started
@@ -602,6 +649,7 @@ class ClientConnection:
             self._update_reading()
 
     def _complete(self, sequence: int, buffers: Buffers | None) -> None:
+        """Send the responses that are now in order, at once or at the end of this loop iteration."""
         if self._memory.held:
             self._memory.answered(sequence)
         for buffer in self._core.complete(sequence, buffers):
@@ -630,6 +678,7 @@ class ClientConnection:
     # -- writing ---------------------------------------------------------------------------------------------
 
     def _begin_spans(self) -> None:
+        """Send through a `SpanSender` from now on, because a response contains ranges of log files."""
         if self._spans is None:
             self._spans = SpanSender(self.transport, self._out, self._tasks, self._on_writable, self.abort)
         self._spans.watch()

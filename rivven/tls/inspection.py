@@ -216,6 +216,7 @@ class _Extensions:
         authority = basic is not None and basic.ca
         if certificate.version is not x509.Version.v3:
             return ["not X.509 version 3: it has no extensions, so no names and no purpose"]
+        # All problems are listed, so that one new certificate can mend them together.
         found = [] if certificate.serial_number > 0 else ["a serial number that is not positive"]
         if authority and not self._critical["BasicConstraints"]:
             found.append("basicConstraints of an authority is not critical")

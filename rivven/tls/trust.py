@@ -169,6 +169,7 @@ class ClientTrust:
         found = certificate.parsed.extensions
         anchor = certificate.fingerprint in self._anchors
         basic = _value(found, x509.BasicConstraints)
+        # Only a trust anchor may lack basicConstraints, as version 1 root certificates do.
         if not anchor if basic is None else not basic.ca:
             return "is no authority"
         if basic is not None and basic.path_length is not None and below > basic.path_length:

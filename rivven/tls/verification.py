@@ -101,6 +101,7 @@ def covers(facts: CertificateFacts, host: str) -> bool:
 
 def _sections(config: Config) -> list[_Section]:
     """Every TLS section that is in use, each once and under the name it has in logs and metrics."""
+    # server.tls serves every TLS listener that has no section of its own, and likewise the Admin API.
     shared = tuple(
         listener.advertised_address.host
         for listener in config.listeners

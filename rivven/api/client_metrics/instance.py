@@ -1,4 +1,4 @@
-"""What a connection remembers of the client instance that uses it. Pure."""
+"""A connection's state of its client's metrics subscription (KIP-714). It does no I/O."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ class ClientInstance:
 
     id: UUID
     basis: object = None
-    """All subscriptions, as they were when `matching` was chosen from them."""
+    """The metrics subscriptions as they were when `matching` was selected from them."""
     matching: Sequence[Mapping[str, str]] = ()
     subscription_id: int = 0
     interval_ms: int = 0

@@ -33,6 +33,7 @@ def check_ids(group_id: str | None, member_id: str | None) -> None:
 
 
 async def heartbeat(relay: Relay, context: RequestContext, request: m.ShareGroupHeartbeatRequest) -> _Beat:
+    """Handles ShareGroupHeartbeat, with which a member joins, stays in or leaves a share group."""
     names, epoch = request.subscribed_topic_names, request.member_epoch
     response = _Beat(member_id=request.member_id, member_epoch=LEAVE)
     try:
@@ -58,11 +59,13 @@ async def heartbeat(relay: Relay, context: RequestContext, request: m.ShareGroup
         if member is None:
             return response
         if names is None and member.epoch != epoch:
+            # The request names no topics, but the new assignment reveals the stored subscription.
             await this_turn().through(context.names.require_stored(Operation.DESCRIBE, member.names))
     except RivvenError as error:
         return _Beat(error_code=error.code, error_message=error.message)
     response.member_epoch = member.epoch
     response.heartbeat_interval_ms = setting(relay.image(), request.group_id, "share.heartbeat.interval.ms")
+    # A response without an assignment means that the assignment has not changed.
     if names is not None or member.epoch != epoch:
         topics = [
             _Beat.TopicPartitions(topic_id=key, partitions=list(range(count)))

@@ -49,6 +49,7 @@ async def _topics(
     asked: m.DescribeShareGroupOffsetsRequest.Group,
     group: ShareGroup,
 ) -> list[_Described.Topic]:
+    """Returns a share group's start offsets and lags, for the requested topics or for all of them."""
     image, windows = relay.image(), group.windows
     terms = terms_of(image, asked.group_id, "", relay.steady_ms())
     ends, entries = await relay.ends(windows), []
@@ -56,6 +57,7 @@ async def _topics(
     async for each in pausing(asked.topics or ()):
         wanted.setdefault(each.topic_name, _Asked(topic_name=each.topic_name)).partitions += each.partitions
     if asked.topics is None:
+        # Topics that the caller may not describe are left out here. A named one gets an error below.
         stored: dict[str, list[int]] = {}
         async for topic_id, index in pausing(windows):
             if (topic := context.names.by_id(topic_id)) and index < topic.partitions:

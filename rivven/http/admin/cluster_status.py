@@ -166,6 +166,7 @@ def routes(broker: BrokerView, metadata: MetadataService, membership: Membership
         quorum = None
         if membership is not None:
             with suppress(RivvenError):
+                # The status is needed most when there is no quorum, so report what this node knows.
                 quorum = await membership.quorum()
         image = metadata.image
         info = ClusterInfo(
@@ -190,7 +191,9 @@ def routes(broker: BrokerView, metadata: MetadataService, membership: Membership
             info.quorum, info.leader = True, info.node_id
             info.whole = broker.healthy() and own.disk != "hanging"
         else:
+            # A node whose metadata lags behind cannot vouch that the cluster is whole.
             current = quorum is not None and metadata.index >= quorum.committed
+            # Later sources replace earlier ones: this node's view, the quorum's, and its own disk.
             delays = {key: membership.sync_delay(key) for key in image.nodes.by_id}
             if quorum is not None:
                 delays |= {each.node_id: each.sync_delay for each in quorum.members if each.sync_delay}

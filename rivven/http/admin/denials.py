@@ -99,6 +99,7 @@ class DenialRoutes:
             raise Problem(422, str(error)) from None
         if principal.startswith("Group:"):
             raise Problem(422, "Denials are kept by user: write user:NAME.")
+        # Where the caller oversees a realm, it sees everybody's denials. Elsewhere it sees only its own.
         overseen = [name for name, there in places.items() if _oversees(there)]
         if not overseen and principal not in ("", own):
             call.require(Operation.DESCRIBE, ResourceType.CLUSTER)
@@ -107,6 +108,7 @@ class DenialRoutes:
         mine, silent_too = await self._collect(others, own, query.seconds)
         found += [each for each in mine if _may_learn(places[each.subject.principal.realm], each)]
         found.sort(key=lambda each: -each.last_at_ms)
+        # Denials that would read the same become one row: the newest, with the sum of their counts.
         merged: dict[tuple[object, ...], DenialInfo] = {}
         for denial in found[:DENIALS_MAX]:
             info = self._info(places[denial.subject.principal.realm], denial)

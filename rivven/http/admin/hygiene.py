@@ -107,18 +107,21 @@ class Hygiene:
             await self._refuse(Problem(503, "the broker is stopping"), answer)
 
     def _problem_of(self, scope: Scope, headers: list[tuple[bytes, bytes]], upload: bool) -> Problem | None:
+        """Returns the problem for which the request is refused on its head alone, or None."""
         if scope["http_version"] not in ("1.1", "1.0"):
             return Problem(505, "HTTP/1.1 is spoken here")
         size = sum(len(name) + len(value) for name, value in headers) + len(scope["raw_path"])
         if len(headers) > HEADERS_MAX or size > HEAD_BYTES_MAX:
             return Problem(431, f"at most {HEADERS_MAX} headers and {HEAD_BYTES_MAX} bytes of them")
         hosts = header_values(headers, b"host")
+        # Known host names only, against DNS rebinding. Probes are exempt, as they come by IP address.
         if scope["path"] not in self._probes and (len(hosts) != 1 or host_name(hosts[0]) not in self._names):
             return Problem(421, "this is not a name of the Admin API; names are set with admin.names")
         lengths, codings = (
             header_values(headers, b"content-length"),
             header_values(headers, b"transfer-encoding"),
         )
+        # With both, a proxy and this server could disagree on where the body ends (request smuggling).
         if codings and lengths:
             return Problem(400, "Content-Length beside Transfer-Encoding")
         if lengths and (not lengths[0].isdigit() or (int(lengths[0]) > BODY_BYTES_MAX and not upload)):

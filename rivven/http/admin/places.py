@@ -81,6 +81,7 @@ class PlaceFinder:
 
         The place has no realm if the operator names one that does not exist.
         """
+        # Realms are written "tenant" or "tenant/namespace". The operator's is the root, which is "".
         own, named = subject.principal.realm, ""
         if row.in_realms and "tenant" in path:
             if "/" in path["tenant"]:
@@ -93,6 +94,8 @@ class PlaceFinder:
         if named and tenant_of(named) != tenant_of(own):
             raise self._refusal(row, subject, "the path names another tenant")
         chosen = named or own
+        # A token that is bound to a namespace cannot leave it. On a route for all the namespaces of a tenant,
+        # the request is narrowed to that one.
         if "/" in own and credential.kind in BOUND_KINDS and chosen != own:
             if row.for_tenant != "all" or "/" in chosen:
                 raise self._refusal(row, subject, f"the token was made for {own}")

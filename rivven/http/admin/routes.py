@@ -186,6 +186,7 @@ class Route:
     namespace, and a token that is bound to one namespace sees only that one."""
 
     def __post_init__(self) -> None:
+        # A route whose declaration contradicts itself fails when it is built, and not at its first request.
         if not _PATH.fullmatch(self.path):
             raise ValueError(f"{self.path!r} is not a path of lower case words and {{parameters}}")
         if (self.reach is Reach.OPEN) != isinstance(self.permission, Open):

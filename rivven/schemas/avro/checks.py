@@ -89,6 +89,7 @@ class _DefaultCheck:
         self._steps = 0
 
     def fits(self, of: AvroType, value: Any, depth: int) -> bool:
+        """Whether `value`, as written in JSON, is a valid default for the type `of`."""
         self._steps += 1
         if self._steps > DEFAULT_STEPS_MAX or depth > NESTING_MAX:
             raise InvalidSchema("the defaults of the schema are too large or too deep to be checked")
@@ -99,13 +100,14 @@ class _DefaultCheck:
                 self.fits(each.type, value.get(each.name, each.declared.get("default")), depth + 1)
                 for each in of.fields
             )
-        if of.inner:
+        if of.inner:  # An array or a map.
             if not isinstance(value, list if of.kind == "array" else dict):
                 return False
             items = value.values() if isinstance(value, dict) else value
             return all(self.fits(of.inner[0], item, depth + 1) for item in items)
         if of.kind in ("float", "double") and isinstance(value, str):
             return _is_number(value)
+        # JSON writes the defaults of these types as strings.
         kind = "string" if of.kind in ("bytes", "fixed", "enum") else of.kind
         return validate(value, kind, raise_errors=False)
 

@@ -166,6 +166,8 @@ class _NameResolver:
         return self._type(_loaded(text), "", "the schema", 0)
 
     def _type(self, declared: Any, space: str, where: str, depth: int) -> AvroType:
+        """Build the type that `declared` describes in the namespace `space`. `where` names it in errors."""
+        # Avro writes a type as a name, as a list (a union), or as an object with a "type" member.
         if isinstance(declared, str):
             return AvroType(declared) if declared in PRIMITIVES else self._known(declared, space, where)
         if isinstance(declared, list):
@@ -189,6 +191,7 @@ class _NameResolver:
             return AvroType(kind, declared, inner=[self._type(declared[member], space, where, depth + 1)])
         if kind not in NAMED and kind != "error":
             return self._known(kind, space, where)
+        # The name is defined before the fields are read, so that a record can refer to itself.
         made = self._define("record" if kind == "error" else kind, declared, space, where)
         self._fill(made, depth)
         return made

@@ -33,9 +33,13 @@ class _AvroPrinter:
         self._normalize = normalize
 
     def type(self, of: AvroType, space: str, depth: int) -> Any:
+        """Returns the JSON form of a type. A named type is defined once, and referred to by name
+        afterwards."""
         if of.kind == "union":
             return [self.type(branch, space, depth) for branch in of.inner]
         if of.kind in NAMED and (of.full_name in self._printed or of.full_name in self._known):
+            # Inside a namespace, a bare name would mean the type of that namespace. A leading dot selects the
+            # type that has none.
             namesake = f"{space}.{of.name}"
             is_hidden = not of.space and (namesake in self._printed or namesake in self._known)
             return f".{of.name}" if is_hidden else _relative(of.full_name, space)

@@ -276,6 +276,9 @@ def _is_optional(of: AvroType) -> bool:
 
 
 def _leaf(of: AvroType, value: Any, is_default: bool) -> bytes:
+    """Encode a JSON value as an Avro type that contains no other types. Raises ValueError if the value
+    does not fit. `is_default` says that the value is a field's default, taken from the schema."""
+    # Types are compared exactly, because a bool would otherwise pass for an int.
     kind, given = of.kind, float if isinstance(value, float) else type(value)
     if kind == "null" and value is None:
         return b""
@@ -295,6 +298,7 @@ def _leaf(of: AvroType, value: Any, is_default: bool) -> bytes:
         return _REALS[kind].pack(float(value))
     if kind in ("bytes", "fixed") and (given is str or (given in (int, float) and logical.is_decimal(of))):
         if is_default:
+            # Avro writes the bytes of a default as the code points 0 to 255.
             raw = str(value).encode("latin-1")
         elif logical.is_decimal(of) or logical.is_binary_uuid(of):
             raw = logical.text_bytes(of, str(value))

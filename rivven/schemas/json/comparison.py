@@ -167,6 +167,8 @@ class SchemaComparison:
         return breaches
 
     def _compare(self, writer: SchemaTerm, reader: SchemaTerm) -> Iterator[Breach]:
+        """Yields the ways in which the reader's schema may refuse a value that the writer's allows."""
+        # Schemas of one family are compared keyword by keyword, each family by its own rules.
         family, written, read = _family(writer), writer.schema, reader.schema
         if family != _family(reader):
             yield from self._other_kinds(writer, reader)
@@ -389,6 +391,8 @@ class SchemaComparison:
             yield Breach("SCHEMA_ADDED", "/items", "only the reader has a schema for all items")
         elif new_all is not None and old_all is not None:
             yield from _under("items", self._schemas(old_all, new_all))
+        # Tuple positions: one that only one side lists is compared with the other side's rule for further
+        # items, which is a schema, False (none allowed) or True (any allowed).
         for index in range(max(len(old), len(new))):
             self._step()
             breaches: Iterable[Breach] = ()

@@ -35,6 +35,7 @@ _MEMBER: Final = re.compile(rf"\\[1-3][0-7]{{0,2}}|\\[4-7][0-7]?|{_ESCAPE}|.", r
 
 
 def translated(pattern: str) -> str:
+    """Rewrite a JSON Schema pattern, which has JavaScript's syntax, for the validator's regex engine."""
     tokens = _TOKEN.findall(pattern)
     groups = [token for token in tokens if token == "(" or token.startswith("(?<")]  # noqa: S105
     numbers = {group[3:]: number for number, group in enumerate(groups, 1)}
@@ -43,13 +44,16 @@ def translated(pattern: str) -> str:
         if text.startswith("["):
             text = _class(text)
         elif text in _CLASSES:
+            # In JavaScript, \d and \w match only ASCII.
             text = f"[{_CLASSES[text]}]"
         elif text.startswith("(?<"):
+            # Named groups become numbered ones, and so do the references to them.
             text = "("
         elif text.startswith(r"\k<") and text[3:] in numbers:
             text = rf"(?:\{numbers[text[3:]]})"
         elif count := _COUNT.fullmatch(text):
             if parts and int(count[1][:12]) > _UNROLLED_MAX and parts[-1][0] in "[.\\":
+                # The lookahead changes no match, but selects the backtracking engine.
                 parts[-1] = f"(?:(?={parts[-1]}){parts[-1]})"
         elif text in ("{", "}", "]") or re.match(r"\\[^b1-9]", text):
             code = _code(text)

@@ -103,12 +103,14 @@ class _ValueGuesser:
         yield parts
 
     def _guesses(self, parts: _Parts, name: str, within: tuple[set[int], ...]) -> Iterator[Any]:
+        """Yields values that may satisfy all the schemas in `parts`, those that the schemas name first."""
         yield from _all(parts, "const")
         for listed in (*_all(parts, "examples", list), *_all(parts, "enum", list)):
             yield from listed
         kinds = [*_all(parts, "type", str), *(kind for each in _all(parts, "type", list) for kind in each)]
         implied = [kind for kind, words in _KEYWORDS.items() if any(_all(parts, word) for word in words)]
         own = {id(each) for each in parts if not each.keys().isdisjoint(("properties", "items"))}
+        # Null is tried last, because it makes the least helpful sample.
         for kind in sorted(dict.fromkeys(kinds or implied or ["string"]), key=lambda each: each == "null"):
             if kind == "string":
                 yield from self._texts(parts, name)
@@ -117,6 +119,7 @@ class _ValueGuesser:
             elif kind not in ("object", "array"):
                 yield from (True, False, None)
             elif not own or own not in within:
+                # `within` has the schemas of the enclosing values. Entering one again would never end.
                 with suppress(NoSample):
                     yield (self._object if kind == "object" else self._array)(parts, (*within, own))
         yield from _all(parts, "default")
@@ -135,11 +138,13 @@ class _ValueGuesser:
         yield from (f"Text-{number}!".ljust(least, "x")[:most] for number in range(10, 30))
 
     def _object(self, parts: _Parts, within: tuple[set[int], ...]) -> dict[str, Any]:
+        """Build an object for the schemas in `parts`. Raises NoSample if a required member gets no value."""
         required = dict.fromkeys(name for each in _all(parts, "required", list) for name in each)
         declared = dict.fromkeys(name for each in _all(parts, "properties", dict) for name in each)
         least, members = max(_all(parts, "minProperties", int), default=0), dict[str, Any]()
         self._budget.spend(least)
         patterns = [pattern for each in _all(parts, "patternProperties", dict) for pattern in each]
+        # Extra names, in case the declared ones are too few for minProperties.
         further = [text_like(each, n + 1, self._budget) for each in patterns for n in range(least)]
         further += islice(self.values(_all(parts, "propertyNames"), "key", within), least)
         for name in declared | required | dict.fromkeys(map(str, further)):

@@ -54,6 +54,8 @@ def places(documents: SchemaDocuments) -> Iterator[tuple[tuple[str, ...], bool, 
         return
     exact_left = _POINTERS_MAX
     seen: set[tuple[tuple[str, ...], int]] = set()
+    # Each entry is (path, ids of the enclosing schemas, schema). The ids are None once the path is inexact.
+    # From there on a schema is visited once for each last name, so the walk ends.
     waiting: list[tuple[tuple[str, ...], tuple[int, ...] | None, dict[str, Any]]] = [((), (), documents.root)]
     while waiting:
         path, above, schema = waiting.pop()
