@@ -72,7 +72,7 @@ _AT_THE_EDGE = "this may have happened in the minute before or after the period"
 _ESTIMATED = "the numbers are estimates, because the period's edge cuts a count of up to an hour"
 
 
-class _Decision(NamedTuple):
+class _AllowedRequest(NamedTuple):
     """What was allowed to whom, and by which rule."""
 
     namespace: str
@@ -183,7 +183,7 @@ class TrailUses:
         """When a grant or user was last set, during the period or later."""
         self.nodes_changed: dict[str, str] = {}
         """When each node was last the subject of a change to the cluster."""
-        self._decided: dict[_Decision, str] = {}
+        self._decided: dict[_AllowedRequest, str] = {}
         """When each decision was last made."""
         self._topics: dict[tuple[str, str, str], _TopicUse] = {}
         """The use of topics by place, topic and principal."""
@@ -351,7 +351,7 @@ class TrailUses:
         if engine not in _PLAIN_ENGINES and (engine or not together):
             self.by_policy.update((who, *(f"group:{group}" for group in groups)))
         scope = tuple(details.get("scope") or ())
-        decision = _Decision(event.namespace or "", who, groups, scope, rule, action, resource)
+        decision = _AllowedRequest(event.namespace or "", who, groups, scope, rule, action, resource)
         if decision not in self._decided and not self._has_room(decision.namespace, who, action):
             decision = decision._replace(resource=UNKNOWN_RESOURCE)
         if at > self._decided.get(decision, ""):
