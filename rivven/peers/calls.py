@@ -142,11 +142,14 @@ class Answerer:
             return
         if self._greeting:
             if call != Call.GREET or self._greeted:
-                raise BadFrame("it made a call without being a member")
+                raise BadFrame("the peer made a call without being a member")
             self._greeted = True
         handler = self._handlers.get(call)
         if call not in _CALLS:
-            self._fail(call_id, RivvenError(f"the call {call} is unknown", ErrorCode.UNSUPPORTED_VERSION))
+            self._fail(
+                call_id,
+                RivvenError(f"the call {call} is unknown to this node", ErrorCode.UNSUPPORTED_VERSION),
+            )
         elif handler is None:
             self._reply(UNSERVED, 0, call_id, [b"it is still starting"])
         elif call_id != CAST and (
@@ -174,7 +177,9 @@ class Answerer:
     async def _answer(self, call_id: int, answer: Awaitable[Buffers]) -> None:
         try:
             if not self._reply(ANSWER, 0, call_id, await answer):
-                raise RivvenError("the answer is too large", ErrorCode.MESSAGE_TOO_LARGE)
+                raise RivvenError(
+                    "the answer is too large to send to another node", ErrorCode.MESSAGE_TOO_LARGE
+                )
         except Exception as error:  # noqa: BLE001 - the caller receives it
             self._fail(call_id, error)
 

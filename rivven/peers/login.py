@@ -88,7 +88,7 @@ class Transcript:
                 raise InvalidSignature
             key.verify(signature, self._covering(role, text), ECDSA(SHA256()))
         except (DecodeError, ValueError, RecursionError, UnsupportedAlgorithm, InvalidSignature):
-            raise Incompatible("it did not prove that it has its node key") from None
+            raise Incompatible("the peer did not prove that it has its node key") from None
         self._said += _digest(message)
         return hello, secret
 
@@ -132,7 +132,7 @@ class PeerLogin:
         if (refusal := self._roster.refusal(peer)) is not None:
             raise Unreachable(refusal)
         if theirs.refusal is not None:
-            raise Unreachable(f"it refuses this node: {theirs.refusal}")
+            raise Unreachable(f"the peer refuses this node: {theirs.refusal}")
         return peer
 
     async def as_server(self) -> Peer:
@@ -164,7 +164,7 @@ class PeerLogin:
         except ssl.SSLError as error:
             raise self._explained(error) from None
         if not node_names(certificate):
-            raise Incompatible("its certificate names no node")
+            raise Incompatible("the peer's certificate names no node")
         return certificate
 
     async def _receive(self) -> bytes:
@@ -178,7 +178,7 @@ class PeerLogin:
     def _explained(self, error: ssl.SSLError) -> Exception:
         reason = (error.reason or "").replace("_", " ").lower()
         if not reason or "eof" in reason:
-            return ConnectionError("it closed the connection")
+            return ConnectionError("the peer closed the connection")
         if isinstance(error, ssl.SSLCertVerificationError):
             reason = error.verify_message
         elif "alert" not in reason:
@@ -205,7 +205,7 @@ class PeerLogin:
     ) -> tuple[Peer, LoginHello]:
         hello, secret = transcript.check(role, proof, self._own)
         if node_name(hello.node_id) not in node_names(certificate):
-            raise Incompatible(f"its certificate does not name node {hello.node_id}")
+            raise Incompatible(f"the peer's certificate does not name node {hello.node_id}")
         self.relies_on.add(secret.id)
         key = fingerprint_of(hello.public_key)
         self.peer = Peer(hello.node_id, key, hello.cluster_id, hello.roster, self._wire.host)

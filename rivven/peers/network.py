@@ -232,4 +232,4 @@ class PeerNetwork:
 
 def _unreachable(who: str, error: Exception) -> Unreachable:
     kind = type(error) if isinstance(error, Unreachable) else Unreachable
-    return kind(f"{who}: {str(error) or 'it does not answer'}")
+    return kind(f"{who}: {str(error) or 'the peer does not answer'}")

@@ -100,7 +100,7 @@ class Wire:
 
         def take(kind: int, code: int, call_id: int, body: memoryview) -> None:
             if kind != LOGIN:
-                raise BadFrame("it sent a frame before its login")
+                raise BadFrame("the peer sent a frame before its login")
             messages.append(bytes(body))
             self._receiver = None
             self._loop.remove_reader(self._descriptor)
@@ -140,7 +140,7 @@ class Wire:
         self._silent_ticks += 1
         self._idle_ticks += 1
         if self._silent_ticks > self.silent_ticks_max:
-            self.close(TimeoutError("it does not answer"))
+            self.close(TimeoutError("the peer does not answer"))
         elif self._idle_ticks >= ALIVE_TICKS and self._logged_in and not self._unsent:
             self.send(ALIVE)
 
@@ -188,7 +188,7 @@ class Wire:
                         break
                     got = transport.receive_into(self._arriving[self._filled :])
                     if not got:
-                        raise ConnectionError("it closed the connection")
+                        raise ConnectionError("the peer closed the connection")
                     self._filled += got
                     self._silent_ticks = 0
                     budget -= max(got, RECORD_BYTES)
@@ -211,7 +211,7 @@ class Wire:
 
     def _buffer(self, size: int) -> memoryview:
         if size > self.frame_bytes_max:
-            raise BadFrame(f"it sent a frame of more than {self.frame_bytes_max} bytes")
+            raise BadFrame(f"the peer sent a frame of more than {self.frame_bytes_max} bytes")
         if size < SMALLEST:
             return memoryview(bytearray(size))
         if size > LARGEST:  # These pages cost memory and time only when their bytes arrive.

@@ -157,7 +157,7 @@ def test_certificates_of_one_ca_open_only_the_node_port_or_the_client_port_they_
         plain = socket.create_connection(parse_address(cluster.sections[1]["listener"]["bind"]), 30)
         with context.wrap_socket(plain, server_hostname=node_name(1)) as sock:
             assert sock.recv(1) == b""
-        trail.wait_for(one, lambda event: event["reason"] == "its certificate names no node")
+        trail.wait_for(one, lambda event: event["reason"] == "the peer's certificate names no node")
 
         tls = authority.issue(tmp_path, node_name(3))
         with pytest.raises(BrokerDidNotStart, match="same cluster secret"):

@@ -373,7 +373,9 @@ class Handshaker:
                 await submit(ReplaceNode(node_id))
             except RivvenError as refusal:
                 hint = f"see `rivven cluster replace {node_id}`"
-                raise InvalidRequest(f"its old disk is not given up: {refusal} ({hint})") from None
+                raise InvalidRequest(
+                    f"the node's old data directory cannot be replaced: {refusal} ({hint})"
+                ) from None
             _log.warning("node %d has returned with an empty disk, so its old one is given up", node_id)
             await submit(enrolment)
 

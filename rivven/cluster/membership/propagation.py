@@ -70,5 +70,7 @@ class ChangePropagation:
             async with asyncio.timeout(CONFIRM_SECONDS):
                 await self._log.runner.reached(decoded(request, int))
         except TimeoutError:
-            raise RivvenError("this node does not have that change", ErrorCode.REQUEST_TIMED_OUT) from None
+            raise RivvenError(
+                "this node has not applied that metadata change in time", ErrorCode.REQUEST_TIMED_OUT
+            ) from None
         return []

@@ -243,7 +243,9 @@ def _pattern_matches(asked: AclFilter, binding: AclBinding) -> bool:
 def check_filter(asked: AclFilter) -> None:
     """Raises InvalidRequest when a code of the filter is unknown."""
     if 0 in (asked.resource_type, asked.pattern_type, asked.operation, asked.permission):
-        raise InvalidRequest("the filter holds an unknown code")
+        raise InvalidRequest(
+            "the ACL filter holds an unknown code for a resource type, pattern type, operation or permission"
+        )
 
 
 def check_binding(binding: AclBinding) -> None:
@@ -255,7 +257,7 @@ def check_binding(binding: AclBinding) -> None:
     if binding.operation not in (Operation.ALL, *KAFKA_OPERATIONS):
         raise InvalidRequest("an ACL needs one known operation")
     if binding.permission not in (Permission.ALLOW, Permission.DENY):
-        raise InvalidRequest("an ACL allows or denies")
+        raise InvalidRequest("the permission of an ACL must be allow or deny")
     _check_resource(binding)
     _check_principal(binding.principal)
     _check_host(binding.host)
@@ -277,9 +279,9 @@ def _check_resource(binding: AclBinding) -> None:
     if binding.resource_type is not ResourceType.CLUSTER:
         return
     if binding.pattern_type is PatternType.PREFIXED:
-        raise InvalidRequest("an ACL about the cluster is literal")
+        raise InvalidRequest("an ACL about the cluster must have the pattern type literal")
     if name != CLUSTER_NAME:
-        raise InvalidRequest(f"the cluster's only name is {CLUSTER_NAME}")
+        raise InvalidRequest(f"in an ACL about the cluster, the resource name must be {CLUSTER_NAME}")
 
 
 def _check_principal(principal: str) -> None:

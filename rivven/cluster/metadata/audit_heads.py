@@ -74,7 +74,7 @@ class AuditHeads:
         if isinstance(command, KeepAuditKey):
             return (() if command.key in self.keys else (command.key,)), None
         if command.sequence < 0 or not _HASH.fullmatch(command.hash):
-            raise InvalidRequest("a head is a number and a SHA-256 in hex")
+            raise InvalidRequest("the head of an audit trail must be a line number and a SHA-256 in hex")
         kept = AuditHeadKept(command.sequence, command.hash, command.member)
         return ((), None) if kept == self.head(command.member) else ((kept,), None)
 

@@ -103,7 +103,10 @@ class ClientMetrics:
         if not 100 <= int(own.get(INTERVAL, DEFAULT_INTERVAL_MS)) <= 3_600_000:
             raise InvalidRequest(f"{INTERVAL} must be 100 to 3600000")
         if own and not current and len(self.by_name) >= SUBSCRIPTIONS_MAX:
-            raise RivvenError(f"there can be {SUBSCRIPTIONS_MAX} subscriptions", ErrorCode.POLICY_VIOLATION)
+            raise RivvenError(
+                f"there can be at most {SUBSCRIPTIONS_MAX} subscriptions to client metrics",
+                ErrorCode.POLICY_VIOLATION,
+            )
         if command.validate_only or own == current:
             return (), None
         return (ClientMetricsChanged(command.name, own),), None

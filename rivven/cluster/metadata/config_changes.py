@@ -144,7 +144,9 @@ def check_dynamic(nodes: Nodes, configs: Mapping[str, str]) -> None:
     for name in sorted(configs.keys() & DYNAMIC_SINCE_DEAD_LETTERS):
         nodes.require_level(DEAD_LETTERS_LEVEL, f"dynamic values of {name}")
         if name in CONNECTION_LIMITS and int(configs[name]) < _CONNECTIONS_TO_UNDO:
-            raise InvalidConfig(f"{name}: fewer than {_CONNECTIONS_TO_UNDO} could lock out every admin")
+            raise InvalidConfig(
+                f"{name}: fewer than {_CONNECTIONS_TO_UNDO} connections could lock out every admin"
+            )
 
 
 def _check_topics_still_work(
@@ -165,7 +167,9 @@ def _check_topics_still_work(
             try:
                 check_tiered(running_config(configs, defaults))
             except SettingError as error:
-                raise InvalidConfig(f"a topic's own settings contradict it: {error.reason}") from None
+                raise InvalidConfig(
+                    f"a topic's own settings contradict it as a broker default: {error.reason}"
+                ) from None
 
 
 def changed_configs(

@@ -173,7 +173,10 @@ def _order(order: ErasureOrder, image: MetadataImage) -> Decided:
     # A repeated order, as after a lost reply, is answered with the stored one.
     if (known := family.orders.get(order.key)) is not None:
         if (known.digest, known.holder) != (order.digest, order.holder):
-            raise RivvenError("another order has this id", ErrorCode.DUPLICATE_RESOURCE)
+            raise RivvenError(
+                "the erasure order is refused, because another order has this id",
+                ErrorCode.DUPLICATE_RESOURCE,
+            )
         return (), known
     order = replace(order, topics=tuple(_checked(topic, image) for topic in order.topics))
     ledger = Ledger()
@@ -270,7 +273,7 @@ def _cancel(command: CancelErasure, image: MetadataImage, now_ms: int) -> tuple[
     if status.state == "running":
         raise _refused("the order has started; abandoning it stops the work, but brings no record back")
     if status.state == "complete":
-        raise _refused("the order is complete")
+        raise _refused("the erasure order is complete, so it cannot be cancelled")
     return ()
 
 
@@ -337,7 +340,7 @@ def _report(report: ErasureReport, image: MetadataImage, now_ms: int) -> Iterato
 
 def _status_of(key: str, image: MetadataImage) -> ErasureStatus:
     if (status := image.of(ErasureOrders).status.get(key)) is None:
-        raise RivvenError("no such order", ErrorCode.RESOURCE_NOT_FOUND)
+        raise RivvenError("there is no such order to erase records", ErrorCode.RESOURCE_NOT_FOUND)
     return status
 
 

@@ -77,7 +77,7 @@ class Holders:
         )
 
     def decide(self, command: Any, image: Image, now_ms: int) -> Decided:
-        raise TypeError("this family has no commands")
+        raise TypeError("the metadata family Holders has no commands")
 
     def apply(self, event: TopicHolders, version: int) -> None:
         self.version = version

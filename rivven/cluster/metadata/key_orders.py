@@ -188,14 +188,16 @@ class KeyOrders:
     def give(self, order: KeyOrder, image: Image) -> Decided:
         # The id becomes part of file names.
         if not re.fullmatch("[0-9a-f]{32}", order.id) or order.id in self.orders:
-            raise _refused("an order needs a new id of 32 hex digits")
+            raise _refused("a key operation needs a new id of 32 hex digits")
         nodes = image.of(Nodes)
         for node in nodes.by_id.values():
             if node.epoch and node.member not in self.keys:
                 raise _refused(f"node {node.node_id} has no keys; set up its storage.encryption first")
         finished = [old for old in self.orders.values() if not self.awaited(old, nodes)]
         if len(self.orders) - len(finished) >= OPEN_ORDERS_MAX:
-            raise _refused(f"{OPEN_ORDERS_MAX} operations on keys are unfinished; is a node away?")
+            raise _refused(
+                f"{OPEN_ORDERS_MAX} operations on keys are unfinished; check whether a node is down"
+            )
         remote = image.of(RemoteKeys)
         bucket = None if order.topic_id is None else remote.by_topic.get(order.topic_id)
         if order.operation != "shred":

@@ -306,13 +306,15 @@ class Nodes:
             return self._upgrade(command)
         node = self.known(command.node_id)
         if not node.fingerprint or node.fingerprint != command.fingerprint:
-            raise InvalidRequest(f"node {node.node_id} does not wait with that key")
+            raise InvalidRequest(
+                f"node {node.node_id} does not wait with that key: compare it with the key in the node's log"
+            )
         return self._admitted(node)
 
     def _enrol(self, command: EnrolNode) -> Decided:
         node_id = command.node_id
         if not 0 <= node_id < 1 << 31:
-            raise InvalidRequest(f"{node_id} is no node id")
+            raise InvalidRequest(f"{node_id} is no node id: it must be from 0 to 2147483647")
         self.check_levels(node_id, command.levels)
         self.check_encryption(node_id, command.encrypts)
         old = self.by_id.get(node_id)
@@ -347,7 +349,10 @@ class Nodes:
         if level < self.level:
             raise RivvenError("the level of a cluster is never lowered", ErrorCode.INVALID_UPDATE_VERSION)
         if level > newest:
-            raise RivvenError(f"not all nodes know level {level}", ErrorCode.INVALID_UPDATE_VERSION)
+            raise RivvenError(
+                f"not all nodes know level {level}: upgrade their software first",
+                ErrorCode.INVALID_UPDATE_VERSION,
+            )
         unchanged = command.validate_only or level == self.level
         return (() if unchanged else (ClusterChanged(level, self.counter),)), level
 

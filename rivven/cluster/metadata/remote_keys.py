@@ -221,7 +221,10 @@ def before_restore(image: Image, topic_id: UUID) -> History:
 def _held(old: RemoteKeyState, command: HoldRemoteKey, nodes: Nodes) -> RemoteKeyState:
     key_id, number = command.key_id, round_of(command.key_id)
     if command.made and key_id not in old.holders and (number != old.round or old.within_reach(nodes)):
-        raise RivvenError("another leader has made the remote key", ErrorCode.CONCURRENT_TRANSACTIONS)
+        raise RivvenError(
+            "another leader has already made the topic's remote key",
+            ErrorCode.CONCURRENT_TRANSACTIONS,
+        )
     if number < old.oldest_round:
         return old
     holders = old.holders | {key_id: tuple(sorted({*old.holders.get(key_id, ()), command.member}))}

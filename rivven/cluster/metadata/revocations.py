@@ -258,11 +258,13 @@ def _check(entry: Revocation) -> None:
     if not entry.value or max(map(len, (entry.value, entry.issuer, entry.reason))) > TEXT_MAX:
         raise InvalidRequest(f"what is revoked must be named, in at most {TEXT_MAX} characters")
     if (entry.kind == JWT_SUBJECT) != (entry.issued_before_ms is not None):
-        raise InvalidRequest("a time of issue belongs to a subject, and a subject needs one")
+        raise InvalidRequest(
+            "a revocation needs a time of issue if it names a subject, and takes none otherwise"
+        )
     if entry.kind == JWT_SUBJECT and not entry.issuer:
-        raise InvalidRequest("a subject is revoked together with its issuer")
+        raise InvalidRequest("a revocation of a JWT subject must also name its issuer")
     if entry.kind == CERTIFICATE_FINGERPRINT and entry.issuer:
-        raise InvalidRequest("a fingerprint has no issuer")
+        raise InvalidRequest("a revocation by certificate fingerprint takes no issuer")
     if entry.kind in (CERTIFICATE_FINGERPRINT, CERTIFICATE_SERIAL) and not set(entry.value) <= _HEX:
         raise InvalidRequest("fingerprints and serial numbers are hexadecimal digits in lower case")
 

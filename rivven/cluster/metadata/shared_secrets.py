@@ -46,7 +46,8 @@ class SharedSecrets:
         old = self.by_name.get(command.name)
         if old is not None and old.digest != command.replaces:
             raise RivvenError(
-                f"{command.name} was just rotated at another node", ErrorCode.CONCURRENT_TRANSACTIONS
+                f"the secret {command.name} was just rotated at another node",
+                ErrorCode.CONCURRENT_TRANSACTIONS,
             )
         return (command.secret,), None
 

@@ -260,7 +260,10 @@ class Tokens:
             and token.state(now_ms) == "active"
             for token in self
         ):
-            raise RivvenError("there is such a consent already", ErrorCode.DUPLICATE_RESOURCE)
+            raise RivvenError(
+                "there is such a consent already: choose another name for the bridge's consent",
+                ErrorCode.DUPLICATE_RESOURCE,
+            )
         owned = sum(token.state(now_ms) == "active" for token in self.of_owner(command.owner))
         if owned >= TOKENS_PER_OWNER_MAX:
             raise RivvenError(
@@ -333,7 +336,9 @@ class Tokens:
         token = self._known(command.token_id)
         _check_active(token, now_ms)
         if not 0 <= command.overlap_ms <= OVERLAP_MAX_MS:
-            raise InvalidRequest(f"the overlap must be 0 to {OVERLAP_MAX_MS} ms")
+            raise InvalidRequest(
+                f"the overlap of a token's old and new secret must be 0 to {OVERLAP_MAX_MS} ms"
+            )
         _check_origin(command.origin)
         keep = command.overlap_ms > 0
         changed = replace(
@@ -421,5 +426,5 @@ def _check_origin(origin: TokenOrigin | None) -> None:
     names = (origin.id, origin.issuer, origin.subject, origin.serial)
     if max(map(len, names)) > ORIGIN_CHARACTERS_MAX:
         raise InvalidRequest(
-            f"tokens are not made under an identity with names of over {ORIGIN_CHARACTERS_MAX} characters"
+            f"no token is issued to a login whose names have over {ORIGIN_CHARACTERS_MAX} characters"
         )

@@ -656,7 +656,10 @@ def _delete_topic(topics: Topics, command: DeleteTopic) -> Decided:
     protection = topic.configs.get(PROTECTION, UNPROTECTED)
     # `despite` names the protection that the sender overrides. ALWAYS overrides any.
     if protection not in (UNPROTECTED, command.despite) and command.despite != ALWAYS:
-        raise RivvenError(f"{PROTECTION} is {protection}: change that first", ErrorCode.POLICY_VIOLATION)
+        raise RivvenError(
+            f"the topic's {PROTECTION} is {protection}: change that first to delete it",
+            ErrorCode.POLICY_VIOLATION,
+        )
     return (TopicDeleted(topic.topic_id),), topic
 
 
@@ -680,7 +683,8 @@ def _create_partitions(topics: Topics, command: CreatePartitions, image: Image) 
     if command.assignments is not None:
         if len(command.assignments) != added:
             raise RivvenError(
-                f"{len(command.assignments)} assignments for {added} new partitions",
+                f"the request has {len(command.assignments)} assignments for {added} new partitions,"
+                " and needs one for each",
                 ErrorCode.INVALID_REPLICA_ASSIGNMENT,
             )
         _check_replicas(image, command.assignments)
@@ -745,7 +749,9 @@ def _partition_count(command: CreateTopic, image: Image, default_partitions: int
     """The number of partitions, from the count or the manual assignments."""
     if command.assignments:
         if command.partitions != DEFAULT or command.replication_factor != DEFAULT:
-            raise InvalidRequest("a count or replication factor and manual assignments exclude each other")
+            raise InvalidRequest(
+                "a partition count or replication factor and manual assignments exclude each other"
+            )
         return _assigned_count(command.assignments, image)
     if command.replication_factor != DEFAULT:
         if command.replication_factor <= 0:

@@ -99,12 +99,12 @@ def _checked(
         kind, pattern = ResourceType(resource.resource_type), PatternType(resource.pattern_type)
         operation, permission = Operation(acl.operation), Permission(acl.permission_type)
     except ValueError:
-        raise InvalidRequest("it has a code that this version does not know") from None
+        raise InvalidRequest("the ACL has a code that this version does not know") from None
     name = resource.resource_name
     binding = AclBinding(kind, name, pattern, acl.principal, acl.host, operation, permission)
     check_binding(binding)
     if kind not in _IN_FILES or operation in _ONLY_IN_ROLES or (name, pattern) == ("*", PatternType.PREFIXED):
-        raise InvalidRequest("a file cannot name it")
+        raise InvalidRequest("a file for `rivven apply` cannot express this ACL")
     if doubt := doubt_about(binding):
         raise InvalidRequest(never_matches(doubt))
     return operation

@@ -82,9 +82,11 @@ def whole_batches(records: memoryview, offset: int) -> Iterator[tuple[memoryview
         if position + header.size_bytes > len(records):
             return
         if not crc_matches(records, position, header):
-            raise corrupt(offset, "its CRC does not match its bytes")
+            raise corrupt(offset, "the batch's CRC does not match its bytes")
         if not offset <= header.last_offset < INT64_MAX or (position and header.base_offset < offset):
-            raise corrupt(offset, f"it claims the offsets {header.base_offset} to {header.last_offset}")
+            raise corrupt(
+                offset, f"the batch claims the offsets {header.base_offset} to {header.last_offset}"
+            )
         yield records[position : position + header.size_bytes], header
         position, offset = position + header.size_bytes, header.last_offset + 1
 
@@ -114,15 +116,15 @@ def adopt(batch: memoryview, header: BatchHeader, leader_epoch: int) -> BatchHea
     """Rewrites a batch's leader epoch and producer id in place; returns its header. Raises CannotMirror."""
     attributes, producer_id = header.attributes, mirrored_id(header.producer_id)
     if attributes & ~_KNOWN or header.codec > ZSTD:
-        raise corrupt(header.base_offset, f"its attributes {attributes:#x} are unknown")
+        raise corrupt(header.base_offset, f"the batch's attributes {attributes:#x} are unknown")
     if producer_id > INT64_MAX:
         raise CannotMirror(f"the producer id at offset {header.base_offset} is too large for another bridge")
     if len(batch) == HEADER_BYTES:  # An emptied batch neither begins nor ends a transaction.
         attributes &= LOG_APPEND_TIME
     elif attributes & TRANSACTIONAL and producer_id < 0:
-        raise corrupt(header.base_offset, "it is transactional, and has no producer id")
+        raise corrupt(header.base_offset, "the batch is transactional, and has no producer id")
     elif attributes & CONTROL and (header.codec or len(batch) > MARKER_BYTES_MAX):
-        raise corrupt(header.base_offset, "it is no marker of a transaction")
+        raise corrupt(header.base_offset, "the control batch is no marker of a transaction")
     adopted = header._replace(leader_epoch=leader_epoch, attributes=attributes, producer_id=producer_id)
     HEADER.pack_into(batch, 0, *adopted)
     if producer_id != header.producer_id or attributes != header.attributes:
@@ -138,7 +140,7 @@ def passes_at_once(batch: memoryview, header: BatchHeader, room: memoryview) -> 
             read_marker(batch, 0, header)
             return True
         if header.record_count > header.last_offset_delta + 1:
-            raise CorruptBatch("it has more records than offsets")
+            raise CorruptBatch("the batch has more records than offsets")
         if len(batch) == HEADER_BYTES and not header.record_count:
             return True
         return check_inline(batch, header, _ANY_RECORD, room) is not None

@@ -188,7 +188,7 @@ class SourceConnection:
             frame = await self._exchange(asked, reserve)
             correlation_id, position = codec.parse_response_header(key, version, frame)
             if correlation_id != header.correlation_id:
-                raise ProtocolError("it answers another request")
+                raise ProtocolError("the response answers another request")
             turn = this_turn()
             turn.again()
             return await turn.through(_counted(codec.parse_response_in_pieces(key, version, frame, position)))
@@ -208,7 +208,7 @@ class SourceConnection:
         async with asyncio.timeout(ANSWER_SECONDS):
             size = int.from_bytes(await self._receiver.read(4))
         if size < 4 or (reserve is None and size > SOURCE_ANSWER_BYTES_MAX):
-            raise ProtocolError(f"it announces {size} bytes")
+            raise ProtocolError(f"the response announces {size} bytes, which is out of range")
         if reserve is not None:
             await reserve(size)
         async with asyncio.timeout(ANSWER_SECONDS + size / SLOWEST_BYTES_PER_SECOND):
@@ -221,4 +221,4 @@ def _counted(steps: Generator[None, None, Any]) -> Generator[None, None, Any]:
             yield next(steps)
         except StopIteration as ended:
             return ended.value
-    raise ProtocolError(f"its lists have more than {SOURCE_ELEMENTS_MAX} entries")
+    raise ProtocolError(f"the response's lists have more than {SOURCE_ELEMENTS_MAX} entries")

@@ -37,7 +37,9 @@ def opened_properties(bridge: Bridge, secret: bytes) -> dict[str, str]:
         plain = AESGCM(secret).decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], bridge.bridge_id.bytes)
         return dict(json.loads(plain))
     hint = f"give them again with: rivven bridge alter {bridge.name} --from FILE"
-    raise RivvenError(f"the credentials of the bridge do not open here; {hint}", ErrorCode.POLICY_VIOLATION)
+    raise RivvenError(
+        f"the credentials of the bridge cannot be decrypted on this node; {hint}", ErrorCode.POLICY_VIOLATION
+    )
 
 
 async def seal_again(metadata: MetadataService, old: bytes, new: bytes, entropy: Entropy) -> None:

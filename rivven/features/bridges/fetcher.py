@@ -69,7 +69,9 @@ class _Lease:
 
     async def take(self, size: int) -> None:
         if size > BRIDGE_ANSWERS_BYTES_MAX:
-            raise SourceFailed("protocol", f"the source announces an answer of {size} bytes")
+            raise SourceFailed(
+                "protocol", f"the source announces an answer of {size} bytes, which is too large"
+            )
         while self._fetching.held_bytes + size > BRIDGE_ANSWERS_BYTES_MAX:
             self._fetching.released.clear()
             await self._fetching.released.wait()

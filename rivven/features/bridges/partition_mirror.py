@@ -543,7 +543,8 @@ class PartitionCopy:
         if config.compacted and clock.now_ms() - level_ms > allowed_ms:
             if clock.expiry_ms() - level_ms <= allowed_ms:
                 raise RivvenError(
-                    "the time is in doubt, so the mirror's lag is unknown", ErrorCode.REQUEST_TIMED_OUT
+                    "this node's clock is in doubt, so the mirror's lag is unknown",
+                    ErrorCode.REQUEST_TIMED_OUT,
                 )
             raise CannotMirror(
                 f"{COMPACTED} records after offset {offset} while this mirror was behind for"

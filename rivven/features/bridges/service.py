@@ -152,7 +152,7 @@ class BridgeService:
         validate_only: bool,
     ) -> Bridge:
         if key_id is not None and properties is None:
-            raise InvalidRequest("a key_id names credentials, so it changes only with them")
+            raise InvalidRequest("a bridge's key_id names its credentials, so it changes only with them")
         change = ChangeBridge(
             bridge.name,
             bridge.bridge_id,

@@ -60,7 +60,10 @@ class LetterSender:
             await self._watch_trims()
             data, first_kept = await self._fetch(failed[0][0])
             if s.metadata.image.topics.get(self._source.name) is not self._source:
-                raise RivvenError("the topic has changed during the read", ErrorCode.LEADER_NOT_AVAILABLE)
+                raise RivvenError(
+                    "the topic has changed during the read of its failed records",
+                    ErrorCode.LEADER_NOT_AVAILABLE,
+                )
             if omitted := rights.protection(s, self._source, target):  # A mask may have come meanwhile.
                 data = b""
             elif not data:

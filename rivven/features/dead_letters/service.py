@@ -155,7 +155,7 @@ class DeadLetterService:
         if not window.runs or source is None or source.kept or group_id not in image.of(GroupConfigs).writers:
             return 0
         if not s.groups.writable(s.groups.shard_of(group_id)):  # Each retry would repeat the letters.
-            raise CoordinatorUnavailable("the coordinator cannot write")
+            raise CoordinatorUnavailable("the group's coordinator cannot write its state now")
         records = (each for run in window.runs for each in _failed(run, causes))
         failed = list(islice(records, LETTERS_AT_ONCE))
         count = await LetterSender(s, group_id, source, place[1]).send(failed)

@@ -98,7 +98,9 @@ class IssuerGuard:
         async def fetch(source: KeySource) -> JwkSet:
             nonlocal begun
             if begun >= FETCHES_BEGUN_MAX:
-                raise FetchFailed(f"{source.url}: too many fetches of the tenant wait")
+                raise FetchFailed(
+                    f"{source.url}: too many fetches of the tenant wait for its identity providers"
+                )
             begun += 1
             try:
                 async with own, self._places:

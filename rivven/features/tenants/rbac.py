@@ -84,7 +84,7 @@ class TenantRules:
         if not self._administers(self._within) and not any(
             self._standing(each).has_some(Operation.RBAC_VIEW) for each in self._places(self._within)
         ):
-            raise NotDelegated("it has RBAC_VIEW on nothing")
+            raise NotDelegated("the login has RBAC_VIEW on nothing, so it may see no policy")
         return self._with_rules(self._within)
 
     # -- changing: each raises NotDelegated or RivvenError ---------------------------------------------------
@@ -139,7 +139,7 @@ class TenantRules:
 
     def _require_within(self, realm: str) -> None:
         if self._within not in (realm, tenant_of(realm)):
-            raise NotDelegated(f"the object is outside of {self._within}")
+            raise NotDelegated(f"the policy's object is outside of {self._within}")
         if realm != self._tenant:
             self._realms.namespace(realm)
 

@@ -196,7 +196,9 @@ class TransformDesk:
 
     def _check(self, call: AdminRequest, deployment: Deployment) -> None:
         if (deployment.on_error == "dead_letter") != (deployment.dead_letter is not None):
-            raise Problem(422, "on_error dead_letter and a dead-letter topic go together")
+            raise Problem(
+                422, "on_error dead_letter and a dead-letter topic go together: give both or neither"
+            )
         topics = [*filter(None, (deployment.input, *deployment.outputs, deployment.dead_letter))]
         if len(set(topics)) < len(topics):
             raise Problem(422, "the input, each output and the dead-letter topic must be different topics")

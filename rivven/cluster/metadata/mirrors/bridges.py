@@ -416,13 +416,18 @@ class Bridges:
 
     def _move(self, bridge: Bridge, command: MoveBridge, image: Image, now_ms: int) -> Decided:
         if command.step not in (None, bridge.step):
-            raise RivvenError("the bridge has changed meanwhile", ErrorCode.CONCURRENT_TRANSACTIONS)
+            raise RivvenError(
+                "the bridge has changed meanwhile, so this step of it is outdated",
+                ErrorCode.CONCURRENT_TRANSACTIONS,
+            )
         state, mirrors = command.state, self.mirrors_of(bridge.name)
         if bridge.state not in _BEFORE[state]:
             # Already in that state, or past it.
             if state == bridge.state or state in ("promoting", "closing"):
                 return (), bridge
-            raise RivvenError(f"the bridge is {bridge.state}", ErrorCode.POLICY_VIOLATION)
+            raise RivvenError(
+                f"the bridge is {bridge.state}, and cannot become {state}", ErrorCode.POLICY_VIOLATION
+            )
         moved = replace(_moved(bridge, state, now_ms), note=command.note)
         events: list[Any] = []
         if state == "closing":
@@ -520,7 +525,9 @@ def _followed_in(command: Any, events: tuple[Any, ...], before: Mapping[str, str
 
 def _check_running(bridge: Bridge) -> None:
     if bridge.state in ("closing", "promoted"):
-        raise RivvenError(f"the bridge is {bridge.state}", ErrorCode.POLICY_VIOLATION)
+        raise RivvenError(
+            f"the bridge is {bridge.state}, so it can no longer be changed", ErrorCode.POLICY_VIOLATION
+        )
 
 
 def _check_patterns(bridge: Bridge) -> None:

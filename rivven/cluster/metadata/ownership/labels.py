@@ -74,18 +74,19 @@ class Marks:
         if revision != command.after:
             raise _overtaken(f"another apply of the set {own} is running, or has run meanwhile")
         if any(self.by_name.get(name) != (own, "made") for name in command.held):
-            raise _overtaken("something that was to be pruned has been deleted meanwhile")
+            raise _overtaken("a resource that `rivven apply` was to prune has been deleted meanwhile")
         changed: dict[str, MarkState] = {}
         for name, state in command.marks.items():
             holder, before = self.by_name.get(name, ("", "dropped"))
             if state == "claimed" and holder not in ("", own) and before == "made":
-                raise _overtaken(f"the set {holder} has made the same thing meanwhile")
+                raise _overtaken(f"an apply of the set {holder} has created the same resource meanwhile")
             if state == "claimed" or holder == own:
                 changed[name] = state
         event = SetMarked(own, revision + 1, changed)
         if len(self.by_name) + self.growth(event) > MARKS_MAX:
             raise RivvenError(
-                f"all sets together make at most {MARKS_MAX} things", ErrorCode.POLICY_VIOLATION
+                f"all sets of `rivven apply` together can own at most {MARKS_MAX} resources",
+                ErrorCode.POLICY_VIOLATION,
             )
         return (event,), event.revision
 

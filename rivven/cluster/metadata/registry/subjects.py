@@ -150,7 +150,7 @@ class Subjects(SubjectIndex):
         else:
             schema = replace(schema, id=self.last_ids.get(context, 0) + 1)
         if schema.id > NUMBER_MAX:
-            raise RegistryRefusal(42207, "The ids of this context are used up")
+            raise RegistryRefusal(42207, "The schema ids of this context are used up")
         if any(other.digest != schema.digest for other in self.with_guid(schema.guid.bytes)):
             raise RegistryRefusal(42207, f"Another schema has the GUID {schema.guid}")
         return schema
@@ -184,7 +184,9 @@ class Subjects(SubjectIndex):
             or len((schema.text + schema.metadata + schema.rule_set).encode()) > SCHEMA_BYTES_MAX
             or not all(0 < each.version <= NUMBER_MAX for each in schema.references)
         ):
-            raise InvalidRequest(f"no registry takes the source's version of {version.subject[:200]}")
+            raise InvalidRequest(
+                f"the bridge's source has sent an invalid version of the subject {version.subject[:200]}"
+            )
 
     def _holds(self, context: str, schema_id: int, digest: str) -> bool:
         if not 0 <= schema_id <= NUMBER_MAX or len(digest) != _DIGEST_LENGTH:

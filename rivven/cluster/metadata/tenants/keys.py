@@ -23,7 +23,10 @@ def with_tenant_key(command: Any, image: MetadataImage) -> Any:
     if isinstance(command, CreateTenant) and (key := command.tenant.key):
         taken = any(topic.configs.get(KEY_SETTING) == key for topic in image.topics_by_id.values())
         if taken and command.tenant.name not in image.realms.tenants:
-            raise RivvenError("other topics use this key; name another one", ErrorCode.DUPLICATE_RESOURCE)
+            raise RivvenError(
+                "other topics use this encryption key; name another one for the tenant",
+                ErrorCode.DUPLICATE_RESOURCE,
+            )
     if not image.realms.tenants or not isinstance(command, CreateTopic | AlterTopicConfigs):
         return command
     if isinstance(command, CreateTopic):

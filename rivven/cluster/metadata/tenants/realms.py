@@ -327,7 +327,10 @@ class RealmImage(Image):
     @property
     def _root(self) -> Any:
         if (root := self.root()) is None:
-            raise RivvenError("a snapshot has replaced the metadata", ErrorCode.REQUEST_TIMED_OUT)
+            raise RivvenError(
+                "a snapshot has replaced the metadata during this request; try again",
+                ErrorCode.REQUEST_TIMED_OUT,
+            )
         return root
 
     def of(self, family: type[F]) -> F:
@@ -482,7 +485,9 @@ class Realms:
             raise RivvenError(reason, ErrorCode.POLICY_VIOLATION)
         held, parties = self._held[tenant, SCHEMA_BYTES], len(self.tenants) + 1
         if tenant and added > tenant_room(0, held, parties, used, REGISTRY_BYTES_MAX):
-            raise RivvenError("the tenant has its share of the room for schemas", ErrorCode.POLICY_VIOLATION)
+            raise RivvenError(
+                "the tenant has used up its share of the room for schemas", ErrorCode.POLICY_VIOLATION
+            )
 
     def check_code_room(self, tenant: str, added: int) -> None:
         """Raises POLICY_VIOLATION unless a tenant, or the root, has room for more bytes of Wasm modules."""
@@ -523,7 +528,10 @@ class Realms:
                 return self._in_realms((command,), now_ms)
             case ChangeRules(realm, version, changes):
                 if version != self.rules_version(realm):
-                    raise RivvenError("the rules have changed meanwhile", ErrorCode.CONCURRENT_TRANSACTIONS)
+                    raise RivvenError(
+                        "the roles or ACLs have changed meanwhile; try again",
+                        ErrorCode.CONCURRENT_TRANSACTIONS,
+                    )
                 return self._in_realms(changes, now_ms)[0], None
             case CreateTenant():
                 return self._create_tenant(command, image, now_ms)
@@ -686,7 +694,9 @@ class Realms:
         self._check_namespaces()
         # A tenant that took all namespaces would keep the operator from creating another tenant.
         if not room(self.held(tenant, "namespaces"), len(self.namespaces), NAMESPACES_MAX):
-            raise RivvenError("the tenant has its share of all namespaces", ErrorCode.POLICY_VIOLATION)
+            raise RivvenError(
+                "the tenant has used up its share of all namespaces", ErrorCode.POLICY_VIOLATION
+            )
         made = Namespace(command.name, self.last_number + 1, quotas, display_name=command.display_name)
         return (made,), made
 
@@ -712,7 +722,7 @@ class Realms:
         if isinstance(found, Namespace):
             _check_not_default(found)
         if any(self._held[found.name, count] for count in ("topics", _INTERNAL, KEPT_PARTITIONS)):
-            raise InvalidRequest(f"{found.name} still has topics")
+            raise InvalidRequest(f"{found.name} still has topics, so it cannot be removed")
         return tuple(map(RealmDropped, (*self._names_in.get(found.name, ()), found.name))), None
 
     # -- applying --------------------------------------------------------------------------------------------
@@ -775,7 +785,7 @@ class Realms:
 def _decide_nested(image: RealmImage, command: Any, now_ms: int) -> Decided:
     family = FAMILY_OF_NESTED.get(type(command))
     if family is None:
-        raise InvalidRequest("a realm has no such command")
+        raise InvalidRequest("this metadata command is not available in a tenant or namespace")
     return image.of(family).decide(command, image, now_ms)
 
 
@@ -816,7 +826,9 @@ def check_level(nodes: Nodes) -> None:
 
 def _check_not_default(namespace: Namespace) -> None:
     if namespace.name.endswith(f"/{DEFAULT_NAMESPACE}"):
-        raise InvalidRequest(f"the namespace {DEFAULT_NAMESPACE} ends only with its tenant")
+        raise InvalidRequest(
+            f"the namespace {DEFAULT_NAMESPACE} ends only with its tenant: it cannot be deleted alone"
+        )
 
 
 def _check_quota(owner: Tenant | Namespace | None, quota: str, wanted: int) -> None:

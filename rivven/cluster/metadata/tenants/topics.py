@@ -25,7 +25,7 @@ def check_stored_names(command: Any, events: tuple[Any, ...], reply: Any, image:
         realm = _open_namespace(command.name, image)
         before = image.topics.get(command.name)
         if before is None and image.realms.images[realm].of(Sharing).has_alias(command.name):
-            raise RivvenError("an import has this name", ErrorCode.INVALID_TOPIC_EXCEPTION)
+            raise RivvenError("an imported topic has this name already", ErrorCode.INVALID_TOPIC_EXCEPTION)
         if not reply.internal:
             image.realms.check_room(realm, "topics", 0 if before else 1)
             added = reply.partitions - (before.partitions if before else 0)
@@ -50,7 +50,7 @@ def _check_share_of_partitions(tenant: str, added: int, image: MetadataImage) ->
         bound = min(CLUSTER_PARTITIONS_MAX, fitting)
     held = image.realms.held(tenant, "partitions") + image.realms.held(tenant, KEPT_PARTITIONS)
     if added > room(held, topics.partition_count, bound):
-        raise RivvenError("the tenant has its share of all partitions", ErrorCode.POLICY_VIOLATION)
+        raise RivvenError("the tenant has used up its share of all partitions", ErrorCode.POLICY_VIOLATION)
 
 
 def _check_share_of_settings(realm: str, group: str, image: MetadataImage) -> None:
@@ -60,7 +60,7 @@ def _check_share_of_settings(realm: str, group: str, image: MetadataImage) -> No
         held = sum(name.startswith(f"@{tenant_of(realm)}/") for name in groups)
         if not room(held, len(groups), GROUPS_MAX):
             raise RivvenError(
-                "the tenant has its share of all groups with settings", ErrorCode.POLICY_VIOLATION
+                "the tenant has used up its share of all groups with settings", ErrorCode.POLICY_VIOLATION
             )
 
 

@@ -163,13 +163,15 @@ class BridgeReaders:
         A stale policy would make the target remove the newest mask.
         """
         if context.terms_bytes >= TERMS_BYTES_MAX:
-            raise RivvenError("the answer is full", ASK_AGAIN)
+            raise RivvenError("the response has no room for this topic's policy; ask again", ASK_AGAIN)
         if not context.terms_bytes:
             context.terms_bytes = TERMS_BYTES_MAX  # After a failure, the request's other topics do not wait.
             try:
                 await self._catch_up.wait(_CATCH_UP_SECONDS)
             except (TimeoutError, RivvenError):
-                raise RivvenError("no quorum answers", ASK_AGAIN) from None
+                raise RivvenError(
+                    "this node cannot confirm that its metadata is current; ask again", ASK_AGAIN
+                ) from None
             context.terms_bytes = 0
         terms, stamp = self._terms_for(context, reader, stored)
         encoded = json.encode([stamp, self._metadata.image.topics[stored].topic_id, terms])

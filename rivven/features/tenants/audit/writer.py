@@ -261,7 +261,10 @@ class TenantTrails:
         if outbox is not None and outbox.sending is not None and outbox.hurry is not None:
             outbox.hurry.set()
             if (await asyncio.wait([outbox.sending], timeout=CATCH_UP_SECONDS_MAX))[1]:
-                raise RivvenError("the tenant's trail is behind", ErrorCode.REQUEST_TIMED_OUT)
+                raise RivvenError(
+                    "the tenant's audit trail is behind: its newest events are not stored yet",
+                    ErrorCode.REQUEST_TIMED_OUT,
+                )
         return complete_ms, present
 
     async def _record_early(self, tenant: str, topic: str) -> int:
