@@ -181,7 +181,8 @@ class Handshaker:
         With `may_found` it returns 0 once all other nodes have answered that they have no cluster either. A
         node that does not answer may have a cluster, so it is waited for without a timeout.
         """
-        addresses, said = self._addresses(), set[str]()
+        addresses = self._addresses()
+        said: set[str] = set()  # Each reason for waiting is logged once.
         if not addresses and not may_found:
             raise StartFailed(
                 "this node is no member, and knows no other node", "name one in cluster.join", ExitCode.CONFIG
@@ -259,7 +260,8 @@ class Handshaker:
         """Handshakes with silent or suspect nodes, which may never check their own standing. Examples are a
         restored backup, and a node that was recovered alone."""
         roster = self._roster
-        due, roster.suspects = roster.suspects.union(silent) - {self._node_id}, set()
+        due = roster.suspects.union(silent) - {self._node_id}
+        roster.suspects = set()
         await asyncio.gather(*map(self._compare, filter(None, map(self._last_address, due))))
 
     def _last_address(self, node_id: int) -> str | None:
@@ -309,7 +311,9 @@ class Handshaker:
 
         `submit` sends a command to the controller. Raises RivvenError if the new node is refused.
         """
-        roster, hello, handshake = self._roster, hello_of(peer), decoded(request, HandshakeRequest)
+        roster = self._roster
+        hello = hello_of(peer)
+        handshake = decoded(request, HandshakeRequest)
         if hello.member:
             standing = roster.standing(peer, outdated=handshake.outdated)
             # The caller may in turn prove that this node's own data directory is outdated.

@@ -109,8 +109,12 @@ class _Waiting:
         self.answer(_unknown() if self.under_way or self.retries else refusal)
 
     def answer(self, reply: Any) -> None:
-        if not self.future.done():
-            (self.future.set_exception if isinstance(reply, BaseException) else self.future.set_result)(reply)
+        if self.future.done():
+            return
+        if isinstance(reply, BaseException):
+            self.future.set_exception(reply)
+        else:
+            self.future.set_result(reply)
 
 
 class MetadataLog:
@@ -224,8 +228,10 @@ class MetadataLog:
             await asyncio.sleep(TICK_SECONDS)
             busy = self.stalls.lost_since(self._clock.monotonic() - BUSY_SECONDS) > 0
             # If the controller's port refuses connections, its process is gone, and waiting would not help.
-            gone = self._links.refuses(self.leader)
-            self.member.tick(0 if gone else BUSY_TICKS if busy else CALM_TICKS)
+            if self._links.refuses(self.leader):
+                self.member.tick(0)
+            else:
+                self.member.tick(BUSY_TICKS if busy else CALM_TICKS)
             if self.member.term != term and self.member.leader:
                 term = self.member.term
                 self.leader_changes += 1
@@ -273,7 +279,8 @@ class MetadataLog:
         self._shares.add(who)
         waiting.future.add_done_callback(lambda _: self._shares.add(who, -1))
         if deadline is not None:
-            waiting.timed, waiting.before = True, subject_of(command, self.committed.image)
+            waiting.timed = True
+            waiting.before = subject_of(command, self.committed.image)
             timer = loop.call_at(deadline, waiting.give_up)
             waiting.future.add_done_callback(lambda _: timer.cancel())
         self._queue.append(waiting)
@@ -326,7 +333,8 @@ class MetadataLog:
         last_led = began
         while not (await asyncio.wait([work], timeout=TICK_SECONDS))[0]:
             now = self._clock.monotonic()
-            last_led = now if self.leader in (leader, -1) else last_led
+            if self.leader in (leader, -1):
+                last_led = now
             # A former controller answers soon after a handover. If it hangs, it must not block later
             # commands.
             ran_since = self.stalls.ran_since

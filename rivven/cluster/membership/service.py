@@ -157,8 +157,9 @@ class NodeMembership:
             # Delayed, so that a node that requested its own removal still gets the reply.
             asyncio.get_running_loop().call_later(4 * TICK_SECONDS, self._links.recheck)
             before, self._alive = self._alive, self._log.committed.image.nodes.alive
-            for node in sorted(before ^ self._alive) if self.epoch else ():
-                _log.info("node %d is %s", node, "up" if node in self._alive else "down")
+            if self.epoch:
+                for node in sorted(before ^ self._alive):
+                    _log.info("node %d is %s", node, "up" if node in self._alive else "down")
 
     # -- joining and leaving ---------------------------------------------------------------------------------
 
@@ -221,7 +222,8 @@ class NodeMembership:
     async def leave(self) -> None:
         """Controlled shutdown: hands over this node's leaderships, if the other nodes can be reached."""
         await self._registration.cancel_all()
-        log, self._leaving = self._log, True
+        self._leaving = True
+        log = self._log
         log.patience = min(log.patience, LEAVE_SECONDS)
         voters = log.member.status().voters
         # Without a majority of running voters there can be no controller, so do not wait for one.
@@ -320,12 +322,10 @@ class NodeMembership:
             unleased_beats = 0 if self.leased or self._leaving or opening else unleased_beats + 1
             if self._heartbeats.highest_counter > self._file.state.counter:
                 standing = Standing.OUTDATED
+            elif unleased_beats % 5 == 3:
+                standing = await self._handshaker.ask_some(self.voters, starting=not self.epoch)
             else:
-                standing = (
-                    await self._handshaker.ask_some(self.voters, starting=not self.epoch)
-                    if unleased_beats % 5 == 3
-                    else self._handshaker.verdict
-                )
+                standing = self._handshaker.verdict
         self._failed(self._lose_membership(standing))
 
     def _lose_membership(self, standing: Standing) -> StartFailed:

@@ -148,7 +148,9 @@ class Supervisor:
         """Returns the state of Raft's members, with their last heartbeats. Only the controller can."""
         if not self._log.runner.leads:
             raise NotLeading("the metadata has no leader now")
-        status, now, members = self._log.member.status(), self._clock.monotonic(), []
+        status = self._log.member.status()
+        now = self._clock.monotonic()
+        members = []
         for member in sorted(status.voters | status.learners, key=node_of):
             heard = self._heartbeats.heard.get(node_of(member))
             own = node_of(member) == self._log.leader
@@ -202,10 +204,14 @@ class Supervisor:
 
         `listened` says that this controller has been able to receive heartbeats for GRACE_SECONDS.
         """
-        heard, age = self._heartbeats.heard.get(node.node_id), self._age(node)
+        heard = self._heartbeats.heard.get(node.node_id)
+        age = self._age(node)
         # `silent` is the time since any heartbeat, and `behind` since one that renewed the session. A
         # registration counts as both, so neither exceeds the node's age.
-        silent, behind = (min(age, now - heard.at), min(age, now - heard.renewed)) if heard else (age, age)
+        silent = behind = age
+        if heard:
+            silent = min(age, now - heard.at)
+            behind = min(age, now - heard.renewed)
         behind -= self._log.stalls.lost_since(now - behind)
         if heard and heard.heartbeat.leaving and heard.heartbeat.epoch == node.epoch:
             reason = "it is stopping"
@@ -317,9 +323,11 @@ class Supervisor:
         version = max(nodes.version, topics.version, image.of(BrokerConfigs).version)
         if version == self._planned_version:
             return
-        self._planned_version, nodes = version, copy(nodes)  # The nodes may change while the plan pauses.
+        self._planned_version = version
+        nodes = copy(nodes)  # The nodes may change while the plan pauses.
         assigner = Assigner(nodes, topics.replica_counts, topics.first_counts)
-        everything, copies = list(topics.by_id.values()), internal_copies(nodes, self._config.voters)
+        everything = list(topics.by_id.values())
+        copies = internal_copies(nodes, self._config.voters)
         internal = [topic for topic in everything if topic.internal]
         following = {topic.topic_id async for topic in pausing(internal) if follows_voters(topic)}
         unfit = [topic.topic_id async for topic in pausing(internal) if fitted_minimum(image, topic)]
@@ -341,7 +349,8 @@ class Supervisor:
                     # A topic whose size follows the voters may shrink with them. Any other keeps its size.
                     needed = min(count, copies) if partition[0] in following else count
                     if len(target) >= needed:  # Otherwise no node can take the replica.
-                        moves[partition], room = target, room - 1
+                        moves[partition] = target
+                        room -= 1
         if moves:
             await self._log.runner.submit(Reassign(tuple(moves.items()), supervised=True))
         if unfit:

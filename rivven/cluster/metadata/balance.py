@@ -330,7 +330,9 @@ class _Planner:
     def _relieve(self, part: _Planned) -> bool:
         """Moves replicas off full disks, to disks that stay below full. Returns whether any moved."""
         before, excess = part.target, self._disks.excess
-        for source in before if part.size >= SMALL_BYTES else ():
+        if part.size < SMALL_BYTES:
+            return False
+        for source in before:
             if excess[self._machine[source]] > 0 and (best := self._best(part, source)):
                 keeps_racks = best[0] <= _in_rack(self._rack[source], self._others(part, source)[1])
                 if keeps_racks and excess[best[1]] + part.size <= 0:

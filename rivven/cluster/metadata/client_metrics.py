@@ -48,11 +48,12 @@ SUBSCRIPTION_SETTINGS = table(
 def patterns_of(match: str) -> Iterator[tuple[str, str]]:
     """The selectors and patterns in a value of `match`. Raises InvalidConfig."""
     _check_length(match)
-    for entry in match.split(",") if match else ():
-        selector, _, pattern = map(str.strip, entry.partition("="))
-        if selector not in SELECTORS or not pattern:
-            raise InvalidConfig(f"{MATCH}: write selector=pattern with one of {', '.join(SELECTORS)}")
-        yield selector, pattern
+    if match:
+        for entry in match.split(","):
+            selector, _, pattern = map(str.strip, entry.partition("="))
+            if selector not in SELECTORS or not pattern:
+                raise InvalidConfig(f"{MATCH}: write selector=pattern with one of {', '.join(SELECTORS)}")
+            yield selector, pattern
 
 
 def _check_length(text: str) -> None:

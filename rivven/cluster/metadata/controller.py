@@ -34,7 +34,9 @@ class MetadataMachine:
             return Outcome()
         assert ticket is not None
         # A bridge wraps its commands in `ForMirror`. `Bridges.beside` needs to see the wrapper.
-        asked, command = command, command.command if isinstance(command, ForMirror) else command
+        asked = command
+        if isinstance(asked, ForMirror):
+            command = asked.command
         family = _FAMILY_OF_COMMAND.get(type(command))
         if family is None:
             raise TypeError(f"not a metadata command: {type(command).__name__}")

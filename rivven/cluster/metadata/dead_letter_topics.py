@@ -35,9 +35,10 @@ class DeadLetterTopics:
         }
         owner = image.realms.images.get(realm_of(prefix)) if prefix else image
         inputs: dict[str | None, set[str]] = {}
-        for transform in () if owner is None else owner.of(Transforms).by_name.values():
-            for each in filter(None, (transform.current, transform.fallback)):
-                inputs.setdefault(each.deployment.dead_letter, set()).add(each.deployment.input)
+        if owner is not None:
+            for transform in owner.of(Transforms).by_name.values():
+                for each in filter(None, (transform.current, transform.fallback)):
+                    inputs.setdefault(each.deployment.dead_letter, set()).add(each.deployment.input)
         self._of_groups: set[str] = set()
         self._of_transforms: dict[str, set[str]] = {}
         topics = image.of(Topics)

@@ -284,12 +284,13 @@ class Nodes:
 
     def check_bucket(self, node: Node) -> None:
         """Refuses a node with a different bucket: as a leader it would not find earlier leaders' uploads."""
-        for other in self.by_id.values() if node.bucket else ():
-            if other.alive and other.machine != node.machine and other.bucket not in ("", node.bucket):
-                raise InvalidConfig(
-                    f"storage.remote is {node.bucket} on node {node.node_id} and {other.bucket} on node"
-                    f" {other.node_id}"
-                )
+        if node.bucket:
+            for other in self.by_id.values():
+                if other.alive and other.machine != node.machine and other.bucket not in ("", node.bucket):
+                    raise InvalidConfig(
+                        f"storage.remote is {node.bucket} on node {node.node_id} and {other.bucket} on node"
+                        f" {other.node_id}"
+                    )
 
     def check_levels(self, node_id: int, levels: tuple[int, int]) -> None:
         if not levels[0] <= self.level <= levels[1]:

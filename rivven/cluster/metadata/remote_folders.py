@@ -101,7 +101,9 @@ class RemoteFolders:
 
     def beside(self, events: Sequence[Any], image: Image, now_ms: int) -> Iterator[Any]:
         """Yields the events that release a topic's folder when it is deleted, or tiering is turned off."""
-        for event in events if self.eras else ():
+        if not self.eras:
+            return
+        for event in events:
             if not isinstance(event, TopicDeleted | TopicConfigsChanged) or event.topic_id not in self.eras:
                 continue
             topic_id, era = event.topic_id, self.eras[event.topic_id]

@@ -175,10 +175,11 @@ class Roles:
     def revoked_with(self, users: Iterable[str]) -> Iterator[RoleRevoked]:
         """The events that take all roles from users who are being deleted."""
         principals = {f"User:{user}" for user in users}
-        for role, members in self._members.items() if principals else ():
-            gone = sorted(members.keys() & principals)
-            for start in range(0, len(gone), MEMBERS_PER_COMMAND_MAX):
-                yield RoleRevoked(role, tuple(gone[start : start + MEMBERS_PER_COMMAND_MAX]))
+        if principals:
+            for role, members in self._members.items():
+                gone = sorted(members.keys() & principals)
+                for start in range(0, len(gone), MEMBERS_PER_COMMAND_MAX):
+                    yield RoleRevoked(role, tuple(gone[start : start + MEMBERS_PER_COMMAND_MAX]))
 
     def decide(self, command: Any, image: Image, now_ms: int) -> tuple[tuple[Any, ...], Any]:
         match command:

@@ -415,7 +415,8 @@ class Topics:
         if isinstance(command, DeleteTopic):
             return _delete_topic(self, command)
         if isinstance(command, WatchTrims):
-            topic, since = self.by_id.get(command.topic_id), 0 if command.trimmed else now_ms
+            topic = self.by_id.get(command.topic_id)
+            since = 0 if command.trimmed else now_ms
             # A watch that has begun keeps its earlier time, and a trim of an unwatched topic changes nothing.
             if topic is None or bool(topic.untrimmed_since_ms) == bool(since):
                 return (), None
@@ -501,7 +502,8 @@ class Topics:
         self._topics_view = None
         if topic.kept is None:
             del self.by_name[topic.name], self._collisions[collision_key(topic.name)]
-        if (index := self._by_prefix if topic.kept is None else self.kept) is not None:
+        index = self._by_prefix if topic.kept is None else self.kept
+        if index is not None:
             prefix = prefix_of(topic.name)
             del index[prefix][topic.name]
             if not index[prefix]:
@@ -707,7 +709,7 @@ def _check_nodes(image: Image, configs: Mapping[str, str], before: Mapping[str, 
     for name in sorted(configs.keys() & SINCE_DEAD_LETTERS):
         image.of(Nodes).require_level(DEAD_LETTERS_LEVEL, f"topics with {name}")
     check_tiers(image.of(Nodes), image.broker, configs, before)
-    if configs.get(ENCRYPTED) == "true" != before.get(ENCRYPTED):
+    if configs.get(ENCRYPTED) == "true" and before.get(ENCRYPTED) != "true":
         for node in image.of(Nodes).hosts:
             if not node.encrypts:
                 raise InvalidConfig(f"{ENCRYPTED}: switch storage.encryption on at node {node.node_id} first")

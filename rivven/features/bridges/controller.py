@@ -125,7 +125,12 @@ class BridgeFollower:
 
     async def run(self) -> None:
         try:
-            await {"promoting": self._promote, "closing": self._close}.get(self.bridge.state, self._follow)()
+            if self.bridge.state == "promoting":
+                await self._promote()
+            elif self.bridge.state == "closing":
+                await self._close()
+            else:
+                await self._follow()
         finally:
             if self._source is not None:
                 self._source.close()
@@ -375,7 +380,8 @@ class BridgeFollower:
             note = "the source did not answer, so groups have the offsets that were copied before"
             with suppress(TimeoutError):
                 async with asyncio.timeout(_PATIENCE_SECONDS):
-                    note = note if (seen := await self._round()) is None else self._warnings(seen)
+                    if (seen := await self._round()) is not None:
+                        note = self._warnings(seen)
         while True:
             reports, _ = await self._parts.nodes.gather(bridge)
             topics = mirrored_topics(bridge, self._metadata.image).items()

@@ -89,11 +89,12 @@ class BridgeNodes:
         reports, findings = {}, BridgeFindings()
         for node, answer in zip(nodes, answers, strict=True):
             findings = (answer and answer.findings) or findings
-            for report in answer.reports if answer else ():
-                if (name := names.get(report.topic_id)) and report.index < topics[name].partitions:
-                    rows = topics[name].rows
-                    if not rows or rows[report.index].leader == node:
-                        reports[name, report.index] = node, report
+            if answer:
+                for report in answer.reports:
+                    if (name := names.get(report.topic_id)) and report.index < topics[name].partitions:
+                        rows = topics[name].rows
+                        if not rows or rows[report.index].leader == node:
+                            reports[name, report.index] = node, report
         return reports, findings
 
     async def store_offsets(

@@ -172,7 +172,10 @@ class PartitionCopy:
         self._lock = asyncio.Lock()
         self._reached = -1, -1
         """The leader epoch and log end offset for which `compared`, `_last_epoch` and `_last_crc` hold."""
-        self.compared, self._last_epoch, self._last_crc = False, -1, -1
+        self.compared = False
+        """Whether the source is known to have the records that the mirror ends with."""
+        self._last_epoch = -1
+        self._last_crc = -1
         self._keys: KeyComparison | None = None
         """The running comparison by keys, which is needed if the last batches are not identical."""
         self._purged_end = 0
@@ -241,7 +244,9 @@ class PartitionCopy:
 
     def doubt(self) -> None:
         """Forces a comparison of the last batch, because the source's log may have changed unnoticed."""
-        self.compared, self._interrupted, self._keys = False, True, None
+        self.compared = False
+        self._interrupted = True
+        self._keys = None
 
     def failed(self, why: str) -> None:
         """Notes a failed fetch. The next one waits for a growing pause, and compares first."""
@@ -288,10 +293,13 @@ class PartitionCopy:
         log, epoch, begin = self.partition.log, self.partition.leader_epoch, self._begin
         end = log.log_end_offset
         if self._reached != (epoch, end):  # Another node has led meanwhile, or a write has failed.
-            self._reached, self._goal, self._wait = (epoch, end), (0, 0), None
+            self._reached = epoch, end
+            self._goal = 0, 0
+            self._wait = None
             self._last_epoch = self._last_crc = -1
             # If the log was truncated, what was known about being level no longer holds.
-            self._level_ms = self._level_ms if end >= self._committed_by else 0
+            if end < self._committed_by:
+                self._level_ms = 0
             self.doubt()
         # With no record from `begin` on, there is nothing to compare.
         if end <= begin:
@@ -326,7 +334,9 @@ class PartitionCopy:
             self.awaits_source = True
         elif end < earliest <= processed:
             # Kafka Streams has deleted records that it had processed, so nothing is lost.
-            self._purged_end, self._failures, self.retry_at = earliest, 0, 0.0
+            self._purged_end = earliest
+            self._failures = 0
+            self.retry_at = 0.0
         elif earliest > end:
             raise CannotMirror(f"{DELETED} {end} to {earliest - 1} before they were copied", earliest)
         elif earliest == end and asked.compares:
@@ -435,12 +445,15 @@ class PartitionCopy:
         end = self.partition.log_end_offset
         taken, epochs = await self._checked(asked, records)
         context, topic = self._context, self.partition.topic_name
-        rules, version, verdict = self._rules(), context.metadata.image.version, RuleVerdict(len(taken))
+        rules = self._rules()
+        version = context.metadata.image.version
+        verdict = RuleVerdict(len(taken))
         if rules and taken:
             verdict = await context.rule_check.judge(topic, rules, records, taken)
         if not self._still_at(asked):
             return False
-        self.compared, taken = True, taken[: verdict.passed]
+        self.compared = True
+        taken = taken[: verdict.passed]
         self._note_wait(verdict, rules, version)
         paused_ms = self.paused_ms
         if taken or source_end <= end:
@@ -452,7 +465,8 @@ class PartitionCopy:
         if first < (asked.offset if passes_over else end):
             raise CannotMirror(str(other_records(first)), taken[0].last_offset + 1)
         if end <= self._begin and not passes_over:  # No record here can be stale, or that is accepted.
-            self._level_ms, self._interrupted = self._latest(self._level_ms, context.clock.expiry_ms()), False
+            self._level_ms = self._latest(self._level_ms, context.clock.expiry_ms())
+            self._interrupted = False
         elif taken:
             self._check_tombstones(asked.offset, taken)
             self._check_pause(paused_ms)
@@ -568,9 +582,11 @@ class PartitionCopy:
         level at the time at which it saw an end that it has since reached."""
         reached_ms, end = self._context.clock.expiry_ms(), self.partition.log_end_offset
         if end >= source_end:
-            self._level_ms, self._interrupted = self._latest(self._level_ms, reached_ms), False
+            self._level_ms = self._latest(self._level_ms, reached_ms)
+            self._interrupted = False
         if end >= self._goal[0]:
-            self._level_ms, self._goal = self._latest(self._level_ms, self._goal[1]), (source_end, reached_ms)
+            self._level_ms = self._latest(self._level_ms, self._goal[1])
+            self._goal = source_end, reached_ms
 
     @property
     def checkpoint_due(self) -> MirrorCheckpoint | None:

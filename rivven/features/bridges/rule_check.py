@@ -68,7 +68,8 @@ class RuleCheck:
         """Checks the leading batches of `records`, described by `headers`. Raises RivvenError for a retry."""
         engine, outcomes, end = self._given(topic, rules), list[Written](), 0
         for index, header in enumerate(headers):
-            batch = records[end : (end := end + header.size_bytes)]
+            batch = records[end : end + header.size_bytes]
+            end += header.size_bytes
             if header.is_control or not header.record_count:
                 continue
             outcome = await engine.trial_write(batch)

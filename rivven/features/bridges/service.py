@@ -232,12 +232,13 @@ class BridgeService:
         reports, findings = await self._parts.nodes.gather(bridge)
         image, rows, lags = self._metadata.image, [], list[int | None]()
         topics, skipped = mirrored_topics(bridge, image), dict(findings.topics)
-        for name in survey.topics.keys() - topics.keys() if survey else ():
-            if bridge.prefix + name in image.topics:
-                skipped[name] = NAME_TAKEN
-            else:
-                skipped.setdefault(name, "it is not a mirror yet")
-                lags.append(None)
+        if survey:
+            for name in survey.topics.keys() - topics.keys():
+                if bridge.prefix + name in image.topics:
+                    skipped[name] = NAME_TAKEN
+                else:
+                    skipped.setdefault(name, "it is not a mirror yet")
+                    lags.append(None)
         for name, topic in sorted(topics.items()):
             mirror, theirs = image.mirrors[topic.topic_id], survey and survey.topics.get(name)
             ended = WHOLE_TOPIC in mirror.stopped

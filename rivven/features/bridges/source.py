@@ -193,7 +193,9 @@ class SourceCluster:
         """Returns the application's committed offset for each Kafka Streams repartition topic in `places`."""
         wanted = [place for place in places if place[0].endswith(_PURGED_BY_STREAMS)]
         names, found = {name for name, _ in wanted}, dict[Place, int]()
-        for node in list(self.nodes) if wanted else ():
+        if not wanted:
+            return found
+        for node in list(self.nodes):
             async for group in pausing(await self.groups_at(node), 256):
                 # An application's id is its group id, and begins the names of its repartition topics.
                 if own := {name for name in names if name.startswith(f"{group.group_id}-")}:

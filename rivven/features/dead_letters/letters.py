@@ -51,7 +51,9 @@ def dead_letters(
     on, or is empty if the letters get no copies; `omitted` then says why. With a `seal_key`, the letters are
     sealed, so that masks keep their headers.
     """
-    (topic, partition, group), letters, body = origin, list[Record](), bytearray()
+    topic, partition, group = origin
+    letters: list[Record] = []
+    body = bytearray()
     offsets = [each[0] for each in failed]
     originals = _records(data, offsets) if data else (None for _ in failed)
     # `originals` may end before `failed`. The remaining records get their letters in a later batch.
@@ -88,10 +90,11 @@ def _records(data: bytes, offsets: list[int]) -> Iterator[Record | None]:
         if wanted := offsets[done : bisect_left(offsets, header.last_offset + 1)]:
             found: dict[int, Record | None] = dict.fromkeys(wanted)
             with suppress(RecordsUnreadable):  # Such a record is a likely reason for a dead letter.
-                for record in () if header.is_control else read_records(data, position, header):
-                    inflated += 100 + len(record.key or b"") + len(record.value or b"")
-                    if record.offset in found:
-                        found[record.offset] = record
+                if not header.is_control:
+                    for record in read_records(data, position, header):
+                        inflated += 100 + len(record.key or b"") + len(record.value or b"")
+                        if record.offset in found:
+                            found[record.offset] = record
             yield from found.values()
             done += len(wanted)
         if inflated >= STEP_BYTES:

@@ -128,9 +128,11 @@ class DeadLetterService:
         try:
             while places and now() < end:
                 backlog.attempts += 1
-                place, count = places[backlog.attempts % len(places)], 0
+                place = places[backlog.attempts % len(places)]
+                count = 0
                 try:
-                    sent += (count := await self._send(group_id, place))
+                    count = await self._send(group_id, place)
+                    sent += count
                     problems.pop(place, None)
                 except RivvenError as error:
                     problems[place] = error.message or error.code.name

@@ -53,14 +53,15 @@ class RegistryView:
 
     def imports_with(self, schema_id: int = -1, guid: bytes = b"") -> Iterator[SubjectIndex]:
         """Yields the registry of each readable imported topic whose subjects have this id or GUID."""
-        for stored, alias in self.call.translation.aliases.items() if self.call.translation else ():
-            if (exporter := self._exporter(stored)) is None:
-                continue
-            schemas = [*exporter.with_guid(guid), exporter.by_id(schema_id)]
-            ids = {schema.id for schema in schemas if schema and not schema.context}
-            used = ids and any(ids & exporter.ids_of(f"{local(stored)}-{part}") for part in PARTS)
-            if used and self.sees(f"{alias}-value"):
-                yield self._imported(alias)
+        if self.call.translation:
+            for stored, alias in self.call.translation.aliases.items():
+                if (exporter := self._exporter(stored)) is None:
+                    continue
+                schemas = [*exporter.with_guid(guid), exporter.by_id(schema_id)]
+                ids = {schema.id for schema in schemas if schema and not schema.context}
+                used = ids and any(ids & exporter.ids_of(f"{local(stored)}-{part}") for part in PARTS)
+                if used and self.sees(f"{alias}-value"):
+                    yield self._imported(alias)
 
     def _exporter(self, stored: str) -> Subjects | None:
         image = self._root.image

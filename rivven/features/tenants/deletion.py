@@ -162,10 +162,10 @@ class RealmDeleter:
         if not image.nodes.by_id:
             return "this broker has no keys; see storage.encryption"
         orders = image.of(KeyOrders)
+        if order.id not in orders.orders:
+            return ""
         # A node that is down destroys its keys when it returns. Until then the certificate is pending.
-        for member in (
-            orders.awaited(orders.orders[order.id], image.nodes) if order.id in orders.orders else ()
-        ):
+        for member in orders.awaited(orders.orders[order.id], image.nodes):
             if node_of(member) in image.nodes.alive and member not in orders.parts[order.id]:
                 return f"node {node_of(member)} has not destroyed its keys: see `rivven keys certificates`"
         return ""

@@ -99,10 +99,11 @@ class TenantJwts:
         before = issuers.bindings
         issuers.read()
         self._sessions.recheck_soon("")  # The commit's own recheck may have run before this listener.
-        for realm in self.live.built.values() if issuers.bindings != before else ():
-            if realm.tenant is tenant:
-                realm.roles.replace_issuer_bindings(issuers.bindings)
-                realm.changes += 1
+        if issuers.bindings != before:
+            for realm in self.live.built.values():
+                if realm.tenant is tenant:
+                    realm.roles.replace_issuer_bindings(issuers.bindings)
+                    realm.changes += 1
 
     # -- logging in ------------------------------------------------------------------------------------------
 

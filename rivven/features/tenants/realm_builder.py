@@ -300,9 +300,10 @@ class RealmBuilder:
         if not kinds.isdisjoint((Tenant, Namespace, ImageReplaced)):
             for each in live.built.values():
                 _set_active(each, image.realms.state_of(each.name) == "active")
-        for event in events if RealmDropped in kinds else ():
-            if isinstance(event, RealmDropped):
-                self._credentials.forget(event.realm)
+        if RealmDropped in kinds:
+            for event in events:
+                if isinstance(event, RealmDropped):
+                    self._credentials.forget(event.realm)
         changed = set(map(self._realm_of, events))
         if ImageReplaced in kinds or image.nodes.version != self._nodes_version:
             self._nodes_version = image.nodes.version
@@ -338,6 +339,7 @@ class RealmBuilder:
             for dropped in realm.on_drop:
                 dropped()
             s.tasks.spawn(realm.tasks.cancel_all(), "end the tasks of a realm")
-        for session in s.sessions.all() if gone else ():
-            if session.subject is not None and session.subject.principal.realm in gone:
-                session.end(f"{session.subject.principal.realm} is gone")
+        if gone:
+            for session in s.sessions.all():
+                if session.subject is not None and session.subject.principal.realm in gone:
+                    session.end(f"{session.subject.principal.realm} is gone")

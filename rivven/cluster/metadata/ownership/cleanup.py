@@ -63,10 +63,11 @@ def dropped_labels(events: tuple[Any, ...], image: MetadataImage) -> Iterator[An
         label_realms = ["", tenant, *(each.name for each in realms.namespaces_of(tenant))] if realm else [""]
         for label_realm in label_realms:
             labels = realms.images.get(label_realm, image).of(Marks).by_name
-            for name in dict.fromkeys(names) if labels else ():
-                if name in labels:
-                    ended = SetMarked(labels[name][0], 0, {name: "dropped"})
-                    yield RealmEvent(label_realm, ended) if label_realm else ended
+            if labels:
+                for name in dict.fromkeys(names):
+                    if name in labels:
+                        ended = SetMarked(labels[name][0], 0, {name: "dropped"})
+                        yield RealmEvent(label_realm, ended) if label_realm else ended
 
 
 def _removed(events: list[Any], image: Image) -> Iterator[tuple[str, str]]:

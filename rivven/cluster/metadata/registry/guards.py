@@ -65,9 +65,10 @@ def _kept_with(subject: str, image: Any) -> str:
     """Returns the name of a soft-deleted topic whose masks need the subject, or an empty string."""
     realms, root = image.realms, image.realms.root()
     for prefix, topics in root.of(Topics).kept.items():
-        for topic in topics.values() if realms.images.get(realm_of(prefix), root) is image else ():
-            if any(in_context("", each) == subject for each in topic.kept.subjects):
-                return local(topic.known_as)
+        if realms.images.get(realm_of(prefix), root) is image:
+            for topic in topics.values():
+                if any(in_context("", each) == subject for each in topic.kept.subjects):
+                    return local(topic.known_as)
     return ""
 
 

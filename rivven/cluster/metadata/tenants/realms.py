@@ -587,7 +587,9 @@ class Realms:
         tenant = tenant_of(deleted_in)
         others = [name for name in (tenant, *self._names_in[tenant]) if name != deleted_in]
         defining = {name for name in others if knows_role(self.images[name], role)}
-        for name in others if tenant not in defining else ():
+        if tenant in defining:
+            return
+        for name in others:
             needed = bool(defining) if name == tenant else name in defining
             members = () if needed else self.images[name].of(Roles).members_of(role)
             for start in range(0, len(members), MEMBERS_PER_COMMAND_MAX):
@@ -769,10 +771,11 @@ class Realms:
             self._code_bytes += step
         else:
             self.entries += step
-        for name in {realm, tenant_of(realm)} if step else ():
-            self._held[name, quota] += step
-            if not self._held[name, quota]:
-                del self._held[name, quota]
+        if step:
+            for name in {realm, tenant_of(realm)}:
+                self._held[name, quota] += step
+                if not self._held[name, quota]:
+                    del self._held[name, quota]
 
     def events(self) -> Iterator[Any]:
         if not self.last_number:

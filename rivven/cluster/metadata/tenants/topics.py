@@ -33,9 +33,10 @@ def check_stored_names(command: Any, events: tuple[Any, ...], reply: Any, image:
             if not isinstance(command, RestoreTopic):  # Soft-deleted partitions are already counted.
                 _check_share_of_partitions(tenant_of(realm), added, image)
     # Before the first tenant, every group id belongs to the root, even one that looks prefixed.
-    for event in events if image.realms.last_number else ():
-        if isinstance(event, GroupConfigsChanged) and event.settings and prefix_of(event.group_id):
-            _check_share_of_settings(_open_namespace(event.group_id, image), event.group_id, image)
+    if image.realms.last_number:
+        for event in events:
+            if isinstance(event, GroupConfigsChanged) and event.settings and prefix_of(event.group_id):
+                _check_share_of_settings(_open_namespace(event.group_id, image), event.group_id, image)
 
 
 def _check_share_of_partitions(tenant: str, added: int, image: MetadataImage) -> None:

@@ -71,7 +71,9 @@ class StoredBytes:
         size, topics = 0, self._metadata.image.of(Topics)
         own = [*topics.in_namespace(namespace.prefix).values(), *topics.kept_in(namespace.prefix).values()]
         async for topic in pausing(own):
-            for partition in () if topic.internal else self._replicas.partitions_of(topic.name):
+            if topic.internal:
+                continue
+            for partition in self._replicas.partitions_of(topic.name):
                 if partition.leads and partition not in self._taken_over:
                     size += partition.stored_bytes
         return size
