@@ -182,10 +182,12 @@ class PeerLogin:
         if isinstance(error, ssl.SSLCertVerificationError):
             reason = error.verify_message
         elif "alert" not in reason:
-            return Incompatible(f"it does not speak the protocol of nodes (TLS: {reason})")
+            return Incompatible(f"the peer does not speak the protocol of nodes (TLS: {reason})")
         if self._own.given_authorities:
             return Incompatible(f"one end does not trust the other's certificate: see cluster.tls ({reason})")
-        return Incompatible(f"it has another cluster secret, or is no node of a cluster (TLS: {reason})")
+        return Incompatible(
+            f"the peer has another cluster secret, or is no node of a cluster (TLS: {reason})"
+        )
 
     def _hello(self) -> LoginHello:
         return LoginHello(
