@@ -1,5 +1,14 @@
 """Frames on one TLS socket between two nodes.
 
+A frame is a `HEADER` and a body. A `Wire` goes through three phases, all on the event loop:
+1. `handshake` sets up TLS.
+2. `receive` reads the messages of the login, one at a time. Only small frames are accepted, and nothing
+   behind a message is read, so no request is served before the login has been checked.
+3. `listen` hands every further frame to a callback.
+
+`close` ends any phase, and sets `ended` to the reason. Sending never waits: frames are queued, and the owner
+bounds the queue by `unsent_bytes`.
+
 The transports are those of clients. A frame is decrypted straight into the buffer that its receiver gets.
 """
 
@@ -68,6 +77,7 @@ class Wire:
         self._low_water = LowWater(transport.socket, self._loop)
         self._unsent: deque[memoryview] = deque()
         self._blocked = False
+        """Whether unsent bytes wait for the socket to become writable."""
         self._header = memoryview(bytearray(HEADER.size))
         self._arriving = self._header
         self._filled = 0
@@ -176,6 +186,8 @@ class Wire:
             self._reading_on = self._loop.call_soon(self._read)
 
     def _read(self) -> None:
+        """Reads up to TURN_BYTES. `_arriving` is the buffer being filled: the header, or else a frame's
+        body."""
         transport, budget = self._transport, TURN_BYTES
         if self._reading_on is not None:  # An event may have come first, and one budget is enough.
             self._reading_on.cancel()

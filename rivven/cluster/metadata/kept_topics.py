@@ -1,4 +1,12 @@
-"""Decides the soft delete, restore and purge of topics (ADR 0031). A soft-deleted topic is *kept*. Pure."""
+"""Decides the soft delete, restore and purge of topics (ADR 0031). A soft-deleted topic is *kept*. Pure.
+
+A soft delete only renames the topic to its `kept_name`. Its id and its records stay, so a restore is another
+rename, and only a *purge* deletes anything. A restore and a purge name the time of the deletion that they
+mean, so a late purge cannot hit a topic that was restored and deleted again.
+
+Masks belong to topic names, and may be removed while a topic is kept. So the deletion notes the masks that
+covered the topic, and a restore is refused unless they apply again.
+"""
 
 from __future__ import annotations
 
@@ -67,6 +75,7 @@ def decide(command: DeleteTopic | RestoreTopic | PurgeTopic, image: MetadataImag
         raise RivvenError(problem, ErrorCode.INVALID_TOPIC_EXCEPTION)
     check_name(image.of(Topics), name)
     _check_masks(topic, topic.kept, name, image)
+    # Partitions of which a replica was purged meanwhile need a new row, so that it is filled again.
     rows = tuple(map(restored, topic.rows))
     refilling = tuple((index, rows[index]) for index, row in enumerate(topic.rows) if row.purged)
     placed = [Placed(topic.topic_id, refilling)] if refilling else []
@@ -130,6 +139,7 @@ def _check_masks(topic: Topic, kept: KeptTopic, name: str, image: MetadataImage)
     old, new = local(kept.name), local(name)
     after = {rule.name: replace(rule, topics=(new,)) for rule in image.own_rules_covering(name)}
     before = _on_read(image.own_rules_covering(kept.name))
+    # The topic has only digests of its masks, so their settings are looked up in the rules' history.
     for rule_name, digest in kept.masks:
         history = (rule for each in reversed(owner.of(DataRules).revisions) for rule in each.rules)
         same = (rule for rule in history if rule.name == rule_name and _digest(rule) == digest)
@@ -187,6 +197,7 @@ def crowded_out(image: MetadataImage, kept: list[Topic]) -> tuple[Topic, str] | 
             if quota in quotas and held > KEPT_PER_QUOTA * max(1, quotas[quota]):
                 return topic, f"{realm} keeps more than {KEPT_PER_QUOTA} times its quota of {quota}"
     whole = CLUSTER_PARTITIONS_MAX if image.nodes.by_id else PARTITIONS_TOTAL_MAX
+    # If the whole has room, only topics with a replica on a crowded node are candidates.
     if topics.partition_count <= CROWDED * whole:
         full = {
             node for node, count in topics.replica_counts.items() if count > CROWDED * PARTITIONS_TOTAL_MAX

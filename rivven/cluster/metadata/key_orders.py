@@ -157,6 +157,7 @@ class KeyOrders:
         return [member for member in order.members if member not in parts or not parts[member].complete]
 
     def awaited(self, order: KeyOrder, nodes: Nodes) -> list[int]:
+        """Returns the members that have not completed the order, and still belong to the cluster."""
         return list(filter(nodes.has_member, self.unfinished(order)))
 
     def due(self, member: int) -> list[KeyOrder]:
@@ -186,6 +187,8 @@ class KeyOrders:
         return (() if keys == self.keys.get(keys.member) else (keys,)), None
 
     def give(self, order: KeyOrder, image: Image) -> Decided:
+        """Decides a new order: checks it, and lists the members that must carry it out. Raises
+        RivvenError."""
         # The id becomes part of file names.
         if not re.fullmatch("[0-9a-f]{32}", order.id) or order.id in self.orders:
             raise _refused("a key operation needs a new id of 32 hex digits")
@@ -208,6 +211,7 @@ class KeyOrders:
             # Address all members ever: the holders of the tenant's deleted topics are no longer known.
             order = replace(order, members=tuple(self.keys))
             return (*self._dropped(finished), order), order
+        # What remains is the shredding of one topic. Its deletion is part of the same commit.
         assert order.topic_id is not None
         deleted, _ = image.of(Topics).decide(
             DeleteTopic(order.topic_id, despite=ALWAYS), image, order.requested_ms
@@ -226,6 +230,8 @@ class KeyOrders:
         return (*self._dropped(finished), order, *deleted), order
 
     def _dropped(self, finished: list[KeyOrder]) -> Iterator[OrderDropped]:
+        """Yields the events that drop finished orders, except the newest erasures up to
+        FINISHED_BYTES_MAX."""
         kept = 0
         for order in reversed(finished):
             if order.operation != "shred" or kept > FINISHED_BYTES_MAX:

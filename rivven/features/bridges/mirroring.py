@@ -1,4 +1,12 @@
-"""Reconciles the mirror partitions that this node leads with the metadata: fetching, paused or closing."""
+"""Reconciles the mirror partitions that this node leads with the metadata: fetching, paused or closing.
+
+One task *reviews* all of them a few times a second. It gives each a `PartitionCopy`, hands those that should
+be copied to their bridge's `BridgeFetching`, and starts what else is due: storing a stop, a gap or a
+checkpoint, moving the log start, or closing the mirror for a promotion.
+
+A review only compares the present state with the wanted one. So a failed step needs no handling of its own:
+the next review, on this leader or another, finds it still due.
+"""
 
 from __future__ import annotations
 
@@ -74,6 +82,7 @@ class Mirroring:
         self._copies: dict[Partition, PartitionCopy] = {}
         self._fetching: dict[str, BridgeFetching] = {}
         self._running: set[tuple[PartitionCopy, str]] = set()
+        """The background jobs in progress, as (partition's copy, name of the job)."""
 
     def start(self) -> None:
         self._tasks.spawn(self._run(), "keep mirrors")
@@ -108,6 +117,7 @@ class Mirroring:
     async def _review(self) -> None:
         context = self._context
         for name, fetching in list(self._fetching.items()):
+            # End the fetches of a bridge that has stopped, was recreated, or has new credentials.
             old, bridge = fetching.bridge, context.metadata.image.of(Bridges).by_name.get(name)
             if (
                 bridge is None
@@ -140,6 +150,7 @@ class Mirroring:
         async for copy in pausing(list(self._copies.values()), 256):
             if left and (checkpoint := copy.checkpoint_due) is not None:
                 left -= 1
+                # Move it to the end, so that the others get their turn.
                 self._copies[copy.partition] = self._copies.pop(copy.partition)
                 self._once(copy, "checkpoint", partial(self._save, copy.partition, checkpoint))
 
@@ -149,6 +160,7 @@ class Mirroring:
         await self._context.metadata.submit(checkpoint)
 
     def _look_at(self, copy: PartitionCopy) -> None:
+        """Starts what is due for one mirror partition that this node leads."""
         if (bridge := copy.bridge) is None or not copy.partition.online:
             return
         if copy.wanted:

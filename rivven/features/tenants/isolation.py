@@ -56,6 +56,7 @@ class TenantIsolation:
         return None
 
     def passed(self, subject: Subject, action: Action) -> Action | Decision:
+        """Returns the action with its name made local, for the authorizers to decide, or else a denial."""
         if (self.closed or subject.principal.realm != self._realm) and (refusal := self.refusal(subject)):
             return refusal
         operation, kind, name = action
@@ -83,6 +84,7 @@ class TenantIsolation:
         return all(self._owner_chain.decide(subject, action).allowed for action in needed)
 
     def _foreign(self, action: Action) -> Action | Decision:
+        """Denies an action on another realm's name, except reading or describing an imported topic."""
         operation, kind, name = action
         if kind is not _TOPIC or not self._has_names:
             return FOREIGN
