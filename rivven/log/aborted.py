@@ -26,6 +26,8 @@ _marker_offset = attrgetter("marker_offset")
 
 
 class Aborted(NamedTuple):
+    """An aborted transaction: its first offset, the offset of its abort marker, and its producer."""
+
     first_offset: int
     marker_offset: int
     producer_id: int
@@ -94,6 +96,7 @@ class AbortedIndex:
             return int(_entry.unpack_from(entries, place)[1])
 
         low = bisect_left(places, start, key=marker_at)
+        # The entries are sorted by marker. No transaction with a later marker can begin before `end`.
         high = bisect_left(places, end + self.longest, low, key=marker_at)
         near = _entry.iter_unpack(entries[low * _entry.size : high * _entry.size])
         return (Aborted._make(fields) for fields in near if fields[0] < end)
@@ -108,6 +111,7 @@ class AbortedBatches:
             self._by_producer.setdefault(each.producer_id, []).append(each)
 
     def find(self, producer_id: int, offset: int) -> Aborted | None:
+        """The aborted transaction that this producer's batch at `offset` belongs to, or None."""
         own = self._by_producer.get(producer_id, ())
         at = bisect_right(own, offset, key=_marker_offset)
         return own[at] if at < len(own) and own[at].first_offset <= offset else None
@@ -138,6 +142,7 @@ def fit_to_batches(aborted: list[Aborted], buffers: list[BytesLike]) -> tuple[li
     """
     batches, at = AbortedBatches(aborted), 0
     named: list[Aborted] = []
+    # By producer: the offset of the marker that ends the transaction which was listed last.
     awaited: dict[int, int] = {}
     for number, buffer in enumerate(buffers):
         while at < len(buffer):  # A header is never split between buffers.
@@ -152,5 +157,6 @@ def fit_to_batches(aborted: list[Aborted], buffers: list[BytesLike]) -> tuple[li
             elif offset > awaited[producer_id]:
                 return named, [*buffers[:number], buffer[:at]] if at else buffers[:number]
             at += header.size_bytes
+        # A decrypted batch's records may continue in the next buffer.
         at -= len(buffer)
     return named, buffers

@@ -129,6 +129,8 @@ def find_span(
     if min(max_bytes, end - position) < SPAN_BYTES_MIN:
         return None
     start, first_offset, next_offset, size = position, -1, -1, 0
+    # Each header costs a system call, which must be paid for by the bytes of its batch. The first three are
+    # free.
     paid_to = position - 3 * SPAN_BYTES_PER_BATCH
     while position + _FRAME_BYTES <= end:
         paid_to += SPAN_BYTES_PER_BATCH
@@ -142,12 +144,15 @@ def find_span(
         if indexed >= 0 and (last != indexed or header[_MAGIC_AT] != _MAGIC):
             return None
         if first_offset < 0 and last < offset:
+            # The batch lies before the requested offset.
             start = position + size
         else:
             room = limit if at_least_one and first_offset < 0 else min(max_bytes, limit)
             if last >= upper_bound or position + size - start > room:
                 break
-            first_offset, next_offset = base if first_offset < 0 else first_offset, last + 1
+            if first_offset < 0:
+                first_offset = base
+            next_offset = last + 1
         position, size, indexed = position + size, 0, -1
     taken = position - start
     # The last byte is read, because the file may be shorter than it should be.
@@ -172,6 +177,7 @@ def _take(
     _, max_bytes, upper_bound, at_least_one = request
     if base + delta >= upper_bound or (size > max_bytes and not at_least_one):
         return SegmentRead(request.nothing, position)
+    # The chunk ends inside the first batch, so that batch is read alone.
     if at + size > len(chunk):
         whole = read(size, position) if size <= limit else None
         if whole is None or len(whole) < size:

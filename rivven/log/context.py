@@ -1,6 +1,17 @@
 """What all partition logs of one directory share: files, threads, commit rounds, keys and limits.
 
 `directory.LogDirectory` owns the one context, so that each partition log stays small.
+
+The event loop owns the logs' state. What may block goes to one of these threads, which posts its result back:
+
+| thread             | does                                                              | in order |
+|--------------------|-------------------------------------------------------------------|----------|
+| `committer.worker` | commit rounds, epoch files, and renaming a deleted partition      | yes      |
+| `writer`           | the appends that would stall the event loop                       | yes      |
+| `janitor`          | indexes, snapshots, notes, swaps, truncations and deletions       | yes      |
+| `readers`          | reads that miss the page cache, and recovery                      | no       |
+
+Code relies on that order: an empty job on a thread waits for all jobs that were submitted before it.
 """
 
 from __future__ import annotations
@@ -210,7 +221,7 @@ class LogContext:
         """Writes, in order, the batches that would block the event loop."""
         self.readers: Worker = threads.worker("log-read", limits.reader_threads)
         self.janitor: Worker = threads.worker("log-files")
-        """Runs the work that no request waits for: index files, snapshots and deletions."""
+        """Runs the slow changes of files, in order: indexes, snapshots, notes, swaps and deletions."""
         self.accepting = True
         """Whether clients may append. False below log.dir.reserve.bytes and on a full disk."""
         self.checkpoints = checkpoints
@@ -239,6 +250,9 @@ class LogContext:
         return self.checkpoints.table.replicated
 
     def watch_writes(self, now: float) -> None:
+        """Note how often this thread has slept, so that `note_slow_write` can tell whether a write
+        blocked.
+        """
         self._blocked, self.watched_until = times_blocked(), now + WATCH_SECONDS
 
     def note_slow_write(self, started: float) -> None:

@@ -99,6 +99,10 @@ class EpochSaver:
         self._committer.run(job)
 
     def _replace_all(self, contents: Mapping[str, bytes]) -> None:
+        """Replace each directory's epoch file atomically, on the commit thread. Raises OSError.
+
+        All temporary files are synced before any is renamed, so that each of the two steps needs one syncfs.
+        """
         files, together = self._files, len(contents) >= SYNCFS_FROM
         for directory, content in contents.items():
             write_whole(files, f"{directory}/{EPOCHS_NAME}.tmp", content)
@@ -114,6 +118,7 @@ class EpochSaver:
     def _ended(
         self, running: asyncio.Event, saving: Mapping[EpochLog, LeaderEpochs], error: OSError | None
     ) -> None:
+        """Take a job's result. A full disk is tried again later, and any other error fails the directory."""
         self._running = None
         running.set()
         was_full, self._disk_full = self._disk_full, error is not None and error.errno in NO_SPACE

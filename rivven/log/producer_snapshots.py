@@ -55,9 +55,10 @@ def restore_producers(
         producers = _restore(files, segment_path(plan.directory, offset, "snapshot"), plan.producers_max)
         if producers is not None and _replay(files, cache, plan, segments, notes, producers, offset, log_end):
             break
-    else:
+    else:  # No snapshot is usable, so all batches are replayed.
         producers = Producers(plan.producers_max)
         _replay(files, cache, plan, segments, notes, producers, segments[0].base_offset, log_end)
+    # Remove the index files of aborted transactions that the restored state does not know.
     if producers.transactions:
         indexed -= {
             segments[-1].base_offset,

@@ -1,4 +1,16 @@
-"""The transactions of one partition: which are open, which were aborted, and the last stable offset. Pure."""
+"""The transactions of one partition: which are open, which were aborted, and the last stable offset. Pure.
+
+A transaction goes through three states:
+
+1. *Open*, from its first batch until its marker is appended.
+2. *Ending*, until the high watermark has passed the marker. A truncation could still remove that marker, so
+   the outcome is not certain yet.
+3. *Decided*. A committed transaction is forgotten. An aborted one stays in the index of the segment that has
+   its marker (`aborted`), so that consumers can be told to skip its records.
+
+The last stable offset is the first offset of the oldest transaction that is open or ending. Consumers that
+read only committed records stay below it.
+"""
 
 from __future__ import annotations
 
@@ -45,6 +57,7 @@ class PartitionTransactions:
         ending = self._ending
         if ending and ending[0][0] < high_watermark:
             del ending[: bisect_left(ending, (high_watermark, -1))]
+        # An entry of `_ending` was the oldest open transaction when it ended, so it precedes all open ones.
         return min(high_watermark, ending[0][1] if ending else next(iter(self.open.values()), high_watermark))
 
     def end(self, producer_id: int, marker_offset: int, segment: int, *, commit: bool) -> None:

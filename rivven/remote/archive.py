@@ -1,4 +1,10 @@
-"""Reads one partition's manifest from the bucket. It needs no local log, so a restore uses it too."""
+"""Reads one partition's manifest from the bucket. It needs no local log, so a restore uses it too.
+
+`head_writer` has the terms, and adds the writing. A *span* here is an entry of the manifest: a page or a
+piece. Only the head changes, so it is read anew by `load`, whereas pages and footers are cached by their
+keys. The head is signed if the topic is encrypted, and its counter must never fall, which exposes a head that
+was rolled back while this object knew it.
+"""
 
 from __future__ import annotations
 
@@ -87,6 +93,7 @@ class Archive:
         """Fence the writers of all earlier generations. A partition without a head gets an empty one."""
         for _ in range(ATTEMPTS_MAX):
             await self.load()
+            # The next attempt's read also confirms that our own write has taken effect.
             if self.head.generation >= generation:
                 return
             head = replace(
@@ -124,6 +131,7 @@ class Archive:
         None.
         """
         names = self.store.faults.by_folder.get(self.folder, ())
+        # A fault of the folder, the head or the fence puts every object in doubt.
         if "" in names or HEAD_NAME in names or self.store.superseded:
             return 0
         for base, name in sorted((int(name[:20]), name) for name in names if name[:20].isdecimal()):

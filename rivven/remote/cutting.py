@@ -1,4 +1,9 @@
-"""Reads the batches for the next piece (an uploaded object) from a partition's local log."""
+"""Reads the batches for the next piece (an uploaded object) from a partition's local log.
+
+A piece is a run of whole batches from one segment, exactly as they are stored, so encrypted batches stay
+encrypted. The reading happens on a thread while retention or compaction may take the segment away. Each
+function therefore checks `retired` afterwards, and then gives no result rather than a stale one.
+"""
 
 from __future__ import annotations
 
@@ -21,6 +26,8 @@ from rivven.workers.threads import on_worker
 
 
 class PieceCut(NamedTuple):
+    """The content of a piece that is ready for upload. `position` is where `data` lies in its segment."""
+
     segment: Segment
     end_offset: int
     position: int
@@ -65,6 +72,7 @@ async def cut_piece(log: PartitionLog, start: int, bound: int, limit: int) -> Pi
         return None
     if segment is not log.usable().active:
         context.index_memory.touch(segment)
+    # A segment's last piece also covers the offsets that compaction has removed from its end.
     end = bound if exhausted else blocks[-1].end_offset
     if segment.wrong_timestamps:
         blocks = tuple(block._replace(max_timestamp=segment.max_timestamp) for block in blocks)
@@ -109,11 +117,11 @@ async def batch_mark(log: PartitionLog, offset: int) -> tuple[int, int, int] | N
         return None
     if segment is not log.usable().active:
         context.index_memory.touch(segment)
-    if (
-        found is None
-        or (header := found[1]).base_offset > offset
-        or header.record_count <= header.last_offset_delta
-    ):
+    if found is None:
+        return None
+    _, header = found
+    has_lost_records = header.record_count <= header.last_offset_delta
+    if header.base_offset > offset or has_lost_records:
         return None
     return header.last_offset, header.base_timestamp, header.size_bytes
 

@@ -1,4 +1,9 @@
-"""Reads a partition's remote data by offset and by timestamp. Failures are KAFKA_STORAGE_ERROR."""
+"""Reads a partition's remote data by offset and by timestamp. Failures are KAFKA_STORAGE_ERROR.
+
+The batches come from *extents*, the downloaded ranges of pieces that `extents` caches. A read that has found
+some batches returns them rather than wait for the next download. A search by time goes from the manifest to a
+piece's footer to one block, skipping by their largest timestamps. Everything runs on the event loop.
+"""
 
 from __future__ import annotations
 
@@ -40,6 +45,9 @@ class RemoteReader:
         self._opener = opener
         self._extents = Extents(archive)
         self._ended_at = -1
+        """The offset at which the last read ended. A read from there is sequential, and gets more
+        read-ahead.
+        """
         self.ready = self._extents.ready
         self.forget = self._extents.forget
         self.close = self._extents.close
@@ -47,7 +55,11 @@ class RemoteReader:
     async def read(
         self, request: ReadRequest, end: int, wake: Wake | None = None, *, committed_only: bool = False
     ) -> RemoteBatches:
-        """Returns whole batches. With `wake`, a cache miss returns none, and `wake` is called once loaded."""
+        """Returns whole batches from the requested offset on, below `end`.
+
+        With `wake`, it does not wait for a download: it returns no batches, and `wake` is called once they
+        are cached. With `committed_only`, the result lists the aborted transactions among the batches.
+        """
         offset, bytes_max, bound, at_least_one = request
         buffers: list[Buffer] = []
         aborted, size = set[Aborted](), 0

@@ -1,4 +1,15 @@
-"""The bucket state that a node's partitions share: prefix ownership, concurrency limits and faults."""
+"""The bucket state that a node's partitions share: prefix ownership, concurrency limits and faults.
+
+A running node may change the bucket only while three things hold (`writable`):
+
+1. The probe has shown that the server honours conditional writes (`permitted`). All fencing relies on them.
+2. The object `owner` names this cluster and its generation (`claim`). That keeps out other clusters, and the
+   old cluster after a restore.
+3. The fence has admitted this node. That keeps out old copies and clones of the same cluster.
+
+Every write and deletion of data passes this class, which asks the fence first and reports errors as faults.
+It belongs to the event loop.
+"""
 
 from __future__ import annotations
 
@@ -170,6 +181,7 @@ class RemoteStore:
             try:
                 await self._put_if(OWNER_KEY, msgspec.json.encode(mine), seen[1])
             except Conflict:
+                # Another node may have been faster. If nothing has changed, the server is at fault.
                 if await self.check_owner(cluster_id, generation) == seen:
                     raise
         self.owner = mine
@@ -189,6 +201,7 @@ class RemoteStore:
             if general:
                 self._failed_at[action] = self.clock.monotonic()
             raise
+        # The block has succeeded, so its faults are over.
         for stale in [
             name for name, at in self._failed_at.items() if self.clock.monotonic() - at > STALE_SECONDS
         ]:

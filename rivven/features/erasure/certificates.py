@@ -49,7 +49,9 @@ LIMITS = (
 
 
 def digest_of(topics: tuple[ErasedTopic, ...]) -> str:
-    """The SHA-256 of a line "topic id, partition, offset" for each listed record, joined by spaces."""
+    """The SHA-256 that identifies an order's records. It covers one line "<topic id> <partition> <offset>"
+    for each.
+    """
     lines = (
         f"{topic.topic_id} {each.partition} {offset}\n"
         for topic in topics
@@ -60,6 +62,7 @@ def digest_of(topics: tuple[ErasedTopic, ...]) -> str:
 
 
 def fields_of(order: ErasureOrder, status: ErasureStatus, cluster_id: str) -> dict[str, Any]:
+    """The content of a complete order's certificate, before it is signed."""
     limits = [
         f"the disk that node {node} had before it was removed or replaced" for node in status.former_nodes
     ]
@@ -128,16 +131,19 @@ class CertificateShelf:
         return key_id_of(public.public_bytes_raw()), pem.decode("ascii")
 
     async def issue(self, order: ErasureOrder, status: ErasureStatus) -> bytes:
+        """Returns the signed certificate of a complete order, without storing it."""
         key = await self._key()
         key_id = key_id_of(key.public_key().public_bytes_raw())
         return await self._aside(lambda: signed(fields_of(order, status, self._cluster_id), key_id, key.sign))
 
     async def has(self, key: str) -> bool:
+        """Whether this node has stored the order's certificate, and so need not erase for it again."""
         if key not in self._stored and await self._aside(partial(self._files.exists, self._file(key))):
             self._stored.add(key)
         return key in self._stored
 
     async def store(self, order: ErasureOrder, status: ErasureStatus) -> None:
+        """Durably stores the certificate. Call it only once this node has found the records gone."""
         content, files = await self.issue(order, status), self._files
 
         def write() -> None:
@@ -161,4 +167,5 @@ class CertificateShelf:
         return Ed25519PrivateKey.from_private_bytes(await self._seed())
 
     async def _aside(self, job: Callable[[], T]) -> T:
+        """Runs a blocking job on a thread."""
         return await on_worker(self._context.threads, self._context.readers, job)

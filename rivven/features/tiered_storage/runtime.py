@@ -118,9 +118,8 @@ def _place_of(directory: Path) -> str:
         boot, found = Path("/proc/sys/kernel/random/boot_id").read_text(), directory.stat()
     except OSError:
         return os.urandom(16).hex()
-    return sha256(repr((boot, str(directory.resolve()), found.st_dev, found.st_ino)).encode()).hexdigest()[
-        :32
-    ]
+    facts = boot, str(directory.resolve()), found.st_dev, found.st_ino
+    return sha256(repr(facts).encode()).hexdigest()[:32]
 
 
 async def _note_backup_off(s: Services, store: RemoteStore) -> None:

@@ -1,4 +1,14 @@
-"""Opens a backup with the KEKs of the old nodes: their key stores, the metadata, and the remote keys."""
+"""Opens a backup with the KEKs of the old nodes: their key stores, the metadata, and the remote keys.
+
+Each step yields the key for the next:
+
+1. A key encryption key (KEK), which only a key provider has, unwraps one old node's metadata key.
+2. That key decrypts the node's key store, with the secret that all nodes share for the backup.
+3. That secret decrypts the metadata snapshot, so one node's KEK is enough for it.
+4. A topic's remote keys are in the key stores of its replicas, wrapped by a KEK again (`keys_of`).
+
+Nothing is written. Where a KEK is missing, the error names the KEKs that would help.
+"""
 
 from __future__ import annotations
 
@@ -58,6 +68,7 @@ class OpenedBackup:
         """By KEK id: the reason why no provider could use that KEK."""
 
     async def open(self, snapshot: SnapshotLabel) -> None:
+        """Decrypts every key store that a provider has the KEK for, and then the metadata snapshot."""
         if not self.contents.stores:
             raise Missing(f"{objects.FOLDER} has no key store")
         for key in self.contents.stores:
@@ -78,6 +89,7 @@ class OpenedBackup:
             raise StorageFailed(f"{key} is from a later version: {error}") from None
 
     def _open_store(self, key: str, stored: bytes, cluster_id: str) -> OpenedStore | None:
+        """Decrypts one key store. Returns None if no provider can unwrap its node's metadata key."""
         label = objects.label_in(key, stored, StoreLabel)
         try:
             file = json.decode(label.bootstrap)
@@ -144,6 +156,7 @@ class OpenedBackup:
         return self.image.topics_by_id.keys() & begun
 
     def lack(self, key_id: bytes) -> KeksMissing:
+        """The error for a remote key that could not be unwrapped. It names the KEKs that would do."""
         holders = [label for label in self.contents.stores.values() if key_id.hex() in label.remote_keys]
         return KeksMissing(f"needs {self._named(holders)}")
 

@@ -1,4 +1,13 @@
-"""The part of a restore that works on the bucket: it checks the backup, and fences the old cluster."""
+"""The part of a restore that works on the bucket: it checks the backup, and fences the old cluster.
+
+An *archive* is one partition's manifest in one folder. A topic may have *former* folders from earlier eras,
+if its storage in the bucket was turned off and on again. Each partition is restored from the archive that
+ends last.
+
+`survey` only reads, so a dry run ends after it. `fence` then writes the new generation into the prefix's
+owner object and into the manifests, after which every write of a manifest by the old cluster fails. Until
+then that cluster may still upload, so end offsets are final only afterwards.
+"""
 
 from __future__ import annotations
 
@@ -107,9 +116,8 @@ class Restoration:
         topic, index = partition
         await self._survey_folder(topic, index, self.era(topic))
         for era in former_eras(self.image, topic.topic_id):
-            if await listed_end(self._store, topic.topic_id, era, index) > (
-                self.end_of(topic.topic_id, index) or 0
-            ):
+            former_end = await listed_end(self._store, topic.topic_id, era, index)
+            if former_end > (self.end_of(topic.topic_id, index) or 0):
                 await self._survey_folder(topic, index, era)
 
     async def _survey_folder(self, topic: Topic, index: int, era: int) -> None:

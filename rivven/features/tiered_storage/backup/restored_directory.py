@@ -1,4 +1,12 @@
-"""The part of a restore that writes: the key store, the metadata and the logs of the founding node."""
+"""The part of a restore that writes: the key store, the metadata and the logs of the founding node.
+
+A marker file (`RESTORING_NAME`) is made durable before anything else changes, and is removed last. A broker
+does not start on a directory that has it, and another restore empties such a directory and begins again. So
+an interrupted restore never passes for a complete one.
+
+In between, the order is: audit the intent, fence the old cluster, and restore the keys, the metadata and the
+logs. Each step needs those before it. A key store outside the data directory is moved aside, never deleted.
+"""
 
 from __future__ import annotations
 
@@ -54,6 +62,7 @@ def check_empty(config: Config) -> None:
 
 
 def _held(directory: Path) -> list[str]:
+    """The names in the directory, apart from those that even an empty data directory may have."""
     return sorted(set(os.listdir(directory)) - {"lost+found", LOCK_NAME}) if path_exists(directory) else []
 
 
@@ -63,13 +72,17 @@ def _clear(config: Config, cluster_id: str, now_ms: int) -> None:
     lock = lock_directory(OsFiles(), str(config.data_dir))
     try:
         check_empty(config)
+        # This raises for a key store that is in use or belongs to another cluster.
         if path_exists(keys / STATE_NAME):
             open_key_store(files, str(keys), cluster_id, may_create=False).close()
         if RESTORING_NAME not in _held(config.data_dir):
             os.close(os.open(config.data_dir / RESTORING_NAME, os.O_CREAT | os.O_WRONLY, 0o600))
             files.sync_directory(str(config.data_dir))
         for path in (config.data_dir / name for name in _held(config.data_dir) if name != RESTORING_NAME):
-            shutil.rmtree(path) if path.is_dir() and not path.is_symlink() else path.unlink()
+            if path.is_dir() and not path.is_symlink():
+                shutil.rmtree(path)
+            else:
+                path.unlink()
         further = keys / PROCESSES_NAME
         for store in (*(further.iterdir() if path_exists(further) else ()), keys):
             for name in (name for name in _STORE_PARTS if path_exists(store / name)):
@@ -125,6 +138,7 @@ def _restore_keys(
             path = f"{encryption.store.path}/{name}"
             key_file.make_directory(files, os.path.dirname(path))
             key_file.replace_plain(files, path, content)
+    # The old nodes' KEKs become former KEKs of the cluster, except those that this node still has.
     former: dict[str, str | None] = {
         kek: None for label in backup.contents.stores.values() for kek in label.keks
     }
@@ -174,6 +188,7 @@ async def _restore_metadata(
     )
     journal = storage.metadata_journal()
     try:
+        # A journal must be loaded before its first append, even a new one.
         _ = [record async for record in journal.load()]
         for some in slices(map(records.encode, events)):
             await journal.append(some)
@@ -183,7 +198,11 @@ async def _restore_metadata(
 
 
 async def _restore_logs(storage: Storage, restoration: Restoration) -> None:
-    """Creates all local logs. Compacted and tenant audit topics are downloaded: they are read locally."""
+    """Creates all local logs.
+
+    Compacted topics and most internal ones are downloaded, because they are read locally. So is a partition
+    in a former folder, which will be deleted. The others begin empty, and are read from the bucket.
+    """
     directory, keys = storage.directory, storage.topic_keys
     assert directory is not None
     assert keys is not None

@@ -1,4 +1,9 @@
-"""Read-only checks of the bucket's contents: for `rivven remote status`, `verify`, and before a restore."""
+"""Read-only checks of the bucket's contents: for `rivven remote status`, `verify`, and before a restore.
+
+A *finding* is an object that is missing, altered, or unknown to the cluster. A cluster may be writing during
+the check, so the order of reads matters: see `top` and `head`. For the same reason, an object that is named
+like a piece but is in no manifest is only counted. It may be a running upload.
+"""
 
 from __future__ import annotations
 
@@ -162,6 +167,7 @@ class BucketCheck:
             sizes = {each.key: each.size for each in await self._bucket.list(archive.folder)}
             if found:
                 return sizes
+            # No head is a loss only if there are pieces, or a node has seen the head.
             if key not in sizes and (sizes or archive.folder in self.heads):
                 raise Missing(key)
         return None
