@@ -117,7 +117,7 @@ class _Work:
     backoff: float = 0.0
 
 
-class _Attempt(NamedTuple):
+class _StepResult(NamedTuple):
     """The result of one attempt to erase from a replica, or from a partition's objects in the bucket."""
 
     clean: bool
@@ -345,25 +345,25 @@ class Eraser:
 
     async def _attempt(
         self, work: _Work, step: Callable[[Callable[[], bool]], Awaitable[bool]], has_time: Callable[[], bool]
-    ) -> _Attempt:
+    ) -> _StepResult:
         """Runs one step of a partition's erasure, unless the partition is in its backoff after an error.
 
         An error's own text is only logged, because it may name paths, and tenants read the reports.
         """
         clock = self._tools.clock
         if clock.monotonic() < work.retry_at:
-            return _Attempt(clean=False, problem=work.error)
+            return _StepResult(clean=False, problem=work.error)
         try:
-            return _Attempt(clean=await step(has_time))
+            return _StepResult(clean=await step(has_time))
         except NotYet as waits:
-            return _Attempt(clean=False, problem=waits.message)
+            return _StepResult(clean=False, problem=waits.message)
         except (RivvenError, OSError) as error:
             work.backoff = min(max(2 * work.backoff, FAILURE_SECONDS), FAILURE_SECONDS_LONGEST)
             work.retry_at = clock.monotonic() + work.backoff
             cause = "a batch is damaged" if isinstance(error, CorruptMessage) else "the erasure failed"
             work.error = f"{cause}; the node's log says more"
             _log.warning("erasure in %r is tried again: %s", work.replica.partition, error)
-            return _Attempt(clean=False, problem=work.error)
+            return _StepResult(clean=False, problem=work.error)
 
     # -- the bucket ------------------------------------------------------------------------------------------
 
