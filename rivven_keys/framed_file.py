@@ -48,17 +48,19 @@ def encode(magic: bytes, version: int, payload: bytes | bytearray, flags: int = 
 def decode(path: str, content: bytes, magic: bytes, version: int) -> tuple[int, bytes]:
     """Returns (flags, payload). Raises FramedFileDamaged, or FormatTooNew above `version`."""
     if len(content) < _head.size + _crc.size:
-        raise FramedFileDamaged(path, f"{len(content)} bytes are fewer than its frame")
+        raise FramedFileDamaged(
+            path, f"the file has {len(content)} bytes, fewer than its frame (header and checksum) needs"
+        )
     found, found_version, flags, length = _head.unpack_from(content)
     if found != magic:
-        raise FramedFileDamaged(path, f"begins with {found!r}, not {magic!r}")
+        raise FramedFileDamaged(path, f"the file begins with {found!r}, not {magic!r}")
     end = _head.size + length
     if len(content) != end + _crc.size:
         raise FramedFileDamaged(
-            path, f"is {len(content)} bytes long, its length field asks for {end + _crc.size}"
+            path, f"the file is {len(content)} bytes long, its length field asks for {end + _crc.size}"
         )
     if crc32c(content[:end]) != _crc.unpack_from(content, end)[0]:
-        raise FramedFileDamaged(path, "CRC-32C does not match")
+        raise FramedFileDamaged(path, "the file's CRC-32C does not match")
     if found_version > version:
         raise FormatTooNew(path, found_version, version)
     return flags, content[_head.size : end]
@@ -71,7 +73,7 @@ def read(files: KeyFileSystem, path: str, magic: bytes, version: int) -> tuple[i
     file = files.open(path, "read")
     size = file.size()
     if size > FRAMED_BYTES_MAX:
-        raise FramedFileDamaged(path, f"{size} bytes are more than {FRAMED_BYTES_MAX}")
+        raise FramedFileDamaged(path, f"the file's {size} bytes are more than {FRAMED_BYTES_MAX}, the limit")
     return decode(path, file.read(size, 0), magic, version)
 
 

@@ -89,7 +89,7 @@ class GcpKmsProvider:
 
     def wrap(self, key: str, plain: bytes, context: Mapping[str, str]) -> WrappedKey:
         if len(plain) > PLAIN_BYTES_MAX:
-            raise KeyRefused(f"{len(plain)} bytes are more than a provider wraps")
+            raise KeyRefused(f"the key is too large: {len(plain)} bytes are more than a provider wraps")
         name = self._named(key)
 
         def encrypt(key_id: str, path: str) -> WrappedKey | None:
@@ -126,7 +126,10 @@ class GcpKmsProvider:
                 if _state(self._call(key_id)) == "destroyed":
                     raise KeyGone(f"{key_id} was destroyed") from None
             if isinstance(error, InvalidArgument):
-                raise KeyMismatch(f"what {key_id} wrapped does not open for this use") from None
+                raise KeyMismatch(
+                    f"the key that {key_id} wrapped does not open for this use: it is damaged, or belongs"
+                    " to another topic or cluster"
+                ) from None
             raise
 
     # -- lifecycle -------------------------------------------------------------------------------------------
@@ -136,7 +139,10 @@ class GcpKmsProvider:
         name = self._named(key)
         primary = self._primary(name)
         if "importJob" in primary or str(primary.get("protectionLevel")).startswith("EXTERNAL"):
-            raise KeyRefused(f"{name} has key material from elsewhere: create the new version there")
+            raise KeyRefused(
+                f"{name} has imported or external key material, so it cannot be rotated here: create the"
+                " new version where the material comes from"
+            )
         left = self._unused.get(name)
         made = self._call(left) if left is not None else None
         if made is None or _state(made) != "enabled" or _number(made) < _number(primary):
@@ -154,7 +160,7 @@ class GcpKmsProvider:
         if _state(version) in ("enabled", "disabled"):
             try:
                 if key_id == _name(self._primary(_split(key_id)[0])):
-                    raise KeyRefused(f"{key_id} is the current key: rotate first")
+                    raise KeyRefused(f"{key_id} is the current key: rotate first, before you destroy it")
                 version = self._call(key_id, ":destroy", {})
             except KeyGone as error:  # The version existed a moment ago.
                 raise ProviderUnavailable(str(error)) from None
@@ -185,7 +191,7 @@ class GcpKmsProvider:
                     )
                     for each in sorted(versions.values(), key=_number)
                 ]
-        raise KeyRefused(f"{name} has more versions than are listed")
+        raise KeyRefused(f"{name} has more versions than Rivven can list")
 
     def close(self) -> None:
         self._settling.close()
@@ -252,7 +258,9 @@ class GcpKmsProvider:
 
 
 def _not_visible_yet(error: KeyGone) -> ProviderUnavailable:
-    return ProviderUnavailable(f"{error}, or it is not known everywhere yet: asked again later")
+    return ProviderUnavailable(
+        f"{error}, or the key is not known everywhere yet in the service; try again later"
+    )
 
 
 def _split(key_id: str) -> tuple[str, int]:

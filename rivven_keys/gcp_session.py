@@ -114,7 +114,7 @@ class GcpSession:
     def _authorization(self, renew: bool) -> dict[str, str]:
         """The headers with a valid token. Credentials are read again for each new one, as files change."""
         if not self._lock.acquire(timeout=self._config.timeout_secs):
-            raise ProviderUnavailable("no access token in time")
+            raise ProviderUnavailable("Google Cloud issued no access token in time")
         try:
             if renew or self._credentials is None or not self._credentials.valid:
                 reference = self._config.credentials
@@ -128,10 +128,14 @@ class GcpSession:
         except exceptions.GoogleAuthError as error:
             # A metadata server that is out of reach is reported as a refusal with that cause.
             if error.retryable or exceptions.TransportError in (type(error), type(error.__cause__)):
-                raise ProviderUnavailable("no access token: its issuer is out of reach") from None
-            raise KeyRefused("no access token: the credentials are not accepted") from None
+                raise ProviderUnavailable(
+                    "no access token for Cloud KMS: its issuer is out of reach"
+                ) from None
+            raise KeyRefused("no access token for Cloud KMS: the credentials are not accepted") from None
         except OSError as error:
-            raise KeyRefused(f"no access token (kms.ca_path?): {type(error).__name__}") from None
+            raise KeyRefused(
+                f"no access token for Cloud KMS (check kms.ca_path): {type(error).__name__}"
+            ) from None
         finally:
             self._lock.release()
         return headers

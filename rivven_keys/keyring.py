@@ -102,7 +102,7 @@ class Keyring:
         """Add a KEK and make it current. `suffix` is random, so that two copies of a keyring that both stay
         in use never give different keys the same id. Raises KeyRefused."""
         if not is_key_name(name):
-            raise KeyRefused("the name of a key is at most 128 of A-Z a-z 0-9 . _ -")
+            raise KeyRefused("the name of a key is at most 128 characters of A-Z a-z 0-9 . _ -")
         if len(self._keks) >= KEKS_MAX:
             raise KeyRefused(f"the keyring has {KEKS_MAX} keys already")
         label = f"{name}:" if name else ""
@@ -116,7 +116,7 @@ class Keyring:
         if kek is None:
             raise KeyGone(f"the keyring has no key {key_id}")
         if not kek.destroyed and kek is self.current(kek.name):
-            raise KeyRefused(f"{key_id} is the current key: rotate first")
+            raise KeyRefused(f"{key_id} is the current key: rotate first, before you destroy it")
         kek.destroyed = True
         kek.wipe()
 
@@ -145,14 +145,14 @@ def decode(content: bytes | bytearray) -> Keyring:
     reader = _FieldReader(content)
     count = int(_count.unpack(reader.take(_count.size))[0])
     if count > KEKS_MAX:
-        raise KeyringUnreadable(f"claims {count} keys")
+        raise KeyringUnreadable(f"the keyring claims {count} keys, more than it can hold")
     keks = []
     for _ in range(count):
         name, key_id = reader.text(), reader.text()
         created_ms, enabled, key = _entry.unpack(reader.take(_entry.size))
         keks.append(Kek(name, key_id, created_ms, not enabled, bytearray(key)))
     if not reader.ended:
-        raise KeyringUnreadable("has bytes behind its end")
+        raise KeyringUnreadable("the keyring has bytes behind its end")
     return Keyring(keks)
 
 
@@ -160,11 +160,13 @@ def split_sealed(payload: bytes) -> tuple[PassphraseCosts, bytes, bytes]:
     """Splits an encrypted keyring into Argon2id costs, nonce and ciphertext. Raises KeyringUnreadable."""
     least = _costs.size + NONCE_BYTES + TAG_BYTES
     if len(payload) < least:
-        raise KeyringUnreadable(f"{len(payload)} bytes are fewer than {least}")
+        raise KeyringUnreadable(f"the keyring is cut short: its {len(payload)} bytes are fewer than {least}")
     costs = PassphraseCosts(*_costs.unpack_from(payload))
     given = (costs.passes, costs.memory_kib, costs.lanes)
     if min(given) < 1 or any(cost > most for cost, most in zip(given, _COSTS_MAX, strict=True)):
-        raise KeyringUnreadable("asks for more work than any keyring is made with")
+        raise KeyringUnreadable(
+            "the keyring asks for more work to check its passphrase than any keyring is made with"
+        )
     sealed_at = _costs.size + NONCE_BYTES
     return costs, payload[_costs.size : sealed_at], payload[sealed_at:]
 
@@ -183,7 +185,7 @@ class _FieldReader:
     def take(self, size: int) -> bytes:
         taken = bytes(self._content[self._at : self._at + size])
         if len(taken) != size:
-            raise KeyringUnreadable("is cut short")
+            raise KeyringUnreadable("the keyring is cut short")
         self._at += size
         return taken
 
@@ -191,4 +193,4 @@ class _FieldReader:
         try:
             return self.take(self.take(1)[0]).decode("ascii")
         except UnicodeDecodeError:
-            raise KeyringUnreadable("has a name that is no text") from None
+            raise KeyringUnreadable("the keyring has a name that is no text") from None

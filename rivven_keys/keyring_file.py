@@ -95,7 +95,7 @@ class KeyringFile:
 
     def wrap(self, key: str, plain: bytes, context: Mapping[str, str]) -> WrappedKey:
         if len(plain) > PLAIN_BYTES_MAX:
-            raise KeyRefused(f"{len(plain)} bytes are more than a provider wraps")
+            raise KeyRefused(f"the key is too large: {len(plain)} bytes are more than a provider wraps")
         nonce = self._entropy(NONCE_BYTES)
         with self._reading() as keyring:
             kek = keyring.current(key)
@@ -119,7 +119,8 @@ class KeyringFile:
                 return _aead(kek.key).decrypt(nonce, sealed, _associated(kek.key_id, context))
             except InvalidTag:
                 raise KeyMismatch(
-                    f"{self._path}: what {wrapped.key_id} wrapped does not open for this use"
+                    f"{self._path}: the key that {wrapped.key_id} wrapped does not open for this use: it is"
+                    " damaged, or belongs to another topic or cluster"
                 ) from None
 
     def rotate(self, key: str) -> str:
@@ -216,7 +217,7 @@ class KeyringFile:
             try:
                 keyring = decode(self._open(payload) if flags & SEALED else payload)
             except KeyringUnreadable as error:
-                raise KeyFileRefused(f"{self._path}: the keyring {error}") from None
+                raise KeyFileRefused(f"{self._path}: {error}") from None
             self._keyring.wipe()
             self._keyring, self._digest = keyring, digest
             if self._passphrase is not None and not flags & SEALED:

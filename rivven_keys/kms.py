@@ -137,28 +137,32 @@ class KmsProvider:
 
     def wrap(self, key: str, plain: bytes, context: Mapping[str, str]) -> WrappedKey:
         if len(plain) > PLAIN_BYTES_MAX:
-            raise KeyRefused(f"{len(plain)} bytes are more than a provider wraps")
+            raise KeyRefused(f"the key is too large: {len(plain)} bytes are more than a provider wraps")
         target = self._target(key)
         answer = self._call("Encrypt", target, Plaintext=plain, EncryptionContext=dict(context))
         blob = answer.get("CiphertextBlob")
         if not isinstance(blob, bytes) or not 0 < len(blob) <= BLOB_BYTES_MAX:
-            raise ProviderUnavailable(f"Encrypt with {target}: an answer without a usable blob")
+            raise ProviderUnavailable(
+                f"Encrypt with {target}: KMS sent an answer without a usable blob of ciphertext"
+            )
         return WrappedKey(self.name, self._arn(answer), blob)
 
     def unwrap(self, wrapped: WrappedKey, context: Mapping[str, str]) -> bytes:
         if wrapped.provider != self.name:
             raise KeyRefused(f"the key was wrapped by {wrapped.provider}, not by kms")
         if not wrapped.blob:
-            raise KeyMismatch(f"what {wrapped.key_id} is said to have wrapped is empty")
+            raise KeyMismatch(f"the key that {wrapped.key_id} is said to have wrapped is empty")
         answer = self._call(
             "Decrypt", wrapped.key_id, CiphertextBlob=wrapped.blob, EncryptionContext=dict(context)
         )
         if answer.get("KeyId") != wrapped.key_id:
             self._metadata(wrapped.key_id)  # raises KeyGone if the key is gone
-            raise KeyMismatch(f"{wrapped.key_id} did not wrap this, another key did")
+            raise KeyMismatch(f"{wrapped.key_id} did not wrap this ciphertext, another key did")
         plain = answer.get("Plaintext")
         if not isinstance(plain, bytes) or not 0 < len(plain) <= PLAIN_BYTES_MAX:
-            raise ProviderUnavailable(f"Decrypt with {wrapped.key_id}: an answer without a usable key")
+            raise ProviderUnavailable(
+                f"Decrypt with {wrapped.key_id}: KMS sent an answer without a usable key"
+            )
         return plain
 
     # -- lifecycle -------------------------------------------------------------------------------------------
@@ -180,7 +184,10 @@ class KmsProvider:
         old = self._metadata(self._target(key))
         old_arn = self._arn(old)
         if old.get("Origin", "AWS_KMS") != "AWS_KMS":
-            raise KeyRefused(f"{old_arn} has key material from elsewhere: create the new key there")
+            raise KeyRefused(
+                f"{old_arn} has imported or external key material, so it cannot be rotated here: create the"
+                " new key where the material comes from"
+            )
         new_arn = self._left_over(alias) or self._make(alias, old, old_arn)
         self._unused[alias] = new_arn
         try:
@@ -235,14 +242,16 @@ class KmsProvider:
         cancelled. Raises KeyGone once the key is deleted."""
         current = self._reference()
         if key_id == current:
-            raise KeyRefused(f"{key_id} is the current key: rotate first")
+            raise KeyRefused(f"{key_id} is the current key: rotate first, before you destroy it")
         self._check_ours(key_id, current)
         metadata = self._confirmed_metadata(key_id)
         if _state(metadata) == "pending-destruction":
             return Destruction(False, _ms(metadata.get("DeletionDate")))
         pointing = self._call("ListAliases", key_id).get("Aliases", [])
         if pointing:
-            raise KeyRefused(f"{key_id} is what {pointing[0].get('AliasName')} points at")
+            raise KeyRefused(
+                f"{key_id} is not destroyed, because the alias {pointing[0].get('AliasName')} points at it"
+            )
         answer = self._call(
             "ScheduleKeyDeletion", key_id, bare=True, PendingWindowInDays=self._config.deletion_days
         )
@@ -318,7 +327,7 @@ class KmsProvider:
     def _metadata(self, key_id: str) -> dict[str, Any]:
         metadata = self._call("DescribeKey", key_id).get("KeyMetadata")
         if not isinstance(metadata, dict):
-            raise ProviderUnavailable(f"DescribeKey of {key_id}: an answer without a key")
+            raise ProviderUnavailable(f"DescribeKey of {key_id}: KMS sent an answer without a key")
         return metadata
 
     def _arn(self, answer: Mapping[str, Any]) -> str:
@@ -404,7 +413,10 @@ class KmsProvider:
             client = self._clients.get(region)
             if client is None:
                 if len(self._clients) >= REGIONS_MAX:
-                    raise KeyRefused(f"keys in more than {REGIONS_MAX} regions")
+                    raise KeyRefused(
+                        f"the key store uses KMS keys in more than {REGIONS_MAX} regions, which is not"
+                        " supported"
+                    )
                 authorities = self._config.ca_path
                 if authorities is not None and not authorities.is_file():
                     raise KeyRefused(f"kms.ca_path: {authorities}: there is no such file")
@@ -420,7 +432,9 @@ class KmsProvider:
 
 def _not_visible_yet(error: KeyGone) -> ProviderUnavailable:
     """The error for a "not found" that may only be caused by the service's delay."""
-    return ProviderUnavailable(f"{error}, or it is not known everywhere yet: asked again later")
+    return ProviderUnavailable(
+        f"{error}, or the key is not known everywhere yet in the service; try again later"
+    )
 
 
 def _refusal(key_id: str, error: ClientError) -> KeyProviderError:

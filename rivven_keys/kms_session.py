@@ -105,7 +105,9 @@ class _AssumedRole(CredentialProvider):  # type: ignore[misc]
                 raise KeyRefused(f"kms.external_id: {error}") from None
         credentials = self._source.get_credentials()
         if credentials is None:
-            raise ProviderUnavailable("no credentials to assume the role with")
+            raise ProviderUnavailable(
+                "there are no credentials to assume the role with that kms.role_arn names"
+            )
         fetcher = AssumeRoleCredentialFetcher(
             self._sts, credentials, config.role_arn, extra_args=arguments, expiry_window_seconds=None
         )

@@ -72,7 +72,7 @@ class Pkcs11Provider:
 
     def wrap(self, key: str, plain: bytes, context: Mapping[str, str]) -> WrappedKey:
         if len(plain) > PLAIN_BYTES_MAX:
-            raise KeyRefused(f"{len(plain)} bytes are more than a provider wraps")
+            raise KeyRefused(f"the key is too large: {len(plain)} bytes are more than a provider wraps")
 
         def seal(versions: list[_TokenKey]) -> WrappedKey:
             current = versions[-1]
@@ -110,7 +110,10 @@ class Pkcs11Provider:
                 _decrypt(versions[-1], _encrypt(versions[-1], b"probe", b"probe"), b"probe")
                 with suppress(PKCS11Error):
                     return unsealed()
-            raise KeyMismatch(f"what {wrapped.key_id} wrapped does not open for this use")
+            raise KeyMismatch(
+                f"the key that {wrapped.key_id} wrapped does not open for this use: it is damaged, or"
+                " belongs to another topic or cluster"
+            )
 
         return self._with_versions(_split(wrapped.key_id)[0], unseal)
 
@@ -138,7 +141,7 @@ class Pkcs11Provider:
         def remove(versions: list[_TokenKey]) -> None:
             version = _find(versions, key_id)
             if version is versions[-1]:
-                raise KeyRefused(f"{key_id} is the current key: rotate first")
+                raise KeyRefused(f"{key_id} is the current key: rotate first, before you destroy it")
             if version is not None:
                 version.key.destroy()
 
@@ -168,7 +171,9 @@ class Pkcs11Provider:
         missing = f"the token {self._config.token} has no key {key_id}"
         if self._settling.proves(key_id):
             raise KeyGone(missing)
-        raise ProviderUnavailable(f"{missing}, or it is not known everywhere yet: asked again later")
+        raise ProviderUnavailable(
+            f"{missing}, or the key is not known everywhere yet in the HSM; try again later"
+        )
 
     def describe(self, key: str) -> list[KekInfo]:
         """The versions that exist. A token keeps no trace of destroyed ones."""
@@ -182,7 +187,7 @@ class Pkcs11Provider:
         """Run `work` with the versions of a key, oldest first. There is at least one."""
         label = key or self._config.key
         if not is_key_name(label):
-            raise KeyRefused("the label of a key is at most 128 of A-Z a-z 0-9 . _ -")
+            raise KeyRefused("the label of a key is at most 128 characters of A-Z a-z 0-9 . _ -")
         search = {
             Attribute.CLASS: ObjectClass.SECRET_KEY,
             Attribute.KEY_TYPE: KeyType.AES,

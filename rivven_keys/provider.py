@@ -129,7 +129,9 @@ def check_opens(provider: KeyProvider, wrapped: WrappedKey, plain: bytes, contex
     unusable = f"the key provider {provider.name} does not open what it has just wrapped"
     too_long = len(wrapped.blob) > BLOB_BYTES_MAX or len(wrapped.key_id) > KEY_ID_CHARACTERS_MAX
     if too_long or wrapped.provider != provider.name:
-        raise KeyRefused(f"what the key provider {provider.name} has wrapped is too long or has another name")
+        raise KeyRefused(
+            f"the key that the key provider {provider.name} has wrapped is too long or names another provider"
+        )
     try:
         opened = provider.unwrap(wrapped, context)
     except KeyGone as error:  # A replica of the service may not know a new KEK yet.
@@ -138,7 +140,7 @@ def check_opens(provider: KeyProvider, wrapped: WrappedKey, plain: bytes, contex
         denied = isinstance(error, KeyRefused) and error.access_denied
         raise KeyRefused(f"{unusable}: {error}", access_denied=denied) from None
     if not isinstance(opened, bytes | bytearray) or not hmac.compare_digest(opened, plain):
-        raise KeyRefused(f"{unusable}: it returns another key")
+        raise KeyRefused(f"{unusable}: unwrapping returns another key")
 
 
 class KeyLifecycle(Protocol):

@@ -104,7 +104,7 @@ class VaultProvider:
 
     def wrap(self, key: str, plain: bytes, context: Mapping[str, str]) -> WrappedKey:
         if len(plain) > PLAIN_BYTES_MAX:
-            raise KeyRefused(f"{len(plain)} bytes are more than a provider wraps")
+            raise KeyRefused(f"the key is too large: {len(plain)} bytes are more than a provider wraps")
         name = self._named(key)
         if name not in self._checked:
             self._read(name)  # With a token that may create keys, a mistyped name would create one.
@@ -120,7 +120,7 @@ class VaultProvider:
         blob = str(answer.get("ciphertext", "")).encode()
         found = _BLOB.fullmatch(blob)
         if found is None or len(blob) > BLOB_BYTES_MAX:
-            raise ProviderUnavailable(f"encrypt with {name}: not as a transit engine answers")
+            raise ProviderUnavailable(f"encrypt with {name}: the response is not as a transit engine answers")
         if not self._binds_context(name, blob.decode()):
             raise KeyRefused(
                 f"the server ignores associated_data, so what {name} wraps would open for any use: "
@@ -137,7 +137,9 @@ class VaultProvider:
             key = self._read(name)
             if not key.oldest <= version <= key.latest:
                 raise KeyGone(f"{name} has no version {version}")
-            raise KeyMismatch(f"what {wrapped.key_id} is said to have wrapped is not of it")
+            raise KeyMismatch(
+                f"the wrapped key names {wrapped.key_id}, but is no ciphertext of that key version"
+            )
         body = {"ciphertext": wrapped.blob.decode(), "associated_data": _associated(context)}
         try:
             answer = self._session.post(f"{self._mount}/decrypt/{name}", body)
@@ -151,7 +153,7 @@ class VaultProvider:
         except NotBase64:
             plain = b""
         if not 0 < len(plain) <= PLAIN_BYTES_MAX:
-            raise ProviderUnavailable(f"decrypt with {name}: not as a transit engine answers")
+            raise ProviderUnavailable(f"decrypt with {name}: the response is not as a transit engine answers")
         self._warn_if_unbound(name, wrapped.blob.decode())
         return plain
 
@@ -250,7 +252,7 @@ class VaultProvider:
         if version < key.oldest:
             return Destruction(complete=True)
         if version == key.latest:
-            raise KeyRefused(f"{key_id} is the current key: rotate first")
+            raise KeyRefused(f"{key_id} is the current key: rotate first, before you destroy it")
         if key.oldest < version:
             raise KeyRefused(
                 f"{key_id} cannot be destroyed before version {key.oldest}: the transit engine trims "
@@ -281,7 +283,9 @@ class VaultProvider:
             gone, final = error, True
         if final and self._settling.proves(name):
             raise gone
-        raise ProviderUnavailable(f"{gone}, or it is not known everywhere yet: asked again later")
+        raise ProviderUnavailable(
+            f"{gone}, or the key is not known everywhere yet in the service; try again later"
+        )
 
     def _trim(self, name: str, key: TransitKey, first: int) -> None:
         limits: dict[str, object] = {
@@ -335,7 +339,7 @@ class VaultProvider:
         try:
             return _parse(answer)
         except (KeyError, TypeError, ValueError, AttributeError):
-            raise ProviderUnavailable(f"{name}: not as a transit engine answers") from None
+            raise ProviderUnavailable(f"{name}: the response is not as a transit engine answers") from None
 
 
 def _parse(answer: Mapping[str, Any]) -> TransitKey:

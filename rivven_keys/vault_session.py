@@ -150,7 +150,7 @@ class VaultSession:
             if answer.status_code == requests.codes.no_content:
                 return {}
             raise ProviderUnavailable(f"{what}: answered {answer.status_code}, not as a Vault server does")
-        raise AssertionError("the loop returns or raises")
+        raise AssertionError("unreachable: the last attempt at a Vault request returns or raises")
 
     def _adapter(self) -> Any:
         with self._lock:
@@ -231,7 +231,9 @@ class VaultSession:
     def _keep(self, granted: dict[str, Any]) -> str:
         token, lease = granted.get("client_token"), granted.get("lease_duration", 0)
         if not isinstance(token, str) or not token or not isinstance(lease, int):
-            raise ProviderUnavailable("a login without a token, not as a Vault server answers")
+            raise ProviderUnavailable(
+                "the response to the login has no token, which is not as a Vault server answers"
+            )
         with self._lock:
             self._token, self._lease = token, float(lease)
             self._renewable = bool(granted.get("renewable"))
@@ -323,5 +325,5 @@ def _revealed(name: str, secret: SecretReference | None) -> str:
 
 def _one_line(token: str) -> str:
     if not token.isascii() or not token.isprintable():
-        raise ValueError("token: what the reference holds is no token")
+        raise ValueError("token: the file or variable that it refers to holds no token")
     return token

@@ -425,7 +425,7 @@ class Dispatch:
             row, gate, translation = self._placed(realms, row, subject, session)
         access = gate.access(row.rules[0], subject, _API_NAMES[row.key])
         if session.expires_at_ms is not None and access.subject is not None and session.over:
-            raise NotAuthenticated(f"{row.key.name} after the session expired")
+            raise NotAuthenticated(f"{row.key.name} was requested after the session expired")
         names = Names(access, self._gate.image, version, translation)
         context = RequestContext(key, version, number, client_id, session, access, names, now_ms, translation)
         who = subject.principal if subject is not None else session.host
@@ -441,7 +441,9 @@ class Dispatch:
             return row, self._gate, ROOT_TRANSLATION
         realm = realms.built.get(principal.realm) or realms.of(principal.realm)
         if realm is None or not realm.active:
-            raise NotAuthenticated(f"{row.key.name} after the end or suspension of {principal.realm}")
+            raise NotAuthenticated(
+                f"{row.key.name} was requested after the end or suspension of {principal.realm}"
+            )
         if row.reach in _OWN_HANDLERS:
             row = realm.rows[row.key]
         if (translation := realms.translations.get(realm)) is None:

@@ -127,7 +127,7 @@ class Gate:
         if type(rule) is Open:
             return Access(None, self._chain)
         if subject is None:
-            raise NotAuthenticated(f"{what} without an identity")
+            raise NotAuthenticated(f"{what} was requested without an identity: the client must log in first")
         return Access(subject, self._chain)
 
     def authorize(self, request: GatedRequest[_Answer]) -> Generator[None, None, None]:

@@ -154,7 +154,9 @@ class TopicHandles:
         given = (context.masks or {}).get(partition, ())
         due = self.get(context, partition.topic_name).masks(context)
         if due != given and not set(map(id, due)) <= set(map(id, given)):
-            raise RivvenError("the masks changed during the read", ErrorCode.KAFKA_STORAGE_ERROR)
+            raise RivvenError(
+                "the masks changed during the read; fetch the records again", ErrorCode.KAFKA_STORAGE_ERROR
+            )
 
 
 class TopicHandle:
@@ -283,7 +285,7 @@ class TopicHandle:
         shared, config, rules = self._shared, self.config, self._checks
         assert config is not None
         if records is None:
-            raise InvalidRecord("no record batch")
+            raise InvalidRecord("the Produce request has no record batch for this partition")
         header = validate_produce(
             records, api_version=api_version, config=config, transactional=transactional
         )
@@ -313,9 +315,12 @@ class TopicHandle:
             # A retry may meet newer data rules. Refusing it would imply that the stored batch was lost.
             if (stored := _first_attempt(partition, header)) is not None:
                 if stored.last_offset < partition.high_watermark:
-                    raise RivvenError("it is stored already", ErrorCode.DUPLICATE_SEQUENCE_NUMBER) from None
+                    raise RivvenError(
+                        "this batch is a retry, and it is stored already", ErrorCode.DUPLICATE_SEQUENCE_NUMBER
+                    ) from None
                 raise RivvenError(
-                    "its first attempt is not committed yet", ErrorCode.NOT_ENOUGH_REPLICAS
+                    "this batch is a retry, and its first attempt is not committed yet",
+                    ErrorCode.NOT_ENOUGH_REPLICAS,
                 ) from None
             self._shared.gaps.refused(self.name, partition.index, header, error)
             raise
@@ -445,7 +450,9 @@ class TopicHandle:
         if partition.kept:  # No data rule covers a deleted topic under its kept name.
             raise PartitionDeleted
         if self._foreign and self.export is None:  # The export was withdrawn during a wait.
-            raise RivvenError("the topic is not exported", ErrorCode.TOPIC_AUTHORIZATION_FAILED)
+            raise RivvenError(
+                "the topic is not exported to this namespace any more", ErrorCode.TOPIC_AUTHORIZATION_FAILED
+            )
         rules, room = self.rules, bytes_max
         masks: tuple[DataRule, ...] = ()
         if rules is not None and rules.masks:
@@ -454,7 +461,10 @@ class TopicHandle:
                 context.masks = {}
             masks = context.masks[partition] = self.masks(context, audited=True)
             if masks and context.client_id == UNMASKED_READER:
-                raise RivvenError("the topic is masked", ErrorCode.TOPIC_AUTHORIZATION_FAILED)
+                raise RivvenError(
+                    "the topic is masked for this client, which needs unmasked records",
+                    ErrorCode.TOPIC_AUTHORIZATION_FAILED,
+                )
             if masks:
                 bytes_max = rules.stored_bytes_max(context, bytes_max, at_least_one=at_least_one)
         spans = spans and not masks  # Masks look into the batches, as transactions do.

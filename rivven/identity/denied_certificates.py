@@ -64,7 +64,7 @@ def parse_denied(lines: Iterable[str]) -> DeniedCertificates:
         if not text:
             continue
         if len(fingerprints) + len(serials) >= ENTRIES_MAX:
-            raise DeniedEntryError(f"more than {ENTRIES_MAX} entries")
+            raise DeniedEntryError(f"the list of denied certificates has more than {ENTRIES_MAX} entries")
         found = _ENTRY.fullmatch(text)
         if found is None:
             raise DeniedEntryError(f"entry {number}: not sha256:FINGERPRINT or serial:NUMBER [issuer:NAME]")

@@ -116,18 +116,18 @@ def parse_jwk_set(document: bytes) -> JwkSet:
 
 def _key(jwk: Any) -> VerificationKey:
     if not isinstance(jwk, dict):
-        raise UnusableKeySet("not a JSON object")
+        raise UnusableKeySet("the key is not a JSON object")
     kid = jwk.get("kid")
     if kid is not None and (not isinstance(kid, str) or not 0 < len(kid) <= KID_CHARACTERS_MAX):
-        raise UnusableKeySet("kid is not a short text")
+        raise UnusableKeySet("the key's kid is not a short text")
     operations = jwk.get("key_ops", ["verify"])
     if jwk.get("use", "sig") != "sig" or not isinstance(operations, list) or "verify" not in operations:
-        raise UnusableKeySet("not for signatures")
+        raise UnusableKeySet("the key is not for signatures")
     kind = str(jwk.get("kty"))
     curve = "" if kind == "RSA" else str(jwk.get("crv", ""))
     possible = _ALGORITHMS.get((kind, curve))
     if possible is None:
-        raise UnusableKeySet(f"type {shown(kind)} {shown(curve)} is not used here")
+        raise UnusableKeySet(f"keys of type {shown(kind)} {shown(curve)} are not supported")
     pinned = jwk.get("alg")
     algorithms = possible if pinned is None else tuple(name for name in possible if name == pinned)
     if not algorithms:
@@ -146,7 +146,7 @@ def _verifier(jwk: dict[str, Any], algorithm: str) -> Callable[[bytes, bytes], b
         raise UnusableKeySet("the key is damaged") from None
     bits = getattr(key.key, "key_size", None)
     if jwk["kty"] == "RSA" and bits not in RSA_BITS:
-        raise UnusableKeySet(f"an RSA key of {bits} bits")
+        raise UnusableKeySet(f"an RSA key of {bits} bits is too small or too large")
     return partial(_verify, key)
 
 

@@ -190,7 +190,7 @@ class Jwks:
     def find(self, issuer: str, kid: str | None, algorithm: str) -> VerificationKey | None:
         found = self._issuers.get(issuer)
         if found is None:
-            raise NoMatchingKey(f"the keys of {issuer} are not followed")
+            raise NoMatchingKey(f"the keys of {issuer} are not fetched, because it is not a trusted issuer")
         return found[0].find(kid, algorithm)
 
     def wait(

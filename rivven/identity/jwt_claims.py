@@ -89,7 +89,7 @@ def _check_times(claims: dict[str, Any], skew_ms: int, now_ms: int) -> tuple[int
     """Check the time claims, and return the session's expiry and the token's issue time."""
     expires_at_ms = _time(claims, "exp")
     if expires_at_ms is None:
-        raise ClaimRefused("exp: missing")
+        raise ClaimRefused("exp: missing, so the token has no expiry time")
     if now_ms >= expires_at_ms + skew_ms:
         raise ClaimRefused(f"exp: expired {(now_ms - expires_at_ms) // 1000} s ago")
     for name in ("nbf", "iat"):
@@ -149,7 +149,8 @@ def _check_all_there(claims: dict[str, Any], path: str) -> None:
     left_out = not isinstance(elsewhere, dict) or name in elsewhere
     if left_out or (name == "groups" and claims.get("hasgroups") not in (None, False, "false")):
         raise ClaimRefused(
-            f"{path}: the issuer has left them out of the token, as there are too many: let it send only "
+            f"{path}: the issuer has left the groups out of the token, as there are too many: let it send"
+            " only "
             "those that are assigned to this application, or roles"
         )
 

@@ -44,7 +44,7 @@ class UnverifiedJwt:
 def parse_jwt(text: str) -> UnverifiedJwt:
     """Take a token apart. Raises MalformedJwt for anything that is not exactly a signed compact JWT."""
     if len(text) > TOKEN_CHARACTERS_MAX:
-        raise MalformedJwt(f"a token of more than {TOKEN_CHARACTERS_MAX} characters")
+        raise MalformedJwt(f"a token of more than {TOKEN_CHARACTERS_MAX} characters is not accepted")
     parts = text.split(".")
     if len(parts) == 5:
         raise MalformedJwt("an encrypted token (JWE), which is not accepted")
@@ -65,7 +65,7 @@ def shown(value: object) -> str:
 
 def _decoded(part: str) -> bytes:
     if not _PART.fullmatch(part) or len(part) % 4 == 1:
-        raise MalformedJwt("a part is not base64url without padding")
+        raise MalformedJwt("a part of the JWT is not base64url without padding")
     return base64.urlsafe_b64decode(part + "=" * (-len(part) % 4))
 
 
@@ -86,7 +86,7 @@ def strict_object(data: bytes, what: str) -> dict[str, Any]:
 def _unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     found = dict(pairs)
     if len(found) < len(pairs):
-        raise MalformedJwt("a name is given twice")
+        raise MalformedJwt("a name is given twice in one JSON object")
     return found
 
 

@@ -64,17 +64,17 @@ def parse_message(data: bytes) -> ClientMessage:
     try:
         match = _MESSAGE.fullmatch(data.decode("utf-8"))
     except UnicodeDecodeError:
-        raise MalformedMessage("not UTF-8") from None
+        raise MalformedMessage("the message is not UTF-8") from None
     if match is None:
-        raise MalformedMessage("not the form of RFC 7628 3.1")
+        raise MalformedMessage("the message does not have the form of RFC 7628 3.1")
     pairs = match["pairs"].split("\x01")
     if len(pairs) > EXTENSIONS_MAX:
-        raise MalformedMessage(f"more than {EXTENSIONS_MAX} pairs")
+        raise MalformedMessage(f"the message has more than {EXTENSIONS_MAX} key-value pairs")
     values: dict[str, str] = {}
     for pair in pairs:
         key, equals, value = pair.partition("=")
         if not equals or not _KEY.fullmatch(key) or not _VALUE.fullmatch(value) or key in values:
-            raise MalformedMessage("a pair that is malformed or given twice")
+            raise MalformedMessage("the message has a key-value pair that is malformed or given twice")
         values[key] = value
     bearer = _BEARER.fullmatch(values.get("auth", ""))
     if bearer is None:

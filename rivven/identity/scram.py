@@ -180,7 +180,7 @@ def _conclude(token: bytes, offer: _Offer, now_ms: int) -> Step:
     shown = f"{logins.what} {logins.shown(name)}"
     final = parse_client_final(token)
     proved: tuple[ScramVerifier, bytes] | None = None
-    failure = ScramError("no verifier")
+    failure = ScramError("there is no verifier to check the client's proof against")
     # Try every verifier, so that timing does not reveal which of two valid secrets was used.
     for verifier in offer.verifiers:
         try:

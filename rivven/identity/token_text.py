@@ -107,12 +107,12 @@ def parse_token(text: str) -> tuple[str, bytes]:
         raise MalformedToken(f"a token has {TEXT_LENGTH} characters, this text has {len(text)}")
     match = _FORM.fullmatch(text)
     if match is None:
-        raise MalformedToken("a character that no token has")
+        raise MalformedToken("the text has a character that no token has")
     if not hmac.compare_digest(_checksum(text[:-_CHECKSUM_LENGTH]), match[3]):
         raise MalformedToken("the checksum does not match: the token was mistyped")
     value = _number(match[2])
     if value >= 1 << (8 * SECRET_BYTES):
-        raise MalformedToken("the secret is out of range")
+        raise MalformedToken("the token's secret is out of range")
     return match[1], value.to_bytes(SECRET_BYTES)
 
 
@@ -173,7 +173,10 @@ class TokenHashKeys:
 def _split_keys(secret: bytes) -> tuple[TokenHashKey, ...]:
     count, rest = divmod(len(secret), KEY_BYTES)
     if rest or not 0 < count <= HASH_KEYS_MAX:
-        raise ValueError(f"{len(secret)} bytes are not 1 to {HASH_KEYS_MAX} keys of {KEY_BYTES}")
+        raise ValueError(
+            f"the token-hash secret's {len(secret)} bytes are not 1 to {HASH_KEYS_MAX} keys of {KEY_BYTES}"
+            " bytes"
+        )
     return tuple(TokenHashKey(secret[at * KEY_BYTES : (at + 1) * KEY_BYTES]) for at in range(count))
 
 

@@ -70,7 +70,7 @@ class MetadataKey:
         wrapped = WrappedKey(content["provider"], content["kek"], content["wrapped"])
         secret = bytearray(provider.unwrap(wrapped, KeyContext(cluster_id).metadata()))
         if len(secret) != KEY_BYTES:
-            raise KeyMismatch(f"{path}: what was unwrapped is no metadata key")
+            raise KeyMismatch(f"{path}: the key provider unwrapped something that is no metadata key")
         return cls(files, path, cluster_id, wrapped, secret)
 
     @classmethod
@@ -143,7 +143,7 @@ def _read(files: Files, path: str) -> dict[str, Any] | None:
         content = json.loads(raw)
         version = content["version"]
         if version != VERSION:
-            raise KeyFileRefused(f"{path}: format {version}, this version reads {VERSION}")
+            raise KeyFileRefused(f"{path}: the file has format {version}, this version reads {VERSION}")
         content["wrapped"] = b64decode(content["wrapped"], validate=True)
         for name in ("cluster", "provider", "kek"):
             if not isinstance(content[name], str):

@@ -293,7 +293,7 @@ class HeldTopics:
             wrapped = self.provider.wrap(key_name, ring.encode(), context)
             if wrapped.key_id in self.abandoned_keks:
                 raise ProviderUnavailable(
-                    f"the key provider still wraps with {wrapped.key_id}, which was left"
+                    f"the key provider still wraps with {wrapped.key_id}, which a rotation has replaced"
                 )
             stored = StoredTopic(
                 topic.topic_id, key_name, ring.key_ids, created_ms, wrapped, rewriting, former, only_sealed
@@ -329,7 +329,8 @@ class HeldTopics:
             if key_name is not None and (stored is None or ring is None):
                 if topic.keys_lost:
                     raise KeyGone(
-                        "it has segments that were encrypted, and the key store has no keys of it: restore"
+                        "the topic has segments that were encrypted, and the key store has no keys of it:"
+                        " restore"
                         " the key store of that time, or give those records up with rivven keys start-over"
                     )
                 if self.before_first_key is not None:
@@ -488,6 +489,7 @@ def _former_names(topic: HeldTopic, key_name: str) -> tuple[str, ...]:
     )
     if len(former) > FORMER_NAMES_MAX:
         raise KeyRefused(
-            f"{len(former)} other keys have wrapped those of the topic: set its encryption.key back"
+            f"the topic's encryption.key has had {len(former)} other values, which is too many: set its"
+            " encryption.key back to one of them"
         )
     return former

@@ -256,7 +256,7 @@ class KeyOperations:
         if stored and not await self._topics.has_lost(
             found, set(stored.key_ids), anywhere=topic in COORDINATOR_TOPICS
         ):
-            raise KeyOperationRefused(f"{topic} has the keys of what it holds: there is nothing to give up")
+            raise KeyOperationRefused(f"no key of the topic {topic} is lost: there is nothing to give up")
 
     async def start_over(self, topic: str) -> str:
         """Gives new keys to a topic whose keys are lost. Its existing records stay unreadable.
@@ -273,7 +273,7 @@ class KeyOperations:
             if topic in COORDINATOR_TOPICS:
                 begun += await self._topics.delete_lost(found, known)
         if not made and not begun:
-            raise KeyOperationRefused(f"{topic} has the keys of what it holds: there is nothing to give up")
+            raise KeyOperationRefused(f"no key of the topic {topic} is lost: there is nothing to give up")
         _log.warning("topic %s starts over under key %s", topic, stored.key_ids[-1].hex())
         return stored.key_ids[-1].hex()
 
@@ -344,7 +344,7 @@ class KeyOperations:
         if erasure is not None and not (beside_shredding or erasure.only_destroys):
             raise self.shredding.busy()
         if self._busy:
-            raise KeysBusy(f"{self._busy} is under way")
+            raise KeysBusy(f"{self._busy} is under way, and only one key operation can run at a time")
         self._busy = what
         try:
             yield

@@ -141,7 +141,7 @@ class KeyStore:
         except (ValueError, KeyError, TypeError):
             raise KeyFileRefused(f"{path}: does not hold the keys of a topic") from None
         if stored.topic_id != topic_id:
-            raise KeyFileRefused(f"{path}: holds the keys of {stored.topic_id}")
+            raise KeyFileRefused(f"{path}: holds the keys of {stored.topic_id}, which is another topic")
         return stored
 
     def _topic_ids(self) -> list[UUID]:
@@ -234,7 +234,7 @@ def _read_state(files: Files, path: str) -> dict[str, Any]:
     state = f"{path}/{STATE_NAME}"
     found = key_file.read(files, state, STATE_MAGIC, "state of a key store")
     if found is None:
-        raise ProviderUnavailable(f"{state}: is gone")
+        raise ProviderUnavailable(f"{state}: is gone, but the key store needs this file")
     try:
         content = json.loads(found[1])
     except ValueError:
@@ -268,9 +268,9 @@ def topic_of(content: dict[str, Any]) -> StoredTopic:
     blob = b64decode(content["wrapped"], validate=True)
     wrapped = WrappedKey(str(content["provider"]), str(content["kek"]), blob)
     if not 1 <= len(keys) <= KEYS_MAX:
-        raise ValueError("number of keys")
+        raise ValueError(f"a topic's key file must list 1 to {KEYS_MAX} keys")
     if len(blob) > BLOB_BYTES_MAX or len(wrapped.key_id) > KEY_ID_CHARACTERS_MAX:
-        raise ValueError("size of the wrapped keys")
+        raise ValueError("the wrapped keys or the KEK's id in a topic's key file are too long")
     return StoredTopic(
         topic_id=UUID(content["topic"]),
         key_name=str(content["key"]),

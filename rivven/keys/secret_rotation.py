@@ -101,7 +101,9 @@ class SecretRotation:
                 if not self._has_signing_secret():
                     await self._first_signing_secret()
         if not self._has_signing_secret() or (self._sharing and self._sharing.lacks(TOKEN_SIGNING)):
-            raise RivvenError("this node cannot sign tokens; ask another", ErrorCode.BROKER_NOT_AVAILABLE)
+            raise RivvenError(
+                "this node cannot sign tokens; ask another node", ErrorCode.BROKER_NOT_AVAILABLE
+            )
         return made
 
     async def _first_signing_secret(self) -> None:
@@ -127,7 +129,8 @@ class SecretRotation:
         used = self._used()
         if self._sharing is not None and self._sharing.lacks(TOKEN_HASH) and used - set(self._keys.key_ids):
             raise RivvenError(
-                "this node cannot open the cluster's token-hash key: ask another, or revoke the tokens first",
+                "this node cannot open the cluster's token-hash key: ask another node, or revoke the"
+                " tokens first",
                 ErrorCode.POLICY_VIOLATION,
             )
         kept = b""

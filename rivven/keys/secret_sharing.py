@@ -129,7 +129,8 @@ class SecretSharing:
     async def _seal(self, name: str) -> None:
         if self.lacks(name):
             raise RivvenError(
-                "it is sealed under another cluster secret; start a node that has it, or set that secret as"
+                "the shared secret is sealed under another cluster secret; start a node that has it, or"
+                " set that secret as"
                 " cluster.accepted_secret"
             )
         # Seal once per change. Nodes in different steps of a rotation would otherwise overwrite each other

@@ -126,7 +126,9 @@ class Secrets:
                 return None
             content = self._files.open(path, "read").read(SECRET_BYTES_MAX + 1, 0)
         if not content or len(content) > SECRET_BYTES_MAX:
-            raise KeyFileRefused(f"{path}: {len(content)} bytes are no {name} key; restore it from a backup")
+            raise KeyFileRefused(
+                f"{path}: its {len(content)} bytes are not a valid {name} key; restore it from a backup"
+            )
         return content
 
     def _remove_plain(self, name: str) -> None:

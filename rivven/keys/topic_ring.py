@@ -178,7 +178,7 @@ def decode_ring(content: bytes, key_ids: tuple[bytes, ...], remote_ids: Iterable
     """Decodes an unwrapped ring, and checks it against the key file's `key_ids`. Raises KeyMismatch."""
     size = KEY_ID_BYTES + DATA_KEY_BYTES
     if len(content) < 2 or content[0] != _VERSION or len(content) != 2 + content[1] * size:
-        raise KeyMismatch("what was unwrapped are no topic keys of a format this version reads")
+        raise KeyMismatch("the unwrapped data holds no topic keys of a format this version reads")
     parts = [content[at : at + size] for at in range(2, len(content), size)]
     ring = TopicRing([decode_key(part) for part in parts], remote_ids)
     if ring.key_ids != key_ids:
@@ -190,7 +190,7 @@ def decode_ring(content: bytes, key_ids: tuple[bytes, ...], remote_ids: Iterable
 def decode_key(encoded: bytes) -> TopicKey:
     """The inverse of `TopicKey.encoded`. Raises KeyMismatch."""
     if len(encoded) != KEY_ID_BYTES + DATA_KEY_BYTES:
-        raise KeyMismatch("this is no topic key")
+        raise KeyMismatch("the encoded topic key has the wrong length")
     return TopicKey(encoded[:KEY_ID_BYTES], bytearray(encoded[KEY_ID_BYTES:]))
 
 

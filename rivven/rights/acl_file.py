@@ -67,7 +67,7 @@ def parse_rules(text: bytes, name: str) -> tuple[AclBinding, ...]:
 
 def _rules(entry: Any) -> list[AclBinding]:
     if not isinstance(entry, dict) or sorted(entry) != sorted(_KEYS):
-        raise ValueError(f"must have the keys {', '.join(_KEYS)}")
+        raise ValueError(f"an ACL must have the keys {', '.join(_KEYS)}")
     for key, value in entry.items():
         if not isinstance(value, str) or not value:
             raise ValueError(f"{key}: must be a text")
@@ -90,7 +90,7 @@ def _kinds(word: str) -> tuple[ResourceType, ...]:
         return _NAMELESS
     known = [each for each, kind in RESOURCE_TYPES.items() if kind is not ResourceType.RULE]
     if word not in known:
-        raise ValueError(f"resource_type: there are {', '.join(known)}")
+        raise ValueError(f"resource_type: must be one of {', '.join(known)}")
     return (RESOURCE_TYPES[word],)
 
 
@@ -102,12 +102,12 @@ _OPERATIONS = {
 def _word(entry: Mapping[str, str], key: str, words: Mapping[str, _Word]) -> _Word:
     found = words.get(entry[key].lower().replace("_", "-"))
     if found is None:
-        raise ValueError(f"{key}: there are {', '.join(words)}")
+        raise ValueError(f"{key}: must be one of {', '.join(words)}")
     return found
 
 
 def _principal(text: str) -> str:
     principal = Principal.parse(text)
     if principal.kind not in _PRINCIPAL_KINDS or not principal.name:
-        raise ValueError(f"principal: is written User:NAME, Group:NAME or Role:NAME, not {text!r}")
+        raise ValueError(f"principal: must be written User:NAME, Group:NAME or Role:NAME, not {text!r}")
     return text

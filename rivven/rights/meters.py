@@ -243,7 +243,9 @@ class Meter:
 
     def add(self, name: str, amount: float) -> None:
         """Change one of the `SUMS`."""
-        for meter in self.lineage if amount else ():
+        if not amount:
+            return
+        for meter in self.lineage:
             meter.here[name] = meter.here.get(name, 0) + amount
             self.meters.unreported.add(meter)
 

@@ -60,9 +60,13 @@ def common(first: Rights, second: Rights) -> Rights:
     for one, its_bits in first.items():
         for other, other_bits in second.items():
             if one.resource_type is other.resource_type and its_bits & other_bits:
-                narrower = other if _contains(one, other) else one if _contains(other, one) else None
-                if narrower is not None:
-                    both[narrower] = both.get(narrower, 0) | its_bits & other_bits
+                if _contains(one, other):
+                    narrower = other
+                elif _contains(other, one):
+                    narrower = one
+                else:
+                    continue
+                both[narrower] = both.get(narrower, 0) | its_bits & other_bits
     return both
 
 

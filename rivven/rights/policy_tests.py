@@ -109,7 +109,7 @@ def _ask(candidate: Candidate, question: Question) -> TrialAnswer:
 
 def _test(entry: Any, number: int) -> PolicyTest:
     if not isinstance(entry, dict):
-        raise ValueError("must be a mapping")
+        raise ValueError("a test must be a mapping")
     unknown = sorted(set(map(str, entry)) - _KEYS)
     if unknown:
         raise ValueError(f"unknown key {unknown[0]!r}; there are: {', '.join(sorted(_KEYS))}")
@@ -152,7 +152,7 @@ def _texts(entry: dict[str, Any], key: str) -> tuple[str, ...]:
 def _principal(text: str) -> Principal:
     kind, colon, name = text.partition(":")
     if kind.lower() != "user" or not colon or not name:
-        raise ValueError(f"principal: is written user:NAME, not {text!r}")
+        raise ValueError(f"principal: must be written user:NAME, not {text!r}")
     return Principal("User", name)
 
 
@@ -161,7 +161,7 @@ def _resource(text: str) -> tuple[ResourceType, str]:
     kind, colon, name = text.partition(":")
     patterns = parse_resource(text, None if not colon or kind.lower() == "cluster" else "literal")
     if len(patterns) != 1 or patterns[0].pattern_type is not PatternType.LITERAL or name == "*":
-        raise ValueError(f"resource: names one resource, TYPE:NAME or cluster, not {text!r}")
+        raise ValueError(f"resource: must name one resource, TYPE:NAME or cluster, not {text!r}")
     return patterns[0].resource_type, patterns[0].name
 
 
@@ -186,7 +186,7 @@ def _context(context: Any) -> dict[str, Any]:
             raise ValueError(f"context: unknown key {name!r}; there are: {', '.join(CONTEXT)}")
         kind = _TYPES[CONTEXT[name]]
         if type(value) is not kind or (name in _RANGES and value not in _RANGES[name]):
-            raise ValueError(f"context.{name}: {value!r} cannot be")
+            raise ValueError(f"context.{name}: {value!r} has the wrong type or is out of range")
     if "address" in context:
         return {**context, "address": canonical_host(context["address"])}
     return dict(context)

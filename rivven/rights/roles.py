@@ -304,7 +304,10 @@ class RoleDirectory:
         store = self._store()
         both = sorted(role.name for role in file.roles if store is not None and role.name in store.roles)
         if both:
-            raise RoleConflict(f"in the roles file and in the metadata at once: {', '.join(both[:10])}")
+            raise RoleConflict(
+                "these roles are defined in the roles file and in the metadata at once:"
+                f" {', '.join(both[:10])}"
+            )
         self._file = file
         self._generation += 1
 

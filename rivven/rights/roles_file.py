@@ -90,7 +90,7 @@ class _Reader:
         if value is None:
             return {}
         if not isinstance(value, dict):
-            raise self.problem(path, "must be a mapping")
+            raise self.problem(path, "this entry of the roles file must be a mapping")
         for key in value:
             if not isinstance(key, str):
                 raise self.problem((*path, str(key)), f"the key {key!r} must be a text")
@@ -101,7 +101,7 @@ class _Reader:
     def texts(self, value: Any, path: Path) -> tuple[str, ...]:
         """`value` as a list of texts."""
         if not isinstance(value, list) or not all(isinstance(item, str) for item in value):
-            raise self.problem(path, "must be a list of texts")
+            raise self.problem(path, "actions, users and groups must be a list of texts")
         return tuple(value)
 
 
@@ -112,12 +112,12 @@ def parse_roles(text: bytes, name: str, known: Collection[str] | None = ()) -> F
     top = reader.mapping(reader.document, (), ("roles", "bindings"))
     entries = reader.mapping(top.get("roles"), ("roles",))
     if len(entries) > ROLES_MAX:
-        raise reader.problem(("roles",), f"more than {ROLES_MAX} roles")
+        raise reader.problem(("roles",), f"the file defines more than {ROLES_MAX} roles")
     roles = tuple(_role(reader, role, value) for role, value in entries.items())
     defined = None if known is None else {*entries, *BUILT_IN_ROLES, *known}
     bindings = tuple(_bindings(reader, top.get("bindings"), defined))
     if len(bindings) > MEMBERS_MAX:
-        raise reader.problem(("bindings",), f"more than {MEMBERS_MAX} members")
+        raise reader.problem(("bindings",), f"the role bindings have more than {MEMBERS_MAX} members")
     return FileRoles(roles, bindings)
 
 
@@ -131,14 +131,15 @@ def _role(reader: _Reader, name: str, value: Any) -> Role:
     description = "" if members.get("description") is None else members["description"]
     if not isinstance(description, str) or len(description) > DESCRIPTION_LENGTH_MAX:
         raise reader.problem(
-            (*path, "description"), f"must be a text of at most {DESCRIPTION_LENGTH_MAX} characters"
+            (*path, "description"),
+            f"a role's description must be a text of at most {DESCRIPTION_LENGTH_MAX} characters",
         )
     entries = members.get("permissions") or []
     path = (*path, "permissions")
     if not isinstance(entries, list):
-        raise reader.problem(path, "must be a list")
+        raise reader.problem(path, "a role's permissions must be a list")
     if len(entries) > PERMISSIONS_MAX:
-        raise reader.problem(path, f"more than {PERMISSIONS_MAX} permissions")
+        raise reader.problem(path, f"the role has more than {PERMISSIONS_MAX} permissions")
     permits = tuple(_permit(reader, (*path, number), entry) for number, entry in enumerate(entries))
     places = tuple(reader.place((*path, number)) for number in range(len(entries)))
     return Role(name, permits, "file", reader.place(("roles", name)), places, description)
@@ -173,5 +174,5 @@ def _bindings(reader: _Reader, value: Any, defined: Collection[str] | None) -> I
                     raise reader.problem(where, f"{name!r} does not belong under {word}")
                 name = rest if colon and written.lower() == kind.lower() else name
                 if not 0 < len(name) <= NAME_LENGTH_MAX:
-                    raise reader.problem(where, f"a name has 1 to {NAME_LENGTH_MAX} characters")
+                    raise reader.problem(where, f"a user or group name has 1 to {NAME_LENGTH_MAX} characters")
                 yield RoleBinding(role, f"{kind}:{name}", "file", reader.place(where))

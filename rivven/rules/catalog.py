@@ -108,7 +108,7 @@ class MessageIndexes:
         if count == 0:
             return _FIRST_MESSAGE
         if count > NESTING_MAX:
-            raise NotUnderstood("its message indexes are malformed")
+            raise NotUnderstood("the Protobuf message indexes are malformed")
         return tuple([int(self._number(data, end)) for _ in range(count)])
 
     def _number(self, data: bytes, end: i64) -> i64:
@@ -123,4 +123,4 @@ class MessageIndexes:
                     break
                 return number >> 1
             shift += 7
-        raise NotUnderstood("its message indexes are malformed")
+        raise NotUnderstood("the Protobuf message indexes are malformed")

@@ -86,14 +86,14 @@ def unused_mask_patterns(config: MaskField) -> list[str]:
 
 def _rule(document: Mapping[str, Any]) -> DataRule:
     if not _NAME.fullmatch(document["name"]):
-        raise RuleFault("name", "a name is up to 100 letters, digits, '.', '_' and '-'")
+        raise RuleFault("name", "a rule's name is up to 100 letters, digits, '.', '_' and '-'")
     if not document["topics"]:
         raise RuleFault("topics", "a rule needs a topic; '*' stands for all")
     for place, topic in enumerate(document["topics"]):
         if not _TOPICS.fullmatch(topic):
             raise RuleFault(f"topics.{place}", "write the name of a topic, a prefix and '*', or '*'")
     if document["type"] not in TYPES:
-        raise RuleFault("type", f"there are {', '.join(TYPES)}")
+        raise RuleFault("type", f"the rule's type is unknown; there are {', '.join(TYPES)}")
     rule = DataRule(
         document["name"], tuple(document["topics"]), _config(TYPES[document["type"]], document["config"])
     )
@@ -120,7 +120,9 @@ def _config(
         config: Validate | MaskField | DetectPii = convert(given, kind)
         json.encode(config)
     except UnicodeError:
-        raise RuleFault("config", "it holds half of a surrogate pair") from None
+        raise RuleFault(
+            "config", "a text in the rule holds half of a surrogate pair, which is not valid Unicode"
+        ) from None
     except ValidationError as error:
         path, reason = from_msgspec(error)
         raise RuleFault(".".join(map(str, ("config", *path))), reason) from None
@@ -139,7 +141,7 @@ def _faults(rule: DataRule) -> Iterator[tuple[str, str]]:
     config = rule.config
     for place, pattern in enumerate(patterns_of(rule)):
         if not _NAME.fullmatch(pattern.name):
-            yield f"patterns.{place}.name", "a name is up to 100 letters, digits, '.', '_' and '-'"
+            yield f"patterns.{place}.name", "a rule's name is up to 100 letters, digits, '.', '_' and '-'"
         if len(pattern.regex.encode()) > REGEX_BYTES_MAX:
             yield f"patterns.{place}.regex", f"an expression has at most {REGEX_BYTES_MAX} bytes"
         if pattern.check not in ("", "none"):

@@ -247,7 +247,7 @@ class PayloadRules:
         self._tally.take(self.inspector.found, self._part)
         if changed is not None and self._keys and self.schema is not None:
             raise RecordRefused(
-                self._detector, self._part, "it breaks its schema, so no field can become a token"
+                self._detector, self._part, "the key breaks its schema, so no field can become a token"
             )
         return changed
 
@@ -327,7 +327,9 @@ class PayloadRules:
         selection = self._selections.get(relatives)
         if selection is None:
             if max(len(relatives.siblings), len(relatives.referenced)) > RELATIVES_MAX:
-                raise NotUnderstood(f"the subjects of its schema have more than {RELATIVES_MAX} versions")
+                raise NotUnderstood(
+                    f"the subjects of the record's schema have more than {RELATIVES_MAX} versions"
+                )
             related = 1 if relatives.siblings or relatives.referenced else 0
             ids = [
                 sorted(demand.ids) if config.tags or (config.fields and len(demand.ids) + related > 1) else []
@@ -337,7 +339,7 @@ class PayloadRules:
             # Request all versions before failing, so that one retry has every missing schema.
             shapes = [catalog.shapes(each) for each in ids]
             if [len(each) for each in shapes] != [len(each) for each in ids]:
-                raise NotUnderstood("one of its subject's versions cannot be read")
+                raise NotUnderstood("one of the versions of the record's schema cannot be read")
             masks = [VersionedMask(mask[0].rule, mask[1], shapes[at]) for at, mask in enumerate(self._masks)]
             selection = self._selections[relatives] = selection_of(
                 masks, shapes[-2], shapes[-1], self._plan.token_key, self._growth, self._keys, self._writing

@@ -361,7 +361,7 @@ class Selection:
         """Count one more cached state or transition. Raises NotUnderstood beyond `STEPS_KEPT_MAX`."""
         self.steps_kept += 1
         if self.steps_kept > STEPS_KEPT_MAX:
-            raise NotUnderstood("the rules select its fields in too many different ways")
+            raise NotUnderstood("the rules select the record's fields in too many different ways")
 
     def lone(self) -> Spot:
         if self._selectors and not self._keys:

@@ -77,7 +77,7 @@ class _TopicFields:
 
     def _keep_time(self) -> None:
         if time.thread_time() > self._deadline:
-            raise InvalidRequest("its schemas and rules take too long to compare")
+            raise InvalidRequest("the topic's schemas and rules take too long to compare")
 
     def verdict(self, config: MaskField, ids: tuple[int, ...]) -> MaskVerdict:
         versions = [self._shapes[each] for each in ids]

@@ -139,7 +139,7 @@ class AvroWalker(Walker):
         place = self._places.get((index, spot, field))
         if place is None:
             if len(self._places) >= PLACES_MAX:
-                raise NotUnderstood("the rules select its fields in too many different ways")
+                raise NotUnderstood("the rules select the record's fields in too many different ways")
             kind, size, logical, _ = self._table[index]
             place = self._places[index, spot, field] = _AvroPlace(index, kind, size, logical, spot, field)
         return place
@@ -299,12 +299,15 @@ class AvroWalker(Walker):
                     at = self._value(item, data, at, depth)
                     count -= 1
             elif count > EMPTY_ITEMS_MAX - self._empty_items:
-                raise NotUnderstood(f"more than {EMPTY_ITEMS_MAX} items take no bytes", place.field)
+                raise NotUnderstood(
+                    f"in the value's Avro arrays, more than {EMPTY_ITEMS_MAX} items take no bytes",
+                    place.field,
+                )
             else:
                 self._empty_items += count
             # A decoder that skips blocks would see other fields.
             if announced_end >= 0 and at != announced_end:
-                raise NotUnderstood("a block has another size than it announces", place.field)
+                raise NotUnderstood("an Avro block has another size than it announces", place.field)
 
     def _entries(
         self, place: _AvroPlace, item: _AvroPlace, count: i64, data: bytes, at: i64, depth: i64

@@ -340,7 +340,7 @@ class JsonWalker(Walker):
             return end
         if first in (_OBJECT, _ARRAY):
             if depth >= NESTING_MAX:
-                raise NotUnderstood(f"it is nested more than {NESTING_MAX} levels deep", "", True)
+                raise NotUnderstood(f"the JSON is nested more than {NESTING_MAX} levels deep", "", True)
             if first == _OBJECT:
                 return self._object(data, start, spot, guide, depth + 1, field)
             return self._array(data, start, spot, guide, depth + 1, field)

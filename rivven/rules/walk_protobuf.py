@@ -140,7 +140,7 @@ class ProtobufWalker(Walker):
         node = self._last_node
         if node is None or (indexes is not self._last_indexes and indexes != self._last_indexes):
             if indexes not in self._root_rows:
-                raise NotUnderstood("its message indexes name no message of the schema")
+                raise NotUnderstood("the Protobuf message indexes name no message of the schema")
             node = self._last_node = self._node(self._root_rows[indexes], self._root, "")
             self._last_indexes = indexes
         self._hook = hook
@@ -153,7 +153,7 @@ class ProtobufWalker(Walker):
         if they are unchanged.
         """
         if depth > NESTING_MAX:
-            raise NotUnderstood(f"it is nested deeper than {NESTING_MAX} levels", name)
+            raise NotUnderstood(f"the Protobuf message is nested deeper than {NESTING_MAX} levels", name)
         # The output begins with the first change. `done` is the masked form of the input up to `copied`. Once
         # it is long it moves to `earlier`, because appending to it again and again would take quadratic time.
         done: bytes | None = None
@@ -191,7 +191,7 @@ class ProtobufWalker(Walker):
                 new = self._sized(slot, data, at, at + size, depth)
                 at += size
             elif wire != slot.wire:
-                raise NotUnderstood("its wire type is not that of its type in the schema", slot.name)
+                raise NotUnderstood("the field's wire type is not that of its type in the schema", slot.name)
             elif wire == _GROUP:
                 # A group has no length. It ends with a tag of the same number and the next wire type.
                 new = self._message(self._below(slot), data, at, end, depth + 1, tag + 1, slot.name)
@@ -286,7 +286,7 @@ class ProtobufWalker(Walker):
         """Returns the end of the value that follows this tag."""
         wire = tag & 7
         if tag < 8 or wire == _GROUP_END or wire > _FIXED32:
-            raise NotUnderstood("it has a tag that Protobuf does not allow there", name)
+            raise NotUnderstood("the message has a tag that Protobuf does not allow there", name)
         if wire == _SIZED:
             size = self._size(data, at, end, name)
             if size > end - self._at:
@@ -295,7 +295,7 @@ class ProtobufWalker(Walker):
         if wire != _GROUP:
             return _after_number(data, at, end, wire, name)
         if depth >= NESTING_MAX:
-            raise NotUnderstood(f"it is nested deeper than {NESTING_MAX} levels", name)
+            raise NotUnderstood(f"the Protobuf message is nested deeper than {NESTING_MAX} levels", name)
         while (inner := self._size(data, at, end, name)) != tag + 1:
             at = self._skip(data, self._at, end, inner, depth + 1, name)
         return self._at
@@ -391,7 +391,7 @@ def _after_number(data: bytes, at: i64, end: i64, wire: i64, name: str) -> i64:
 
 def _masked_number(slot: _ProtoField, data: bytes, start: i64, end: i64) -> bytes | None:
     if slot.closed and _signed(_number(data, start, end), 32) not in slot.closed:
-        raise NotUnderstood("its enum has no such value", slot.name)
+        raise NotUnderstood("the field's enum has no such value", slot.name)
     mask = slot.mask
     if mask is None:
         return None

@@ -77,7 +77,7 @@ def test_outdated_key_store_creates_no_new_keys_and_the_right_one_restores_all_d
     assert place.files() == before, "nothing was made"
     later = place.keys.topic("later")
     assert "restore the key store of that time" in later["problem"]
-    place.broker.logs(f"topic {later['topic_id']} has no keys: it has segments that were encrypted")
+    place.broker.logs(f"topic {later['topic_id']} has no keys: the topic has segments that were encrypted")
     place.put(tmp_path / "right")
     with place.client() as client:
         assert client.values("kept") == [VALUE] * 6

@@ -144,7 +144,9 @@ class Enforcer:
                 if (newer := await self._prepared(topic, rules)).plan.stamp != prepared.plan.stamp:
                     result, _ = await self._run(topic, newer, work, data)
         except TimeoutError:
-            raise self._unavailable(topic, "the schemas or the secret did not come in time") from None
+            raise self._unavailable(
+                topic, "the schemas or the secret for mask tokens did not come in time"
+            ) from None
         except RivvenError as error:
             if error.code in _DATA_FAULTS:
                 raise

@@ -95,10 +95,8 @@ class MaskReview:
         reviews = {id(rule): _MaskFindings(rule) for rule in rules if _names_fields(rule)}
         masks = [review.rule for review in reviews.values()]
         cover, clock = TopicCover(masks), asyncio.get_running_loop().time
-        topics, deadline = (
-            await self._topics(masks, cover, bool(given)) if masks else [],
-            clock() + SECONDS_MAX,
-        )
+        topics = await self._topics(masks, cover, bool(given)) if masks else []
+        deadline = clock() + SECONDS_MAX
         async for some in this_turn().slices(enumerate(topics), 50):
             for place, topic in some:
                 covering, reason = cover.of(topic), _ENDED
@@ -159,8 +157,10 @@ class MaskReview:
                 stored, covering = stored_topic(call, name), cover.of(name)
                 imported = call.translation is not None and stored in call.translation.aliases
                 known = stored in image.topics or name in subjects or any(_mask(r).subjects for r in covering)
-                if covering and (known or has_records) and not imported and name not in RESERVED_TOPICS:
-                    found += [name] if self._may(Operation.DESCRIBE, name) else []
+                if not covering or imported or name in RESERVED_TOPICS:
+                    continue
+                if (known or has_records) and self._may(Operation.DESCRIBE, name):
+                    found.append(name)
         return found
 
     def _may(self, operation: Operation, topic: str) -> bool:
@@ -177,7 +177,7 @@ class MaskReview:
         sample, records = RecordSample(self._kafka, self._workers, self._call, topic), []
         try:
             if not self._may(Operation.READ, topic):
-                raise InvalidRequest("it has no schema, and you may not read its records")
+                raise InvalidRequest("the topic has no schema, and you may not read its records")
             records = [record for _, record in await sample.newest(SAMPLE_RECORDS, spread=True)]
             if sample.notes and not records:
                 raise InvalidRequest(sample.notes[0])
@@ -228,7 +228,7 @@ class MaskReview:
             subjects = [f"{topic}-value", f"{topic}-key", *config.subjects]
             ids = {name: registry.ids_of(in_context("", name)) for name in subjects}
             if not all(map(self._view.sees, config.subjects)):
-                raise InvalidRequest("you may not describe all subjects of its masks")
+                raise InvalidRequest("you may not describe all subjects of the topic's masks")
             has_schema.append(any(each for name, each in ids.items() if not name.endswith("-key")))
             used = (each for name, each in ids.items() if config.key != "clear" or not name.endswith("-key"))
             comparison.newest += [each.id for name in subjects for each in registry.live(name)[-1:]]
@@ -242,7 +242,8 @@ class MaskReview:
             schema = None if asked is None else plan.schema(registry, asked)
             if payload is not None and (asked is None or schema is not None):
                 comparison.samples.append((-1 if schema is None else schema.id, payload))
-                others |= set() if schema is None else {schema.id}
+                if schema is not None:
+                    others.add(schema.id)
         await self._add_schemas(comparison, plan, others)
         return comparison, [own or bool(others) for own in has_schema]
 
@@ -276,14 +277,14 @@ class MaskReview:
             comparison.schemas[schema_id] = (source.type, source.text, source.references), schema.metadata
             size += len(source.text) + len(schema.metadata) + sum(len(text) for _, text in source.references)
             if size > SCHEMAS_BYTES_MAX:
-                raise InvalidRequest(f"its schemas have more than {SCHEMAS_BYTES_MAX >> 20} MiB")
+                raise InvalidRequest(f"the topic's schemas have more than {SCHEMAS_BYTES_MAX >> 20} MiB")
             return schema
 
         # The schemas that are compared must all be visible to the caller.
         async for some in this_turn().slices(first, 5):
             for schema_id in some:
                 if (schema := await add(schema_id)) is None:
-                    raise InvalidRequest("you may not describe all of its schemas")
+                    raise InvalidRequest("you may not describe all of the topic's schemas")
                 if schema_id not in own:
                     uses = registry.uses(schema)
                     comparison.newest += [each.id for use in uses for each in registry.live(use.subject)[-1:]]

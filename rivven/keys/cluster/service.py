@@ -176,7 +176,8 @@ class ClusterKeys:
 
     async def check_start_over(self, topic: str) -> NoReturn:
         raise KeyOperationRefused(
-            "a cluster does not start a topic over, because its replicas would differ: restore that node's"
+            "a cluster does not start a topic over with new keys, because its replicas would differ:"
+            " restore that node's"
             " key store, or run `rivven cluster replace` for it and let it join with empty directories, or"
             " delete the topic"
         )
@@ -187,10 +188,11 @@ class ClusterKeys:
         For `audit` these are this node's own. For `erasure` they are those of all nodes, even former ones.
         """
         found = {key.key_id: key for key in await self._local.public_keys(name)}
-        for keys in self._orders.keys.values() if name == "erasure" else ():
-            for age, (key_id, pem) in enumerate(keys.public):
-                if key_id not in found or not age:
-                    found[key_id] = PublicKey(key_id, pem, not age)
+        if name == "erasure":
+            for keys in self._orders.keys.values():
+                for age, (key_id, pem) in enumerate(keys.public):
+                    if key_id not in found or not age:
+                        found[key_id] = PublicKey(key_id, pem, not age)
         return list(found.values())
 
     async def rotate_signing(self, name: str) -> PublicKey:
@@ -352,10 +354,14 @@ class ClusterKeys:
                 return await self._worker.work()
             case "result":
                 await self._worker.work()
-                waits = StorageFailed(f"this goes on in the background: {self._worker.problems.get(subject)}")
+                waits = StorageFailed(
+                    f"the key operation goes on in the background: {self._worker.problems.get(subject)}"
+                )
                 return self._worker.results.get(subject, waits)
             case "problems":
                 parts = await self._local.certificates()  # This polls the provider about pending erasures.
                 await self._worker.work()
                 return {part.part_of: part.problem for part in parts if part.problem} | self._worker.problems
-        raise InvalidRequest("this node does not know that question; finish the upgrade")
+        raise InvalidRequest(
+            "this node does not know that question about keys from another node; finish the upgrade"
+        )

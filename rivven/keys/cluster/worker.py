@@ -114,7 +114,9 @@ class OrderWorker:
                 try:
                     # Before the rotation has succeeded, a rewrap would leave the keys under the old KEK.
                     if order.operation == "rewrap" and rotation:
-                        raise RivvenError(f"a rotation comes first: {rotation}")
+                        raise RivvenError(
+                            f"the rewrap waits, because a failed key rotation comes first: {rotation}"
+                        )
                     await (self._erase(order) if order.operation == "shred" else self._change(order))
                 except (RivvenError, OSError) as error:
                     problems[order.id] = str(error)

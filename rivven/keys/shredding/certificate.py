@@ -160,7 +160,8 @@ def verify(content: bytes, public_pem: bytes, form: str = FORMAT) -> Verified:
         known = key_id_of(public.public_bytes_raw())
         if signature["key_id"] != known:
             raise CertificateRefused(
-                f"it was signed with key {str(signature['key_id'])[:80]}, the public key given is {known}"
+                f"the certificate was signed with key {str(signature['key_id'])[:80]}, the public key given"
+                f" is {known}"
             ) from None
         raise CertificateRefused("the signature does not match: the certificate was changed") from None
     except (ValueError, TypeError):
@@ -175,7 +176,9 @@ def verify_whole(content: bytes, public_pem: bytes) -> Verified:
     if fields["version"] == VERSION:
         return whole
     if not isinstance(fields.get("parts"), list):
-        raise CertificateRefused("it is the part of one node, and says nothing about the other copies")
+        raise CertificateRefused(
+            "the certificate is only the part of one node, and says nothing about the other copies"
+        )
     signers: dict[str, int] = {}
     holders: set[int] = set()
     for number, part in enumerate(fields["parts"], 1):
@@ -185,15 +188,20 @@ def verify_whole(content: bytes, public_pem: bytes) -> Verified:
             raise CertificateRefused(f"part {number}: {error}") from None
         owner = part.get("part_of", {})
         if (owner.get("certificate_id"), part["topic"]) != (fields["certificate_id"], fields["topic"]):
-            raise CertificateRefused(f"part {number} belongs to another erasure")
+            raise CertificateRefused(f"the certificate's part {number} belongs to another erasure")
         if fields["state"] == COMPLETE != part["state"] and owner["node"] not in fields["not_covered"]:
-            raise CertificateRefused(f"part {number} is not complete")
+            raise CertificateRefused(
+                f"the certificate is marked complete, but its part {number} is not complete"
+            )
         if signers.setdefault(key_id, owner["node"]) != owner["node"]:
-            raise CertificateRefused(f"part {number} is signed with the key of node {signers[key_id]}")
+            raise CertificateRefused(
+                f"the certificate's part {number} is signed with the key of node {signers[key_id]}, not"
+                " with its own node's"
+            )
         holders.update(owner.get("nodes", ()))
     awaited = () if fields["state"] == COMPLETE else fields["waiting_for"]
     if missing := holders.difference(signers.values(), awaited, fields["not_covered"]):
-        raise CertificateRefused(f"the part of node {min(missing)} is missing")
+        raise CertificateRefused(f"the part of node {min(missing)} is missing from the certificate")
     return whole
 
 
@@ -271,21 +279,23 @@ def _parsed(content: bytes, form: str = FORMAT) -> tuple[dict[str, Any], dict[st
     except (ValueError, RecursionError) as error:
         if isinstance(error, CertificateRefused):
             raise
-        raise CertificateRefused("it is not JSON") from None
+        raise CertificateRefused("the certificate is not JSON") from None
     if not isinstance(fields, dict) or fields.get("format") not in (FORMAT, RECORDS_FORMAT):
-        raise CertificateRefused("it is not an erasure certificate of Rivven")
+        raise CertificateRefused("the file is not an erasure certificate of Rivven")
     if fields["format"] != form:
         other = (
             "a shredded topic: use `rivven keys`" if form != FORMAT else "records: use `rivven erase verify`"
         )
-        raise CertificateRefused(f"it is a certificate for {other}")
+        raise CertificateRefused(f"the file is a certificate for {other}")
     if fields.get("version") not in (VERSION, CLUSTER_VERSION):
-        raise CertificateRefused(f"format {fields.get('version')!r}, this version reads 1 and 2")
+        raise CertificateRefused(
+            f"the certificate has format {fields.get('version')!r}, this version reads 1 and 2"
+        )
     signature = fields.pop("signature", None)
     if not isinstance(signature, dict) or signature.keys() != {"algorithm", "key_id", "value"}:
-        raise CertificateRefused("it is not signed")
+        raise CertificateRefused("the certificate is not signed")
     if signature["algorithm"] != "Ed25519":
-        raise CertificateRefused("it is not signed with Ed25519")
+        raise CertificateRefused("the certificate is not signed with Ed25519")
     return fields, signature
 
 
@@ -293,7 +303,7 @@ def _without_repetition(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     """Refuse repeated names. JSON allows them, but parsers disagree on which value applies."""
     found = dict(pairs)
     if len(found) != len(pairs):
-        raise CertificateRefused("a name stands twice in it")
+        raise CertificateRefused("a field name appears twice in the certificate")
     return found
 
 

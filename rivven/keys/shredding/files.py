@@ -97,7 +97,9 @@ class ErasureFiles:
             erasure, names = json.loads(found[1])
             return ErasurePlan(decode(erasure), tuple(names))
         except (ValueError, TypeError):
-            raise KeyFileRefused(f"{self._plan_path(order_id)}: does not hold a plan") from None
+            raise KeyFileRefused(
+                f"{self._plan_path(order_id)}: does not hold a plan for shredding a topic"
+            ) from None
 
     def save_plan(self, order_id: str, plan: ErasurePlan) -> None:
         key_file.make_directory(self._files, self._plans)

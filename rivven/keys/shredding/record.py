@@ -246,7 +246,8 @@ def decode(content: Mapping[str, Any]) -> Erasure:
         kind, version = fields.pop("kind"), fields.pop("version")
         if kind != KIND or version != RECORD_VERSION:
             raise MalformedErasure(
-                f"an operation {kind!r} of format {version!r}, this version knows {KIND} {RECORD_VERSION}"
+                f"the key store records an operation {kind!r} of format {version!r}, this version knows"
+                f" {KIND} {RECORD_VERSION}"
             )
         partitions = tuple(
             ErasedPartition(

@@ -186,8 +186,9 @@ class TopicShredding:
         if self.running is not None:
             raise self.busy()
         every = self.erasables(topic)
-        for found in every if every[1:] else ():  # Check all before destroying any.
-            await self._plan(found, principal, accept_plaintext)
+        if len(every) > 1:  # Check all before destroying any.
+            for found in every:
+                await self._plan(found, principal, accept_plaintext)
         issued: list[str] = []
         for found in every:
             caveats = caveats_of(self._metadata.image, found, sees, issued)
@@ -381,7 +382,8 @@ class TopicShredding:
             names = {topic.topic_id: topic.name for topic in self._metadata.image.topics_by_id.values()}
             topic_id, reason = next(iter(missing.items()))
             raise KeyOperationRefused(
-                f"the keys of {len(missing)} topics cannot be had now; destroying what wraps them would"
+                f"the keys of {len(missing)} topics are unavailable now; destroying the KEKs that wrap them"
+                " would"
                 f" destroy those too. One is {names.get(topic_id, topic_id)}: {reason or 'not asked for yet'}"
             )
 

@@ -55,13 +55,15 @@ class ErasureSigning:
         signed_with = signing_key_of(pending)
         pem = self._secrets.public.all(ERASURE_SIGNING).get(signed_with)
         if pem is None:
-            raise CertificateRefused(f"it was signed with key {signed_with[:80]}, which is not kept here")
+            raise CertificateRefused(
+                f"the certificate was signed with key {signed_with[:80]}, which is not kept here"
+            )
         fields = verify(pending, pem).fields
         if fields["state"] != PENDING:
-            raise CertificateRefused("it is not pending")
+            raise CertificateRefused("the certificate is not pending, so it cannot be completed")
         waiting = {key["key_id"] for key in fields["key_encryption_keys"] if not key["destroyed"]}
         if not waiting <= set(destroyed):
-            raise CertificateRefused("it names other keys than those that are destroyed")
+            raise CertificateRefused("the pending certificate names other keys than those that are destroyed")
         key, key_id = self._present()
         return completion_of(fields, certificate_id, completed_ms, key_id, key.sign)
 

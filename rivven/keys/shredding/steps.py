@@ -211,7 +211,10 @@ class Shredder:
                     raise
                 continue  # A KEK named by its ARN cannot be rotated, but it wraps only this topic's keys.
             if fresh in erasure.old_ids:
-                raise StillInUse(f"the provider made no new key of {name or 'the default'}: {fresh} is old")
+                raise StillInUse(
+                    f"the provider made no new key of {name or 'the default'}: the rotation returned"
+                    f" {fresh}, which is to be destroyed"
+                )
 
     def _needed(self, erasure: Erasure, name: str) -> bool:
         """Whether an old KEK of the key name `name` still wraps a key other than the erased topic's."""

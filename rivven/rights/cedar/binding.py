@@ -51,7 +51,9 @@ def parse_policy(text: str) -> dict[str, Any]:
     except ValueError as error:
         raise CedarRefused(one_line(error)) from None
     if parsed["templates"]:
-        raise CedarRefused("a template with ?principal or ?resource; nothing here fills its slots")
+        raise CedarRefused(
+            "the policy is a template with ?principal or ?resource, and templates are not supported"
+        )
     (policy,) = parsed["staticPolicies"].values()
     return dict(policy)
 

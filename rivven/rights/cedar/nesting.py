@@ -101,7 +101,10 @@ def shallow(policy: str) -> str:
             # These tokens delimit a whole expression.
             last.end_expression()
             last.text.append(text)
-            last.ifs = last.ifs + 1 if text == "if" else 0 if text in ",;" else last.ifs
+            if text == "if":
+                last.ifs += 1
+            elif text in (",", ";"):
+                last.ifs = 0
         elif text in _CLOSING and len(open_ones) > 1:
             last.end_expression()
             open_ones.pop()
@@ -131,8 +134,13 @@ def check_schema(schema: str) -> None:
         text = token.group()
         declarations += text == ";"
         if declarations > DECLARATIONS_MAX:
-            raise NestedTooDeep(token.start(), f"more than {DECLARATIONS_MAX} declarations")
-        depth += 1 if text in "([{<" else -1 if text in ")]}>" else 0
+            raise NestedTooDeep(
+                token.start(), f"the Cedar schema has more than {DECLARATIONS_MAX} declarations"
+            )
+        if text in "([{<":
+            depth += 1
+        elif text in ")]}>":
+            depth -= 1
         if depth > NESTING_MAX:
             raise NestedTooDeep(token.start())
 

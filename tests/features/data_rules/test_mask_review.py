@@ -170,8 +170,9 @@ def test_mask_review_reveals_no_name_that_the_caller_may_not_read(broker, kafka,
     kafka.allow(account.user, Operation.DESCRIBE, ResourceType.TOPIC, plain)
     kafka.allow(account.user, Operation.READ, ResourceType.TOPIC, framed)
     assert warnings(broker, mask(plain, framed, fields=["secret"]), account) == [
-        f"its fields were not compared with {plain}: it has no schema, and you may not read its records",
-        f"its fields were not compared with {framed}: you may not describe all of its schemas",
+        f"its fields were not compared with {plain}: the topic has no schema, and you may not"
+        " read its records",
+        f"its fields were not compared with {framed}: you may not describe all of the topic's schemas",
     ]
 
 

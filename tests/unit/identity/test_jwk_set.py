@@ -70,7 +70,7 @@ def test_jwk_determines_which_algorithms_it_verifies(jwk: dict[str, Any], algori
         (RS.jwk(n="AQAB"), "damaged|bits"),
         (RS.jwk(n=None), "damaged"),
         (RS.jwk(e=7), "damaged"),
-        (ES.jwk(crv="secp256k1"), "'secp256k1' is not used"),
+        (ES.jwk(crv="secp256k1"), "'secp256k1' are not supported"),
         (ES.jwk(crv="P-384", alg=None), "damaged"),
         (ES.jwk(x=ES.jwk()["y"]), "damaged"),
         (ES.jwk(kty=None), "'None'"),

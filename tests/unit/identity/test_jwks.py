@@ -332,7 +332,7 @@ async def test_jwks_refresh_follows_added_sources_and_drops_removed_ones(world: 
     assert world.jwks.find(NAME, "old", "ES256") is kept
     assert world.jwks.find("https://two.example", "old", "ES256")
     world.jwks.follow([])
-    with pytest.raises(NoMatchingKey, match="not followed"):
+    with pytest.raises(NoMatchingKey, match="not a trusted issuer"):
         world.jwks.find(NAME, "old", "ES256")
     fetched = len(world.provider.fetches)
     await world.time.pass_(1_000)

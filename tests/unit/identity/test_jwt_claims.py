@@ -157,7 +157,7 @@ def test_clock_skew_allows_a_late_jwt_login_but_lengthens_no_session() -> None:
 )
 def test_jwt_with_omitted_groups_is_not_treated_as_having_no_groups(path: str, said: dict[str, Any]) -> None:
     """Entra ID does so above 200; a rule that denies one of them something would not apply."""
-    with pytest.raises(ClaimRefused, match=f"^{path}: the issuer has left them out of the token"):
+    with pytest.raises(ClaimRefused, match=f"^{path}: the issuer has left the groups out of the token"):
         read_claims(good(**said), replace(ISSUER, groups_claim=path), NOW)
     assert read_claims(good(**said), ISSUER, NOW).groups == (), "where nobody asks for groups"
 

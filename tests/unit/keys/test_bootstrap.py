@@ -88,7 +88,7 @@ def test_bootstrap_file_of_another_cluster_or_provider_kind_is_refused() -> None
         (b"x", "is damaged"),
         (b"[]", "is damaged"),
         (b"{}", "is damaged"),
-        (b'{"version": 2}', "format 2, this version reads 1"),
+        (b'{"version": 2}', "the file has format 2, this version reads 1"),
         (b'{"version": 1, "cluster": 3, "provider": "file", "kek": "k", "wrapped": ""}', "is damaged"),
         (b'{"version": 1, "cluster": "c", "provider": "file", "kek": "k", "wrapped": "?"}', "is damaged"),
     ],

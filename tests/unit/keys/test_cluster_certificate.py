@@ -37,7 +37,7 @@ def test_cluster_erasure_certificate_is_valid_only_if_each_part_is(tmp_path):
     for excuse in ("waiting", "lost"):
         verify_whole(whole(signers=[(2, two)], **{excuse: [1]}), b"".join(pems))
     for content, keys, reason in [
-        (whole(), pems[:1], "part 1: it was signed with key"),
+        (whole(), pems[:1], "part 1: the certificate was signed with key"),
         (whole(topic_keys=["more"]), pems, "part 1: the signature does not match"),
         (whole(order_id="other"), pems, "another erasure"),
         (whole(until_ms=9), pems, "part 1 is not complete"),

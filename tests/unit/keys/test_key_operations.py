@@ -61,7 +61,7 @@ class TestTheRest:
         async with site.process() as operations:
             [use] = [topic for topic in (await operations.inventory()).topics if topic.topic_id == ORDERS]
             assert "rivven keys start-over" in use.problem
-            with pytest.raises(KeyOperationRefused, match="cannot be had now"):
+            with pytest.raises(KeyOperationRefused, match="are unavailable now"):
                 await operations.shred("logs", "user:a", accept_plaintext=False)
             made = await operations.start_over("orders")
             assert made != first.hex() and site.keys.failure(ORDERS) == ""

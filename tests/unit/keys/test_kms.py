@@ -242,7 +242,7 @@ def test_aws_kms_key_with_imported_material_cannot_be_rotated(
     kms: ScriptedKms, provider: KmsProvider
 ) -> None:
     kms.keys[kms.aliases[kms.ALIAS]].origin = "EXTERNAL"
-    with pytest.raises(KeyRefused, match="key material from elsewhere"):
+    with pytest.raises(KeyRefused, match="imported or external key material"):
         provider.rotate("")
     assert not kms.asked("CreateKey")
 

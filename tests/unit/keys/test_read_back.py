@@ -39,7 +39,7 @@ both = pytest.mark.parametrize("wrap", [by_the_broker, by_a_producer])
     [
         (lambda wrapped: wrapped._replace(blob=wrapped.blob + b"nonce"), "does not open"),
         (lambda wrapped: wrapped._replace(blob=bytes(BLOB_BYTES_MAX + 1)), "too long"),
-        (lambda wrapped: wrapped._replace(provider="other"), "another name"),
+        (lambda wrapped: wrapped._replace(provider="other"), "names another provider"),
     ],
 )
 def test_wrapped_key_that_fails_its_read_back_check_is_refused(wrap, change, words):

@@ -87,7 +87,7 @@ def test_refused_vault_login_gives_a_one_line_error(
     ("method", "break_it", "why"),
     [
         ("token", lambda path: (path / "token").unlink(), "token: No such file"),
-        ("token", lambda path: (path / "token").write_text("a\nb"), "is no token"),
+        ("token", lambda path: (path / "token").write_text("a\nb"), "holds no token"),
         ("kubernetes", lambda path: (path / "jwt").unlink(), "jwt: No such file"),
         ("kubernetes", lambda path: (path / "jwt").write_bytes(b""), "does not hold a token"),
         ("kubernetes", lambda path: (path / "jwt").write_bytes(bytes([0x80]) * 9), "does not hold a token"),

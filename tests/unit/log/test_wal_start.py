@@ -92,7 +92,7 @@ def ends_without_a_log(files: CrashFiles) -> None:
     [
         (lambda files: damage_frames(files, 0), f"wal-0, position {PAGE_BYTES}: a frame is damaged"),
         (lambda files: damage_frames(files, 2, 3), f"wal-0, position {3 * PAGE_BYTES}: a frame is damaged"),
-        (lambda files: flip(files, WAL_PATHS[0], 20), "wal-0: CRC-32C does not match"),
+        (lambda files: flip(files, WAL_PATHS[0], 20), "wal-0: the file's CRC-32C does not match"),
         (lambda files: files.remove(WAL_PATHS[1]), "wal-1: the file is missing"),
         (lambda files: list(map(files.remove, WAL_PATHS)), "wal-0: the file is missing"),
         (lambda files: list(map(files.remove, [*WAL_PATHS, WITNESS])), "wal-0: the file is missing"),

@@ -62,15 +62,15 @@ def test_unknown_resource_type_in_an_acl_file_means_user_and_delegation_token() 
 @pytest.mark.parametrize(
     ("change", "reason"),
     [
-        ({"extra": "x"}, "ACL 2: must have the keys principal, host"),
+        ({"extra": "x"}, "ACL 2: an ACL must have the keys principal, host"),
         ({"host": 7}, "ACL 2: host: must be a text"),
         ({"resource": ""}, "ACL 2: resource: must be a text"),
-        ({"resource_type": "table"}, "resource_type: there are topic"),
-        ({"pattern": "match"}, "pattern: there are literal, prefixed"),
-        ({"operation": "any"}, "operation: there are all, read"),
-        ({"permission": "maybe"}, "permission: there are allow, deny"),
+        ({"resource_type": "table"}, "resource_type: must be one of topic"),
+        ({"pattern": "match"}, "pattern: must be one of literal, prefixed"),
+        ({"operation": "any"}, "operation: must be one of all, read"),
+        ({"permission": "maybe"}, "permission: must be one of allow, deny"),
         ({"principal": "alice"}, "'alice' is not of the form Type:name"),
-        ({"principal": "user:alice"}, "principal: is written User:NAME"),
+        ({"principal": "user:alice"}, "principal: must be written User:NAME"),
     ],
 )
 def test_acl_file_errors_name_the_faulty_rule(change: dict[str, Any], reason: str) -> None:

@@ -315,7 +315,7 @@ async def test_prepared_produce_is_refused_after_the_session_expired(nodes):
         node.outcome(frame)
         assert node.decoded == 1
     node.wired.session.expires_at_ms = 0
-    assert node.outcome(frame) == "PRODUCE after the session expired"
+    assert node.outcome(frame) == "PRODUCE was requested after the session expired"
 
 
 @pytest.mark.parametrize(("version", "in_session"), [(4, 0), (7, 1), (12, 0), (14, 1), (15, 1), (18, 0)])

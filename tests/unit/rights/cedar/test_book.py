@@ -52,7 +52,7 @@ def test_parsed_cedar_policies_list_the_context_attributes_that_they_use() -> No
         (FINE + FINE, "a.cedar:2: fine: the @id is used twice, first in"),
         ('@id("x") permit(principal, action resource);', "a.cedar:1: unexpected token `resource`"),
         (FINE + "permit(", "a.cedar:2: "),
-        ('@id("x") permit(principal == ?principal, action, resource);', "nothing here fills its slots"),
+        ('@id("x") permit(principal == ?principal, action, resource);', "templates are not supported"),
         ('@id("x") permit(principal is Person, action, resource);', "a.cedar:1: x: unrecognized entity type"),
         (
             '\n@id("x") permit(principal, action == Action::"Reed", resource);',

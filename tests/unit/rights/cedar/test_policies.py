@@ -60,7 +60,10 @@ def test_cedar_schema_that_would_crash_the_engine_is_refused(tmp_path: Path) -> 
     for text, reason in (
         ("entity User =\n" + "{a:" * 5000 + "Long" + "}" * 5000 + ";", ":2: nested deeper than 50 levels"),
         ("entity User = {a: " + "Set<" * 5000 + "Long" + ">" * 5000 + "};", ":1: nested deeper"),
-        ("\n".join(f"entity A{item} in [A{item + 1}];" for item in range(5000)), ":1001: more than 1000"),
+        (
+            "\n".join(f"entity A{item} in [A{item + 1}];" for item in range(5000)),
+            ":1001: the Cedar schema has more than 1000",
+        ),
     ):
         schema.write_text(text)
         with pytest.raises(PoliciesRefused, match=reason):
