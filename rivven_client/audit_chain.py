@@ -48,6 +48,8 @@ HIDDEN_WITHOUT = {
 }
 """For each type of event, what a gap hides if events of that type are missing."""
 _WRONG_CLOCK = "the lines go back in time, so the clock was wrong"
+_LOST_LINES = "the node found its audit file cut or changed"
+"""The reason of a gap. The verifier's finding about the same line begins with these words."""
 _SPANS_KEPT = 100
 _FINDINGS_KEPT = 20
 _REPEATS_KEPT = 1_000
@@ -245,7 +247,7 @@ class ChainReading:
         elif event.action == "recovered":
             self.lost_until(event.timestamp, "the node did not stop in order")
         elif event.action in ("truncated", "file_changed"):
-            self.lost_until(event.timestamp, "the node found its audit file cut or changed")
+            self.lost_until(event.timestamp, _LOST_LINES)
 
     def _started(self, event: TrailEvent) -> None:
         at, paused = event.timestamp, event.details.get("after_pause")
@@ -300,11 +302,15 @@ class ChainReading:
         """Returns the chain's row of the report.
 
         `checked` has the findings of the check of signatures, and `unchecked` says why there was no check. A
-        finding or a missing check makes the whole chain a gap.
+        finding or a missing check makes the whole chain a gap. A loss that the trail states has its own gap,
+        and is only noted.
         """
-        findings = [
-            f"{each['file']}:{each['line']}: {each['reason']}".removeprefix(":0: ") for each in checked
-        ]
+        findings, losses = list[str](), list[str]()
+        for each in checked:
+            if each["reason"].startswith(_LOST_LINES):
+                losses.append(each["reason"])
+            else:
+                findings.append(f"{each['file']}:{each['line']}: {each['reason']}".removeprefix(":0: "))
         findings += self._findings
         if findings:
             verdict = "broken"
@@ -321,5 +327,5 @@ class ChainReading:
             "since": self.first or None,
             "until": self.last or None,
             "head": self._head or None,
-            "note": "; ".join(findings) or unchecked or note,
+            "note": "; ".join(filter(None, [*(findings or [unchecked or note]), *losses])),
         }

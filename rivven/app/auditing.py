@@ -293,10 +293,13 @@ class Auditing:
             self.trail.event(AuditEvent(AUDIT, "truncated", "file", FAILURE, details=details))
 
     async def keep_heads(self, metadata: MetadataService) -> None:
-        """Store the head of the trail in the metadata every minute, until cancelled."""
+        """Store the head of the trail in the metadata every minute, until cancelled. Call it after `ready`.
+
+        The first is stored at once. So even after an early crash, no file of an earlier run passes for whole.
+        """
         while True:
-            await asyncio.sleep(PERIOD_SECONDS)
             await self.keep_head(metadata)
+            await asyncio.sleep(PERIOD_SECONDS)
 
     async def keep_head(self, metadata: MetadataService) -> None:
         """Store the head of the trail in the metadata, if there is a file to compare it with."""

@@ -107,7 +107,6 @@ class Broker:
         watch_stored(s)
         s.tls.trust_changed.append(s.sessions.recheck_soon)
         s.tls.follow(s.tasks)
-        s.tasks.spawn(s.auditing.keep_heads(s.metadata), "audit heads")
         s.tasks.spawn(s.auditing.keep_files(s.metadata), "audit files")
         start_retention(s)
         s.on_stop(Stage.WORK, s.metrics.stalls.stop)
@@ -115,6 +114,7 @@ class Broker:
         self.start_lines += self._administration.start_lines()
         s.accepting = True
         s.auditing.ready(s.network.addresses())
+        s.tasks.spawn(s.auditing.keep_heads(s.metadata), "audit heads")
 
     def _lasting_objects(self) -> int:
         s = self.services

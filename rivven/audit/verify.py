@@ -2,7 +2,8 @@
 
 This driver reads line by line through the file seam, and never loads a whole file. Editing, deleting or
 moving lines breaks the chain. Truncating the end or rewriting the whole chain does not. Those are detected by
-a head that was stored elsewhere, or by the signatures as long as the key is safe.
+a head that was stored elsewhere, or by the signatures as long as the key is safe. A cut that the broker has
+noticed is a finding too, although the chain goes on from it without a break.
 """
 
 from __future__ import annotations
@@ -40,6 +41,8 @@ NOTHING_SIGNED: Final = (
 )
 """The finding for an unsigned chain. A start signs at once, so it was rewritten or crashed very early."""
 UNFINISHED: Final = "the line is not finished: a crash, or the end was cut off"
+LOST_LINES: Final = "the node found its audit file cut or changed"
+"""Begins the finding for a loss that the trail states itself. A report knows it by these words."""
 _OF_THE_TRAIL: Final = b'"event_type":"audit"'
 _LIFECYCLE: Final = b'"event_type":"lifecycle"'
 """Marks a start. The lines before it may be as old as the preceding crash."""
@@ -195,7 +198,7 @@ class Verifier:
         self._check_own(path, number, line, data)
 
     def _check_own(self, path: str, number: int, line: Numbered, data: bytes) -> None:
-        """Check the trail's own events: signatures, removals, gaps and recoveries."""
+        """Check the trail's own events: signatures, removals, gaps, recoveries and noticed losses."""
         sequence = line.sequence
         signed, signature = split_signature(data)
         if signature is not None:
@@ -222,6 +225,12 @@ class Verifier:
             self._report.recovered += 1
         elif action == "gap":
             self._report.dropped_events += _number(details, "count")
+        elif action == "truncated":
+            found, known = _number(details, "found_next_sequence"), _number(details, "known_sequence")
+            lost = f"it had {found} lines, and not the line {known} that had been written"
+            self._find(path, number, f"{LOST_LINES} at {line.timestamp}: {lost}")
+        elif action == "file_changed":
+            self._find(path, number, f"{LOST_LINES} at {line.timestamp}, while it was running")
 
     def _check_unsigned(self, path: str, number: int, line: Numbered, data: bytes) -> None:
         """Report too many unsigned lines in a row, or too long a time without a signature. The limits allow

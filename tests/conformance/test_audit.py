@@ -16,6 +16,7 @@ from rivven.errors import ErrorCode
 from rivven.protocol.api import APIS, ApiKey
 from rivven.testing.canary import leaks
 from rivven.types import Operation, ResourceType
+from rivven_client import rest
 from tests.conformance.answers import Names
 from tests.conformance.calls import CALLS
 from tests.conformance.client import Client, batch, fresh
@@ -24,6 +25,7 @@ from tests.conformance.wire import Refused
 from tests.shipped.broker import BrokerDidNotStart, ShippedBroker
 from tests.shipped.connection import Account, Connection
 from tests.shipped.ports import free_port
+from tests.shipped.tenants import api_of
 from tests.shipped.trail import (
     WAIT_SECONDS_MAX,
     Event,
@@ -350,3 +352,24 @@ def test_truncated_audit_log_is_detected_at_the_next_start(own_directory: Path) 
         own.start()
         wait_for(own, lambda e: e["action"] == "start", 2)
         assert len([e for e in events(own) if e["action"] == "truncated"]) == 1, "said once"
+
+
+@pytest.mark.slow
+def test_audit_log_of_the_last_clean_stop_is_detected_after_a_kill_and_fails_verification(
+    own_directory: Path,
+) -> None:
+    with ShippedBroker(own_directory) as own:
+        assert own.stop() == 0
+        older = log_of(own).read_bytes()
+        own.start()
+        with Client(own.connection()) as client:
+            client.create_topic()
+        own.kill()
+        log_of(own).write_bytes(older)
+        own.start()
+        wait_for(own, lambda e: e["action"] == "truncated")
+        (finding,) = rest.verify_audit(api_of(own))["findings"]
+        assert "cut or changed" in finding["reason"]
+        assert own.stop() == 0
+    report = json.loads(rivven_audit("verify", log_of(own).parent, "-o", "json", code=7))
+    assert (report["intact"], report["findings"]) == (False, [finding])

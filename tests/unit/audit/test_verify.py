@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from rivven.audit.chain import Chain, Head, line_hash
 from rivven.audit.events import AuditEvent
 from rivven.audit.signing import Signer, new_secret, signer_of
-from rivven.audit.verify import NOTHING_SIGNED, UNSIGNED_MAX, AuditReport, Verifier
+from rivven.audit.verify import LOST_LINES, NOTHING_SIGNED, UNSIGNED_MAX, AuditReport, Verifier
 from rivven.testing.files import CrashFiles
 from tests.effort import examples
 
@@ -260,3 +260,12 @@ def test_audit_verify_treats_endlessly_nested_json_as_an_invalid_line() -> None:
     deep = b'{"a":' * 5_000 + b"1" + b"}" * 5_000
     report = verify([*lines(5), deep])
     assert "this is not an audit line" in [finding.reason for finding in report.findings]
+
+
+@pytest.mark.parametrize("action", ["truncated", "file_changed"])
+def test_loss_that_the_broker_has_noticed_is_a_finding_although_the_chain_is_unbroken(action: str) -> None:
+    chain = Chain(Head())
+    noticed = chain.append(AuditEvent("audit", action, "file", "failure"), 1000)
+    (finding,) = verify([noticed.data, chain.checkpoint(1000, KEY.sign, "k").data]).findings
+    assert finding.line == 1
+    assert finding.reason.startswith(LOST_LINES)

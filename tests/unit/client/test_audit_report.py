@@ -16,6 +16,7 @@ from rivven.audit.aggregation import Decisions
 from rivven.audit.chain import Chain, Head
 from rivven.audit.events import EVENT_TYPES, AuditEvent, in_realm, timestamp
 from rivven.audit.flood import TOGETHER, FloodGuard, TrailBudget
+from rivven.audit.verify import LOST_LINES
 from rivven.core.actions import Permit
 from rivven.http.admin.audit_report import _Given, _shown
 from rivven.protocol import messages as m
@@ -26,6 +27,7 @@ from rivven.types import AclBinding, Operation, PatternType, Permission, Princip
 from rivven_cli.audit.report import csv_lines, html_lines, report_of_files, show_report
 from rivven_cli.exits import CommandFailed
 from rivven_client import audit_uses
+from rivven_client.audit_chain import ChainReading, TrailGaps
 from rivven_client.audit_report import ReportDraft, month_period, period_of
 from rivven_client.failures import WrongArgument
 from tests.unit.audit.world import ALICE, ALLOW, WRITE
@@ -557,3 +559,11 @@ def test_session_counted_without_its_user_leaves_all_tokens_and_users_undecided(
 def test_session_counted_without_names_that_began_after_the_period_leaves_tokens_unused():
     found = states_of_tokens_and_users(session_counted_without_names(200_000, connected=150_000))
     assert set(found.values()) == {"unused"}
+
+
+def test_loss_that_the_trail_states_is_noted_and_does_not_void_the_other_times():
+    gaps = TrailGaps()
+    finding = {"file": "audit.log", "line": 7, "reason": f"{LOST_LINES} at {at(500)}"}
+    verdict = ChainReading("node 1", gaps, lambda _: None).verdict([finding])
+    assert verdict["note"] == finding["reason"]
+    assert not list(gaps.within(SINCE, UNTIL))
