@@ -27,7 +27,7 @@ from typing import Any, ClassVar, Generic, TypeVar
 
 from rivven.api.permissions import Each, Filter, Open, Permission, Rule, Split
 from rivven.audit.events import AuditEvent
-from rivven.audit.sinks import AuditUnavailable
+from rivven.audit.sinks import AuditUnavailable, ShareUsedUp
 from rivven.audit.trail import AuditTrail
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.errors import RivvenError
@@ -177,6 +177,8 @@ class Gate:
             return await _handle(request)
         try:
             await trail.intent(*intents)
+        except ShareUsedUp as error:
+            return await request.unrecorded(error)  # A line for each would let the flood into the log.
         except RivvenError as error:
             request.log.error("%s is refused: %s", request, error)
             return await request.unrecorded(error)

@@ -13,12 +13,14 @@ import logging
 import os
 import posixpath
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
 
 from rivven.audit.closed_files import closed_files
 from rivven.audit.file_sink import FileRules, FileSink
+from rivven.audit.shares_file import SharesFile
 from rivven.audit.signing import PUBLIC_NAME
 from rivven.audit.sinks import ThreadDelivery
 from rivven.audit.space import DAY_MS, TrailSpace, Volume, budget_of, default_bound, space_of
@@ -44,6 +46,8 @@ COMPRESSED_AUDIT_LEVEL: Final = 10
 FILES_IN_BOUND: Final = 16
 """Files are removed whole, so one holds at most this part of the bound."""
 
+SHARES_NOT_STORED: Final = "the users' shares of the audit trail cannot be stored"
+
 CURE: Final = "set audit.retention.max_bytes and audit.rotation.compress, or give the trail a larger volume"
 
 
@@ -68,6 +72,7 @@ class AuditUpkeep:
         self._path = path
         self._folder = str(config.data_dir / KEY_DIRECTORY)
         self.sink = FileSink(files, path, clock, configured_rules(config.audit))
+        self.shares = SharesFile(files, self._folder)
         self.space: TrailSpace | None = None
         """As last measured."""
         self._new = False
@@ -115,6 +120,10 @@ class AuditUpkeep:
     async def _tidy(self, trail: AuditTrail, delivery: ThreadDelivery, nodes: Nodes) -> None:
         self.sink.rules = self._rules(await delivery.between_writes(self._volume), nodes)
         await self._measure(trail, delivery)  # Compressing an upgraded trail may take an hour.
+        try:
+            await delivery.between_writes(partial(self.shares.store, trail.holdings()))
+        except OSError as error:
+            self._failed(SHARES_NOT_STORED, error)
         try:
             while await delivery.between_writes(self.sink.compress_step):
                 pass

@@ -14,7 +14,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
-from rivven.app.audit_upkeep import KEY_DIRECTORY, AuditUpkeep
+from rivven.app.audit_upkeep import KEY_DIRECTORY, SHARES_NOT_STORED, AuditUpkeep
 from rivven.app.storage import Storage
 from rivven.audit.aggregation import COUNT_SECONDS
 from rivven.audit.event_reader import EventFilter, SearchPage, search_page
@@ -171,6 +171,7 @@ class Auditing:
         try:
             if self._upkeep is not None:
                 self._upkeep.mark_if_new()
+                self.trail.restore(self._upkeep.shares.load())
             await self.trail.start()
         except (OSError, SinkFailed) as error:
             reason = why_failed(error) if isinstance(error, OSError) else str(error)
@@ -384,6 +385,14 @@ class Auditing:
             if self._announced and self._has_file:
                 with suppress(OSError):
                     self._files.remove(self._pause_mark)
+                self._store_shares()
+
+    def _store_shares(self) -> None:
+        try:
+            if self._upkeep is not None:
+                self._upkeep.shares.store(self.trail.holdings())
+        except OSError as error:
+            _log.error("%s: %s", SHARES_NOT_STORED, why_failed(error))
 
 
 async def _audit_topic(metadata: MetadataService, name: str) -> Topic:

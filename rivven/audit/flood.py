@@ -7,15 +7,15 @@ Terms:
 
 - An *account* is one user's events of one kind, such as its denials, its logins, or its reads and writes. So
   a flood of one kind does not blur the others. For those who have not logged in, the address is the user.
-- A *group* is the accounts of one tenant or of the root. Strangers, anonymous users, the operator and changes
-  each form a group of their own, so that many of one sort cannot crowd out the rest.
+- A *group* is the accounts of one tenant or of the root. Strangers, anonymous users, the operator, changes
+  and failed changes each form a group of their own, so that many of one sort cannot crowd out the rest.
 - An account *holds* the estimated bytes of its lines. Every hour some are *repaid*, in equal parts for each
   group and then for each account: half of the bound in all, during the time that the trail should keep.
 - The *room* is what the trail lacks of three quarters of its bound.
 
 An account's limit is half of what its group has left of half the room. Each line shrinks the room, so however
-many accounts flood, and however often the broker restarts, they approach three quarters of the bound and
-remove nothing. Beyond that, an account has a small floor, and what is repaid.
+many accounts flood, they approach three quarters of the bound and remove nothing. Beyond that, an account has
+a small floor, and what is repaid. A restart must not renew the floors, so the caller stores the `holdings`.
 
 | with the event, an account holds | its events are |
 |---|---|
@@ -23,13 +23,17 @@ remove nothing. Beyond that, an account has a small floor, and what is repaid.
 | less than its limit | written once an hour for each resource; repeats are counted, without client ids |
 | more | counted by the hour and the action, without names; a line says at once that this has begun |
 
-Changes are never counted. A user must wait instead, once its changes hold more than the room that is left,
-and more than its group's changes lack of a quarter of the bound.
+A change that is carried out is never counted. A user must wait instead, once its changes hold more than the
+room that is left, and more than its group's changes lack of a quarter of the bound.
+
+Anybody can ask for a change that fails, and its intent is written before that is known. So both lines of a
+failed change move to another account, with a limit like that of denials. Beyond it the user must wait too.
+The changes of a user who waits are not tried, so they need no intent, and are counted as denials.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterator, Mapping
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from enum import Enum
 from typing import Final, NamedTuple, TypeVar
@@ -45,7 +49,11 @@ from rivven.audit.aggregation import (
 )
 from rivven.audit.events import (
     AUDIT,
+    AUTHORIZATION,
     CHANGES,
+    DENIED,
+    FAILURE,
+    INTENT,
     LIFECYCLE,
     LIST_ITEMS_MAX,
     USAGE,
@@ -72,6 +80,15 @@ SHARED_ACCOUNTS: Final = 256
 
 COUNTS_MAX: Final = 1_000
 """The most counts of a group in an hour, of those with names and of those without."""
+
+SMALL_PART: Final = 4_096
+"""Accounts that hold less than this part of the bound are stored only as their group's sum."""
+
+Account = tuple[str | int | bool, ...]
+"""The user, or the number of a shared account, and then the kind of its events."""
+
+_NOBODY: Final[Account] = ()
+"""The account of the bytes that count for a group, but for none of its users."""
 
 _ANONYMOUS: Final = principal_text(ANONYMOUS)
 _OWN_TYPES: Final = frozenset({AUDIT, LIFECYCLE, USAGE})
@@ -106,7 +123,17 @@ class _Sort(Enum):
     STRANGERS = "those who have not logged in"
     OPERATOR = "the operator, acting on a tenant"
     CHANGES = "changes"
+    FAILED_CHANGES = "failed changes"
     REPORTS = "counts that reports have fetched before their time"
+
+
+class HeldShare(NamedTuple):
+    """What an account holds, as it is stored. So the values of `_Sort` are part of a format."""
+
+    tenant: str
+    sort: _Sort
+    account: Account
+    held_bytes: int
 
 
 @dataclass(slots=True)
@@ -146,13 +173,17 @@ class _CoarseCount:
 
 @dataclass(slots=True)
 class _Group:
-    held: dict[Hashable, int] = field(default_factory=dict)
+    held: dict[Account, int] = field(default_factory=dict)
     """By account."""
     total: int = 0
     named: dict[Hashable, _CoarseCount] = field(default_factory=dict)
     unnamed: dict[Hashable, _CoarseCount] = field(default_factory=dict)
     announced: frozenset[Hashable] = frozenset()
     """The keys of the last hour's counts without names, which need no new first line."""
+
+    def add(self, account: Account, size: int) -> None:
+        self.held[account] = self.held.get(account, 0) + size
+        self.total += size
 
 
 class FloodGuard:
@@ -166,6 +197,32 @@ class FloodGuard:
         self._charged = 0
         """The bytes charged since the trail was last measured."""
         self._groups: dict[tuple[str, _Sort], _Group] = {}
+        self._intended: dict[tuple[str, str], int] = {}
+        """The bytes of the intents that have no result yet, by request and resource."""
+        self._repaid_hour = now_ms() // HOUR_MS
+
+    def holdings(self) -> list[HeldShare]:
+        """What a later run must know. It is empty while nobody holds a noticeable part of the bound."""
+        least = 1 if self._budget is None else max(1, self._budget.bound_bytes // SMALL_PART)
+        found = []
+        for (tenant, sort), group in self._groups.items():
+            if group.total < least:
+                continue
+            rest = group.total
+            for account, held in group.held.items():
+                # A shared account has other users in the next run.
+                if held >= least and account and isinstance(account[0], str):
+                    found.append(HeldShare(tenant, sort, account, held))
+                    rest -= held
+            if rest >= least:
+                found.append(HeldShare(tenant, sort, _NOBODY, rest))
+        return found
+
+    def restore(self, holdings: Iterable[HeldShare]) -> None:
+        """Takes over the holdings of an earlier run."""
+        for holding in holdings:
+            self._group(holding.tenant, holding.sort).add(holding.account, holding.held_bytes)
+            self._charged += holding.held_bytes  # Until the trail is measured, nothing else shows its size.
 
     def measured(self, budget: TrailBudget) -> None:
         """Takes the trail's present bound and size."""
@@ -203,19 +260,43 @@ class FloodGuard:
 
     def charge_change(self, event: AuditEvent) -> None:
         """Charges an event that is written whatever its account holds."""
-        if self._budget is not None and event.principal:
-            self._charge(*self._account_of(event), event)
+        if self._budget is None or not event.principal:
+            return
+        group, account = self._account_of(event)
+        change = event.request_id, event.resource
+        intended = self._intended.pop(change, 0)
+        if event.result == INTENT:
+            self._intended[change] = intended + self._size_of(event)
+        elif event.result == FAILURE and _sort_of(event) is _Sort.CHANGES:
+            moved = min(intended, group.held.get(account, 0))
+            group.add(account, -moved)
+            if not group.held[account]:
+                del group.held[account]
+            group, account = self._account_of(event, _Sort.FAILED_CHANGES)
+            group.add(account, moved)
+        self._charge(group, account, event)
 
     def must_wait(self, change: AuditEvent) -> bool:
         """Whether this user's changes take so much that more would crowd out the lines of others."""
         budget = self._budget
         if budget is None or not budget.removes or not change.principal:
             return False
+        if _sort_of(change) is _Sort.CHANGES and self._has_failed_too_often(change, budget):
+            return True
         group, account = self._account_of(change)
         # The floor shrinks with the number of users, so that all floors together take a sixteenth at most.
         floor = max(1, budget.bound_bytes // 128 // (len(group.held) + 1))
         # An administrator's changes may all come through one node, so the room of all writers counts.
         limit = max(floor, self._room() * budget.writers, budget.bound_bytes // 4 - group.total)
+        return group.held.get(account, 0) >= limit
+
+    def _has_failed_too_often(self, change: AuditEvent, budget: TrailBudget) -> bool:
+        if (change.tenant, _Sort.FAILED_CHANGES) not in self._groups:
+            return False
+        group, account = self._account_of(change, _Sort.FAILED_CHANGES)
+        # Even in a full trail, and beside others' floods, an administrator's few mistakes must not stop it.
+        floor = max(1, budget.bound_bytes // 128 // (len(group.held) + 1))
+        limit = max(floor, self._limit(group), budget.bound_bytes // 32 - group.total)
         return group.held.get(account, 0) >= limit
 
     @property
@@ -241,6 +322,7 @@ class FloodGuard:
             ended += [*group.named.values(), *group.unnamed.values()]
             group.announced = frozenset(group.unnamed)
             group.named, group.unnamed = {}, {}
+        self._intended = {}  # Some intents never get a result of the same name.
         self._repay()
         for count in ended:
             if count.number:
@@ -254,13 +336,13 @@ class FloodGuard:
             group = self._groups[tenant, sort] = _Group()
         return group
 
-    def _account_of(self, event: AuditEvent) -> tuple[_Group, Hashable]:
-        sort = _sort_of(event)
+    def _account_of(self, event: AuditEvent, sort: _Sort | None = None) -> tuple[_Group, Account]:
+        sort = sort or _sort_of(event)
         # A stranger chooses the tenant that it tries, so all strangers are one group.
         group = self._group("" if sort is _Sort.STRANGERS else event.tenant, sort)
-        kind = (
-            () if sort is _Sort.CHANGES else (event.event_type, event.result, event.action in _DATA_ACTIONS)
-        )
+        kind: Account = ()
+        if sort not in (_Sort.CHANGES, _Sort.FAILED_CHANGES):
+            kind = event.event_type, event.result, event.action in _DATA_ACTIONS
         account = (_user_of(event), *kind)
         if account not in group.held and len(group.held) >= ACCOUNTS_MAX:
             # The hash of a text differs in each process, so nobody can choose whom it shares with.
@@ -278,14 +360,13 @@ class FloodGuard:
         floor = min(bound // 128, bound // 32 // (len(self._groups) * (len(group.held) + 1)))
         return max(floor, (self._room() // 2 - group.total) // 2)
 
-    def _charge(self, group: _Group, account: Hashable, event: AuditEvent) -> None:
+    def _charge(self, group: _Group, account: Account, event: AuditEvent) -> None:
         size = self._size_of(event)
-        group.held[account] = group.held.get(account, 0) + size
-        group.total += size
+        group.add(account, size)
         self._charged += size
 
     def _charge_reports(self, event: AuditEvent) -> None:
-        self._charge(self._group("", _Sort.REPORTS), WILDCARD, event)
+        self._charge(self._group("", _Sort.REPORTS), _NOBODY, event)
 
     def _size_of(self, event: AuditEvent) -> int:
         return self._line_bytes() + _chosen_bytes(event)
@@ -295,8 +376,12 @@ class FloodGuard:
         return COMPRESSED_LINE_BYTES if self._budget.compressed else LINE_BYTES
 
     def _repay(self) -> None:
-        if self._budget is None:
+        hour = self._now_ms() // HOUR_MS
+        if (
+            self._budget is None or hour == self._repaid_hour
+        ):  # A stop ends the counts early, and earns nothing.
             return
+        self._repaid_hour = hour
         totals = {key: group.total for key, group in self._groups.items()}
         for key, total in _after_repaying(totals, self._budget.hourly_bytes).items():
             group = self._groups[key]
@@ -306,7 +391,7 @@ class FloodGuard:
             if not group.held and not group.announced:
                 del self._groups[key]
 
-    def _count_unnamed(self, group: _Group, account: Hashable, event: AuditEvent) -> AuditEvent | None:
+    def _count_unnamed(self, group: _Group, account: Account, event: AuditEvent) -> AuditEvent | None:
         assert self._budget is not None
         self._counted()
         if _sort_of(event) is _Sort.STRANGERS:
@@ -327,6 +412,14 @@ class FloodGuard:
         count.add(event, self._now_ms())
         self._charge(group, account, count.event)
         return None if key in group.announced else count.take()
+
+
+def refusal_of(change: AuditEvent, number: int) -> AuditEvent:
+    """The denial that stands for the `number` changes of a request whose user must wait."""
+    counted = _without_names(replace(change, event_type=AUTHORIZATION, result=DENIED))
+    # A report takes a decision without `token_id` for one of 0.4.0.
+    details = {**counted.details, "count": number, "token_id": None}
+    return replace(counted, request_id=change.request_id, details=details)
 
 
 def _after_repaying(held: Mapping[Key, int], amount: int) -> dict[Key, int]:

@@ -45,6 +45,10 @@ class AuditUnavailable(RivvenError):
     code = ErrorCode.POLICY_VIOLATION
 
 
+class ShareUsedUp(AuditUnavailable):
+    """The user's changes take too much of the trail. The trail has counted and logged the refusal."""
+
+
 class SinkFailed(Exception):
     """A sink did not accept lines; it may accept them later. One line for the operator, without secrets."""
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter, deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final, Protocol
 
 from msgspec import Struct
@@ -29,9 +29,9 @@ from rivven.audit.events import (
     Decided,
     principal_text,
 )
-from rivven.audit.flood import FloodGuard
+from rivven.audit.flood import FloodGuard, HeldShare, refusal_of
 from rivven.audit.requests import current_request_id
-from rivven.audit.sinks import AuditUnavailable, SinkQueue
+from rivven.audit.sinks import AuditUnavailable, ShareUsedUp, SinkQueue
 from rivven.clock import Clock
 from rivven.core.shares import Ledger, room
 from rivven.errors import ErrorCode
@@ -63,6 +63,9 @@ their events are only counted."""
 TRAIL_SECONDS_TO_CLOSE: Final = 5.0
 """How long a shutdown waits for queued lines. A sink that does not answer must not hold up the broker."""
 
+OWN_TRAIL: Final = ""
+"""The key of the operator's trail among the holdings. That of a tenant's is the stored name of its topic."""
+
 LINES_AT_ONCE: Final = 50
 """Lines chained before yielding to the event loop. A line takes about 30 µs."""
 
@@ -89,6 +92,10 @@ class OwnTrails(Protocol):
 
     def must_wait(self, change: AuditEvent) -> bool:
         """As `FloodGuard.must_wait`, for the trail of the change's tenant."""
+        ...
+
+    def holdings(self) -> dict[str, list[HeldShare]]:
+        """As `FloodGuard.holdings`, for each tenant's trail."""
         ...
 
     async def record_hourly_counts(self) -> None:
@@ -130,6 +137,10 @@ class AuditTrail:
         self._types = settings.types | {AUDIT, LIFECYCLE, USAGE} if queues else frozenset()
         self._decisions = Decisions(each=settings.each, now_ms=lambda: clock.now_ms())
         self.guard = FloodGuard(lambda: clock.now_ms(), self.note_coarse)
+        self.idle_holdings: dict[str, list[HeldShare]] = {}
+        """The holdings of the tenants' trails whose guards do not exist yet, or are closed."""
+        self._logged_refusal = False
+        """Whether the log has named a user in this period who must wait."""
         self._hour = clock.now_ms() // HOUR_MS
         self._complete_ms = clock.now_ms()
         """When all counts were last recorded."""
@@ -201,6 +212,17 @@ class AuditTrail:
     def head(self) -> Head:
         """The chain's next sequence number and last hash."""
         return self._chain.head if self._chain is not None else Head()
+
+    def holdings(self) -> dict[str, list[HeldShare]]:
+        """What the guards against floods must still know after a restart, by trail."""
+        of_tenants = self.idle_holdings if self.tenants is None else self.tenants.holdings()
+        found = {OWN_TRAIL: self.guard.holdings(), **of_tenants}
+        return {trail: holdings for trail, holdings in found.items() if holdings}
+
+    def restore(self, holdings: Mapping[str, list[HeldShare]]) -> None:
+        """Take over the `holdings` of the last run."""
+        self.idle_holdings = dict(holdings)
+        self.guard.restore(self.idle_holdings.pop(OWN_TRAIL, ()))
 
     # -- data plane ------------------------------------------------------------------------------------------
 
@@ -301,13 +323,24 @@ class AuditTrail:
             raise AuditUnavailable("the broker's disk is full", ErrorCode.KAFKA_STORAGE_ERROR)
         for event in events:
             if self.guard.must_wait(event) or (self.tenants is not None and self.tenants.must_wait(event)):
-                raise AuditUnavailable(
+                self._note_refusal(event, len(events))
+                raise ShareUsedUp(
                     "this user's changes have used up their share of the audit trail: "
                     "try again in an hour, or have the bound on the trail's size raised"
                 )
         await self._durably(events)
         if self.tenants is not None:
             await self.tenants.changed(events)
+
+    def _note_refusal(self, change: AuditEvent, number: int) -> None:
+        self.event(refusal_of(change, number))
+        if not self._logged_refusal:
+            self._logged_refusal = True
+            _log.error(
+                "changes by %r are refused: its share of the audit trail is used up"
+                " (logged once a minute; the trail counts all refusals)",
+                change.principal,
+            )
 
     async def result(self, *events: AuditEvent) -> None:
         """Like `intent`, but records the result of a change."""
@@ -484,6 +517,7 @@ class AuditTrail:
 
     def _period(self) -> None:
         self._decisions.renew()
+        self._logged_refusal = False
         now_ms = self._clock.now_ms()
         if now_ms // HOUR_MS == self._hour:
             self._end_period()

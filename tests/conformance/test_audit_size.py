@@ -17,6 +17,7 @@ import pytest
 from rivven.audit.chain import Chain
 from rivven.audit.events import AuditEvent
 from rivven.audit.tail import read_tail
+from rivven.errors import ErrorCode
 from rivven.log.files import OsFiles
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
@@ -118,6 +119,51 @@ def test_event_flood_evicts_no_change_read_or_denial_from_a_bounded_audit_trail(
     described = shown(rivven_audit("export", directory, "--action", "describe", "--resource", "topic:*"))
     dropped = json.loads(rivven_audit("verify", directory, "-o", "json"))["dropped_events"]
     assert sum(event["details"]["count"] for event in described) + dropped >= 15_000
+
+
+def delete_until_refused(client: Client) -> int:
+    """Asks to delete topics of ever new names. Returns how many were tried before the refusal."""
+    for tried in range(0, 20_000, 100):
+        request = m.DeleteTopicsRequest(topic_names=[random.randbytes(100).hex() for _ in range(100)])
+        answer = client.call(ApiKey.DELETE_TOPICS, 5, request)
+        if answer.responses[0].error_code == ErrorCode.POLICY_VIOLATION:
+            return tried
+    raise AssertionError("the user is never refused")
+
+
+def test_denied_changes_are_counted_and_logged_coarsely_and_a_restart_renews_no_share(
+    own_directory: Path,
+) -> None:
+    with ShippedBroker(own_directory, extra={"audit": {"retention": {"max_bytes": "16MiB"}}}) as broker:
+        space(broker)
+        with Client(broker.connection()) as admin:
+            eve = admin.create_user()
+        with Client(broker.connection(account=eve)) as client:
+            assert delete_until_refused(client) > 0
+            # Each compressed file leaves a little more room than was estimated.
+            assert sum(delete_until_refused(client) for _ in range(20)) <= 500
+        assert 1 <= broker.logged().count("share of the audit trail") <= 2
+        broker.restart()
+        stored = space(broker)["stored_bytes"]
+        with Client(broker.connection(account=eve)) as client:
+            assert delete_until_refused(client) <= 300
+        with Client(broker.connection()) as admin:
+            admin.create_topic()
+    assert stored < 4 * MIB
+    asked = "--principal", f"user:{eve.user}", "--result", "denied", "--reason", "*room for", "-o", "json"
+    counts = shown(rivven_audit("search", log_of(broker).parent, *asked))
+    assert sum(event["details"]["count"] for event in counts) >= 2_200
+
+
+def test_restart_renews_no_share_of_a_tenants_audit_trail(own_directory: Path) -> None:
+    with ShippedBroker(own_directory) as broker:
+        tenant = make_tenant(broker, "acme", audit_bytes=32 * MIB)
+        with Client(tenant.connection()) as client:
+            first = delete_until_refused(client)
+        broker.restart()
+        broker.restart()  # A run in which the tenant is idle must keep its shares too.
+        with Client(tenant.connection()) as client:
+            assert delete_until_refused(client) < first // 2
 
 
 def test_tenants_audit_flood_is_counted_and_its_search_still_reaches_back_to_since(

@@ -9,7 +9,9 @@ import pytest
 from rivven.audit.aggregation import HOUR_MS
 from rivven.audit.events import AuditEvent, encode
 from rivven.audit.flood import ACCOUNTS_MAX, TOGETHER, FloodGuard, TrailBudget
+from rivven.audit.shares_file import SharesFile
 from rivven.audit.sinks import AuditUnavailable
+from rivven.testing.files import CrashFiles
 from tests.unit.audit.world import ALICE, ALLOW, WRITE, MemorySink, memory_world
 
 BOUND = 1 << 20
@@ -65,6 +67,10 @@ class GuardedTrail:
         if (admitted := self.guard.admit(event)) is not None:
             self._write(admitted)
         return admitted
+
+    def change(self, event: AuditEvent) -> None:
+        self.guard.charge_change(event)
+        self._write(event)
 
     def end_hour(self) -> None:
         self.now_ms += HOUR_MS
@@ -216,3 +222,46 @@ def test_large_series_of_changes_through_one_of_many_audit_writers_passes_while_
         guard.measured(TrailBudget(BOUND, BOUND // 12, HOURS * HOUR_MS, writers=12))
         guard.charge_change(change)
     assert not guard.must_wait(change)
+
+
+def fail_until_refused(trail: GuardedTrail, who: str) -> None:
+    intent = AuditEvent("topic_delete", "delete", "topic:" + "x" * 240, "intent", who)
+    while not trail.guard.must_wait(intent):
+        trail.change(intent)
+        trail.change(replace(intent, result="failure", reason="TOPIC_AUTHORIZATION_FAILED"))
+        trail.measure()
+
+
+def test_failed_changes_take_no_more_of_the_audit_trail_than_denials_and_stop_nobody_else() -> None:
+    trail = GuardedTrail()
+    fail_until_refused(trail, "user:eve")
+    assert trail.size < BOUND // 6
+    for number in range(30):
+        fail_until_refused(trail, f"user:eve{number}")
+    assert trail.size < BOUND // 2
+    assert not trail.guard.must_wait(AuditEvent("user_change", "delete", "user:eve", "intent", "user:admin"))
+
+
+@pytest.mark.parametrize("flood", [fail_until_refused, change_until_refused])
+def test_restarts_with_stored_shares_let_a_refused_user_write_nothing_more(
+    flood: Callable[[GuardedTrail, str], None],
+) -> None:
+    trail, files = GuardedTrail(), CrashFiles()
+    files.make_directory("/audit")
+    flood(trail, "user:eve\ud800")
+    size = trail.size
+    for _ in range(5):
+        list(trail.guard.end_hour())  # As a stop does.
+        SharesFile(files, "/audit").store({"": trail.guard.holdings()})
+        trail.restart()
+        trail.guard.restore(SharesFile(files, "/audit").load()[""])
+        flood(trail, "user:eve\ud800")
+    assert trail.size == size
+
+
+def test_damaged_file_of_audit_shares_is_logged_and_counts_as_empty(caplog: pytest.LogCaptureFixture) -> None:
+    files = CrashFiles()
+    files.make_directory("/audit")
+    files.open("/audit/shares", "create").write([b"no shares" * 10], 0)
+    assert SharesFile(files, "/audit").load() == {}
+    assert "begin anew" in caplog.text
