@@ -237,7 +237,7 @@ class ConfigHandlers:
         _refuse_tenants(context)
         if name != str(self._metadata.node_id):
             raise InvalidRequest(
-                f"each broker answers for its own loggers, and this is {self._metadata.node_id}"
+                f"each broker answers for its own loggers, and this is broker {self._metadata.node_id}"
             )
 
     async def _terms(
@@ -276,7 +276,9 @@ class ConfigHandlers:
                 facts = [fact for fact in self._facts() if wanted is None or fact.setting.name in wanted]
                 entries = broker_entries(self._layers_with_factor(), wanted) + facts
                 return sorted(entries, key=lambda entry: entry.setting.name)
-            raise InvalidRequest(f"the broker is {self._metadata.node_id}, or empty for all")
+            raise InvalidRequest(
+                f"the broker's name must be {self._metadata.node_id} (this broker), or empty for all brokers"
+            )
         if kind == ConfigResource.GROUP:
             if not name:
                 raise InvalidRequest("the name of the group is empty")
@@ -435,7 +437,8 @@ class ConfigHandlers:
                 )
                 if not room(own, used, GROUPS_MAX):
                     raise RivvenError(
-                        "this user has its share of the groups with settings", ErrorCode.POLICY_VIOLATION
+                        "this user has used up its share of the groups with settings",
+                        ErrorCode.POLICY_VIOLATION,
                     )
             if any(change.name in (DEAD_LETTER_TOPIC, DEAD_LETTER_COPY) for change in command.changes):
                 command = self.with_writer(context, command)
@@ -446,7 +449,9 @@ class ConfigHandlers:
 
 def _refuse_tenants(context: RequestContext) -> None:
     if context.names.prefix:
-        raise RivvenError("these settings are the operator's", ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
+        raise RivvenError(
+            "only the cluster's operator may use these settings", ErrorCode.CLUSTER_AUTHORIZATION_FAILED
+        )
 
 
 async def _check_patterns(change: ConfigChange | None) -> None:

@@ -135,7 +135,8 @@ class CredentialHandlers:
         """The reason to refuse a change, or None to leave the decision to the metadata."""
         if self._users.in_file(change.name):
             return RivvenError(
-                "the user is in the users file and changed there", ErrorCode.UNACCEPTABLE_CREDENTIAL
+                "the user is in the users file and can only be changed there",
+                ErrorCode.UNACCEPTABLE_CREDENTIAL,
             )
         if isinstance(change, _Deletion):  # Deleting also works for names that are no longer allowed.
             return None
@@ -145,7 +146,7 @@ class CredentialHandlers:
             return RivvenError(str(error), ErrorCode.UNACCEPTABLE_CREDENTIAL)
         if change.iterations < self._min_iterations:
             return RivvenError(
-                f"at least {self._min_iterations} iterations (auth.scram.min_iterations)",
+                f"SCRAM needs at least {self._min_iterations} iterations (auth.scram.min_iterations)",
                 ErrorCode.UNACCEPTABLE_CREDENTIAL,
             )
         return None

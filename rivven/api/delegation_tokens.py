@@ -88,7 +88,10 @@ class DelegationTokenHandlers:
         if owner != requester.plain and not context.access.allowed(
             Operation.CREATE_TOKENS, ResourceType.USER, str(owner)
         ):
-            raise RivvenError("not authorised", ErrorCode.DELEGATION_TOKEN_AUTHORIZATION_FAILED)
+            raise RivvenError(
+                "not authorised to create tokens for this owner",
+                ErrorCode.DELEGATION_TOKEN_AUTHORIZATION_FAILED,
+            )
         if any(renewer.principal_type != "User" for renewer in request.renewers):
             raise RivvenError("a renewer must be a User", ErrorCode.INVALID_PRINCIPAL_TYPE)
         asked_ms = request.max_lifetime_ms
@@ -146,7 +149,10 @@ class DelegationTokenHandlers:
         """Valid tokens of the named owners (of all without names) that the requester may see."""
         context.access.about_oneself()
         if whose := context.session.credential.for_kafka_only:  # Hide the owner's other tokens.
-            raise RivvenError(f"a {whose} sees no tokens", ErrorCode.DELEGATION_TOKEN_REQUEST_NOT_ALLOWED)
+            raise RivvenError(
+                f"a client that logs in with a {whose} may not list tokens",
+                ErrorCode.DELEGATION_TOKEN_REQUEST_NOT_ALLOWED,
+            )
         wanted = None
         if request.owners is not None:
             wanted = dict[Principal, None]()
@@ -168,7 +174,7 @@ class DelegationTokenHandlers:
         subject = context.session.subject
         if subject is None or not may_manage_tokens(subject, context.session.credential):
             raise RivvenError(
-                "tokens are not managed with a token, nor by nobody",
+                "tokens are not managed with a token or anonymously: log in as a user",
                 ErrorCode.DELEGATION_TOKEN_REQUEST_NOT_ALLOWED,
             )
         return subject.principal

@@ -703,12 +703,13 @@ async def _authorise_again(context: RequestContext, session: FetchSession, commi
             denied.add(name)
         if turn.over():
             await turn.next()
-    for topic in session.topics.values() if denied else ():
-        for want in topic.partitions.values():
-            if want.partition.topic_name in denied:
-                want.entry = _failed(want.asked.partition, ErrorCode.TOPIC_AUTHORIZATION_FAILED)
-                want.entry.aborted_transactions = [] if committed_only else None
-                want.settled, session.due[want] = True, None
+    if denied:
+        for topic in session.topics.values():
+            for want in topic.partitions.values():
+                if want.partition.topic_name in denied:
+                    want.entry = _failed(want.asked.partition, ErrorCode.TOPIC_AUTHORIZATION_FAILED)
+                    want.entry.aborted_transactions = [] if committed_only else None
+                    want.settled, session.due[want] = True, None
 
 
 def check_leader_epoch(partition: Partition, epoch: int) -> None:
@@ -717,6 +718,10 @@ def check_leader_epoch(partition: Partition, epoch: int) -> None:
     if epoch < 0:
         return
     if epoch < partition.leader_epoch:
-        raise RivvenError("an older leader epoch", ErrorCode.FENCED_LEADER_EPOCH)
+        raise RivvenError(
+            "the request has an older leader epoch than the partition", ErrorCode.FENCED_LEADER_EPOCH
+        )
     if epoch > partition.leader_epoch:
-        raise RivvenError("a newer leader epoch", ErrorCode.UNKNOWN_LEADER_EPOCH)
+        raise RivvenError(
+            "the request has a newer leader epoch than this broker knows", ErrorCode.UNKNOWN_LEADER_EPOCH
+        )

@@ -416,9 +416,14 @@ class FetchSessions:
         if session is None:
             raise RivvenError("there is no such fetch session", ErrorCode.FETCH_SESSION_ID_NOT_FOUND)
         if session.busy or session.epoch != request.session_epoch:
-            raise RivvenError("another request is next", ErrorCode.INVALID_FETCH_SESSION_EPOCH)
+            raise RivvenError(
+                "the fetch session is busy, or expects another epoch", ErrorCode.INVALID_FETCH_SESSION_EPOCH
+            )
         if session.by_id != by_id:
-            raise RivvenError("topics were named otherwise", ErrorCode.FETCH_SESSION_TOPIC_ID_ERROR)
+            raise RivvenError(
+                "a fetch session cannot switch between topic names and topic ids",
+                ErrorCode.FETCH_SESSION_TOPIC_ID_ERROR,
+            )
         session.epoch = session.epoch % EPOCH_MAX + 1
         return session
 

@@ -140,8 +140,9 @@ class GroupOffsetHandlers:
             turn = this_turn()
             for asked, answer in zip(request.topics, topics, strict=True):
                 answer.topic_id = asked.topic_id
-                for entry in () if context.names.by_id(asked.topic_id) else answer.partitions:
-                    entry.error_code = ErrorCode.UNKNOWN_TOPIC_ID
+                if not context.names.by_id(asked.topic_id):
+                    for entry in answer.partitions:
+                        entry.error_code = ErrorCode.UNKNOWN_TOPIC_ID
                 if turn.over():
                     await turn.next()
         return m.OffsetCommitResponse(topics=topics)

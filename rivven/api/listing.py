@@ -50,7 +50,7 @@ async def matching_names(pattern: str, names: Iterable[T], shown: Callable[[T], 
             await turn.next()
         text = shown(name).encode()
         if len(text) > bytes_max:
-            raise _invalid("it is too complex for the longest name")
+            raise _invalid("it is too complex to match against the longest name")
         if compiled.fullmatch(text):
             found.append(name)
     return found

@@ -93,7 +93,9 @@ class MetadataHandler:
         else:
             context.access.used = True  # An empty request needs no authorisation.
             if context.api_version < IDS_SINCE and any(item.name is None for item in asked):
-                raise RivvenError("a topic without a name", ErrorCode.INVALID_REQUEST)
+                raise RivvenError(
+                    "the Metadata request has a topic without a name", ErrorCode.INVALID_REQUEST
+                )
             created: dict[str, Topic] = {}
             for item in asked:
                 found = await self._find(context, request, item, created)

@@ -160,14 +160,18 @@ class OffsetHandlers:
     ) -> None:
         since = _SPECIAL_SINCE.get(timestamp)
         if (since is not None and context.api_version < since) or timestamp < EARLIEST_PENDING_UPLOAD:
-            raise RivvenError("this timestamp needs a newer version", ErrorCode.UNSUPPORTED_VERSION)
+            raise RivvenError(
+                "this special timestamp needs a newer version of ListOffsets", ErrorCode.UNSUPPORTED_VERSION
+            )
         log = partition.log
         if timestamp == LATEST:
             entry.offset, entry.leader_epoch = bound, partition.leader_epoch
         elif timestamp in (EARLIEST, EARLIEST_LOCAL):
             if context.bridged and self._handles.replicas.begins_later(partition):
                 # The next bridge of a chain would mistake the jump for records deleted before it read them.
-                raise RivvenError("the mirror has not begun yet", ErrorCode.LEADER_NOT_AVAILABLE)
+                raise RivvenError(
+                    "the mirror has not begun to copy this partition yet", ErrorCode.LEADER_NOT_AVAILABLE
+                )
             entry.offset = partition.log_start_offset
             if timestamp == EARLIEST_LOCAL:
                 entry.offset = max(entry.offset, partition.local_start_offset)
@@ -215,7 +219,9 @@ async def wait_for_high_watermark(partition: Partition, deadline: float) -> None
             while partition.leads and partition.high_watermark < partition.epoch_start:
                 await waiter.arm()
     except TimeoutError:
-        raise RivvenError("the new leader waits for its followers", ErrorCode.LEADER_NOT_AVAILABLE) from None
+        raise RivvenError(
+            "the partition's new leader waits for its followers; try again", ErrorCode.LEADER_NOT_AVAILABLE
+        ) from None
     finally:
         partition.remove_fetch_waiter(waiter)
         this_turn().again()

@@ -258,7 +258,7 @@ class ProduceHandler:
             except RivvenError as error:
                 refuse(detached(error))
             except BaseException:
-                refuse(InvalidRequest("not appended"))
+                refuse(InvalidRequest("the batch was not appended: its check was interrupted"))
                 raise
             else:
                 if refusal is None:
@@ -292,7 +292,8 @@ class ProduceHandler:
                 # The producer's first batch may have been refused while the coordinator was unavailable.
                 if add:
                     return RivvenError(
-                        "an epoch begins with sequence 0", ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
+                        "the first batch of a producer epoch must have sequence 0",
+                        ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER,
                     )
                 if self._topology is None:  # In a cluster every batch gets this check.
                     self._gaps.check_first(partition, header)
@@ -337,7 +338,7 @@ async def _open_then_append(slot: AppendSlot, opening: Opening, append: _Append,
     except RivvenError as error:
         slot.run(partial(refuse, detached(error)))
     except BaseException:
-        slot.run(partial(refuse, InvalidRequest("not appended")))
+        slot.run(partial(refuse, InvalidRequest("the batch was not appended: its check was interrupted")))
         raise
     else:
         slot.run(partial(append, view))

@@ -120,7 +120,10 @@ class QuorumHandlers:
             levels[update.feature] = update.max_version_level
             if fixed := _fixed_features(self._level).get(update.feature):
                 if update.max_version_level != fixed:
-                    raise RivvenError(f"{update.feature} is always {fixed}", ErrorCode.INVALID_UPDATE_VERSION)
+                    raise RivvenError(
+                        f"the level of the feature {update.feature} is always {fixed}",
+                        ErrorCode.INVALID_UPDATE_VERSION,
+                    )
             elif update.feature != LEVEL_FEATURE or self._membership is None:
                 raise RivvenError("this broker has no such feature", ErrorCode.INVALID_UPDATE_VERSION)
         if LEVEL_FEATURE in levels:

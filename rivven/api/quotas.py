@@ -50,7 +50,7 @@ class QuotaHandlers:
         if len(wanted) != len(components):
             raise InvalidRequest("an entity type is named twice")
         if unknown := wanted.keys() - ENTITY_TYPES:
-            raise RivvenError(f"there is no entity type {min(unknown)}", ErrorCode.UNSUPPORTED_VERSION)
+            raise RivvenError(f"there is no quota entity type {min(unknown)}", ErrorCode.UNSUPPORTED_VERSION)
         matches = {kind: _matcher(component) for kind, component in wanted.items()}
         stored = self._metadata.image.of(QuotaFamily).values
         entries: list[_Described.EntryData] = []
@@ -106,7 +106,7 @@ def _matcher(component: m.DescribeClientQuotasRequest.ComponentData) -> Callable
     match component.match_type:
         case 0:
             if component.match is None:
-                raise InvalidRequest("an exact match needs a name")
+                raise InvalidRequest("a quota filter with an exact match needs a name")
             return lambda name: name == component.match
         case 1:
             return lambda name: name is None

@@ -370,7 +370,7 @@ class TopicHandlers:
 
     def _deletable(self, names: Names, version: int, item: _Doomed) -> Topic | RivvenError:
         if (item.name is None) == (item.topic_id == NULL_UUID):
-            return InvalidRequest("a topic is named either by name or by id")
+            return InvalidRequest("give either a topic's name or its id")
         found = names.topic(_DELETE, item)
         if found is ErrorCode.UNKNOWN_TOPIC_ID:
             return RivvenError("there is no topic with this id", found)
@@ -412,7 +412,9 @@ class TopicHandlers:
 
     async def _shrink(self, partition: Partition, offset: int, deadline: float) -> int:
         if self._replicas.is_internal(partition.topic_name):
-            raise RivvenError("records of the broker's own topics stay", ErrorCode.INVALID_TOPIC_EXCEPTION)
+            raise RivvenError(
+                "records of the broker's own topics cannot be deleted", ErrorCode.INVALID_TOPIC_EXCEPTION
+            )
         if self._replicas.is_mirror(partition.topic_name):
             raise TopicIsMirror
         partition.check_online()

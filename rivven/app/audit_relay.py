@@ -70,7 +70,7 @@ class AuditRelay:
         while True:
             leader = self._leader(request.topic)
             attempt = self._tasks.spawn(self._attempt(leader, request), "audit lines")
-            outcome: int | RivvenError | None = RivvenError("its leader does not answer")
+            outcome: int | RivvenError | None = RivvenError("the audit topic's leader does not answer")
             while self._leader(request.topic) == leader and self._clock.monotonic() < began + self._patience:
                 if (await asyncio.wait([attempt], timeout=RETRY_SECONDS))[0]:
                     outcome = attempt.result()
@@ -109,7 +109,7 @@ class AuditRelay:
             or request.topic in COORDINATOR_TOPICS
             or not request.lines
         ):
-            raise InvalidRequest("these are no lines for an audit topic")
+            raise InvalidRequest("the request has no audit lines, or its topic is not an audit topic")
         partition.check_replicas()
         before, now_ms = partition.log_end_offset, self._clock.now_ms()
         ends = [partition.append_internal(batch, now_ms) for batch in batches_of(request.lines, now_ms, key)]
@@ -117,7 +117,9 @@ class AuditRelay:
             async with asyncio.timeout(PATIENCE_SECONDS):
                 await partition.wait_committed(ends[-1])
         except TimeoutError:
-            raise RivvenError("its followers do not answer", ErrorCode.REQUEST_TIMED_OUT) from None
+            raise RivvenError(
+                "the audit topic's followers do not answer", ErrorCode.REQUEST_TIMED_OUT
+            ) from None
         try:
             return await _last_number(partition, key, before) if request.first else None
         except RivvenError:  # The lines are stored, and must not be sent again.

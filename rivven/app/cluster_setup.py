@@ -153,7 +153,7 @@ async def _recover(config: Config, dry_run: bool) -> Recovery:
         file = MemberFile(storage.directory)
         try:
             if not (storage.is_member and file.state.member and storage.has_quorum_journal):
-                raise StorageFailed(f"{config.data_dir} is not the data directory of a member")
+                raise StorageFailed(f"{config.data_dir} is not the data directory of a member of a cluster")
             # A dry run comes first, so that a node which cannot be recovered stays unchanged.
             recovery = await _run_alone(config, storage, file.state.member, tasks, dry_run=True)
             if not dry_run:

@@ -195,11 +195,11 @@ class AuditConfig(Strict):
     def _agrees_with_itself(self) -> AuditConfig:
         files = [output for output in self.outputs if output.type == "file"]
         if len(files) > 1:
-            raise ValueError("output: one file is enough; lines are the same everywhere")
+            raise ValueError("output: one file is enough, because every output gets the same audit lines")
         if self.log_path is not None and not files:
             raise ValueError("log_path: no output has the type file")
         if self.log_path is not None and files[0].path not in (None, self.log_path):
-            raise ValueError("log_path: is said twice, and output names another file")
+            raise ValueError("log_path: the file's path is said twice, differently, here and under output")
         return self
 
     def file_path(self, data_dir: Path) -> Path | None:

@@ -46,7 +46,7 @@ class MtlsMapping(Strict):
     @model_validator(mode="after")
     def _agrees_with_itself(self) -> MtlsMapping:
         if (self.type == "rules") != bool(self.rules):
-            raise ValueError("rules go with type: rules, and type: rules needs them")
+            raise ValueError("`rules` can be given only with `type: rules`, and that type needs them")
         return self
 
 

@@ -139,7 +139,7 @@ class Setting:
         if self.maximum is not None and len(text) > self.maximum:
             raise ValueError(f"{len(text)} characters are more than {self.maximum}")
         if not text.isprintable():
-            raise ValueError("control characters cannot be in it")
+            raise ValueError("the value cannot contain control characters")
         return text
 
     def _choice(self, text: str) -> str:

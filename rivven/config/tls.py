@@ -111,5 +111,5 @@ class TlsConfig(CertificatePair):
         if self.crl_path is None and self.crl_expired != "reject":
             raise ValueError("crl_expired has no meaning without crl_path")
         if self.ciphers and self.min_version == "1.3":
-            raise ValueError("ciphers are those of TLS 1.2, which min_version refuses")
+            raise ValueError("ciphers applies only to TLS 1.2, which min_version refuses")
         return self

@@ -13,7 +13,9 @@ def _private(url: str | None) -> str | None:
     if url is not None:
         parts = split_url(url)
         if parts.scheme != "https" and not Address(parts.hostname or "", 0).loopback:
-            raise ValueError("must be https unless it is on this machine, because it gets the names of users")
+            raise ValueError(
+                "must be https unless it is on this machine, because traces contain the names of users"
+            )
     return url
 
 

@@ -37,7 +37,7 @@ class Application:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Serve one request (ASGI 3)."""
         if scope["type"] != "http":
-            raise RuntimeError(f"no {scope['type']} here")
+            raise RuntimeError(f"the ASGI scope type {scope['type']} is not supported")
         status, content_type, body = self._answer(scope["method"], scope["path"], _accept(scope["headers"]))
         headers = [
             (b"content-type", content_type.encode()),

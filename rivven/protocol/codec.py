@@ -345,7 +345,7 @@ def parse_request_in_pieces(
 
 def _check_size(api_key: int, size: int) -> None:
     if size > MAX_STRUCTURED_BYTES and api_key != ApiKey.PRODUCE:
-        raise FrameTooLarge(f"request of {size} bytes for API key {api_key}")
+        raise FrameTooLarge(f"a request of {size} bytes for API key {api_key} is too large")
 
 
 def parse_response(api_key: int, version: int, buf: Buffer, pos: int = 0) -> Any:

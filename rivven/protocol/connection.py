@@ -249,7 +249,7 @@ class ProtocolCore:
             return size
         if size < 0:
             raise MalformedFrameSize(f"frame size {size} is negative: this is not the Kafka protocol")
-        raise FrameTooLarge(f"frame of {size} bytes, this connection may send {self._limit}")
+        raise FrameTooLarge(f"a frame of {size} bytes is too large: this connection may send {self._limit}")
 
 
 def _size(buffers: Sequence[Buffer] | None) -> int:

@@ -334,7 +334,7 @@ def _xor(left: bytes, right: bytes) -> bytes:
 
 def _text(message: bytes) -> str:
     if len(message) > MESSAGE_BYTES_MAX:
-        raise ScramError(f"SCRAM message of {len(message)} bytes, at most {MESSAGE_BYTES_MAX}")
+        raise ScramError(f"SCRAM message of {len(message)} bytes, at most {MESSAGE_BYTES_MAX} are allowed")
     try:
         text = message.decode()
     except UnicodeDecodeError:
@@ -385,7 +385,7 @@ def _base64(text: str) -> bytes:
     try:
         decoded = b64decode(text, validate=True)
     except ValueError:
-        raise ScramError("malformed base64") from None
+        raise ScramError("malformed base64 in a SCRAM message") from None
     if b64encode(decoded).decode() != text:
         raise ScramError("base64 is not in canonical form")
     return decoded

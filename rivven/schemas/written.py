@@ -19,7 +19,7 @@ def sample_text(source: SchemaSource) -> str:
     """Returns a sample value as JSON text that `payload_of` has accepted. Raises as that does."""
     text = json.dumps(format_of(source.type).sample(source), indent=2, ensure_ascii=False)
     if len(text.encode()) > SCHEMA_BYTES_MAX:
-        raise InvalidValue("its values are too large")
+        raise InvalidValue("the schema's values are too large")
     payload_of(source, text)
     return text
 
@@ -38,6 +38,6 @@ def _members(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     found: dict[str, Any] = {}
     for name, value in pairs:
         if name in found:
-            raise ValueError(f"the field {name[:100]} stands twice")
+            raise ValueError(f"the field {name[:100]} appears twice")
         found[name] = value
     return found

@@ -192,7 +192,7 @@ def _extensions(record: bytes) -> Iterator[tuple[int, bytes]]:
     """Yield the extensions of a record's single ClientHello (RFC 8446 4.1.2). Raises ValueError."""
     _, end = _field(record, 6, 3)
     if end != len(record) or record[5:6] != b"\x01" or record[9:11] != b"\x03\x03":
-        raise ValueError("this is no whole hello")
+        raise ValueError("the TLS record is not one complete ClientHello")
     at = 43  # Behind the random bytes come the session's id, the suites and the compression methods.
     for width in (1, 2, 1):
         _, at = _field(record, at, width)
@@ -207,5 +207,5 @@ def _field(record: bytes, at: int, width: int) -> tuple[bytes, int]:
     """The content and end of a field that begins with its size. Raises ValueError."""
     end = at + width + int.from_bytes(record[at : at + width])
     if end > len(record):
-        raise ValueError("a field is cut off")
+        raise ValueError("a field of the TLS ClientHello is cut off")
     return record[at + width : end], end

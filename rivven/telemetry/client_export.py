@@ -43,7 +43,7 @@ def export_metrics(
         connection.request("POST", url.path + (url.query and f"?{url.query}"), b"".join(valid), headers)
         status = connection.getresponse().status
     if status // 100 != 2:
-        raise OSError(f"it answered with status {status}")
+        raise OSError(f"the metrics collector answered with status {status}")
     return len(valid)
 
 

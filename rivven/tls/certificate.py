@@ -81,23 +81,23 @@ def _field(data: bytes, position: int) -> tuple[int, int, int]:
     try:
         tag, length = data[position], data[position + 1]
     except IndexError:
-        raise MalformedCertificate("a field is cut off") from None
+        raise MalformedCertificate("a field of the certificate is cut off") from None
     start = position + 2
     if length & 0x80:
         size = length & 0x7F
         if not 1 <= size <= 4:
-            raise MalformedCertificate("a field has no definite length")
+            raise MalformedCertificate("a field of the certificate has no definite length")
         length = int.from_bytes(data[start : start + size], "big")
         start += size
     if start + length > len(data):
-        raise MalformedCertificate("a field is cut off")
+        raise MalformedCertificate("a field of the certificate is cut off")
     return tag, start, start + length
 
 
 def _content(data: bytes, position: int, tag: int) -> bytes:
     found, start, end = _field(data, position)
     if found != tag:
-        raise MalformedCertificate(f"tag {found:#x} where {tag:#x} belongs")
+        raise MalformedCertificate(f"the certificate has the DER tag {found:#x} where {tag:#x} belongs")
     return data[start:end]
 
 
@@ -113,7 +113,7 @@ def _time(data: bytes, position: int) -> datetime:
             century = "19" if int(text[:2]) >= 50 else "20"
             text = century + text
         elif tag != _GENERALIZED_TIME:
-            raise MalformedCertificate(f"tag {tag:#x} where a time belongs")
+            raise MalformedCertificate(f"the certificate has the DER tag {tag:#x} where a time belongs")
         return datetime.strptime(text, "%Y%m%d%H%M%SZ").replace(tzinfo=UTC)
     except (UnicodeDecodeError, ValueError) as error:
-        raise MalformedCertificate("a time that is no time") from error
+        raise MalformedCertificate("the certificate has a malformed validity date") from error

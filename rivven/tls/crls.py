@@ -86,15 +86,17 @@ def parse_crls(pem: bytes, now_ms: int) -> list[Crl]:
     while position >= 0:
         end = pem.find(_END, position)
         if end < 0:
-            raise UnusableCrl("a list has no END line")
+            raise UnusableCrl("a revocation list has no END line")
         if len(found) >= LISTS_MAX:
-            raise UnusableCrl(f"more than {LISTS_MAX} lists")
+            raise UnusableCrl(f"more than {LISTS_MAX} revocation lists")
         found.append(_parse(pem[position : end + len(_END)], now_ms, ENTRIES_MAX - entries))
         entries += len(found[-1].revoked)
         position = pem.find(_BEGIN, end)
     for crl in found:
         if not any(candidate.users for candidate in found if candidate.name == crl.name):
-            raise UnusableCrl(f"the list of {crl.issuer} is about authorities only, and none about users")
+            raise UnusableCrl(
+                f"the revocation list of {crl.issuer} is about authorities only, and none about users"
+            )
     return found
 
 
@@ -105,9 +107,9 @@ def check_signatures(crls: Sequence[Crl], authorities: Sequence[x509.Certificate
         named = [authority for authority in authorities if crl.may_be_of(authority)]
         signers = [name for name in named if crl.is_of(name)]
         if named and not signers:
-            raise UnusableCrl(f"the list of {crl.issuer} is not signed by it")
+            raise UnusableCrl(f"the revocation list of {crl.issuer} is not signed by it")
         if signers and not any(map(may_sign, signers)):
-            raise UnusableCrl(f"the list of {crl.issuer} does not count: {NO_CRL_SIGN}")
+            raise UnusableCrl(f"the revocation list of {crl.issuer} does not count: {NO_CRL_SIGN}")
 
 
 def check_newer(crls: Sequence[Crl], before: Sequence[Crl]) -> None:
@@ -119,7 +121,7 @@ def check_newer(crls: Sequence[Crl], before: Sequence[Crl]) -> None:
         for old in before:
             same = (old.name, old.key_id, old.point) == (crl.name, crl.key_id, crl.point)
             if same and crl.this_update_ms < old.this_update_ms:
-                raise UnusableCrl(f"the list of {crl.issuer} is older than the one in force")
+                raise UnusableCrl(f"the revocation list of {crl.issuer} is older than the one in force")
 
 
 def check_kept(crls: Sequence[Crl], before: Sequence[Crl], authorities: Sequence[x509.Certificate]) -> None:
@@ -173,12 +175,12 @@ def _parse(pem: bytes, now_ms: int, entries_max: int) -> Crl:
     except UnusableCrl:
         raise
     except (ValueError, TypeError, KeyError, x509.DuplicateExtension, x509.InvalidVersion) as error:
-        raise UnusableCrl(f"a damaged list: {error}") from None
+        raise UnusableCrl(f"a damaged revocation list: {error}") from None
     if due is None:
-        raise UnusableCrl(f"the list of {issuer} does not say when the next one comes")
+        raise UnusableCrl(f"the revocation list of {issuer} does not say when the next one comes")
     this_ms, next_ms = int(updated.timestamp() * 1000), int(due.timestamp() * 1000)
     if this_ms > now_ms + CLOCK_SKEW_MS:
-        raise UnusableCrl(f"the list of {issuer} begins at {updated:%Y-%m-%dT%H:%M:%SZ}")
+        raise UnusableCrl(f"the revocation list of {issuer} begins at {updated:%Y-%m-%dT%H:%M:%SZ}")
     where = "" if point is None else repr(point)
     return Crl(issuer, name, key_id, this_ms, next_ms, frozenset(serials), where, users, authorities, crl)
 
@@ -191,14 +193,18 @@ def _distribution_point(
     for extension in crl.extensions:
         value = extension.value
         if isinstance(value, x509.DeltaCRLIndicator):
-            raise UnusableCrl(f"the list of {issuer} is a delta; a complete list is needed")
+            raise UnusableCrl(f"the revocation list of {issuer} is a delta; a complete list is needed")
         if isinstance(value, x509.IssuingDistributionPoint):
             if value.indirect_crl or value.only_contains_attribute_certs or value.only_some_reasons:
-                raise UnusableCrl(f"the list of {issuer} covers only a part, or is not its own authority's")
+                raise UnusableCrl(
+                    f"the revocation list of {issuer} covers only a part, or is not its own authority's"
+                )
             point = value
         elif extension.critical and isinstance(value, x509.UnrecognizedExtension):
             oid = extension.oid.dotted_string
-            raise UnusableCrl(f"the list of {issuer} has a critical extension that is not understood, {oid}")
+            raise UnusableCrl(
+                f"the revocation list of {issuer} has a critical extension that is not understood, {oid}"
+            )
     return point
 
 

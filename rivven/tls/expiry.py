@@ -135,7 +135,9 @@ class ExpiryWatch:
         self._known_expired = set()
         for section in self._sections:
             trust = section.in_force.trust
-            for crl in trust.expired(now_ms) if trust is not None else ():
+            if trust is None:
+                continue
+            for crl in trust.expired(now_ms):
                 key = (f"{section.where} {crl.issuer}", crl.next_update_ms)
                 self._known_expired.add(key)
                 if key in known:

@@ -149,7 +149,9 @@ def make_authority(
     """A self-signed authority for end certificates only; with `permitted` it can vouch for these names
     alone (critical name constraints)."""
     if not LIFETIME_MIN <= lifetime <= AUTHORITY_LIFETIME_MAX:
-        raise PkiError(f"an authority lives from 1 to {AUTHORITY_LIFETIME_MAX.days} days")
+        raise PkiError(
+            f"a certificate authority's lifetime must be from 1 to {AUTHORITY_LIFETIME_MAX.days} days"
+        )
     builder = (
         _builder(subject, subject, key, now - CLOCK_SKEW, now + lifetime)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
@@ -166,7 +168,7 @@ def issue(
 ) -> x509.Certificate:
     """Issue a certificate for `key`. Raises PkiError for an invalid lifetime or invalid names."""
     if not LIFETIME_MIN <= request.lifetime <= LIFETIME_MAX:
-        raise PkiError(f"a certificate lives from 24 hours to {LIFETIME_MAX.days} days")
+        raise PkiError(f"a certificate's lifetime must be from 24 hours to {LIFETIME_MAX.days} days")
     if len(request.names) > NAMES_MAX:
         raise PkiError(f"more than {NAMES_MAX} alternative names")
     serves = ExtendedKeyUsageOID.SERVER_AUTH in PROFILES[request.profile]
@@ -177,7 +179,8 @@ def issue(
     if ends > authority.certificate.not_valid_after_utc:
         left = (authority.certificate.not_valid_after_utc - now) // timedelta(days=1)
         raise PkiError(
-            f"it would outlive its authority, which ends in {left} days: renew the authority first"
+            f"the certificate would outlive its authority, which ends in {left} days: "
+            "renew the authority first"
         )
     builder = (
         _builder(request.subject, authority.certificate.subject, key, starts, ends)
@@ -203,7 +206,7 @@ def revocation_list(
     Raises PkiError.
     """
     if not LIFETIME_MIN <= lifetime <= LIFETIME_MAX:
-        raise PkiError(f"a list lives from 24 hours to {LIFETIME_MAX.days} days")
+        raise PkiError(f"a revocation list's lifetime must be from 24 hours to {LIFETIME_MAX.days} days")
     builder = (
         x509.CertificateRevocationListBuilder()
         .issuer_name(authority.certificate.subject)

@@ -234,7 +234,7 @@ class TestKafkasApi:
         request = m.AlterUserScramCredentialsRequest(deletions=[deletion])
         [result] = admin.call(ApiKey.ALTER_USER_SCRAM_CREDENTIALS, 0, request).results
         assert result.error_code == ErrorCode.UNACCEPTABLE_CREDENTIAL
-        assert result.error_message == "the user is in the users file and changed there"
+        assert result.error_message == "the user is in the users file and can only be changed there"
         assert logs_in(broker, FRED)
 
 
@@ -332,7 +332,7 @@ class TestCommands:
     @pytest.mark.parametrize(
         ("arguments", "says"),
         [
-            (("disable", "fred"), "the user is in the users file and changed there"),
+            (("disable", "fred"), "the user is in the users file and can only be changed there"),
             (("disable", "nobody"), "there is no such user"),
             (("passwd", "nobody", "--generate"), "there is no user nobody"),
             (("create", "fred", "--generate"), "user fred exists already"),

@@ -100,9 +100,11 @@ class ShareFetchHandler:
         )
         assert subject is not None
         if epoch == OPEN and not isinstance(request, ShareFetchRequest):
-            raise RivvenError("only a fetch opens a session", ErrorCode.INVALID_SHARE_SESSION_EPOCH)
+            raise RivvenError(
+                "only a ShareFetch request can open a share session", ErrorCode.INVALID_SHARE_SESSION_EPOCH
+            )
         if epoch == OPEN and any(named.values()):
-            raise InvalidRequest("the first request of a session cannot acknowledge")
+            raise InvalidRequest("the first request of a share session cannot acknowledge records")
         if isinstance(request, ShareFetchRequest):
             _check_size(request.forgotten_topics_data)
             if request.share_acquire_mode not in (0, RECORD_LIMIT):

@@ -39,12 +39,16 @@ async def heartbeat(relay: Relay, context: RequestContext, request: m.ShareGroup
     try:
         check_ids(request.group_id, request.member_id)
         if epoch < LEAVE or (epoch == JOIN and not names) or not name_fits(request.rack_id):
-            raise InvalidRequest("the epoch or the rack is not valid, or a join names no topic")
+            raise InvalidRequest(
+                "the member epoch or the rack id is not valid, or a joining member names no topic"
+            )
         if names is not None:
             if len(names) > TOPICS_MAX or any(
                 len(context.names.topic_name(name)) > TOPIC_CHARACTERS_MAX for name in names
             ):
-                raise InvalidRequest(f"a topic's name is too long, or there are more than {TOPICS_MAX}")
+                raise InvalidRequest(
+                    f"a topic's name is too long, or there are more than {TOPICS_MAX} topics"
+                )
             names = sorted(set(names))
             await this_turn().through(context.names.require(DESCRIBE_TOPIC, request, once=True))
         beat = Beat(

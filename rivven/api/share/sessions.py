@@ -177,7 +177,9 @@ class ShareSessions:
             self._end(key)
             return session
         elif epoch != session.epoch:
-            raise RivvenError(f"the next epoch is {session.epoch}", ErrorCode.INVALID_SHARE_SESSION_EPOCH)
+            raise RivvenError(
+                f"the share session expects the epoch {session.epoch}", ErrorCode.INVALID_SHARE_SESSION_EPOCH
+            )
         session.epoch, session.connection_id = epoch % EPOCH_MAX + 1, connection_id
         return session
 
@@ -198,7 +200,10 @@ class ShareSessions:
                 self._end(next(each for each in self._sessions if _party(each) == greediest))
         if not fits:
             self._end(key)
-            raise RivvenError("there is no room for this session", ErrorCode.SHARE_SESSION_LIMIT_REACHED)
+            raise RivvenError(
+                "the limit on share sessions or their partitions is reached",
+                ErrorCode.SHARE_SESSION_LIMIT_REACHED,
+            )
 
     def _usage(self) -> Counter[object]:
         """Returns each user's usage of the limit that is exceeded, or nothing if none is exceeded."""

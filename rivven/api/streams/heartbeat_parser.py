@@ -128,7 +128,7 @@ def _owned(request: _Beat) -> Steps[Partitions | None]:
     if lists == (None, None, None):
         return None
     if None in lists:
-        raise InvalidRequest("a member reports all three kinds of tasks, or none")
+        raise InvalidRequest("a member must report its active, standby and warm-up tasks together, or none")
     owned, count = dict[TaskRole, list[int]](), 0
     for active, entries in zip((True, False, False), lists, strict=True):
         for entry in entries or ():

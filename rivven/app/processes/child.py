@@ -117,9 +117,10 @@ class SupervisedBroker(Broker):
     async def _await_surplus(self) -> None:
         looks = 0
         while left := await self._remove_emptied():
-            for node_id, copies in left.items() if looks % LOOKS_PER_LINE == 0 else ():
-                work = f"handed over {copies} partitions" if copies else "emptied its folder partitions"
-                _log.info("node %d runs until it has %s", node_id, work)
+            if looks % LOOKS_PER_LINE == 0:
+                for node_id, copies in left.items():
+                    work = f"handed over {copies} partitions" if copies else "emptied its folder partitions"
+                    _log.info("node %d runs until it has %s", node_id, work)
             looks += 1
             await asyncio.sleep(LOOK_SECONDS)
 

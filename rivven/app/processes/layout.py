@@ -118,7 +118,7 @@ def config_of(config: Config, node_id: int) -> Config:
     peers = settings["cluster"]["listener"]
     host, port = parse_address(peers.get("advertised") or peers["bind"])
     if not (port := port or parse_address(peers["bind"]).port):
-        raise _refused("processes: they cannot find each other on port 0", "name a port")
+        raise _refused("processes: the processes cannot find each other on port 0", "name a port")
     if not first:
         settings["node"] = {"id": node_id, "rack": config.node.rack}
         settings["cluster"]["join"] = [str(Address(host, port))]
@@ -173,6 +173,6 @@ def _give_own_keys(config: Config, settings: dict[str, Any], node_id: int) -> No
             raise _refused(f"processes.keys: node {node_id} needs a key of its own at the provider")
         own[source][field] = keys[number - 1]
     elif source != "file":
-        raise _refused(f"processes: several cannot share the key provider {source}")
+        raise _refused(f"processes: several processes cannot share the key provider {source}")
     elif keys:
         raise _refused("processes.keys: means nothing for key_source file", "remove it")

@@ -184,7 +184,9 @@ class TrailKeys(BaseModel):
 def managed_tenant(call: AdminRequest) -> str:
     """The tenant whose trail is asked for. Raises a problem unless the caller has tenant.manage."""
     if call.realm is None:
-        raise not_found("only a tenant has this; the operator's trail is in the files of each node")
+        raise not_found(
+            "only a tenant has this audit trail; the operator's trail is in the files of each node"
+        )
     call.require(Operation.ALTER, ResourceType.CLUSTER)
     return call.realm.name
 

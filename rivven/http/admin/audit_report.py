@@ -154,9 +154,10 @@ def _all_given(services: AdminServices, call: AdminRequest) -> Iterator[_Given]:
     if call.realm is None:
         yield from _acls_and_transforms("", image)
         for engine in services.chain.engines.values():
-            for policy in engine.policies if isinstance(engine, CedarAuthorizer) else ():
-                if policy.permits:
-                    yield _Given("policy", "", "", policy.rule, "file")
+            if isinstance(engine, CedarAuthorizer):
+                for policy in engine.policies:
+                    if policy.permits:
+                        yield _Given("policy", "", "", policy.rule, "file")
     for namespace in namespaces:
         if (inner := image.realms.images.get(namespace.name)) is not None:
             short, store = namespace.name.partition("/")[2], inner.of(Roles)

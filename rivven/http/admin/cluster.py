@@ -163,7 +163,7 @@ class _Changes:
     async def of_node(self, command: type, call: AdminRequest) -> None:
         """Submit `command` for the node in the path. The body's fields are named like the command's."""
         if not re.fullmatch("[0-9]{1,10}", call.path["node"]):
-            raise not_found("a node is named by its id")
+            raise not_found("a node is named by its id, which is a number")
         await self._submit(call, command(int(call.path["node"]), **call.body.model_dump(exclude={"dry_run"})))
 
     async def unheard(self, _call: AdminRequest) -> Unheard:
@@ -204,7 +204,7 @@ class _Changes:
         if moves:
             await self._reassign(call, moves, call.body.throttle)
         elif call.body.throttle is None:
-            raise InvalidRequest("name some moves, or a throttle for those that are under way")
+            raise InvalidRequest("name some partition moves, or a throttle for the moves that are under way")
         else:
             await self._submit(call, Reassign((), throttle=call.body.throttle))
 

@@ -126,7 +126,7 @@ class AdminDispatch:
         if who.realm and call.realm is not None and not call.realm.active:  # The realm is suspended or gone.
             raise unauthenticated()
         if not self._running.fits(who, 1, REQUESTS_MAX):
-            raise Problem(429, "wait for your other requests to end")
+            raise Problem(429, "too many requests at once: wait for your other requests to end")
         self._running.add(who)
         self._turns.begin(who)
         rule = route.operator if route.operator and call.chosen and not who.realm else route.permission

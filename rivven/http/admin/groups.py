@@ -71,7 +71,7 @@ async def _listing(consumers: Consumers, call: AdminRequest) -> Listing[ListedGr
     call.access.filter(Operation.DESCRIBE, ResourceType.GROUP, ())  # The coordinators filter the names.
     groups, incomplete = await consumers.everywhere(call)
     if incomplete:
-        raise Problem(503, "a coordinator does not answer")
+        raise Problem(503, "a group coordinator does not answer")
     kinds = call.query.kinds.split(",")
     found = page(
         [group async for group in pausing(groups.values()) if group.group_type.lower() in kinds],

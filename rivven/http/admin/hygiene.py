@@ -76,7 +76,7 @@ class Hygiene:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Serve one request (ASGI 3)."""
         if scope["type"] != "http":
-            raise RuntimeError(f"no {scope['type']} here")
+            raise RuntimeError(f"the ASGI scope type {scope['type']} is not supported")
         # The raw path: %2F in a name must not become a separator. Parameters are decoded after routing.
         scope["path"] = scope.get("raw_path", b"").decode("ascii", errors="replace") or scope["path"]
         headers = scope["headers"]
@@ -109,7 +109,7 @@ class Hygiene:
     def _problem_of(self, scope: Scope, headers: list[tuple[bytes, bytes]], upload: bool) -> Problem | None:
         """Returns the problem for which the request is refused on its head alone, or None."""
         if scope["http_version"] not in ("1.1", "1.0"):
-            return Problem(505, "HTTP/1.1 is spoken here")
+            return Problem(505, "the Admin API supports only HTTP/1.1 and HTTP/1.0")
         size = sum(len(name) + len(value) for name, value in headers) + len(scope["raw_path"])
         if len(headers) > HEADERS_MAX or size > HEAD_BYTES_MAX:
             return Problem(431, f"at most {HEADERS_MAX} headers and {HEAD_BYTES_MAX} bytes of them")
@@ -123,7 +123,7 @@ class Hygiene:
         )
         # With both, a proxy and this server could disagree on where the body ends (request smuggling).
         if codings and lengths:
-            return Problem(400, "Content-Length beside Transfer-Encoding")
+            return Problem(400, "a request cannot have Content-Length beside Transfer-Encoding")
         if lengths and (not lengths[0].isdigit() or (int(lengths[0]) > BODY_BYTES_MAX and not upload)):
             return Problem(413, f"a body has at most {BODY_BYTES_MAX} bytes")
         origins = header_values(headers, b"origin")
@@ -136,9 +136,9 @@ def require_json(types: Sequence[str], codings: Sequence[str]) -> None:
     """Require uncompressed JSON for changes: a cross-site form cannot send JSON, and a compressed body has an
     unknown size. `types` is Content-Type and `codings` is Content-Encoding. Raises the 415 problem."""
     if not _is_json(types):
-        raise Problem(415, "requests that change something are sent as application/json")
+        raise Problem(415, "requests that change something must be sent as application/json")
     if codings:
-        raise Problem(415, "bodies are sent without Content-Encoding")
+        raise Problem(415, "request bodies must be sent without Content-Encoding")
 
 
 class _Body:
@@ -196,7 +196,7 @@ async def read_body(receive: Receive) -> bytes:
     while True:
         message = await receive()
         if message["type"] != "http.request":
-            raise Problem(400, "the caller went away")
+            raise Problem(400, "the client disconnected before it had sent the whole body")
         parts.append(message.get("body", b""))
         if not message.get("more_body", False):
             return b"".join(parts)

@@ -71,7 +71,7 @@ class TokenForm:
 def check_head(content_types: Sequence[str], codings: Sequence[str], length: str) -> None:
     """Raises OAuthProblem if the headers show that the body is not a form, or is too large."""
     if [each.partition(";")[0].strip().lower() for each in content_types] != [FORM] or codings:
-        raise _invalid(f"the body is sent as {FORM}")
+        raise _invalid(f"the body must be sent as {FORM}")
     if int(length or 0) > FORM_BYTES_MAX:
         raise OAuthProblem(413, "invalid_request", f"a form has at most {FORM_BYTES_MAX} bytes")
 
@@ -95,7 +95,9 @@ def read_form(body: bytes, authorization: Sequence[str], tenant: str) -> TokenFo
     elif grant_type == TOKEN_EXCHANGE:
         credential = f"Bearer {_subject_token(form)}"
     else:
-        raise OAuthProblem(400, "unsupported_grant_type", f"there are: {', '.join(_WRONG_CREDENTIAL)}")
+        raise OAuthProblem(
+            400, "unsupported_grant_type", f"the supported grant types are: {', '.join(_WRONG_CREDENTIAL)}"
+        )
     if set(audiences) - {"rivven"}:
         raise OAuthProblem(400, "invalid_target", "the only audience is rivven; name a namespace in scope")
     return TokenForm(grant_type, credential, tuple(form.get("scope", "").split()), tuple(resources))
@@ -116,9 +118,9 @@ def as_oauth(problem: Problem, form: TokenForm | None) -> OAuthProblem:
 
 def _subject_token(form: dict[str, str]) -> str:
     if _needed(form, "subject_token_type") not in _TAKEN_TYPES:
-        raise _invalid(f"subject_token_type is one of {', '.join(_TAKEN_TYPES)}")
+        raise _invalid(f"subject_token_type must be one of {', '.join(_TAKEN_TYPES)}")
     if form.get("requested_token_type", ACCESS_TOKEN) not in _GIVEN_TYPES:
-        raise _invalid(f"requested_token_type is one of {', '.join(_GIVEN_TYPES)}")
+        raise _invalid(f"requested_token_type must be one of {', '.join(_GIVEN_TYPES)}")
     if "actor_token" in form:
         raise _invalid("actor_token is not supported: a token acts as its subject")
     return _needed(form, "subject_token")
@@ -130,7 +132,7 @@ def _of_client(form: dict[str, str], authorization: Sequence[str], tenant: str) 
         raise _invalid("the client authenticates in more than one way")
     if "client_assertion" in form:
         if form.get("client_assertion_type") != _JWT_ASSERTION:
-            raise _invalid(f"client_assertion_type is {_JWT_ASSERTION}")
+            raise _invalid(f"client_assertion_type must be {_JWT_ASSERTION}")
         return f"Bearer {form['client_assertion']}"
     user, secret = form.get("client_id", ""), form.get("client_secret", "")
     if authorization:

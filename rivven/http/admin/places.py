@@ -85,12 +85,12 @@ class PlaceFinder:
         own, named = subject.principal.realm, ""
         if row.in_realms and "tenant" in path:
             if "/" in path["tenant"]:
-                raise self._refusal(row, subject, "that is no tenant's name")
+                raise self._refusal(row, subject, "a tenant's name cannot contain a slash")
             named = "/".join(path[key] for key in ("tenant", "namespace") if key in path)
         if not own:
             return self._for_the_root(row, subject, named)
         if not row.in_realms:
-            raise self._refusal(row, subject, "the route is the operator's")
+            raise self._refusal(row, subject, "only the cluster's operator may use this route")
         if named and tenant_of(named) != tenant_of(own):
             raise self._refusal(row, subject, "the path names another tenant")
         chosen = named or own
@@ -98,7 +98,7 @@ class PlaceFinder:
         # the request is narrowed to that one.
         if "/" in own and credential.kind in BOUND_KINDS and chosen != own:
             if row.for_tenant != "all" or "/" in chosen:
-                raise self._refusal(row, subject, f"the token was made for {own}")
+                raise self._refusal(row, subject, f"the token was made for {own} and is valid only there")
             chosen = own
         if "/" not in chosen and _means_default(row, named=bool(named)):
             chosen = f"{chosen}/{DEFAULT_NAMESPACE}"

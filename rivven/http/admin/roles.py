@@ -116,14 +116,14 @@ class RoleRoutes:
     async def replace(self, call: AdminRequest) -> RoleInfo:
         role = self._find(call.path["name"])
         if role.source == "tenant":
-            raise Problem(409, f"the role is of {role.where}: change it there")
+            raise Problem(409, f"the role belongs to {role.where}: change it there")
         return await self._put(role.name, call.body, replace=True)
 
     async def delete(self, call: AdminRequest) -> None:
         role = self._find(call.path["name"])
         self._check_dynamic(role.name)
         if role.source == "tenant":
-            raise Problem(409, f"the role is of {role.where}: delete it there")
+            raise Problem(409, f"the role belongs to {role.where}: delete it there")
         await self._metadata.submit(DeleteRole(role.name))
 
     async def grant(self, call: AdminRequest) -> ChangedMembers:
@@ -149,9 +149,9 @@ class RoleRoutes:
                 if (binding.role, binding.member) == (name, principal)
             ]
             if held and held[0].source == "tenant":
-                raise Problem(409, f"{member} has the role in the whole tenant: take it there")
+                raise Problem(409, f"{member} has the role in the whole tenant: remove it there")
             if held:
-                raise Problem(409, f"{member} has the role by a file: {held[0].where or held[0].source}")
+                raise Problem(409, f"{member} has the role through a file: {held[0].where or held[0].source}")
             raise not_found(f"{member} does not have the role {name}")
         return ChangedMembers(changed=[member_text(member) for member in changed])
 
@@ -164,7 +164,7 @@ class RoleRoutes:
     def _check_dynamic(self, name: str) -> None:
         role = self._roles.find(name)
         if role is not None and role.source == "file":
-            raise Problem(409, f"the role is of the roles file ({role.where}): change it there")
+            raise Problem(409, f"the role is defined in the roles file ({role.where}): change it there")
         if role is not None and role.source == "built-in":
             raise Problem(409, "the role is built in; a role of its name in the roles file replaces it")
 

@@ -192,11 +192,15 @@ class Route:
         if (self.reach is Reach.OPEN) != isinstance(self.permission, Open):
             raise ValueError(f"{self.method} {self.path}: the reach OPEN and the rule `Open` go together")
         if (self.method in UNSAFE) != (self.audited is not None or self.relayed or self.only_asks):
-            raise ValueError(f"{self.method} {self.path}: `audited` goes with methods that change something")
+            raise ValueError(
+                f"{self.method} {self.path}: set `audited` exactly if the method changes something"
+            )
         if self.request is not None and self.method not in UNSAFE:
             raise ValueError(f"{self.method} {self.path}: {self.method} has no body")
         if self.request is not None and self.facts is None and not self.relayed:
-            raise ValueError(f"{self.method} {self.path}: `facts` says what the audit log hears of a body")
+            raise ValueError(
+                f"{self.method} {self.path}: a route with a body needs `facts` for the audit log"
+            )
         if (self.response is None) != (self.status == 204):
             raise ValueError(f"{self.method} {self.path}: status 204 and no response go together")
         if self.in_realms and self.reach in (Reach.OPEN, Reach.OPERATOR):
@@ -204,7 +208,7 @@ class Route:
         named = self.permission.name if isinstance(self.permission, Permission) else ""
         missing = set(_PARAMETER.findall(named + self.target)) - set(self.parameters)
         if missing:
-            raise ValueError(f"{self.method} {self.path}: no parameter {min(missing)}")
+            raise ValueError(f"{self.method} {self.path}: the path has no parameter {min(missing)}")
 
     @property
     def parameters(self) -> tuple[str, ...]:

@@ -35,11 +35,14 @@ def _rights(
     yield from (f"role {role}" for role in own)
     members = {f"User:{user}", *(f"Group:{group}" for group in groups)}
     yield from _acls(image, members, own)
-    for namespace in image.realms.namespaces_of(roles.realm) if roles.realm else ():
-        inner, place = image.realms.images[namespace.name], f" in {realm_text(namespace.name)}"
-        local = sorted({role for role, member in inner.of(Roles).bindings() if member in members} - {*own})
-        yield from (f"role {role}{place}" for role in local)
-        yield from (acl + place for acl in _acls(inner, members, [*own, *local]))
+    if roles.realm:
+        for namespace in image.realms.namespaces_of(roles.realm):
+            inner, place = image.realms.images[namespace.name], f" in {realm_text(namespace.name)}"
+            local = sorted(
+                {role for role, member in inner.of(Roles).bindings() if member in members} - {*own}
+            )
+            yield from (f"role {role}{place}" for role in local)
+            yield from (acl + place for acl in _acls(inner, members, [*own, *local]))
 
 
 def _acls(image: Image, members: set[str], roles: Sequence[str]) -> Iterator[str]:

@@ -154,7 +154,9 @@ class UserRoutes:
         for group in call.body.groups:
             check_group(group)
         if self._users.find(name) is not None:
-            raise Problem(409, "there is a user of this name", error=ErrorCode.DUPLICATE_RESOURCE.name)
+            raise Problem(
+                409, "there is a user of this name already", error=ErrorCode.DUPLICATE_RESOURCE.name
+            )
         check_room(self._metadata.image, 1)  # before its password costs a second of processor time
         made = await self._set_password(name, call.body.password, new=True, groups=tuple(call.body.groups))
         made.rights = self._rights(name, call.body.groups)
@@ -226,7 +228,7 @@ class UserRoutes:
         """Returns the user in the path. Raises 404, or 409 for a user of the users file."""
         user = self._found(call.path["name"])
         if user.source == "file":
-            raise Problem(409, "the user is in the users file and changed there")
+            raise Problem(409, "the user is in the users file and can only be changed there")
         return user
 
     async def _set_password(

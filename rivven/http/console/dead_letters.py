@@ -255,7 +255,7 @@ class LetterRoutes:
         if not call.access.allowed(Operation.READ, ResourceType.GROUP, bookmark := call.stored(name)):
             raise lacks(Operation.READ, ResourceType.GROUP, name)
         if bookmark in self._sending:
-            raise Problem(409, "another run is sending these letters")
+            raise Problem(409, "another run is sending these dead letters")
         self._sending.add(bookmark)
         try:
             return await self._step(call, dry_run=False)

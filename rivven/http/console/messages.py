@@ -199,7 +199,7 @@ class _Search:
         response: m.FetchResponse = checked(await self._kafka.send(self._call, ApiKey.FETCH, request, leader))
         entry: m.FetchResponse.PartitionData = checked(response.responses[0].partitions[0])
         if entry.last_stable_offset < scan.high:
-            raise RivvenError("its new leader is catching up", ErrorCode.OFFSET_NOT_AVAILABLE)
+            raise RivvenError("the partition's new leader is catching up", ErrorCode.OFFSET_NOT_AVAILABLE)
         batches = entry.records or b""
         self._bytes += len(batches)
         aborted = [(each.first_offset, each.producer_id) for each in entry.aborted_transactions or ()]

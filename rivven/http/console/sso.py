@@ -196,7 +196,9 @@ class SingleSignOn:
     @contextmanager
     def _place(self, peer: HttpPeer) -> Iterator[None]:
         if self._calls[peer.host] >= CALLS_PER_HOST_MAX or self._calls.total() >= CALLS_MAX:
-            raise Problem(429, "too many logins wait for the provider", headers=[("Retry-After", "5")])
+            raise Problem(
+                429, "too many logins wait for the identity provider", headers=[("Retry-After", "5")]
+            )
         self._calls[peer.host] += 1
         try:
             yield

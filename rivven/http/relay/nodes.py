@@ -276,7 +276,9 @@ class NodeRelay:
         if node_id == self.node_id:
             return await self._answer(question)
         if self._links is None or node_id < 0:
-            raise RivvenError("no node can answer this now", ErrorCode.BROKER_NOT_AVAILABLE)
+            raise RivvenError(
+                "no node that could answer this request is reachable now", ErrorCode.BROKER_NOT_AVAILABLE
+            )
         seconds = AUDIT_SECONDS if isinstance(question, SearchAudit | VerifyAudit) else CALL_SECONDS
         request = msgpack.encode([question])
         return msgpack.decode(await self._links.call(node_id, Call.CONSOLE, [request], seconds))
@@ -334,7 +336,9 @@ class NodeRelay:
                 "search_trail", path, wanted, question.text, question.limit, question.cursor
             )
         if self._verifying.locked():
-            raise RivvenError("the trail is being verified already", ErrorCode.THROTTLING_QUOTA_EXCEEDED)
+            raise RivvenError(
+                "the audit trail is being verified already", ErrorCode.THROTTLING_QUOTA_EXCEEDED
+            )
         async with self._verifying:
             head = await self._trail.stored_head()
             return await self.workers.run("verify_trail", path, keys, head.hash)
@@ -357,7 +361,9 @@ class NodeRelay:
         )
         if pending is None:
             if (produced := await asyncio.shield(answered)) is None:
-                raise RivvenError("the write failed; the log says why", ErrorCode.UNKNOWN_SERVER_ERROR)
+                raise RivvenError(
+                    "the write failed; the broker's log says why", ErrorCode.UNKNOWN_SERVER_ERROR
+                )
             return b"".join(produced), max(throttles)
         assert callable(pending), "a new session repeats nothing"
         buffers, lease = await pending()

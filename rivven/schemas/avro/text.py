@@ -17,7 +17,9 @@ def text_of(root: AvroType, known: Container[str] = (), normalize: bool = False)
         text = json.dumps(printed, separators=(",", ":"), ensure_ascii=False, allow_nan=False)
         text.encode()
     except ValueError:
-        raise InvalidSchema("the schema has a number that is too large, or half a character") from None
+        raise InvalidSchema(
+            "the schema has a number that is too large, or half a character (an unpaired surrogate)"
+        ) from None
     return text
 
 

@@ -49,7 +49,7 @@ def sample_of(validator: PayloadValidator) -> Any:
             for value in islice(guesser.values([validator.documents.root], "text", ()), 10):
                 if validator.misfit(json.dumps(value).encode()) is None:
                     return value
-    raise NoSample("no guess meets all its conditions; add `examples` to it")
+    raise NoSample("no generated value meets all the schema's conditions; add `examples` to it")
 
 
 def _all(parts: _Parts, keyword: str, *kinds: type) -> list[Any]:

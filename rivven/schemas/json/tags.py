@@ -104,9 +104,10 @@ def paths_as_fields(documents: SchemaDocuments, tags: Mapping[str, Sequence[str]
         steps_left -= characters if "*" in text or "?" in text else len(names)
         if steps_left < 0 and not plain:  # Matching ran out of steps, so the tag covers the whole value.
             fields.append("/*")
-        for (path, exact), name in names.items() if steps_left >= 0 else ():
-            if wanted.matches(name) if exact else not plain and last.matches(path[-1]):
-                fields.append(pointer(path) if exact else path[-1])
+        if steps_left >= 0:
+            for (path, exact), name in names.items():
+                if wanted.matches(name) if exact else not plain and last.matches(path[-1]):
+                    fields.append(pointer(path) if exact else path[-1])
         for field in fields:
             found.setdefault(field, set()).update(given)
     return found

@@ -31,7 +31,7 @@ _SCALARS: Final = {
 def sample_of(files: ProtoFiles) -> Any:
     for _, name in indexed_messages(files):
         return _message(files.pool.FindMessageTypeByName(name), (), SampleBudget())
-    raise NoSample("it has no message")
+    raise NoSample("the schema has no message")
 
 
 def _message(kind: Descriptor, within: tuple[str, ...], budget: SampleBudget) -> Any:

@@ -39,7 +39,7 @@ def decoded(files: ProtoFiles, payload: bytes) -> Any:
 
 def encoded(files: ProtoFiles, value: Any) -> bytes:
     if not isinstance(value, dict):
-        raise InvalidValue("a Protobuf message is an object")
+        raise InvalidValue("a Protobuf message must be given as a JSON object")
     members = dict(value)
     name = members.pop(TYPE_MEMBER, None)
     found = next((each for each in _messages(files) if name in (None, each[1].full_name)), None)

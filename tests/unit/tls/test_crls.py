@@ -89,7 +89,7 @@ def test_crl_signer_needs_the_crl_sign_key_usage() -> None:
 
 def test_damaged_and_not_yet_valid_crls_are_refused() -> None:
     pem = Authority().crl()
-    assert refusal(pem[:-30]) == "a list has no END line"
+    assert refusal(pem[:-30]) == "a revocation list has no END line"
     assert "damaged" in refusal(pem[:60] + b"AAAA" + pem[64:])
     assert "begins at" in refusal(Authority().crl(begin=DAY_S, seconds=2 * DAY_S))
 
@@ -100,7 +100,7 @@ def test_crl_file_limits_the_number_of_lists_and_entries(monkeypatch: pytest.Mon
     monkeypatch.setattr(crls, "ENTRIES_MAX", 3)
     assert "more than 3 revoked" in refusal(pem + pem)
     monkeypatch.setattr(crls, "LISTS_MAX", 1)
-    assert "more than 1 lists" in refusal(Authority().crl() + Authority().crl())
+    assert "more than 1 revocation lists" in refusal(Authority().crl() + Authority().crl())
 
 
 def test_crl_must_be_signed_by_the_ca_that_it_names() -> None:

@@ -151,7 +151,10 @@ async def test_user_routes_refuse_to_change_file_users_and_unknown_users(
 ) -> None:
     world.users.replace_file_users({"fred": FileUser("fred", roles=("producer",))})
     problem = await world.refused(method, path, "fred")
-    assert (problem.status, problem.detail) == (409, "the user is in the users file and changed there")
+    assert (problem.status, problem.detail) == (
+        409,
+        "the user is in the users file and can only be changed there",
+    )
     assert (await world.refused(method, path, "nobody")).status == 404
     shown = await world.call("GET", ONE, "fred")
     assert (shown.source, shown.roles, shown.mechanisms) == ("file", ["producer"], {})
