@@ -51,7 +51,7 @@ def doubt_about_resource(resource: str) -> str:
 
 
 def doubt_about_scope(entry: str) -> str:
-    """Judges ``RESOURCE:ACTIONS`` or ``role:NAME``."""
+    """Says why a scope entry (``RESOURCE:ACTIONS`` or ``role:NAME``) may never match, if that is so."""
     return doubt_about_resource(entry.rpartition(":")[0])
 
 

@@ -79,7 +79,7 @@ class Realm:
     """Counts the changes of this realm and its partitions. Each change empties the decision cache."""
     on_drop: list[Callable[[], object]] = field(default_factory=list)
     parts: dict[Any, Any] = field(default_factory=dict)
-    """Whatever other features build for this realm."""
+    """The objects that features have built for this realm, such as their own services."""
 
     @property
     def translation(self) -> Translation:
@@ -128,7 +128,7 @@ class LiveRealms:
         """The `translation` of each realm that has had a request since the last commit."""
         self.on_built: list[Callable[[Realm], None]] = []
         self.root_changes = 0
-        """As `Realm.changes`, for the root. It is 0 until there is a tenant."""
+        """The root realm's counterpart of `Realm.changes`. It is 0 until there is a tenant."""
         self.verify_jwt: JwtCheck | None = None
 
     @cached_property

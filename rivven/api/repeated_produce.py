@@ -115,7 +115,7 @@ class RepeatedProduce:
         self._pack_entry = Struct(f"{_ENTRY}{len(self._entry_tail)}s").pack
 
     def _template(self, *indexes: int) -> bytes:
-        """The answer for these partitions, without offsets."""
+        """The encoded Produce response for these partitions, with the offsets left to fill in."""
         entries = [m.ProduceResponse.PartitionProduceResponse(index=index) for index in indexes]
         topic = m.ProduceResponse.TopicProduceResponse(
             name=self._name, topic_id=self._topic_id, partition_responses=entries
@@ -202,7 +202,7 @@ class RepeatedProduce:
     def _unusual_answer(
         self, number: int, partitions: list[Partition], wait: RequestWait, throttle_ms: int
     ) -> Buffers:
-        """The codec writes an answer that has an error or a throttle time."""
+        """Encode a response that the template cannot express: one with an error or a throttle time."""
         response = m.ProduceResponse(throttle_time_ms=throttle_ms)
         batches = [
             (each.index, each, outcome) for each, outcome in zip(partitions, wait.outcomes, strict=True)

@@ -89,7 +89,7 @@ class Session:
     awaits_bucket: bool = False
     """Whether a fetch blocks on bucket reads. The console would take an empty response for the log's end."""
     named_realm: str = ""
-    """The namespace that the server name of TLS has selected."""
+    """The namespace that the client has selected by its TLS server name (SNI)."""
     asked_in_vain: tuple[int, int] = (0, 0)
     """Since when, and how often, the client has asked this cut-off node for leaders (see `topology`)."""
     client_instance: ClientInstance | None = None
@@ -115,7 +115,7 @@ class Session:
         return self.exchange is not None and self.exchange.raw_tokens
 
     def subject_of(self, client_id: str) -> Subject | None:
-        """The subject of a request that says it comes from `client_id`."""
+        """Returns the subject to authorise for this session's requests that state `client_id`."""
         if len(client_id) > CLIENT_ID_CHARACTERS_MAX:
             client_id = cut_short(client_id, CLIENT_ID_CHARACTERS_MAX)
         subject = self.subject

@@ -71,7 +71,7 @@ TOPICS_KEPT = 8
 _MUTATING = (m.CreateTopicsRequest, m.CreatePartitionsRequest, m.DeleteTopicsRequest)
 
 PartitionsOf = Callable[[str], int]
-"""Partitions of a topic by name, 0 when there is none."""
+"""A function that returns a topic's partition count, or 0 if there is no such topic."""
 
 _Result = TypeVar("_Result")
 
@@ -99,7 +99,7 @@ class Usage:
 
 
 class Throttling:
-    """Measures and charges; belongs to the event loop."""
+    """Measures what requests use, and charges it to their callers' quotas. Belongs to the event loop."""
 
     def __init__(self, quotas: Quotas, clock: Clock, observer: Metrics, partitions_of: PartitionsOf) -> None:
         self._quotas = quotas
@@ -108,7 +108,7 @@ class Throttling:
         self._partitions_of = partitions_of
         self._limits_of: Callable[[str], RealmLimits | None] | None = None
         self._realms: dict[str, RealmLimits] = {}
-        """The answers of `_limits_of` since the last `refresh`."""
+        """A cache of the results of `_limits_of`, which `refresh` empties."""
         self._version = 0
         self.pacing = Pacing(clock)
         self.active = quotas.active
@@ -206,7 +206,7 @@ class Throttling:
         return Quotas(lambda: (0, {}), RequestRates()) if limits is None else limits.quotas
 
     def _on_arrival(self, subject: Subject, topics: Iterable[str]) -> list[RateBucket]:
-        """The buckets that a Produce is charged to before it waits."""
+        """The quota buckets that a Produce is charged to before it waits."""
         who = subject.principal
         quotas = self._quotas_of(who.realm) if who.realm else self._quotas
         buckets = quotas.of_client(PRODUCE_BYTES, who.name, subject.client_id)
@@ -215,7 +215,7 @@ class Throttling:
     def _on_answer(
         self, subject: Subject, topics: Iterable[str], *, fetches: bool = False, mutates: bool = False
     ) -> list[RateBucket]:
-        """The buckets that a request is charged to when it is answered."""
+        """The quota buckets that a request is charged to when it is answered."""
         who, client_id = subject.principal, subject.client_id
         quotas, user = self._quotas_of(who.realm) if who.realm else self._quotas, who.name
         buckets: list[RateBucket] = []
@@ -270,7 +270,7 @@ def _all_refused(response: object) -> bool:
 
 
 class ProduceQuotas(NamedTuple):
-    """The buckets of one caller's Produce requests for one topic."""
+    """The quota buckets of one caller's Produce requests for one topic."""
 
     throttling: Throttling
     topic: str

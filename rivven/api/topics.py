@@ -63,7 +63,7 @@ EntriesOf = Callable[[Topic], list[ConfigEntry]]
 """All settings of a topic, for the answer of CreateTopics v5+."""
 
 RefusalsOfReaders = Callable[[list[Topic]], Awaitable[dict[UUID, RivvenError]]]
-"""See `TopicReaders.refusals`."""
+"""A function that says which topics cannot be deleted for their readers (`TopicReaders.refusals`)."""
 
 
 def _deny_creation(
@@ -100,7 +100,7 @@ def _deny_shrinking(
 def delete_topics_failed(
     request: m.DeleteTopicsRequest, version: int, code: ErrorCode
 ) -> m.DeleteTopicsResponse:
-    """The answer to an unexpected error."""
+    """Returns the DeleteTopics response for an unexpected error."""
     response = m.DeleteTopicsResponse()
     for item in _named_for_deletion(request, version):
         response.responses.append(_Deleted(name=item.name, topic_id=item.topic_id, error_code=code))

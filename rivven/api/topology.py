@@ -72,7 +72,7 @@ class Brokers(NamedTuple):
     unlisted: frozenset[int]
     """Live nodes that have no listener of this name."""
     cut_off: frozenset[int] = frozenset()
-    """The nodes of this machine, while this one is cut off."""
+    """The nodes on this machine, while this node is cut off from the cluster."""
 
     def describe(self, entry: _Entry, topic: Topic, replicas: Replicas) -> _Entry:
         """Fill in and return a partition's entry of Metadata or DescribeTopicPartitions."""
@@ -228,7 +228,7 @@ class Topology:
     # -- reading from followers (KIP-392) --------------------------------------------------------------------
 
     def nearer_than_this(self, rack: str, listener: ListenerFacts) -> list[int]:
-        """The nodes in a client's rack, unless this one is there too."""
+        """The nodes in a client's rack, unless this node is in that rack too."""
         if not self.informed or self.own_endpoint(listener).rack == rack:
             return []
         return [node.node_id for node in self.brokers(listener).endpoints.values() if node.rack == rack]

@@ -17,7 +17,8 @@ _log = logging.getLogger("rivven.api")
 
 
 class UntimelyRecords:
-    """Writes at most one line in `QUIET_SECONDS`. Belongs to the event loop."""
+    """Logs records that were refused for their timestamps, in at most one line per `QUIET_SECONDS`.
+    Belongs to the event loop."""
 
     def __init__(self) -> None:
         self._quiet_until = -math.inf

@@ -321,7 +321,7 @@ def _networks(config: Config, *, of_admins: bool = True) -> AllowedNetworks:
 
 
 def _has_synced(s: Services) -> bool:
-    """What /syncedz adds to /readyz."""
+    """Whether the conditions hold that the probe /syncedz checks beyond those of /readyz."""
     if s.cluster is None:
         return not shards_loading(s)
     return s.cluster.has_synced(partial(shards_loading, s))

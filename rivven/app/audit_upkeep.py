@@ -39,12 +39,12 @@ KEY_DIRECTORY: Final = "audit"
 """The data directory's subfolder for the public keys and, by default, the audit log."""
 
 NEW_MARK: Final = "bounded"
-"""An empty file there: the trail is new."""
+"""The name of an empty file that marks the audit trail as new."""
 
 COMPRESSED_AUDIT_LEVEL: Final = 10
 
 FILES_IN_BOUND: Final = 16
-"""Files are removed whole, so one holds at most this part of the bound."""
+"""At least this many audit files fit into the trail's size limit, because files are removed whole."""
 
 SHARES_NOT_STORED: Final = "the users' shares of the audit trail cannot be stored"
 
@@ -52,7 +52,7 @@ CURE: Final = "set audit.retention.max_bytes and audit.rotation.compress, or giv
 
 
 def configured_rules(audit: AuditConfig) -> FileRules:
-    """The rules that hold before the volume and the cluster are known."""
+    """The audit retention rules that hold before the volume and the cluster are known."""
     days = audit.retention.max_age_days
     return FileRules(
         bytes_max=audit.rotation.max_bytes,
@@ -74,7 +74,7 @@ class AuditUpkeep:
         self.sink = FileSink(files, path, clock, configured_rules(config.audit))
         self.shares = SharesFile(files, self._folder)
         self.space: TrailSpace | None = None
-        """As last measured."""
+        """The disk space that the audit files take, as last measured."""
         self._new = False
         self._warned_ms: int | None = None
         self._failure = ""
@@ -100,7 +100,7 @@ class AuditUpkeep:
         return files.exists(posixpath.dirname(self._path)) and bool(closed_files(files, self._path))
 
     async def run(self, trail: AuditTrail, delivery: ThreadDelivery, nodes: Callable[[], Nodes]) -> None:
-        """Tidies at once, after each rotation and every minute, until cancelled."""
+        """Removes old audit files at once, after each rotation and every minute, until cancelled."""
         loop, rotated = asyncio.get_running_loop(), asyncio.Event()
         self.sink.rotated = lambda: loop.call_soon_threadsafe(rotated.set)
         while True:

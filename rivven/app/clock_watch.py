@@ -27,7 +27,7 @@ _log = logging.getLogger("rivven.app")
 
 
 class ClockWatch:
-    """Runs on the event loop."""
+    """Keeps this node's `AgreedClock` current. Runs on the event loop."""
 
     def __init__(self, s: Services) -> None:
         self._s, self._clock = s, s.clock
@@ -40,7 +40,7 @@ class ClockWatch:
         self._command = f"rivven cluster trust-clock {s.config.node.id}"
 
     def start(self) -> None:
-        """Call this before anything can expire."""
+        """Begin to watch the clock. Call this before anything can expire."""
         s, clock = self._s, self._clock
         try:
             if found := framed_file.read(s.storage.files, self._path, HOLD_MAGIC, HOLD_VERSION):

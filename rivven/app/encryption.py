@@ -316,7 +316,7 @@ async def _insist(attempt: Callable[[], OpenedKeys], settings: EncryptionConfig,
 
 
 def refusal(settings: EncryptionConfig, error: KeyProviderError) -> StartFailed:
-    """The one-line failure for a start that cannot get its keys."""
+    """Returns the error that ends a start which cannot get its encryption keys."""
     source = settings.key_source
     if isinstance(error, ProviderUnavailable):
         seconds = f"{settings.provider_timeout_secs:g}"

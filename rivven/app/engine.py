@@ -16,14 +16,14 @@ from rivven.core.failures import ExitCode, StartFailed
 from rivven_shared.extras import installer
 
 ENGINE_VERSION = "0.1.0"
-"""The version in native/pyproject.toml."""
+"""The required version of the Raft engine, as in native/pyproject.toml."""
 _PACKAGE = Path(__file__).parents[1]
 _CARRIED_SOURCE = "engine-source.zip"
 """The folder native/, which tools/native.py packs into every wheel."""
 
 
 def require_engine() -> None:
-    """Raises StartFailed. Call this before importing `app.cluster`."""
+    """Raises StartFailed if the Raft engine is missing. Call this before importing `app.cluster`."""
     if find_spec("rivven_raft") is None:
         source = engine_source(_PACKAGE, _origin())
         needs = "" if source.endswith(".whl") else "with Rust 1.85 or newer and a C compiler, "

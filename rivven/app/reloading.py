@@ -63,6 +63,6 @@ def _address(pid: int) -> str:
 
 
 def _is_trusted(link: socket.socket, user: int) -> bool:
-    """Every user of the machine can reach an abstract socket."""
+    """Whether the peer may use the socket. Every user of the machine can connect to an abstract one."""
     _, peer, _ = struct.unpack("3I", link.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
     return peer in (0, user, os.geteuid())

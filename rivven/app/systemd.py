@@ -7,13 +7,13 @@ import socket
 from collections.abc import Mapping
 
 SEND_SECONDS_MAX = 5.0
-"""The socket's queue can be full for a moment while a machine boots."""
+"""The longest wait to notify systemd, whose socket's queue can be full while a machine boots."""
 
 _log = logging.getLogger("rivven.app")
 
 
 def notify(environment: Mapping[str, str], *assignments: str) -> None:
-    """Does nothing outside such a service. A failure is only logged."""
+    """Send a state to systemd, if it runs this process as a notify service. A failure is only logged."""
     address = environment.get("NOTIFY_SOCKET")
     if not address:
         return

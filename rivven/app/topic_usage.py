@@ -12,7 +12,7 @@ from rivven.telemetry.topic_metrics import TopicMetrics
 from rivven.telemetry.topic_ranking import TopicRanking, TopicSample
 
 DELETED, TENANTS = "(deleted)", "(tenants)"
-"""The labels of sums. No topic can have these names."""
+"""The metric labels for the totals of deleted topics and of tenants' topics. No topic has these names."""
 
 
 class TopicUsage:

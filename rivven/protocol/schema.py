@@ -31,7 +31,7 @@ Records = bytes | memoryview | list[bytes | memoryview] | None
 """Record batches as written: one buffer or several, never joined by the hot path."""
 
 FOREVER: Final = 32767
-"""The end of an open span: versions are int16."""
+"""The end of a version range that has no upper limit: the largest int16."""
 
 NO_NAME: Final = "noName"
 """The mark of a string that names no topic, group or transactional id."""

@@ -27,7 +27,7 @@ from typing import Final
 from rivven.protocol.exceptions import ScramError
 
 ITERATIONS_MIN: Final = 4096
-"""RFC 7677's floor; every client refuses less."""
+"""The fewest SCRAM iterations that RFC 7677 allows. Every client refuses fewer."""
 
 ITERATIONS_MAX: Final = 1_000_000
 """A server that asks for more freezes its clients (GHSA-2jcm-hq8r-84wx); some clients refuse more too.
@@ -55,7 +55,7 @@ class ScramMechanism(Enum):
 
     @property
     def code(self) -> int:
-        """1 for SHA-256, 2 for SHA-512."""
+        """The mechanism's number in Kafka's protocol: 1 for SHA-256, 2 for SHA-512."""
         return 1 if self is ScramMechanism.SCRAM_SHA_256 else 2
 
     @property

@@ -87,7 +87,7 @@ class SchemaFormat(Protocol):
         ...
 
     def encode(self, source: SchemaSource, value: Any) -> bytes:
-        """The reverse of `decode`. Both raise InvalidValue."""
+        """Encode a value as a payload of this schema: the reverse of `decode`. Raises InvalidValue."""
         ...
 
     def sample(self, source: SchemaSource) -> Any:

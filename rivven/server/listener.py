@@ -46,7 +46,7 @@ ACCEPTS_PER_TURN = 64
 """Accepted sockets per turn of the loop, so that a storm does not hold up requests."""
 
 ACCEPT_PAUSE_S = 1.0
-"""Pause after EMFILE/ENFILE: accepting at once would spin."""
+"""How long accepting pauses when no file descriptor is free. An immediate retry would spin."""
 
 SWEEP_INTERVAL_S = 0.25
 """How often deadlines are checked; they are seconds, so this is precise enough."""
@@ -128,14 +128,14 @@ class Listener:
         self._loop = asyncio.get_running_loop()
 
     def start(self) -> None:
-        """Begin to accept."""
+        """Begin to accept connections."""
         for sock in self._sockets:
             self._loop.add_reader(sock.fileno(), self._accept, sock)
         self._tasks.spawn(self._sweep(), f"sweep of listener {self.info.name}")
 
     @property
     def addresses(self) -> list[tuple[str, int]]:
-        """The bound addresses, real ports."""
+        """The addresses of the listening sockets, with the ports that were actually bound."""
         return [sock.getsockname()[:2] for sock in self._sockets]
 
     def stop_accepting(self) -> None:

@@ -144,7 +144,7 @@ class RustlsTransport(TlsTransport):
 
 
 def new_session(sock: socket.socket, settings: TlsSettings) -> TlsSession:
-    """A session with the limits that `ssl` has in `TlsTransport`."""
+    """Create a rustls session with the same limits that `TlsTransport` has with the `ssl` module."""
     return TlsSession(
         sock,
         settings,

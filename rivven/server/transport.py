@@ -94,7 +94,7 @@ class PlainTransport:
         self.socket = sock
 
     def handshake(self) -> None:
-        """Nothing to negotiate."""
+        """Does nothing, because a connection without TLS has no handshake."""
 
     def receive_into(self, buffer: memoryview) -> int:
         """Bytes read (0 = end of stream). Raises WouldBlock or OSError."""
@@ -131,7 +131,7 @@ class PlainTransport:
         return 0
 
     def discard_input(self) -> None:
-        """See `_discard_input`."""
+        """Discard unread input, so that closing does not reset the connection."""
         _discard_input(self.socket)
 
     def close(self) -> None:
@@ -279,7 +279,7 @@ class TlsTransport:
                 raise _error("the peer does not take the answers of TLS")
 
     def _pull(self) -> None:
-        """Take what the socket has. Raises WouldBlock and OSError."""
+        """Read the encrypted bytes that the socket has. Raises WouldBlock and OSError."""
         most = max(self._earned_bytes, CIPHERTEXT_BYTES_AT_FIRST)
         try:
             size = self.socket.recv_into(self._scratch, most)
@@ -293,7 +293,7 @@ class TlsTransport:
         self._earned_bytes = max(self._earned_bytes - size, 0)
 
     def _push(self) -> None:
-        """Give the socket all that is encrypted. Raises WouldBlock and OSError."""
+        """Send all pending encrypted bytes. Raises WouldBlock and OSError."""
         while self._unsent or self._outgoing.pending:
             if not self._unsent:
                 self._unsent = memoryview(self._outgoing.read())
@@ -326,7 +326,7 @@ class TlsTransport:
         return self.pending() + RECORD_BYTES
 
     def discard_input(self) -> None:
-        """See `_discard_input`."""
+        """Discard unread input, so that closing does not reset the connection."""
         _discard_input(self.socket)
 
     def notify_close(self) -> None:

@@ -8,7 +8,7 @@ from rivven.telemetry.registry import Registry
 
 
 class ClockMetrics(Registry):
-    """A base class of `Metrics`."""
+    """The metrics of this node's clock. It is a base class of `Metrics`."""
 
     def watch_clock(
         self, *, skew: Callable[[], float], leaps: Callable[[], float], held: Callable[[], float]

@@ -7,11 +7,11 @@ from collections.abc import Callable
 from rivven.telemetry.registry import Registry
 
 ADMIN_BUCKETS = (0.005, 0.025, 0.1, 0.5, 2.5, 10.0)
-"""There are few, because each route has its own histogram."""
+"""The histogram buckets for Admin API latency. There are few, because each route has its own histogram."""
 
 
 class ControlMetrics(Registry):
-    """A base class of `Metrics`."""
+    """The metrics of the metadata log and the Admin API. It is a base class of `Metrics`."""
 
     def snapshot_written(self, size: int) -> None:
         """A snapshot has replaced the metadata's journal. The committer calls this on its thread."""
@@ -19,7 +19,7 @@ class ControlMetrics(Registry):
         self._snapshot_bytes.set(size)
 
     def admin_answered(self, route: str, status: int, seconds: float) -> None:
-        """`route` comes from the table of routes, and never from the request."""
+        """Count an Admin API response. `route` comes from the route table, never from the request."""
         self._admin_requests.labelled(str(status)).value += 1
         self._admin_seconds.labelled(route).observe(seconds)
 

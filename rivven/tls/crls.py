@@ -38,7 +38,7 @@ _BEGIN, _END = b"-----BEGIN X509 CRL-----", b"-----END X509 CRL-----"
 
 
 class UnusableCrl(ValueError):
-    """A list that cannot be used, with the reason."""
+    """A certificate revocation list cannot be used. The message says why."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +63,7 @@ class Crl:
         return self.may_be_of(authority) and list_issued_by(self._list, authority)
 
     def covers(self, certificate: x509.Certificate) -> bool:
-        """Whether the list is about certificates of this kind."""
+        """Whether the revocation list covers certificates of this kind."""
         try:
             basic = certificate.extensions.get_extension_for_class(x509.BasicConstraints).value
         except x509.ExtensionNotFound:

@@ -74,7 +74,7 @@ class TlsSection:
 
     @property
     def in_force(self) -> InForce:
-        """The current material."""
+        """The certificates, keys and revocation lists that are in use now."""
         assert self._in_force is not None, "load comes first"
         return self._in_force
 
@@ -84,7 +84,7 @@ class TlsSection:
         return self.settings.client_auth != "none"
 
     def context(self) -> ssl.SSLContext:
-        """The context for the next connection."""
+        """The TLS context for the next connection."""
         return self.in_force.context
 
     def trust(self) -> ClientTrust:
@@ -94,7 +94,7 @@ class TlsSection:
         return trust
 
     def load(self, now_ms: int) -> None:
-        """Read everything at the start. Raises TlsConfigError."""
+        """Read the section's TLS files when the broker starts. Raises TlsConfigError."""
         files = read_files(self.settings, self.where)
         self._in_force = self._complete(
             files, context_of(self.settings, files), self._trust_of(files, now_ms)
@@ -115,7 +115,7 @@ class TlsSection:
         return Reload(now, tuple(reading.changed), tuple(reading.problems))
 
     def take(self, reload: Reload) -> None:
-        """Start using the new material."""
+        """Start using the TLS files that were read anew."""
         self._in_force = reload.now
 
     def _complete(self, files: TlsFiles, context: ssl.SSLContext, trust: ClientTrust | None) -> InForce:

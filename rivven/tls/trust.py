@@ -124,11 +124,11 @@ class ClientTrust:
         return Distrusted(refused)
 
     def next_expiry_ms(self, now_ms: int) -> int | None:
-        """When the next list in force expires; None when none will."""
+        """When the next revocation list in use expires; None if none will."""
         return min((crl.next_update_ms for crl in self.crls if crl.next_update_ms > now_ms), default=None)
 
     def expired(self, now_ms: int) -> list[Crl]:
-        """The lists that have expired."""
+        """The revocation lists that have expired."""
         return [crl for crl in self.crls if crl.next_update_ms <= now_ms]
 
     def _paths(
@@ -211,7 +211,7 @@ class ClientTrust:
         return [*_Signatures().issuers(anchor, list(self._anchors.values()))]
 
     def _crls_of(self, authority: _Certificate) -> tuple[Crl, ...]:
-        """The newest list that this authority signed for each distribution point."""
+        """The newest revocation list that this authority signed for each distribution point."""
         known = authority.fingerprint
         if known in self._by_issuer:
             return self._by_issuer[known]

@@ -59,10 +59,10 @@ class Acquisition:
         self._commits = handles.commits
         self._tried: dict[Place, SharePosition] = {}
         self.sent: dict[str, int] = {}
-        """Bytes by topic."""
+        """The bytes of records in the ShareFetch response, by topic."""
 
     async def run(self) -> None:
-        """Fill the answer, or wait until its time is up."""
+        """Acquire records for the ShareFetch response, waiting for some until its time is up."""
         loop, session, first = asyncio.get_running_loop(), self._session, True
         deadline = loop.time() + min(max(self._request.max_wait_ms, 0), MAX_WAIT_MS) / 1000
         while session.epoch == self._epoch:

@@ -35,7 +35,7 @@ DUE_SECONDS = 0.05
 """The shortest wait for a job's time. Jobs that are due within it share a command."""
 
 Key = tuple[object, str, str]
-"""The principal, the group and the member."""
+"""What identifies a share session: its principal, its group and its member."""
 
 
 class FetchQueue(asyncio.Lock):

@@ -35,7 +35,7 @@ Admit = Callable[[Route, Request, Mapping[str, str]], Awaitable[AdminRequest]]
 """Identifies and authorises the caller of a route, given the parameters of its path."""
 
 Answered = Callable[[str, int, float], None]
-"""Gets the route, the status and the seconds of each request."""
+"""A callback that gets the route, the status and the duration in seconds of each request."""
 
 
 def build_application(

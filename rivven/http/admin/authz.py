@@ -407,7 +407,7 @@ def _sees_rules(call: AdminRequest) -> bool:
 
 
 def advised(call: AdminRequest, explainer: Explainer, account: Account) -> OperationInfo:
-    """An account as the caller may see it."""
+    """Returns the explanation of an access decision, reduced to what the caller may see."""
     # A tenant's user can ask in any of its namespaces, so hide roles where it has none.
     roles = call.realm is None or bool(explainer.roles_of(call.subject)) or _sees_rules(call)
     following = [NextInfo(purpose=purpose, **_decided(each, roles)) for purpose, each in account.following]

@@ -112,7 +112,7 @@ class AdminRequest:
         return name if self.translation is None else self.translation.stored(name)
 
     def local(self, stored: str) -> str:
-        """The reverse of `stored`."""
+        """Returns the name by which the caller's namespace knows a stored name."""
         return stored if self.translation is None else self.translation.local(stored)
 
     async def submit(self, metadata: MetadataService, command: Any) -> Any:

@@ -49,7 +49,7 @@ from rivven_client.letters import (
 )
 
 STEP_SECONDS = 5
-"""A request goes on to no further letter after this time."""
+"""After this time, a console request starts on no further dead letter."""
 READ_SECONDS = 30
 PAUSE_SECONDS = 0.1
 LETTERS_AT_ONCE = 25

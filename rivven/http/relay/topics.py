@@ -30,7 +30,7 @@ class TopicChanges:
         *,
         dry_run: bool = False,
     ) -> m.CreateTopicsResponse.CreatableTopicResult:
-        """None stands for the broker's default."""
+        """Create a topic. An argument of None stands for the broker's default."""
         kind = m.CreateTopicsRequest
         configs = [
             kind.CreatableTopicConfig(name=name, value=plain_amount(name, value))
@@ -51,7 +51,7 @@ class TopicChanges:
         checked((await self._kafka.send(self._call, ApiKey.CREATE_PARTITIONS, request)).results[0])
 
     async def configure(self, settings: Mapping[str, str | None], *, dry_run: bool = False) -> None:
-        """A setting without a value returns to its default."""
+        """Change a topic's settings. A setting without a value returns to its default."""
         kind = m.IncrementalAlterConfigsRequest
         configs = [
             kind.AlterableConfig(
