@@ -206,7 +206,8 @@ class AgreedClock:
         """
         now = self._elapsed()
         # The reading is dated back, so that it leaves the sliding minimum in `seconds`.
-        offset, at = reached_ms - now * 1000, now - self.hold_seconds + min(seconds, self.hold_seconds)
+        at = now - self.hold_seconds + min(seconds, self.hold_seconds)
+        offset = reached_ms - now * 1000
         if offset < self._lowest[0].offset:
             self._lowest.appendleft(_ClockReading(offset, at))
         self.look()
@@ -255,7 +256,8 @@ class AgreedClock:
     def look(self) -> None:
         """Reads the own clock, and decides anew which time counts."""
         self._follow_own()
-        now, others = self._last.at, self.others()
+        now = self._last.at
+        others = self.others()
         if others is None:
             return
         self._heard = {node: each for node, each in self._heard.items() if now - each.at <= HEARD_SECONDS}
@@ -280,7 +282,8 @@ class AgreedClock:
         if now - before.at > HEARD_SECONDS:
             self._deaf_until = now + BACKLOG_SECONDS
         if abs(offset - before.offset) > LEAP_MS:
-            self._leap, self.leaps = _ClockReading(offset - before.offset, now), self.leaps + 1
+            self._leap = _ClockReading(offset - before.offset, now)
+            self.leaps += 1
         # The previous offset counts until now, so that a hold begins when its leap is seen.
         for each in (before.offset, offset):
             # Offsets within a millisecond are merged, or the rounding of a steady clock would fill the queue.
@@ -301,11 +304,16 @@ class AgreedClock:
         if found is not None:
             self._vouched = None
             self._lowest = deque([self._last])  # A later loss of machines must not revive a settled leap.
-        elif (found := self._vouched) is None:
-            self._stopped_ms, self.doubt = self.expiry_ms(), "dispute"
+        elif self._vouched is not None:
+            found = self._vouched
+        else:
+            self._stopped_ms = self.expiry_ms()
+            self.doubt = "dispute"
             return
         self._agreed = self._limit = found
-        self._stopped_ms, self._earlier, self.doubt = None, None, ""
+        self._stopped_ms = None
+        self._earlier = None
+        self.doubt = ""
 
     def _hold_leaps(self, heard: list[float], paired: bool) -> None:
         """Sets the time of one or two machines, which cannot outvote a wrong clock.
@@ -313,7 +321,8 @@ class AgreedClock:
         `paired` says whether there is a second machine, and `heard` has its offset if it is heard. Of two
         clocks the earlier has been reached, whichever is right.
         """
-        own, limit = self._last.offset, self._lowest[0].offset
+        own = self._last.offset
+        lowest = self._lowest[0].offset
         apart = any(abs(own - other) > OFFSET_MS_MAX for other in heard)
         if heard or not paired:  # A dispute does not end because the other machine falls silent.
             self._earlier = heard[0] if apart and heard[0] < own else None
@@ -322,9 +331,16 @@ class AgreedClock:
         if self._vouched is not None and not apart and abs(own - self._vouched) <= OFFSET_MS_MAX:
             self._vouched = self._earlier = None
         if self._vouched is not None and (apart or not heard):
-            self._limit, self.doubt = self._vouched, ""
+            self._limit = self._vouched
+            self.doubt = ""
         elif self._earlier is not None:
-            self._limit, self.doubt, self._vouched = min(limit, self._earlier), "dispute", None
+            self._limit = min(lowest, self._earlier)
+            self.doubt = "dispute"
+            self._vouched = None
         else:
-            self._limit, self.doubt, self._vouched = limit, "leap" if own - limit > LEAP_MS else "", None
-        self._agreed, self._majority, self._stopped_ms = self._vouched, None, None
+            self._limit = lowest
+            self.doubt = "leap" if own - lowest > LEAP_MS else ""
+            self._vouched = None
+        self._agreed = self._vouched
+        self._majority = None
+        self._stopped_ms = None

@@ -305,8 +305,9 @@ class GroupMachine:
         if isinstance(event, ConsumerStored) and event.value is not None:
             # In a replay, a group of the other type can be replaced without its tombstones.
             former = self.consumer_groups.get(event.group_id)
-            for gone in former.tombstones() if former and former.event is not type(event) else ():
-                self.charges.apply(gone)
+            if former and former.event is not type(event):
+                for gone in former.tombstones():
+                    self.charges.apply(gone)
         self.charges.apply(event)
 
     # -- members ---------------------------------------------------------------------------------------------

@@ -251,9 +251,11 @@ class TransactionMachine:
         if isinstance(command, ListTransactions):
             return None, [known for key, known in self.by_id.items() if key.startswith(command.prefix)]
         if isinstance(command, MarkersWritten):
-            # A repeated or late report must not complete a later transaction of the same id.
             ended = command.transaction
-            return (_completed(ended) if self.open.get(ended.transactional_id) == ended else None), None
+            # A repeated or late report must not complete a later transaction of the same id.
+            if self.open.get(ended.transactional_id) != ended:
+                return None, None
+            return _completed(ended), None
         if not command.transactional_id:
             raise TransactionRefused("the transactional id is empty", ErrorCode.INVALID_REQUEST)
         known = self.by_id.get(command.transactional_id)
@@ -278,19 +280,20 @@ class TransactionMachine:
             )
         if isinstance(command, AddPartitions):
             return _add(command, known, self._open_room, date_ms)
-        return (
-            _end_again(command, known) if command.producer == known.former else _end(command, known, date_ms)
-        )
+        if command.producer == known.former:
+            return _end_again(command, known)
+        return _end(command, known, date_ms)
 
     def _create(self, command: InitProducer, date_ms: int) -> _Decided:
         if len(local(command.transactional_id).encode()) > ID_BYTES_MAX:
             raise TransactionRefused(
                 f"a transactional id has at most {ID_BYTES_MAX} bytes", ErrorCode.INVALID_REQUEST
             )
-        name, producer = command.transactional_id, _fresh(command)
-        return StoredTransaction(
-            name, producer, command.timeout_ms, date_ms, principal=command.principal
-        ), producer
+        producer = _fresh(command)
+        created = StoredTransaction(
+            command.transactional_id, producer, command.timeout_ms, date_ms, principal=command.principal
+        )
+        return created, producer
 
     def _make_room(self, command: InitProducer, now: Moment) -> list[IdExpired]:
         """Returns the expiry events that make the new id fit its principal's memory share. Raises
@@ -300,7 +303,8 @@ class TransactionMachine:
             return []
         ledgers = (machine.id_bytes for machine in {self, *self._neighbours()})
         room = room_on_node(ledgers, command.principal, self._settings.ids_bytes_max)
-        missing, replaced = _id_bytes(command.transactional_id) - room, []
+        missing = _id_bytes(command.transactional_id) - room
+        replaced = []
         unused_ms = max(REPLACEABLE_MS, self._settings.timeout_max_ms)
         # Ids without a principal are never evicted, because they may belong to any user.
         own = self._by_age.get(command.principal, ()) if command.principal else ()
@@ -397,10 +401,11 @@ def _init(command: InitProducer, known: StoredTransaction) -> _Decided:
     producer = known.producer if repeated else _raised(known.producer)
     if producer.epoch >= FINAL_EPOCH:
         producer = _fresh(command)
-    name, principal = known.transactional_id, command.principal
-    return StoredTransaction(
-        name, producer, command.timeout_ms, 0, former=asker, principal=principal
-    ), producer
+    # `decide` fills in the date of the change.
+    renewed = StoredTransaction(
+        known.transactional_id, producer, command.timeout_ms, 0, former=asker, principal=command.principal
+    )
+    return renewed, producer
 
 
 def _add(

@@ -191,8 +191,9 @@ class Transactions:
                 self._metrics,
             )
             self._coordinator.start()
-            for partition in self._replicas.partitions_of(TRANSACTION_TOPIC) if topic.rows else ():
-                self._coordinator.follow_role(partition)
+            if topic.rows:  # In a cluster, only the partitions that this node leads become shards.
+                for partition in self._replicas.partitions_of(TRANSACTION_TOPIC):
+                    self._coordinator.follow_role(partition)
         return self._coordinator
 
     def _role_changed(self, partition: Partition) -> None:

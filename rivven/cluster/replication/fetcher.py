@@ -202,7 +202,8 @@ class Fetcher:
         try:
             while self._followed:
                 if sequence == 0:
-                    session, self._changed = next(context.sessions), dict.fromkeys(self._followed)
+                    session = next(context.sessions)
+                    self._changed = dict.fromkeys(self._followed)
                 try:
                     await self._take(await self._fetch(session, sequence))
                 except Exception as error:  # noqa: BLE001 - the other partitions must still be copied
@@ -211,13 +212,16 @@ class Fetcher:
                         await asyncio.sleep(PAUSE_SECONDS)
                     sequence = 0
                     if not complained and context.clock.monotonic() - heard_at >= COMPLAIN_AFTER_SECONDS:
-                        complained, count = True, len(self._followed)
+                        complained = True
+                        count = len(self._followed)
                         _log.warning("cannot copy %d partitions from node %d: %s", count, self._leader, error)
                     await asyncio.sleep(RETRY_SECONDS)
                     continue
                 if complained:
                     _log.info("copying from node %d again", self._leader)
-                sequence, heard_at, complained = sequence + 1, context.clock.monotonic(), False
+                    complained = False
+                sequence += 1
+                heard_at = context.clock.monotonic()
                 if self._storing:
                     await self._stored.wait()
         finally:
@@ -284,7 +288,8 @@ class Fetcher:
         offline."""
         context, replica = self._context, followed.replica
         internal = context.replicas.is_internal(replica.topic_name)
-        replica.busy, followed.newest_shared = True, followed.epoch
+        replica.busy = True
+        followed.newest_shared = followed.epoch
         try:
             followed.end = await replica.log.writer.append_replica(
                 batches, part.offset, now_ms, part.epochs, internal=internal
@@ -292,7 +297,9 @@ class Fetcher:
             if not replica.log.config.durable and replica.row is not None and replica.row.only_replica_moves:
                 await replica.log.writer.flush()  # A reassignment will delete the old, flushed replica.
         except RivvenError as error:
-            replica.busy, followed.got_damage = False, error.code != ErrorCode.KAFKA_STORAGE_ERROR
+            replica.busy = False
+            # Unless this node's storage has refused them, the batches are bad, and the leader checks its own.
+            followed.got_damage = error.code != ErrorCode.KAFKA_STORAGE_ERROR
             self._pause(followed, error.message)
             return
         except Exception as error:

@@ -245,7 +245,9 @@ class Leader:
         if replica.unwritten and replica.leadership is not None:
             self._reads.keep_written(replica, replica.leadership)
         self._watched[replica] = None
-        for node in replica.leadership.followers if replica.leadership else ():
+        if replica.leadership is None:
+            return
+        for node in replica.leadership.followers:
             if (
                 (session := self._sessions.get(node))
                 and (cursor := session.cursors.get(replica.key))
@@ -264,12 +266,12 @@ class Leader:
             replica.high_watermark, self._nodes(), self.full, silent, self.has_keys
         ):
             self._ask(replica)
-        for session in self._sessions.values() if self._held else ():
+        if self._held:
             # Lift the throttle: producers wait for a follower as soon as its joining the ISR is requested.
-            if (
-                cursor := session.cursors.get(replica.key)
-            ) in self._held and cursor.node in cursor.leadership.counted:
-                self._held.pop(cursor).offer(cursor)
+            for session in self._sessions.values():
+                cursor = session.cursors.get(replica.key)
+                if cursor in self._held and cursor.node in cursor.leadership.counted:
+                    self._held.pop(cursor).offer(cursor)
         self.progressed(replica)
 
     # -- fetches ---------------------------------------------------------------------------------------------

@@ -247,8 +247,11 @@ class Replica(Partition):
         """Returns the original append if the batch duplicates one that an earlier leader wrote. The Java
         client has five batches in flight per connection, and may send new ones before its retries. The log's
         producer state has forgotten the originals by then."""
-        old, numbers = self._inherited.get(header.producer_id), (header.base_sequence, header.last_sequence)
-        for sent in old.batches if old and old.epoch == header.producer_epoch else ():
+        old = self._inherited.get(header.producer_id)
+        if old is None or old.epoch != header.producer_epoch:
+            return None
+        numbers = header.base_sequence, header.last_sequence
+        for sent in old.batches:
             if (sent.first_sequence, sent.last_sequence) == numbers and sent.last_offset < self.epoch_start:
                 return Appended(sent.base_offset, sent.last_offset, sent.timestamp, True)
         return None

@@ -167,7 +167,9 @@ class Replication:
         """Waits for proof that this node led after `since`. The followers' fetches prove it without a
         metadata quorum, and the controller's heartbeat responses prove it while a follower is down."""
         now, epoch = self._clock.monotonic(), replica.leader_epoch
-        since, deadline = now if since is None else since, now + CONFIRM_SECONDS
+        deadline = now + CONFIRM_SECONDS
+        if since is None:
+            since = now
         while replica.leads and (leadership := replica.leadership) and self._clock.monotonic() < deadline:
             row = self._row_of(replica)  # The image may be ahead of the replica's role.
             if row is None or row.leader_epoch != epoch:
@@ -327,7 +329,9 @@ class Replication:
         while True:
             await asyncio.sleep(LEASE_TICK_SECONDS)
             unleased = 0 if self._membership.leased or not self._membership.epoch else unleased + 1
-            before, self._replicas.cut_off = self._replicas.cut_off, unleased >= CUT_OFF_TICKS
+            before = self._replicas.cut_off
+            self._replicas.cut_off = unleased >= CUT_OFF_TICKS
+            # The leaders are checked each second while cut off, and at once when the lease is back.
             if (before or self._replicas.cut_off) and unleased % 4 == 0:
                 async for replica in pausing(list(self._leader.replicas.values()), 128):
                     self._update_serving(replica)
@@ -374,24 +378,25 @@ class Replication:
             self._say(logging.INFO, f"node {node} has joined the ISR", replica)
         for node in without(old.synced, row.synced):
             self._metrics.synced_leaves.value += 1
-            if node not in row.replicas or node == row.leader:
-                continue
-            # The partition state does not record why a node left, so the reason is inferred, the surest
-            # first. A restart is what remains for a live node.
-            why = "it has started again" if node in self.alive else "it is down"
-            if node in row.purged:
-                why = "it purges its replica of this deleted topic"
-            elif node in row.failed:
-                why = "it cannot serve its replica; its log says why"
-            elif node in self.alive and (node in self._leader.full or node == old.leader):
-                why = (
-                    "its disk is full"
-                    if node in self._leader.full
-                    else "it has handed over, or started again"
-                )
-            elif node in self.alive and replica.leadership and replica.leadership.followers[node].lagging:
-                why = "it lags; check its disk and its link to this node"
-            self._say(logging.WARNING, f"node {node} has left the ISR: {why}", replica)
+            if node in row.replicas and node != row.leader:
+                why = self._why_left(node, replica, old, row)
+                self._say(logging.WARNING, f"node {node} has left the ISR: {why}", replica)
+
+    def _why_left(self, node: int, replica: Replica, old: PartitionRow, row: PartitionRow) -> str:
+        """The likeliest reason why a node has left the ISR. The partition state does not record one."""
+        if node in row.purged:
+            return "it purges its replica of this deleted topic"
+        if node in row.failed:
+            return "it cannot serve its replica; its log says why"
+        if node not in self.alive:
+            return "it is down"
+        if node in self._leader.full:
+            return "its disk is full"
+        if node == old.leader:
+            return "it has handed over, or started again"
+        if replica.leadership and replica.leadership.followers[node].lagging:
+            return "it lags; check its disk and its link to this node"
+        return "it has started again"
 
     def _say(self, level: int, text: str, replica: Replica) -> None:
         """Logs `text` about a replica soon, in one line with all other replicas that get the same text."""

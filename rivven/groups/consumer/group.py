@@ -253,7 +253,9 @@ class ConsumerGroup:
             new = ((resolved.matches[pattern] - matched) & resolved.topics) - topics
             return topics | new if new else None
 
-        for member_id, other in self.resolved.items() if resolved.matches else ():
+        if not resolved.matches:
+            return
+        for member_id, other in self.resolved.items():
             pattern = other.subscription.pattern
             matched = other.matches.get(pattern, frozenset())
             if resolved.matches.get(pattern, matched) is not matched and (

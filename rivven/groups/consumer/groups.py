@@ -129,8 +129,9 @@ class ConsumerGroups:
             if event.value is None:
                 return
             # A replay can meet a group of the other type, if compaction has just removed its tombstones.
-            for member_id in group.members if group else ():
-                self._timers.set((group_id, member_id), None)
+            if group is not None:
+                for member_id in group.members:
+                    self._timers.set((group_id, member_id), None)
             kind = StreamsGroup if isinstance(event, StreamsStored) else ConsumerGroup
             group = self._groups[group_id] = kind(group_id)
         group.apply(event)
@@ -237,7 +238,9 @@ class ConsumerGroups:
 
     def check_commit(self, command: CommitOffsets) -> ErrorCode:
         """Check a commit's member epoch. An older one is valid for partitions held since then (KIP-1251)."""
-        group, epoch, plain = self._groups[command.group_id], command.generation, command.producer is None
+        group = self._groups[command.group_id]
+        epoch = command.generation
+        plain = command.producer is None  # The commit is in no transaction.
         anonymous = not command.member_id and command.instance_id is None
         # No member is needed for an empty group, nor for a transaction whose request cannot name one.
         if epoch < 0 and (not group.members or (anonymous and not plain)):
@@ -266,7 +269,8 @@ def _outcome(
     transitions: list[ConsumerTransition], ticket: int | None, reply: Any, again: int | None = None
 ) -> Outcome:
     events, volatile = [], []
-    replies, wakes = [] if ticket is None else [(ticket, reply)], [] if again is None else [again]
+    replies = [] if ticket is None else [(ticket, reply)]
+    wakes = [] if again is None else [again]
     for transition in transitions:
         events += transition.events
         volatile += transition.volatile

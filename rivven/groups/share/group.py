@@ -77,9 +77,12 @@ class ShareGroup(Struct):
 
     def pages(self, places: Iterable[Place]) -> Iterator[tuple[PageKey, bytes]]:
         """Yields the key and content of each page of waiting jobs in these partitions."""
-        for place in places if self.waiting else ():
-            for number, page in waiting.pages.items() if (waiting := self.waiting.get(place)) else ():
-                yield (*place, number), page
+        if not self.waiting:
+            return
+        for place in places:
+            if waiting := self.waiting.get(place):
+                for number, page in waiting.pages.items():
+                    yield (*place, number), page
 
     def copy(self) -> ShareGroup:
         return replace(
@@ -113,7 +116,9 @@ class ShareGroup(Struct):
         """Returns the unfinished work that forbids resetting or deleting these partitions even when the group
         has no members, in words for an error. It is empty if there is none."""
         terms = terms_of(image, self.group_id, "", steady_ms)
-        for place in places if terms.dead_letters or terms.jobs else ():
+        if not (terms.dead_letters or terms.jobs):
+            return ""
+        for place in places:
             if terms.dead_letters and self.archiving(image, place, terms).runs:
                 return "unwritten dead letters"
             if terms.jobs and any(map(delivery.taken_over, self.current(place, terms).runs)):

@@ -214,8 +214,11 @@ class ShareGroups:
         """
         if not changes or not (group.causes or has_jobs(self._image(), group.group_id)):
             return
-        terms, room = terms_of(self._image(), group.group_id, "", steady_ms), None
-        for place, window in _windows(changes) if terms.dead_letters or group.causes else ():
+        terms = terms_of(self._image(), group.group_id, "", steady_ms)
+        if not (terms.dead_letters or group.causes):
+            return
+        room = None  # It is looked up only if there is a cause to keep.
+        for place, window in _windows(changes):
             ended = notes.expired(group.window(place, terms) or window, window, steady_ms)
             new = dict.fromkeys(ended, notes.EXPIRED) | told.get(place, {})
             old = group.causes.get(place, {})
@@ -356,7 +359,8 @@ class ShareGroups:
                 alone = command.alone and wanted == command.records_max
                 window = delivery.current(window, terms)
                 if terms.jobs or place in group.waiting:
-                    pages, (expiry_ms, _, full) = PageChanges(group.waiting.get(place)), turn
+                    pages = PageChanges(group.waiting.get(place))
+                    expiry_ms, _, full = turn
                     window, runs = jobs.acquire(
                         window, pages, offer, terms, expiry_ms, wanted, command.exact, alone=alone, full=full
                     )

@@ -30,7 +30,9 @@ def known_sizes(
             if topic_id in missing:
                 missing.remove(topic_id)
                 sizes[topic_id] = count
-    for topic_id, index in windows if missing else ():
+    if not missing:
+        return sizes
+    for topic_id, index in windows:
         if topic_id in missing:
             sizes[topic_id] = max(sizes.get(topic_id, 0), index + 1)
     return sizes

@@ -82,8 +82,10 @@ def without_gone(window: Window, pages: PageChanges, offer: Offer, terms: Terms)
 
     Records are gone if they lie below the log's start, or in the offered range but in none of its batches.
     """
-    start, runs = offer.log_start, []
-    gaps = [Span(0, start), *without([Span(max(start, offer.first), offer.end)], offer.batches)]
+    start = offer.log_start
+    offered = Span(max(start, offer.first), offer.end)
+    gaps = [Span(0, start), *without([offered], offer.batches)]
+    runs = []
     for run, gap in delivery.cut(window.runs, gaps):
         runs.append(run._replace(until_ms=GONE) if gap and delivery.available(run) else run)
     # Retention has removed records that the group never looked at.
@@ -115,7 +117,8 @@ def acquire(
     """
     # First remove what the log no longer has, so that none of it is delivered.
     if offer.epoch_end is not None:
-        window, offer = truncated(window, pages, offer.epoch_end), replace(offer, epoch_end=None)
+        window = truncated(window, pages, offer.epoch_end)
+        offer = replace(offer, epoch_end=None)
     window = without_gone(window, pages, offer, terms)
     first = window.end
     # If no new job may be taken, the offer ends where the new jobs begin.
@@ -132,16 +135,21 @@ def acquire(
     window, taken = delivery.acquire(window, offer, terms, wanted, exact, alone=alone)
     # Each job that the window's end has passed over needs a place: a dead letter, or a page.
     passed = [Run(first, window.end, 0, until_ms=GONE)]
-    failed, waiting = [run for run, gap in delivery.cut(passed, offer.gaps) if gap], []
+    failed = [run for run, gap in delivery.cut(passed, offer.gaps) if gap]
+    waiting = []
     for offset, due_ms, too_late in later:
         if offset >= window.end:
-            break
-        if due_ms < 0 or too_late:
-            failed.append(Run(offset, offset + 1, 0, until_ms=TOO_LATE if too_late else INVALID_DELAY))
+            break  # A later command meets this job again.
+        if too_late:
+            failed.append(Run(offset, offset + 1, 0, until_ms=TOO_LATE))
+        elif due_ms < 0:
+            failed.append(Run(offset, offset + 1, 0, until_ms=INVALID_DELAY))
         else:
             waiting.append(WaitingJob(offset, due_ms, 0))
     pages.add(waiting)
-    return delivery.current(_with(window, failed), terms) if failed else window, taken
+    if failed:
+        window = delivery.current(_with(window, failed), terms)
+    return window, taken
 
 
 def is_scanned(offer: Offer, first: int) -> bool:

@@ -75,7 +75,8 @@ def apply(
     window: Window, sent: WorkerNotes, terms: Terms, date_ms: int
 ) -> tuple[Window, list[Note], list[WaitingJob]]:
     """Returns the window after the notes, those of them that were not stale, and the jobs that now wait."""
-    by_offset, runs, applied, waiting = {note.offset: note for note in sent.notes}, [], [], []
+    by_offset = {note.offset: note for note in sent.notes}
+    runs, applied, waiting = [], [], []
     spans = [Span(offset, offset + 1) for offset in by_offset]
     for run, span in delivery.cut(delivery.current(window, terms).runs, spans):
         if span is None or not is_about(note := by_offset[span.first], run, sent.holder):
@@ -94,7 +95,9 @@ def apply(
 def expired(before: Window, after: Window, steady_ms: int) -> Iterator[int]:
     """Yield the offsets that are given up because their last lock has expired."""
     given_up = [Span(run.first, run.end) for run in after.runs if run.until_ms == GIVEN_UP]
-    for run, span in delivery.cut(before.runs, given_up) if given_up else ():
+    if not given_up:
+        return
+    for run, span in delivery.cut(before.runs, given_up):
         if span and run.holder and run.until_ms <= steady_ms:
             yield from range(run.first, run.end)
 

@@ -76,11 +76,12 @@ class _Placement:
         tasks = sorted(self._holders, key=lambda task: task[1])
         for preferred in (self._was_active.__getitem__, self._was_standby.__getitem__, self._with_state):
             for task in tasks:
-                for member in () if self._holders[task] else preferred(task):
-                    if (load := self._loads[member][0]) < each + bool(extra):
-                        extra -= load == each
-                        self._give(task, member)
-                        break
+                if not self._holders[task]:
+                    for member in preferred(task):
+                        if (load := self._loads[member][0]) < each + bool(extra):
+                            extra -= load == each
+                            self._give(task, member)
+                            break
                 yield
         for task, holders in self._holders.items():
             if not holders:

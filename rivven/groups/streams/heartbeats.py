@@ -34,8 +34,10 @@ def heartbeat(
     known = heartbeats.caller(transition, command)
     if request.resolved and request.resolved.topics != request.resolved.subscription.names:
         raise RivvenError("not authorised for one of the topics", ErrorCode.TOPIC_AUTHORIZATION_FAILED)
-    running, run = any(epoch != AWAY for epoch, _ in group.stages), group.run
-    now, delay_ends_ms = transition.now, _delay_end(transition, group)
+    running = any(epoch != AWAY for epoch, _ in group.stages)
+    run = group.run
+    now = transition.now
+    delay_ends_ms = _delay_end(transition, group)
     # The first member begins a new run. If it brings another topology, the static members that are away lose
     # their tasks, and the request is repeated once the topology is stored.
     if command.epoch == JOIN and not running:
@@ -44,7 +46,8 @@ def heartbeat(
             transition.store(Key.TOPOLOGY, command.topology)
             return Unassigned(command)
         delay_ms = 0 if group.members else transition.setting("initial.rebalance.delay.ms")
-        run, delay_ends_ms = ApplicationRun(delay_ms and now.date_ms + delay_ms), now.steady_ms + delay_ms
+        run = ApplicationRun(now.date_ms + delay_ms if delay_ms else 0)
+        delay_ends_ms = now.steady_ms + delay_ms
     if command.shutdown and not run.shutdown_by:
         run = run._replace(shutdown_by=command.member_id)
     if command.epoch < JOIN:
@@ -115,7 +118,8 @@ def _answer(
     member, statuses, missing = group.members[member_id], layout.problem.copy(), layout.missing
     if stale := member.topology_epoch < group.topology.epoch:
         # A member with a stale topology did not ask for these topics, so none is created on its behalf.
-        statuses[StreamsStatus.STALE_TOPOLOGY], missing = f"the topology has epoch {group.topology.epoch}", ()
+        missing = ()
+        statuses[StreamsStatus.STALE_TOPOLOGY] = f"the topology has epoch {group.topology.epoch}"
     if delayed:
         statuses[StreamsStatus.ASSIGNMENT_DELAYED] = "the group waits for more members"
     if run.shutdown_by:
@@ -125,7 +129,8 @@ def _answer(
     available = (lambda _role, _indexes: []) if stale or delayed else _available(group, member_id)
     now, tell = heartbeats.advance(transition, request, member, available)
     tell |= request.command.owned is not None  # A client resends only `owned` after a lost response.
-    interval_ms, assigned = transition.setting("heartbeat.interval.ms"), now.assigned if tell else None
+    interval_ms = transition.setting("heartbeat.interval.ms")
+    assigned = now.assigned if tell else None
     return StreamsReply(now.epoch, interval_ms, assigned, statuses, missing, group.target.epoch, hosts)
 
 
