@@ -55,7 +55,9 @@ class Extensions:
             hint = how_to_install(extra) if extra else f"{target} cannot be imported"
             raise UnknownExtension(f"{self._group} {name!r}: {error}; {hint}") from error
         except AttributeError as error:
-            raise UnknownExtension(f"{self._group} {name!r}: {target} does not exist") from error
+            raise UnknownExtension(
+                f"{self._group} {name!r}: its implementation {target} does not exist"
+            ) from error
         return found
 
     def _installed(self, name: str) -> str:

@@ -97,7 +97,7 @@ class _Finder:
                 continue
             links += 1
             if links > LINKS_MAX:
-                raise OSError("too many links")
+                raise OSError(f"a path has too many links to watch: more than {LINKS_MAX} symbolic links")
             self._note(here)
             here = "/" if target.startswith("/") else here
             parts += target.split("/")[::-1]
@@ -109,14 +109,14 @@ class _Finder:
         status = os.stat(path)
         path.encode()  # raises ValueError for a name that is not text and cannot be watched
         if not os.access(path, os.R_OK, effective_ids=True):
-            raise OSError("the directory cannot be read")
+            raise OSError(f"the directory {path} cannot be read, so it cannot be watched")
         self.directories[path] = WatchedDirectory(path, status.st_dev, status.st_ino)
         self.telling &= self._mounts[self._mount(path)] in NOTIFYING
 
     def _mount(self, path: str) -> str:
         while path not in self._mounts:
             if path == "/":
-                raise OSError("the mount is not listed")
+                raise OSError(f"{MOUNTS} does not list the mount of a directory that should be watched")
             path = os.path.dirname(path)
         return path
 
@@ -138,7 +138,7 @@ def _mounts() -> dict[str, str]:
     with MOUNTS.open("rb") as file:
         content = file.read(MOUNTS_BYTES_MAX + 1)
     if len(content) > MOUNTS_BYTES_MAX:
-        raise OSError("too many mounts")
+        raise OSError(f"{MOUNTS} lists too many mounts: it is larger than {MOUNTS_BYTES_MAX} bytes")
     found = {}
     for line in content.splitlines():
         place, _, kind = line.partition(b" - ")

@@ -71,7 +71,9 @@ def read_bounded(path: Path) -> bytes | None:
     except OSError as error:
         raise PrivateFileError(f"{path}: {why_failed(error)}") from error
     if len(content) > _READ_BYTES_MAX:
-        raise PrivateFileError(f"{path} is larger than {_READ_BYTES_MAX} bytes: not a file of ours")
+        raise PrivateFileError(
+            f"{path} is larger than {_READ_BYTES_MAX} bytes, so it is probably the wrong file"
+        )
     return content
 
 

@@ -205,7 +205,7 @@ class GroupMachine:
         else:  # Of the other commands only `SetTargets` adds much. Timeouts and leaves are never refused.
             judged = self.charges.judge(outcome, "", self._room if hasattr(command, "targets") else None)
         if isinstance(judged, Pool):
-            message = f"the user has its share of the broker's {judged.value}"
+            message = f"the user has used up its share of the broker's {judged.value}"
             return _answer(ticket, MemberRefused(message, ErrorCode.GROUP_MAX_SIZE_REACHED))
         return judged
 
@@ -326,7 +326,9 @@ class GroupMachine:
         if command.group_id in self.share_groups and isinstance(command, JoinGroup | ConsumerHeartbeat):
             classic = isinstance(command, JoinGroup)
             code = ErrorCode.INCONSISTENT_GROUP_PROTOCOL if classic else ErrorCode.GROUP_ID_NOT_FOUND
-            return _answer(ticket, MemberRefused("the group is a share group", code))
+            return _answer(
+                ticket, MemberRefused("the group is a share group, which only share consumers can join", code)
+            )
         if command.group_id in self.consumer_groups or isinstance(command, ConsumerHeartbeat):
             try:
                 outcome = self._consumers.request(
@@ -336,7 +338,11 @@ class GroupMachine:
                 return _answer(ticket, MemberRefused(error.message, error.code))
             if outcome.events and not request.writable:
                 return _answer(
-                    ticket, MemberRefused("the coordinator cannot write", ErrorCode.COORDINATOR_NOT_AVAILABLE)
+                    ticket,
+                    MemberRefused(
+                        "the coordinator cannot write: its disk is full, or too few replicas are in sync",
+                        ErrorCode.COORDINATOR_NOT_AVAILABLE,
+                    ),
                 )
             return outcome
         return self._decide(command, ticket, now)

@@ -179,7 +179,7 @@ def decode_index(data: bytes) -> Generator[None, None, LiveIndex]:
     try:
         version, end, open_count = _HEAD.unpack_from(data)
         if version != _VERSION:
-            raise ValueError(f"it has the unknown version {version}")
+            raise ValueError(f"the index of live records has the unknown version {version}")
         packed = zlib.decompress(data[_HEAD.size :])
         offsets: list[int] = []
         previous = 0
@@ -188,9 +188,11 @@ def decode_index(data: bytes) -> Generator[None, None, LiveIndex]:
             part = packed[start : start + 8 * OFFSETS_PER_STEP]
             some = list(accumulate(struct.unpack(f">{len(part) // 8}q", part), initial=previous))[1:]
             if min(some) < 0 or max(some) >= end:
-                raise ValueError("it lists an offset outside the log that it describes")
+                raise ValueError(
+                    "the index of live records lists an offset outside the log that it describes"
+                )
             offsets += some
             previous = some[-1]
     except (struct.error, zlib.error) as error:
-        raise ValueError(f"it does not parse: {error}") from error
+        raise ValueError(f"the index of live records does not parse: {error}") from error
     return LiveIndex(end, offsets[open_count:], offsets[:open_count])

@@ -95,7 +95,9 @@ class Shard(Generic[M]):
             raise CoordinatorUnavailable("the coordinator is not available")
         if not self.loaded:
             if isinstance(self.store, Term) and self.store.overdue:
-                raise CoordinatorUnavailable("the coordinator waits for its followers")
+                raise CoordinatorUnavailable(
+                    "the coordinator cannot load until its followers have copied its log"
+                )
             raise CoordinatorLoading("the coordinator is loading")
         return self.runner
 

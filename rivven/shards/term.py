@@ -111,4 +111,7 @@ class Term:
 
 
 def _ended() -> RivvenError:
-    return RivvenError("the partition has moved, or its followers are slow", ErrorCode.NOT_LEADER_OR_FOLLOWER)
+    return RivvenError(
+        "the coordinator's partition has another leader now, or its followers are too slow to commit",
+        ErrorCode.NOT_LEADER_OR_FOLLOWER,
+    )

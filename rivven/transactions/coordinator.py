@@ -141,7 +141,9 @@ class TransactionCoordinator(Coordinator[TransactionMachine]):
         try:
             fresh_id = await self._next_producer_id()
         except RivvenError as error:
-            raise CoordinatorLoading("no producer id can be reserved now") from error
+            raise CoordinatorLoading(
+                "the coordinator cannot reserve a new producer id now; try again"
+            ) from error
         return await self.submit_to(index, replace(command, fresh_id=fresh_id))
 
     async def _wait_ended(self, transactional_id: str) -> None:

@@ -261,7 +261,10 @@ class TransactionMachine:
         known = self.by_id.get(command.transactional_id)
         if isinstance(command, InitProducer):
             if not 0 < command.timeout_ms <= self._settings.timeout_max_ms:
-                raise TransactionRefused("the timeout is out of range", ErrorCode.INVALID_TRANSACTION_TIMEOUT)
+                raise TransactionRefused(
+                    f"the transaction timeout must be from 1 to {self._settings.timeout_max_ms} ms",
+                    ErrorCode.INVALID_TRANSACTION_TIMEOUT,
+                )
             return self._create(command, date_ms) if known is None else _init(command, known)
         if isinstance(command, DescribeTransaction | AbortTransaction):
             if known is None:
@@ -314,7 +317,8 @@ class TransactionMachine:
                 missing -= _id_bytes(key)
         if missing > 0:
             raise TransactionRefused(
-                "the user has its share of transactional.ids.max.bytes", ErrorCode.POLICY_VIOLATION
+                "the user has used up its share of transactional.ids.max.bytes: delete unused ids",
+                ErrorCode.POLICY_VIOLATION,
             )
         return replaced
 
@@ -329,10 +333,13 @@ class TransactionMachine:
         _check_ended(known)
         if known.open:
             raise TransactionRefused(
-                "the id has an open transaction: abort that first", ErrorCode.INVALID_TXN_STATE
+                "the transactional id has an open transaction: abort that first", ErrorCode.INVALID_TXN_STATE
             )
         if command.unused_ms and self._unused_ms(known, now) < command.unused_ms:
-            raise TransactionRefused("the id is in use", ErrorCode.INVALID_TXN_STATE)
+            raise TransactionRefused(
+                "the transactional id is in use: it changed too recently to be deleted",
+                ErrorCode.INVALID_TXN_STATE,
+            )
         return IdExpired(known.transactional_id)
 
     def _unused_ms(self, known: StoredTransaction, now: Moment) -> int:
@@ -505,7 +512,7 @@ def _check_owner(producer: ProducerEpoch, known: StoredTransaction) -> None:
 def _check_ended(known: StoredTransaction) -> None:
     """Raises MarkersPending while the markers of the id's last transaction are being written."""
     if known.ending:
-        raise MarkersPending("the previous transaction is still ending")
+        raise MarkersPending("the previous transaction is still ending: its markers are being written")
 
 
 def _unknown() -> RivvenError:
@@ -519,4 +526,7 @@ def _zombie() -> RivvenError:
 
 
 def _wrong_state(known: StoredTransaction) -> RivvenError:
-    return TransactionRefused(f"the transaction is in the state {known.state}", ErrorCode.INVALID_TXN_STATE)
+    return TransactionRefused(
+        f"the transaction is in the state {known.state}, which does not allow this request",
+        ErrorCode.INVALID_TXN_STATE,
+    )

@@ -181,7 +181,10 @@ class Markers:
         """Handles another node's call MARKERS, unless a later call of that node has overtaken it."""
         request = decoded(body, _Request)
         if request.number <= self._newest.get(peer.node_id, (-1, -1)):
-            raise RivvenError("a later call has overtaken this one", ErrorCode.REQUEST_TIMED_OUT)
+            raise RivvenError(
+                "these transaction markers are refused, because a later call of their sender came first",
+                ErrorCode.REQUEST_TIMED_OUT,
+            )
         self._newest[peer.node_id] = request.number
 
         def is_newest() -> bool:

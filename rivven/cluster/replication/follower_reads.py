@@ -266,7 +266,7 @@ class FollowerCursor:
         try:
             for at, header in iterate_batches(batches):
                 if header.base_offset < end or not crc_matches(batches, at, header):
-                    raise CorruptBatch("its checksum or its offset is wrong")
+                    raise CorruptBatch("the batch has a wrong checksum or base offset")
                 end = header.last_offset + 1
         except CorruptBatch as error:
             log.take_offline(f"{log.path}, the batch at offset {end}: {error}")

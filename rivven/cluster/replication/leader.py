@@ -292,7 +292,10 @@ class Leader:
                 session.hurry()
             session = self._sessions[peer.node_id] = _Session(peer.node_id, fetch)
         if session is None or (name, fetch.sequence) != (session.name, session.sequence + 1):
-            raise RivvenError("the leader does not know this session", ErrorCode.FETCH_SESSION_ID_NOT_FOUND)
+            raise RivvenError(
+                "the leader does not know this follower's fetch session, or the fetch is out of sequence",
+                ErrorCode.FETCH_SESSION_ID_NOT_FOUND,
+            )
         session.sequence, session.heard_at = fetch.sequence, self._now
         if fetch.may_wait:  # The follower has listed all partitions that it dropped.
             # This fetch may have waited in the socket, but it was sent after the last answer.

@@ -119,9 +119,9 @@ def decode_answer(answer: memoryview) -> Iterator[tuple[Part, memoryview]]:
     try:
         parts = _parts.decode(answer[4:position])
     except DecodeError as error:
-        raise InvalidRequest(f"a leader's answer is malformed: {error}") from None
+        raise InvalidRequest(f"a leader's fetch response is malformed: {error}") from None
     for part in parts:
         if not 0 <= part.size <= len(answer) - position:
-            raise InvalidRequest("a leader's answer is cut")
+            raise InvalidRequest("a leader's fetch response is shorter than the batches that it lists")
         yield part, answer[position : position + part.size]
         position += part.size

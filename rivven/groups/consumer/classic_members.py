@@ -110,7 +110,10 @@ def _caller(transition: ConsumerTransition, command: JoinGroup | SyncGroup | Hea
         raise unknown_member()
     epoch = transition.group.assignments[command.member_id].epoch
     if not isinstance(command, JoinGroup) and command.generation != epoch:
-        raise RivvenError("the generation is over", ErrorCode.ILLEGAL_GENERATION)
+        raise RivvenError(
+            "the request names a generation of the group that is over: join the group again",
+            ErrorCode.ILLEGAL_GENERATION,
+        )
     return member
 
 

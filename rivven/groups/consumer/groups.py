@@ -166,7 +166,10 @@ class ConsumerGroups:
             elif type(group) is not kind:
                 raise wrong_group_type(group.group_id, kind.kind)
         elif isinstance(command, JoinGroup) and isinstance(group, StreamsGroup) and group.members:
-            raise RivvenError("the group is a streams group", ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
+            raise RivvenError(
+                "the group is a streams group, which a consumer cannot join",
+                ErrorCode.INCONSISTENT_GROUP_PROTOCOL,
+            )
         elif isinstance(command, JoinGroup) and not transition.group.members:
             # A classic client joins an empty group, which becomes a classic one again.
             if error := joining.check(command, None, self._settings):

@@ -35,16 +35,17 @@ def check(command: ConsumerHeartbeat, settings: GroupSettings) -> None:
             raise InvalidRequest(f"the {field.replace('_', ' ')} is empty or too long")
     # A rebalance timeout of -1 means that it has not changed since the last heartbeat.
     if command.epoch < AWAY or command.rebalance_timeout_ms < -1:
-        raise InvalidRequest("the epoch or the rebalance timeout is not valid")
+        raise InvalidRequest("the heartbeat's member epoch is below -2, or its rebalance timeout below -1")
     if command.epoch == AWAY and command.instance_id is None:
-        raise InvalidRequest("only a static member can leave for a while")
+        raise InvalidRequest("only a static member, which has an instance id, can leave with member epoch -2")
     if command.epoch == JOIN and (not _is_full(command) or command.owned):
         raise InvalidRequest(
             "a join needs a rebalance timeout, a subscription and an empty list of partitions"
         )
     if command.assignor is not None and command.assignor not in settings.assignors:
         raise RivvenError(
-            f"the assignors are {', '.join(settings.assignors)}", ErrorCode.UNSUPPORTED_ASSIGNOR
+            f"the broker does not offer this assignor; the assignors are {', '.join(settings.assignors)}",
+            ErrorCode.UNSUPPORTED_ASSIGNOR,
         )
 
 
@@ -116,7 +117,10 @@ def caller(transition: ConsumerTransition, command: ConsumerHeartbeat) -> Consum
             raise unknown_member()
         now = group.assignments[command.member_id]
         if command.epoch > JOIN and not may_continue(now, command.epoch, command.owned):
-            raise RivvenError("give up all partitions and join again", ErrorCode.FENCED_MEMBER_EPOCH)
+            raise RivvenError(
+                "the member epoch is outdated: give up all partitions and join again",
+                ErrorCode.FENCED_MEMBER_EPOCH,
+            )
         return member if command.epoch != JOIN else ConsumerMember(member.instance_id)
     owner = group.static_member(command.instance_id)
     # A classic member cannot announce a temporary leave, so its instance id may be taken over.

@@ -30,16 +30,16 @@ class _Converted(NamedTuple):
 
 def check_upgrade(transition: ConsumerTransition, old: classic.Group) -> None:
     if old.members and transition.group.kind != CONSUMER:
-        raise _stays("stop all its members first")
+        raise _stays("a classic group with members cannot become a streams group: stop all its members first")
     if old.members and not transition.settings.upgrades:
         raise _stays("group.consumer.migration.policy forbids the change")
     if old.members and old.protocol_type != CONSUMER:
-        raise _stays("its members are not consumers")
+        raise _stays("the classic group's members are not consumers")
     if (
         sum(len(each.protocols[0][1]) + len(each.assignment) for each in old.members.values())
         > GROUP_BYTES_MAX
     ):
-        raise _stays("it is too large")
+        raise _stays("the classic group's subscriptions and assignments are too large to convert")
 
 
 def convert(old: classic.Group, image: MetadataImage) -> Steps[_Converted]:
@@ -53,7 +53,7 @@ def convert(old: classic.Group, image: MetadataImage) -> Steps[_Converted]:
         except RivvenError as error:
             raise _stays(error.message) from None
         if user_data and old.protocol not in PLAIN_ASSIGNORS:
-            raise _stays("its members use an assignor of their own")
+            raise _stays("the classic group's members use an assignor of their own, which stores user data")
         revoking = _since(unrevoked(owned, assigned), epoch)
         progress = MemberProgress.UNREVOKED if revoking else MemberProgress.STABLE
         now = Assignment(epoch, epoch, progress, _since(assigned, epoch), revoking)
@@ -146,4 +146,6 @@ def _since(partitions: Partitions, epoch: int) -> Owned:
 
 
 def _stays(reason: str) -> RivvenError:
-    return RivvenError(f"the group stays classic: {reason}", ErrorCode.GROUP_ID_NOT_FOUND)
+    return RivvenError(
+        f"the group stays classic, instead of changing its protocol: {reason}", ErrorCode.GROUP_ID_NOT_FOUND
+    )

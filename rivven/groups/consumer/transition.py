@@ -97,7 +97,9 @@ class ConsumerTransition:
         settings, subscription = self.settings, group.subscription_of(member)
         size_max = settings.streams_max_size if group.kind == "streams" else settings.consumer_max_size
         if former is None and len(group.members) >= size_max:
-            raise RivvenError("the group is full", ErrorCode.GROUP_MAX_SIZE_REACHED)
+            raise RivvenError(
+                f"the group is full: it may have at most {size_max} members", ErrorCode.GROUP_MAX_SIZE_REACHED
+            )
         resolved = self._resolved = request.resolved or known
         if resolved is None or (resolved.rights, resolved.subscription) != (request.rights, subscription):
             return subscription

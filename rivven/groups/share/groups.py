@@ -185,7 +185,10 @@ class ShareGroups:
             else:
                 reply = self._reply(group, command, changes, now)
             if changes and not request.writable:
-                raise RivvenError("the coordinator cannot write", ErrorCode.COORDINATOR_NOT_AVAILABLE)
+                raise RivvenError(
+                    "the coordinator cannot write: its disk is full, or too few replicas are in sync",
+                    ErrorCode.COORDINATOR_NOT_AVAILABLE,
+                )
         except RivvenError as error:
             return Outcome(replies=((ticket, MemberRefused(error.message, error.code)),))
         kept = tuple(self._causes(group, changes, told, request.principal, steady_ms))
@@ -256,9 +259,15 @@ class ShareGroups:
                 return replace(group.copy(), full=full)
             case SetWindows(windows):
                 if group.members:
-                    raise RivvenError("the group has members", ErrorCode.NON_EMPTY_GROUP)
+                    raise RivvenError(
+                        "the group has members: stop them before changing its offsets",
+                        ErrorCode.NON_EMPTY_GROUP,
+                    )
                 if unsettled := group.unsettled(self._image(), windows, steady_ms):
-                    raise RivvenError(f"the group has {unsettled}", ErrorCode.NON_EMPTY_GROUP)
+                    raise RivvenError(
+                        f"the group has {unsettled}, so its offsets cannot be changed yet",
+                        ErrorCode.NON_EMPTY_GROUP,
+                    )
                 if windows:
                     changes[None] = group.epoch + 1
                     changes.update(self._around(group, windows).items())
@@ -305,7 +314,9 @@ class ShareGroups:
         known, after = growth.known_sizes(sizes, (), group.windows), group.windows | chosen
         reached, added = growth.grow(sizes, known, after, windows_at_once(group.group_id))
         if reached != sizes:
-            raise InvalidRequest("too many added partitions lie before these; set their offsets first")
+            raise InvalidRequest(
+                "the topic has too many newly added partitions with lower numbers; set their offsets first"
+            )
         new = [(topic_id, topics[topic_id].partitions) for topic_id in sizes.keys() - known]
         return added | dict.fromkeys(growth.boundaries(new, after), growth.ADDED)
 
@@ -320,7 +331,9 @@ class ShareGroups:
                 return None
             # A member that has missed the last response still sends its previous epoch.
             if beat.epoch not in (old.epoch, old.previous_epoch):
-                raise RivvenError("join again", ErrorCode.FENCED_MEMBER_EPOCH)
+                raise RivvenError(
+                    "the member epoch is outdated: join the share group again", ErrorCode.FENCED_MEMBER_EPOCH
+                )
             names, rack_id = old.names if beat.names is None else names, rack_id or old.rack_id
         elif beat.member_id not in group.members and len(group.members) >= self._size_max:
             raise RivvenError(

@@ -47,7 +47,7 @@ class WorkerNotes(Struct, frozen=True, forbid_unknown_fields=True):
     def __post_init__(self) -> None:
         offsets = [note.offset for note in self.notes]
         if offsets != sorted(set(offsets)):
-            raise ValueError("the offsets must ascend")
+            raise ValueError("the offsets of a worker's notes must ascend, without repetition")
 
     @property
     def holder(self) -> str:

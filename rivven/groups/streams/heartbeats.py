@@ -33,7 +33,10 @@ def heartbeat(
     assert isinstance(group, StreamsGroup)
     known = heartbeats.caller(transition, command)
     if request.resolved and request.resolved.topics != request.resolved.subscription.names:
-        raise RivvenError("not authorised for one of the topics", ErrorCode.TOPIC_AUTHORIZATION_FAILED)
+        raise RivvenError(
+            "the user is not authorised for one of the topology's topics",
+            ErrorCode.TOPIC_AUTHORIZATION_FAILED,
+        )
     running = any(epoch != AWAY for epoch, _ in group.stages)
     run = group.run
     now = transition.now

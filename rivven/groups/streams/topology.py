@@ -87,10 +87,10 @@ def check(topology: StreamsTopology) -> Steps[None]:
     """Refuse a topology that could not run, whichever topics exist."""
     parts, readers = topology.parts.values(), topology.readers()
     if not parts or not all(part.inputs for part in parts):
-        raise invalid("it is empty, or a subtopology reads nothing")
+        raise invalid("the topology is empty, or a subtopology reads nothing")
     # `readers` has each topic once, so it is shorter than all inputs if one is repeated.
     if len(readers) < sum(len(part.inputs) for part in parts):
-        raise invalid("a topic is read twice")
+        raise invalid("a topic is read twice, but may be the input of only one subtopology")
     for part in parts:
         for name in part.names:
             reserved = local(name) in RESERVED_TOPICS and f"{local(name)} belongs to the broker"
@@ -99,13 +99,17 @@ def check(topology: StreamsTopology) -> Steps[None]:
             yield
         # A changelog needs one partition for each task, so only the broker can size it.
         if any(topic.partitions for topic in part.changelogs):
-            raise invalid("a changelog topic states its number of partitions")
+            raise invalid(
+                "a changelog topic states its number of partitions, which only the broker may choose"
+            )
         if any(topic.partitions < 0 for topic in part.repartition_sources):
-            raise invalid("a number of partitions is negative")
+            raise invalid("a repartition topic's number of partitions is negative")
     # Sizes spread from the sources along the repartition topics, so an input without one has no writer.
     sizes = yield from _input_sizes(topology, {name: 1 for part in parts for name in part.sources})
     if unwritten := [name for name in readers if name not in sizes]:
-        raise invalid(f"no records can reach {_some(unwritten)}")
+        raise invalid(
+            f"no records can reach these repartition topics from a source topic: {_some(unwritten)}"
+        )
 
 
 def lay_out(topology: StreamsTopology, topics: Mapping[str, Topic]) -> Steps[TaskLayout]:
