@@ -251,12 +251,14 @@ class TrailUses:
             self._acted(event, token or details.get("token_id"), named=bool(details) and not together)
         elif kind == "data_rule" and event.action == "unmask":
             rule, topic = str(details.get("rule", "?")), (event.resource or "").removeprefix("topic:")
+            # A lift on `topic:*` does not say which topic was read, so `topics` can only suspect it.
             self._lifted(event, rule, named=topic != "*")
             if topic != "*":
                 self._topic(event, topic, event.principal or "").unmasked |= {rule}
         elif kind == "data_rule" and event.action == "refuse" and event.resource != "topic:*":
             self._refused(event, (event.resource or "").removeprefix("topic:"))
         elif kind == "residency" and event.action == "bridge-copy":
+            # A bridge's copy is no request of a principal, so the line's resource stands as the writer.
             self._topic(event, str(details.get("topic")), event.resource or "").wrote += 1
         elif kind in ("topic_create", "topic_delete") and event.result == "success":
             self._note_topic(event)
