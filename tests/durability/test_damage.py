@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import subprocess
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,7 @@ from confluent_kafka import Producer
 
 from tests.features.bridges.sites import Site
 from tests.interop.logs import assert_logs
+from tests.interop.programs import NodePrograms
 from tests.interop.reference import Reference
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.command import execute
@@ -87,17 +89,37 @@ def test_damaged_byte_costs_one_record_and_only_after_an_explicit_log_repair(
     assert len(found) == COUNT - 1 and found == sorted(found)
 
 
-def test_readers_and_a_mirror_reach_the_end_of_a_partition_whose_last_records_were_given_up(
-    broker: ShippedBroker, tmp_path: Path
-) -> None:
-    directory = fill(broker, "cut")
+def give_up_last_segment(broker: ShippedBroker, topic: str) -> list[int]:
+    """Fill a topic, lose its last segment and repair it; the values that are left."""
+    directory = fill(broker, topic)
     broker.stop()
     last = max(directory.glob("*.log"))
     last.unlink()
-    kept = list(range(int(last.stem)))
     assert rivven("log", "repair", directory, "--yes").returncode == 0
     broker.start()
+    return list(range(int(last.stem)))
 
+
+@pytest.mark.nightly
+def test_kafkajs_waits_in_a_given_up_end_and_reads_the_next_record(
+    broker: ShippedBroker, node: NodePrograms
+) -> None:
+    kept = give_up_last_segment(broker, "cut")
+    stored_bytes = sum(path.stat().st_size for path in broker.data.glob("partitions/*/*.log"))
+    with ThreadPoolExecutor() as threads:
+        asked = {"topic": "cut", "group": "late", "count": len(kept) + 1}
+        reading = threads.submit(node.run, "kafkajs", "consume", broker.connection(), **asked)
+        broker.until(lambda: broker.metric("rivven_fetched_bytes_total") > stored_bytes, SECONDS_MAX)
+        producer = Producer(broker.connection().librdkafka())
+        producer.produce("cut", f"{COUNT:04d}".encode())
+        assert producer.flush(SECONDS_MAX) == 0
+        assert [int(row["value"][:4]) for row in reading.result()["records"]] == [*kept, COUNT]
+
+
+def test_readers_and_a_mirror_reach_the_end_of_a_partition_whose_last_records_were_given_up(
+    broker: ShippedBroker, tmp_path: Path
+) -> None:
+    kept = give_up_last_segment(broker, "cut")
     assert values(broker, "cut") == kept
     consumed = rivven_as(broker, None, "consume", "cut", "--from-beginning", "--exit-at-end")
     assert len(consumed.stdout.splitlines()) == len(kept), consumed.stderr
