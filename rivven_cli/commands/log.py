@@ -6,7 +6,7 @@ import json
 import os
 from dataclasses import asdict
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 
 import click
 
@@ -48,14 +48,23 @@ def verify(path: Path, output: str) -> int:
     """Check a data directory, a partition's directory or one .log file: every checksum, offset and index
     entry.
 
-    Ends with code 7 when records are damaged; what a broker rebuilds by itself is only reported.
+    Ends with code 7 when records or the metadata are damaged; what a broker rebuilds by itself is only
+    reported. Of the metadata it checks the checksums and the length. Only a start can tell whether that is an
+    older copy, or whether the keys open it.
     """
+    from rivven.app.metadata_check import metadata_damage
+    from rivven.log.files import OsFiles
     from rivven.log.identity import DirectoryLocked, DirectoryRefused
+    from rivven.log.offline.verify import further_directories
     from rivven.log.offline.verify import verify as verify_log
 
     try:
         with Progress("segments", wanted=output == "table") as progress:
             report = verify_log(_counting(path, progress), str(_placed(path)))
+        if path.is_dir():
+            for directory in (str(path), *further_directories(OsFiles(), str(path))):
+                if damage := metadata_damage(OsFiles(), directory):
+                    report.findings.append(damage)
     except DirectoryLocked as error:
         raise CommandFailed(str(error), "stop the broker first", Exit.DATA_DIRECTORY) from None
     except DirectoryRefused as error:
@@ -153,13 +162,17 @@ def repair(
             facts |= {"removed_bytes": found.cut_bytes if remove_cut else 0, "log_start": log_start}
             risky = _risky_steps(facts)
             steps = risky if found.wal is None else ["replay the write-ahead log", *risky]
+            remaining = _beyond_repair(found, path)
             if not steps:
+                if remaining:
+                    _fail_with(remaining)
                 done(output, "Nothing is damaged or missing.", facts)
                 return
             if output == "table" and (rows := [*facts["given_up"], *facts["may_be_lost"]]):
                 show_rows(output, rows, ("path", "position", "first_offset", "last_offset", "reason"))
             for reason in facts["replayed_despite"]:
                 warn(reason)
+            _warn_of(remaining)
             if facts["given_up"] and not found.fenced and found.is_member:
                 warn(
                     "in a cluster, give up only what no other replica has: a start copies a damaged one anew"
@@ -172,11 +185,7 @@ def repair(
             found.give_up()
             if remove_cut:
                 found.remove_cut()
-            done(
-                output,
-                _outcome(facts) if risky else "The write-ahead log is replayed. Nothing is lost.",
-                facts,
-            )
+            done(output, _outcome(facts, risky=bool(risky), complete=not remaining), facts)
     except DirectoryLocked as error:
         raise CommandFailed(str(error), "stop the broker first", Exit.DATA_DIRECTORY) from None
     except BatchDamaged as error:
@@ -196,6 +205,43 @@ def _name_further(path: Path) -> None:
         click.echo(
             f"{directory} belongs to another process, and is not looked at: name it to repair it.", err=True
         )
+
+
+class _Remaining(NamedTuple):
+    """Damage that a repair cannot give up, and what the operator can do about it."""
+
+    problem: str
+    hint: str
+
+
+def _beyond_repair(found: Repair, path: Path) -> list[_Remaining]:
+    from rivven.app.metadata_check import metadata_damage
+    from rivven.log.files import OsFiles
+
+    if found.is_member:
+        way_on = "start the node, which copies it from another replica. Without one, make the empty folder"
+    else:
+        way_on = "make the empty folder"
+    hint = (
+        f"mount its volume, or move it back. If it is gone for good, {way_on} and repair again, or delete the"
+        " topic. If the topic is deleted already, just start the broker"
+    )
+    remaining = [_Remaining(f"{folder}: the folder is missing", hint) for folder in found.missing_folders()]
+    if path.is_dir() and (damage := metadata_damage(OsFiles(), str(path))):
+        hint = "a repair cannot mend the metadata: see docs/reference/restoring-files.md"
+        remaining.append(_Remaining(f"{damage.path}: {damage.reason}", hint))
+    return remaining
+
+
+def _warn_of(remaining: list[_Remaining]) -> None:
+    for each in remaining:
+        warn(f"{each.problem}; {each.hint}")
+
+
+def _fail_with(remaining: list[_Remaining]) -> NoReturn:
+    *others, last = remaining
+    _warn_of(others)
+    raise CommandFailed(last.problem, last.hint, Exit.STORAGE)
 
 
 def _losses(found: Repair, losses: list[Loss]) -> dict[str, Any]:
@@ -250,7 +296,11 @@ def _risky_steps(facts: dict[str, Any]) -> list[str]:
     return steps
 
 
-def _outcome(facts: dict[str, Any]) -> str:
+def _outcome(facts: dict[str, Any], *, risky: bool, complete: bool) -> str:
+    if not complete and not facts["offline_replicas"]:
+        return "Done, except for what the warnings name."
+    if not risky:
+        return "The write-ahead log is replayed. Nothing is lost."
     if not facts["offline_replicas"]:
         return "Done: the next start of the broker serves the rest."
     return (

@@ -292,6 +292,28 @@ class Repair:
             self.fenced[directory] = end
         return losses
 
+    def missing_folders(self) -> list[str]:
+        """The folders that a whole data directory lacks, although their partitions had durable records.
+
+        They are not given up, because their volume may only be unmounted. After a crash, the list may include
+        a topic that had just been deleted. Raises FramedFileDamaged, FormatTooNew and OSError.
+        """
+        if not self._whole:
+            return []
+        files, path = self._files, f"{self._root}/{CHECKPOINT_NAME}"
+        found = framed_file.read(files, path, CHECKPOINT_MAGIC, CHECKPOINT_VERSION)
+        keys = [] if found is None else load_table(path, found[1], found[0]).keys()
+        if (ends := read_ends(files, f"{self._root}/{ENDS_NAME}")) is not None:
+            keys += ends.keys()
+        # A folder that is being deleted or copied anew has a suffix, and is not missing.
+        present = {name.partition(".")[0] for name in files.list(f"{self._root}/partitions")}
+        absent = sorted({f"{topic_id}-{number}" for topic_id, number in keys} - present)
+        return [
+            f"{self._root}/partitions/{name}"
+            for name, known in known_of(files, self._root, absent).items()
+            if (known.durable_end or known.saved.recovery_point) > max(known.saved.log_start_offset, 0)
+        ]
+
     @property
     def is_member(self) -> bool:
         """True if the directory belongs to a cluster, and also if its identity file cannot tell. Raises
