@@ -32,10 +32,10 @@ def ci(tmp_path):
         (tmp_path / "bin" / name).symlink_to(shutil.which(name))
     shutil.copytree(ROOT / ".ci", tmp_path / ".ci")
 
-    def run(*arguments, failing="nothing"):
+    def run(*arguments, failing="nothing", **variables):
         (tmp_path / "build/engine").mkdir(parents=True, exist_ok=True)
         (tmp_path / "calls").write_text("")
-        environment = {"PATH": str(tmp_path / "bin"), "FAILING": failing}
+        environment = {"PATH": str(tmp_path / "bin"), "FAILING": failing, **variables}
         command = [tmp_path / ".ci/run", *arguments]
         done = subprocess.run(command, env=environment, capture_output=True, check=False)
         return done.returncode, (tmp_path / "calls").read_text().splitlines()
@@ -81,6 +81,16 @@ def test_each_test_folder_is_in_exactly_one_ci_stage(ci):
 def test_github_workflow_runs_every_ci_stage():
     job = yaml.safe_load((ROOT / ".github/workflows/ci.yml").read_text())["jobs"]["stage"]
     assert job["strategy"]["matrix"]["stage"] == STAGES
+
+
+def test_scheduled_workflow_runs_the_nightly_tests_of_every_folder(ci):
+    workflow = yaml.safe_load((ROOT / ".github/workflows/nightly.yml").read_text())
+    job = workflow["jobs"]["stage"]
+    assert workflow[True]["schedule"]  # YAML reads the key `on` as a boolean.
+    with_folders = [stage for stage in STAGES if any("DURATIONS" in call for call in ci(stage)[1])]
+    assert job["strategy"]["matrix"]["stage"] == with_folders
+    [step] = [step for step in job["steps"] if ".ci/run" in step.get("run", "")]
+    assert all(ci(stage, **step["env"])[1][-1].startswith("test MARKS=nightly ") for stage in with_folders)
 
 
 @pytest.mark.slow

@@ -1,0 +1,42 @@
+# Runs the tests that are too long for each push: runbooks, installations, older releases and further clients.
+name: nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  stage:
+    strategy:
+      fail-fast: false
+      matrix:
+        stage: [unit, simulations, features, clients, brokers]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 300
+    # .ci/run installs Debian's packages. The tests of pods and of the image need root and namespaces.
+    container:
+      image: python:3.11-bookworm
+      options: --init --privileged
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0  # Tests upgrade from released commits.
+          persist-credentials: false
+      - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - run: .ci/run ${{ matrix.stage }}
+        env:
+          CI_MARKS: nightly
+      - if: ${{ !cancelled() }}
+        uses: actions/upload-artifact@v6
+        with:
+          name: durations-${{ matrix.stage }}
+          path: reports/durations
+          if-no-files-found: ignore
