@@ -158,7 +158,7 @@ CASES = {
     "GET /v1/tenants/{tenant}/usage": {},
     "GET /v1/tenants/{tenant}/namespaces/{namespace}/usage": {},
     "GET /v1/tenants/{tenant}/metrics": {},
-    "GET /v1/audit/events": {},
+    "GET /v1/audit/events": {"cursor": "newest"},
     "GET /v1/audit/name-digest": {},
     "GET /v1/audit/exposed-tokens": {},
     "GET /v1/audit/lines": {},
