@@ -314,7 +314,7 @@ class Consumer:
             expected.FetchableTopicResponse(partitions=[entry], **self.named(key)) for key, entry in entries
         ]
         told = self.on_the_wire(response)
-        assert told == self.on_the_wire(expected)
+        assert told == self.on_the_wire(expected), "the answers differ"
         assert self.decisions[0] == self.decisions[1]
         assert bool(response.session_id) == bool(self.reference.session)
         self.session_id, self.epoch = response.session_id, self.epoch + 1
@@ -428,6 +428,6 @@ async def test_fetch_simulation_detects_a_change_that_wakes_no_session(owner, ch
         monkeypatch.setitem(EVENTS, unheard_event, EVENTS[real])
     else:
         monkeypatch.setattr(owner, change, unheard)
-    with pytest.raises(AssertionError):
+    with pytest.raises(AssertionError, match=r"the answers differ|only one of them has answered"):
         for seed in range(1, 40, 2):
             await run_history(seed, timers)

@@ -83,7 +83,9 @@ class World:
         shown = renaming.as_clients_see(self.image, self.groups.offsets_of("g"), ())
         ids = {name: topic.topic_id for name, topic in self.image.topics.items()}
         expected = {name: self.committed[key] for name, key in ids.items() if key in self.committed}
-        assert {name: offsets[0].offset for name, offsets in shown.items()} == expected, self.now
+        assert {name: offsets[0].offset for name, offsets in shown.items()} == expected, (
+            f"wrong offsets at {self.now}"
+        )
 
 
 def run(seeds):
@@ -112,11 +114,11 @@ def test_offsets_stay_with_their_topic_through_deletion_restore_and_purge():
 )
 def test_deleted_topic_offsets_simulation_detects_each_disabled_safety_rule(monkeypatch, rule, without):
     monkeypatch.setattr(renaming, rule, without)
-    with pytest.raises(AssertionError):
+    with pytest.raises(AssertionError, match="wrong offsets"):
         run(range(25))
 
 
 def test_offsets_simulation_fails_if_a_move_keeps_the_offsets_of_a_purged_topic(monkeypatch):
     monkeypatch.setattr(GroupMachine, "_matched", lambda *_: ())
-    with pytest.raises(AssertionError):
+    with pytest.raises(AssertionError, match="wrong offsets"):
         run(range(25))

@@ -158,9 +158,11 @@ def test_log_damage_simulation_detects_each_disabled_safety_rule(
 ) -> None:
     """A simulation that passes whatever the code does would prove nothing."""
     if rule == "durable ends":
+        harm = "the durable batch at .* is not served"
         monkeypatch.setattr(LogStore, "open_plan", _without_note(LogStore.open_plan))
     else:
+        harm = "offsets are missing"
         monkeypatch.setattr(PartitionNotes, "explains", lambda *_: True)
-    with pytest.raises(AssertionError):
+    with pytest.raises(AssertionError, match=harm):
         for seed in range(300):
             simulate(seed)

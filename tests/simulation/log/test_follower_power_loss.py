@@ -150,7 +150,7 @@ class Follower(World):
         assert end == (self.sent[-1][0].last_offset + 1 if self.sent else 0)
         latest = {}
         for _, header in iterate_batches(stored):
-            assert log.epoch_for_offset(header.last_offset) == header.leader_epoch
+            assert log.epoch_for_offset(header.last_offset) == header.leader_epoch, "a wrong leader epoch"
             if header.producer_id >= 0:
                 latest[header.producer_id] = header.last_offset
         known = {producer: entry.batches[-1].last_offset for producer, entry in log.active_producers()}
@@ -209,10 +209,13 @@ def test_follower_power_loss_simulation_detects_each_disabled_safety_rule(
     rule: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if rule == "gaps are noted":
+        harm = r"offset \d+ after \d+"
         monkeypatch.setattr(PartitionNotes, "may_skip", lambda *_: False)
     elif rule == "batches give their epochs":
+        harm = "a wrong leader epoch"
         monkeypatch.setattr("rivven.log.recovery._Recovery._note_epoch", lambda *_: None)
     else:
+        harm = "the log ends at offset"
         monkeypatch.setattr(DurableEnds, "_saving", lambda *_: lambda: None)
-    with pytest.raises(AssertionError):
+    with pytest.raises(AssertionError, match=harm):
         simulate(range(100))

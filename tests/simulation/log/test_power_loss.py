@@ -118,5 +118,7 @@ def test_log_power_loss_simulation_detects_each_disabled_safety_rule(
     rule: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(f"rivven.log.{RULES[rule][0]}", RULES[rule][1])
-    with pytest.raises((AssertionError, StorageFailed)):  # Recovery takes a log with a loss offline.
+    # Each rule keeps acknowledged batches. Recovery takes a log offline if it notices their loss.
+    lost = "an acknowledged batch is missing|the log ends at offset|is offline"
+    with pytest.raises((AssertionError, StorageFailed), match=lost):
         simulate_requests(range(100))

@@ -241,7 +241,7 @@ def test_transaction_log_simulation_fails_if_compaction_does_not_wait_for_the_wa
 ) -> None:
     with_wal(monkeypatch)
     switch_off(monkeypatch, "a change waits until the frames are gone")
-    with pytest.raises((AssertionError, RivvenError)):
+    with pytest.raises(RivvenError, match=r"its frames are from before .* was rewritten"):
         simulate(range(0, 400, 2))  # A single node, which never truncates.
 
 

@@ -20,6 +20,31 @@ FOR_FOLLOWERS = "a change waits until the frames are gone"
 """The simulation of followers switches this rule off, because a truncation needs it far more often."""
 
 
+LOST = "is offline|an acknowledged batch is missing"
+KEPT = "has a record that it must not"
+HARMS = {
+    "a frame is synced": "a frame is damaged",
+    "a frame without room is replaced by syncs": "a frame is damaged",
+    "no frame follows a torn one": "a frame is damaged",
+    "nothing is copied behind unsynced bytes": "is missing, although|lacks bytes that were synced",
+    "a checkpoint syncs the segments": LOST,
+    "a hurried checkpoint syncs them too": LOST,
+    "a file gets its new salt before new frames": "have been retired since",
+    "durable-ends names the log": "does not name the write-ahead log",
+    "durable-ends stops asking before the files go": "the file is missing",
+    "the witness calls the log live": LOST,
+    "a torn frame is not replayed": "unpack_from requires a buffer",
+    "a replay is synced": LOST,
+    "a replay writes what the page cache has": LOST,
+    "a replay raises the durable ends": "a loss would go unnoticed",
+    "a deletion waits until the frames are gone": f"is missing, although|{KEPT}",
+    "forgotten frames are overwritten": KEPT,
+    "the zeros are synced": KEPT,
+    "only ciphertext is copied": KEPT,
+}
+"""How the simulation must fail without each rule."""
+
+
 def simulate(numbers: range) -> None:
     for seed in numbers:
         world = Sharing(seed)
@@ -43,5 +68,5 @@ def test_wal_power_loss_simulation_detects_each_disabled_safety_rule(
 ) -> None:
     with_wal(monkeypatch)
     switch_off(monkeypatch, rule)
-    with pytest.raises((AssertionError, RivvenError, struct.error)):
+    with pytest.raises((AssertionError, RivvenError, struct.error), match=HARMS[rule]):
         simulate(range(300))

@@ -265,7 +265,7 @@ class World:
     async def until(self, condition, seconds=10):
         end = self.loop.now + seconds
         while not condition():
-            assert self.loop.now < end, [topic.rows[:3] for topic in self.image.topics.values()]
+            assert self.loop.now < end, f"timed out: {[each.rows[:3] for each in self.image.topics.values()]}"
             await asyncio.sleep(0.05)
 
     # -- nodes -----------------------------------------------------------------------------------------------

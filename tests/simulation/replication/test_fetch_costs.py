@@ -315,5 +315,5 @@ def test_fetch_sessions_deliver_all_available_records_without_further_traffic(se
 
 def test_fetch_simulation_detects_a_lost_wakeup(monkeypatch):
     monkeypatch.setattr(sessions.ShareSession, "wake", lambda *_: None)
-    with pytest.raises(AssertionError):
+    with pytest.raises(AssertionError, match="timed out"):
         Sharing().run(history)
