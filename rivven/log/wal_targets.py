@@ -1,8 +1,19 @@
-"""Holds the frames of a write-ahead log against the segments that they belong in. It only reads, and blocks.
+"""Checks before a replay that the write-ahead log (WAL) would write into the right segments.
 
-A segment that is not there may have been deleted, or may lie on a volume that is not mounted. Only a proof
-tells the two apart, and the running broker leaves one: it renames a deleted segment or partition to
-`.deleted`, and removes that only after the log has forgotten its frames.
+A *frame* of the WAL has *entries*. Each is a copy of bytes that were appended to a segment, with their
+position in its file. That segment is the entry's *target*. This module only reads, and its calls block.
+
+| the target                                   | which means                                                |
+|----------------------------------------------|------------------------------------------------------------|
+| is renamed to `.deleted`, or its partition is | It was deleted, so the entry is needless.                 |
+| lies below the partition's log start         | The same, even if somebody has removed the renamed file.   |
+| is not there for any other reason            | Its volume may not be mounted, so the entry must be kept.  |
+| was rewritten by compaction or an erasure    | The WAL is an older copy, and would damage the new file.   |
+| ends before the entry's position             | The segment is an older copy, or was cut short.            |
+
+These conclusions rest on three rules of the running broker. It removes a `.deleted` file or folder only after
+the WAL has dropped its entries. It waits for the same before it rewrites a segment. And it copies bytes into
+the WAL only if all earlier bytes of the segment are synced, or are in the WAL too.
 """
 
 from __future__ import annotations
@@ -37,7 +48,7 @@ class Targets(NamedTuple):
     missing: list[str]
     """Segments and partitions that are neither there nor proved deleted."""
     rewritten: list[str]
-    """Segments that compaction or an erasure has replaced. Both wait until no frame has their bytes."""
+    """Segments that compaction or an erasure has replaced since the entries were made."""
     too_short: list[str]
     """Segments that lack bytes before an entry. Those were synced, unless an earlier entry has them."""
 
@@ -104,6 +115,7 @@ def _check_partition(files: Files, directory: str, segments: dict[int, _Logged],
             if not files.exists(path + DELETED_SUFFIX):
                 targets.missing.append(path)
         elif notes.reaches.get(base_offset, base_offset) > base_offset:
+            # Only a rewrite notes that a segment covers offsets beyond its base.
             targets.rewritten.append(path)
         elif files.size(path) < logged.synced_bytes:
             targets.too_short.append(path)
@@ -112,7 +124,7 @@ def _check_partition(files: Files, directory: str, segments: dict[int, _Logged],
 def fit_of(files: Files, root: str, frames: Sequence[WalFrame]) -> Fit:
     """Compare the entries with the bytes of those segments that are there. Raises OSError.
 
-    This judges a log that nothing else vouches for. It would be too strict for every log, because some file
+    This judges a WAL whose origin nothing else proves. It would be too strict for every WAL, because some file
     systems show old data in blocks that were never synced.
     """
     cache = FileCache(files, OPEN_FILES)

@@ -147,9 +147,11 @@ class Doubts:
         without_all: list[Replica] = []
         for replica, row, patient in partitions:
             heard = [each.node_id for each in ends[replica]]
+            # At first every replica must have answered. Later, the live members of the ISR are enough.
             if without(row.comparable if patient else row.in_doubt(alive), heard):
                 continue
             complete.append(ComparedLogs(replica.log.key, row.leader_epoch, tuple(ends[replica])))
+            # A log that was compared with no other may lack records, which the operator should know.
             if len(heard) == 1 and without(row.comparable, heard):
                 without_all.append(replica)
         if complete:
