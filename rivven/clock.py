@@ -1,3 +1,3 @@
-"""Time as a parameter: the `Clock` seam, which keys share with the broker."""
+"""Re-exports the `Clock` interface, through which the broker and the key service read the time."""
 
 from rivven_shared.clock import *  # noqa: F403

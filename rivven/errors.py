@@ -14,7 +14,7 @@ from rivven_shared.errors import StorageFailed as StorageFailed
 
 
 class DiskFull(StorageFailed):
-    """There is no room for what was asked. The disk is sound, and nothing that is stored is in danger."""
+    """The disk has no room for a write. The disk is sound, and nothing that is stored is in danger."""
 
     def __init__(self, message: str = "the broker's disk is full") -> None:
         super().__init__(message)
@@ -52,13 +52,13 @@ class ErasureNotAllowed(RivvenError):
 
 
 class BucketNotConfigured(RivvenError):
-    """A request concerns the bucket, and this node's configuration names none."""
+    """A request needs the object storage bucket, and this node's configuration names none."""
 
     code = ErrorCode.RESOURCE_NOT_FOUND
 
 
 class TopicIsMirror(RivvenError):
-    """A client may not change a mirror. No client tries again after this code."""
+    """A client tried to change a mirror topic, which is read-only. Clients do not retry this error."""
 
     code = ErrorCode.POLICY_VIOLATION
 

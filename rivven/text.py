@@ -1,8 +1,9 @@
-"""Text that strangers chose, on its way to people and programs. Pure.
+"""Makes untrusted text safe to show or write: escapes it, and hides secrets in it. Pure.
 
-Names, reasons and records may hold anything: bytes that drive a terminal, line breaks that pass for lines of
-ours, characters that turn the direction of what is read. Everything that shows or writes such text goes
-through here: people see escapes, programs get escapes of their format and so the true text back.
+Names, reasons and records may hold terminal escape codes, line breaks that forge a log line, or characters
+that reverse the direction of text. Everything that shows or writes such text goes through here. People see
+visible escapes. Programs get the escapes of their format (JSON, YAML), and so can recover the original
+text.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from itertools import pairwise
 from typing import Any, Final
 
 _UNUSUAL: Final = re.compile(r"[^\n -~]+")
-"""Runs to look at closer: what is ASCII and printable needs no look, and line breaks are the format's."""
+"""Matches runs of characters that may need escaping: all but printable ASCII and the newline."""
 
 _NOT_ONLY_TEXT: Final = re.compile(
     r"[-+]?(?:\.[0-9]+|[0-9]+(?:\.[0-9]*)?)(?:[eE][-+]?[0-9]+)?|0o[0-7]+|[yYnN]"
@@ -25,12 +26,12 @@ _NOT_ONLY_TEXT: Final = re.compile(
 """Plain texts that PyYAML leaves unquoted and other readers of YAML take for numbers and truth values."""
 
 _FORMULA: Final = ("=", "+", "-", "@", "'", "\uff1d", "\uff0b", "\uff0d", "\uff20")
-"""What spreadsheets take for the beginning of a formula, in full width too, and what protects from that."""
+"""First characters that make a spreadsheet cell a formula, and the apostrophe that escapes them."""
 _BREAKS: Final = ("\t", "\r", "\n")
 """The control characters that a CSV cell may hold unescaped."""
 _BEFORE_A_SIGN: Final = re.compile(r";(?=\s*[^\w\s])")
 _QUOTED: Final = re.compile(r'[",\r\n]')
-"""What makes quotes necessary; Python's own writer overlooks line breaks before 3.13."""
+"""The characters for which a CSV cell needs quotes. Python's `csv` overlooks line breaks before 3.13."""
 
 HIDDEN: Final = "[hidden]"
 
@@ -40,9 +41,12 @@ INVITATION: Final = r"rvi_(?=[\w-]{0,42}[A-Z])[\w-]{16,43}"
 CONSOLE_PREFIX: Final = "rvc_"
 """Begins the console's cookies and CSRF tokens, only so that they can be recognised."""
 JWT: Final = r"eyJ(?<![\w-]eyJ)[\w-]{8,}\.[\w.-]+"
-"""Where a word runs into the header, this matches from the claims on, and so includes the signature."""
+"""Matches a JWT.
+
+If a word runs into its header, the match begins at the claims and includes the signature.
+"""
 BASE64_SECRET: Final = r"[A-Za-z0-9+/]{42}[AEIMQUYcgkosw048]="  # noqa: S105 - a pattern
-"""32 bytes: a delegation token's HMAC, an API token's SCRAM password, or a cluster's secret."""
+"""Matches a 32-byte secret in base64: a delegation token's HMAC, a SCRAM password or a cluster secret."""
 _GENERATED: Final = r"(?=.{0,46}[A-Z])(?:[A-HJ-NP-Za-km-z2-9]{11}-){3}[A-HJ-NP-Za-km-z2-9]{11}"
 """A password that Rivven has made."""
 
@@ -62,7 +66,7 @@ _SECRETS: Final = (
     ("password=", r"(?i:(password=))(?:\"[^\"]+\"|'[^']+'|[^\s,;)}\]]+\]?)", rf"\1{HIDDEN}"),
     ("://", r"(://[^\s/:@]{0,256}:)[^\s/]{1,1024}@", rf"\1{HIDDEN}@"),
 )
-"""What a secret has in lower case, its pattern, and its replacement. Most texts need no pattern at all."""
+"""For each kind of secret: a lower-case substring for a quick test, its pattern, and its replacement."""
 
 _SECRET_CHARACTERS_MIN: Final = 12
 _PASSWORD_CHARACTERS: Final = 47
@@ -71,7 +75,7 @@ _LOOK_AHEAD: Final = 64
 
 
 def hide_secrets(text: str) -> str:
-    """The text without tokens, and without other secrets that their form gives away."""
+    """Returns the text with tokens, and other secrets of a recognisable format, replaced by a placeholder."""
     if len(text) < _SECRET_CHARACTERS_MIN:
         return text
     lower = text.lower()
@@ -82,7 +86,7 @@ def hide_secrets(text: str) -> str:
 
 
 def hide_tokens(document: bytes) -> bytes:
-    """Metrics or JSON without the tokens that a name may be. The document's syntax stays intact."""
+    """Hide tokens in a metrics or JSON document, where one may appear as a name. The syntax stays intact."""
     lower = document.lower()
     for mark, pattern, replacement in _TOKENS:
         if mark.encode() in lower:
@@ -91,7 +95,7 @@ def hide_tokens(document: bytes) -> bytes:
 
 
 def label_text(name: str) -> str:
-    """A name as a metric's label. One that hides a secret gets a checksum, so that it stays unique."""
+    """Returns a name as a metric label. If a secret in it is hidden, a checksum keeps the label unique."""
     shown = hide_secrets(name)
     if shown == name:
         return visible(name)
@@ -105,7 +109,7 @@ def id_in(text: str) -> str:
 
 
 def cut_short(text: str, characters: int) -> str:
-    """The text's beginning. It never ends within a secret, whose first part nobody would recognise."""
+    """Truncate the text, but never inside a secret: `hide_secrets` would not recognise the remaining part."""
     if len(text) <= characters:
         return text
     near = text[: characters + _LOOK_AHEAD]
@@ -118,12 +122,15 @@ def cut_short(text: str, characters: int) -> str:
 
 
 def visible(text: str) -> str:
-    """The text for people, on one line: what does not print or turns the direction stands as an escape."""
+    """Returns the text on one line, with unprintable and bidirectional control characters escaped."""
     return text if text.isprintable() else "".join(map(_shown, text))
 
 
 def cell(text: str) -> str:
-    """As `visible`, for a part of a line whose parts are separated by two spaces: it holds no two itself."""
+    """Like `visible`, for a table cell.
+
+    The result never holds two spaces in a row, which separate columns.
+    """
     return visible(text).replace("  ", " \\x20")
 
 
@@ -138,8 +145,11 @@ def csv_line(cells: Iterable[str]) -> str:
 
 
 def audit_csv_line(cells: Iterable[str]) -> str:
-    """As `csv_line`, for names that anybody can put into the trail. In many countries a spreadsheet begins a
-    cell after each semicolon, which must not become a formula. The escape is valid inside JSON too."""
+    """Like `csv_line`, for audit events, whose names anybody can choose.
+
+    In many locales a spreadsheet begins a cell after each semicolon, so a semicolon before a sign is
+    escaped, lest the rest become a formula. The escape is valid inside JSON too.
+    """
     return csv_line(_BEFORE_A_SIGN.sub(r"\\u003b", each) for each in cells)
 
 
@@ -151,17 +161,19 @@ def _csv_cell(text: str) -> str:
 
 
 def json_text(value: Any, indent: int | None = None) -> str:
-    """JSON that can be shown: letters of all languages as they are, what does not print as an escape."""
+    """Serialise to JSON that is safe to display: unprintable characters are escaped, other Unicode is
+    kept.
+    """
     return json_shown(json.dumps(value, ensure_ascii=False, indent=indent))
 
 
 def json_shown(document: str) -> str:
-    """The same document of JSON with what does not print escaped; such characters stand in its texts only."""
+    """Escape the unprintable characters in a JSON document. They occur only in strings, so it stays valid."""
     return _escaped(document, _json_escape)
 
 
 def yaml_text(value: Any) -> str:
-    """YAML that can be shown, as `json_text`; a text is read back as that text by every version of YAML."""
+    """Serialise to YAML that is safe to display, and whose strings every YAML version reads as strings."""
     import yaml
 
     document: str = yaml.dump(value, Dumper=_dumper(), sort_keys=False, allow_unicode=True)
@@ -170,7 +182,7 @@ def yaml_text(value: Any) -> str:
 
 @cache
 def _dumper() -> Any:
-    """PyYAML's safe one, which puts what is to be escaped between double quotes."""
+    """Returns a PyYAML safe dumper class that double-quotes, and so escapes, unprintable strings."""
     import yaml
 
     class Dumper(yaml.SafeDumper):
@@ -201,7 +213,7 @@ def _json_escape(character: str) -> str:
 
 
 def is_address(text: str) -> bool:
-    """Whether it is an IPv4 or IPv6 address."""
+    """Whether the text is an IPv4 or IPv6 address."""
     try:
         ipaddress.ip_address(text)
     except ValueError:
@@ -210,7 +222,7 @@ def is_address(text: str) -> bool:
 
 
 REGIONS_MAX = 64
-"""The regions that a tenant, or `allowed_regions`, may name.
+"""The most regions that a tenant, or `allowed_regions`, may name.
 
 Limit (Settings of bridges): regions of a tenant, or in `allowed_regions`. Refusal: 422; the node does not
 start.
@@ -218,7 +230,7 @@ start.
 
 
 def checked_region(name: str) -> str:
-    """Raises ValueError unless it can be the name of a region."""
+    """Returns `name` if it is a valid region name. Raises ValueError otherwise."""
     if not re.fullmatch(r"[a-z0-9][a-z0-9._-]{0,62}", name):
         raise ValueError("a region is named by 1 to 63 lower-case letters, digits, '.', '_' and '-'")
     return name

@@ -23,7 +23,7 @@ class ResourceType(IntEnum):
     DELEGATION_TOKEN = 6
     USER = 7
     RULE = 100
-    """A rule on data. No message of Kafka carries it, and no ACL is about it."""
+    """A data rule, such as a mask. This type appears in no Kafka message and in no ACL."""
 
 
 class PatternType(IntEnum):
@@ -99,12 +99,14 @@ class Principal:
 
     @property
     def qualified(self) -> str:
-        """The text with its realm, ``@acme/prod/User:alice``, for keys and the operator's log."""
+        """The principal with its tenant and namespace, ``@acme/prod/User:alice``, for keys and the log."""
         return f"@{self.realm}/{self}" if self.realm else str(self)
 
     @property
     def plain(self) -> Principal:
-        """The principal as the metadata of its own realm stores it: without the realm."""
+        """The principal without its tenant and namespace (`realm`), as that realm's own metadata stores
+        it.
+        """
         return Principal(self.kind, self.name) if self.realm else self
 
     @classmethod
@@ -121,7 +123,7 @@ ANONYMOUS = Principal("User", "ANONYMOUS")
 
 @dataclass(frozen=True, slots=True)
 class AclBinding:
-    """One stored rule. ``host`` is ``*`` or an exact IP; ``principal`` is ``User:name`` or ``User:*``."""
+    """One stored ACL. ``host`` is ``*`` or an exact IP; ``principal`` is ``User:name`` or ``User:*``."""
 
     resource_type: ResourceType
     resource_name: str
@@ -177,12 +179,15 @@ AUDITED_CHANGES = (
     "transform_change",
     "bridge_change",
 )
-"""Types of administrative changes: intent before, result after."""
+"""The audit event types of administrative changes. Each is recorded before the change and after it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Consent:
-    """What makes an API token a bridge's. Without a `region`, the target may lie anywhere."""
+    """The limits of an API token that a bridge to another cluster uses: what it may copy, and to where.
+
+    Without a `region`, the target cluster may lie anywhere.
+    """
 
     name: str
     region: str
@@ -192,7 +197,7 @@ class Consent:
 
 
 class Revocable(Protocol):
-    """What a revocation is recognised by; `identity.authenticator.Credential` is one."""
+    """The fields of a credential that revocations are matched against, as in `authenticator.Credential`."""
 
     @property
     def kind(self) -> str: ...

@@ -19,8 +19,11 @@ _JSON = "application/json"
 
 
 class Application:
-    """`metrics` returns the content type and metrics for an Accept header. `health` returns facts with a
-    boolean "healthy". `ready` returns whether clients are served, and `live` whether no restart is needed."""
+    """The ASGI application that serves /metrics and the health probes.
+
+    `metrics` returns the content type and metrics for an Accept header. `health` returns facts with a
+    boolean "healthy". `ready` returns whether clients are served, and `live` whether no restart is needed.
+    """
 
     def __init__(
         self,

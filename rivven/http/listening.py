@@ -33,7 +33,7 @@ T = TypeVar("T")
 
 
 def listening_socket(address: Address) -> socket.socket:
-    """A non-blocking socket that listens there. Raises OSError with nothing left open."""
+    """Returns a non-blocking socket that listens on the address. Raises OSError with nothing left open."""
     family, kind, protocol, _name, where = socket.getaddrinfo(
         address.host, address.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
     )[0]

@@ -58,7 +58,7 @@ class MetricsListener(HttpListener):
 
 
 class MetricsServer(MetricsListener):
-    """The listener of a broker with one process."""
+    """The metrics listener of a broker that runs as a single process."""
 
     def __init__(
         self,

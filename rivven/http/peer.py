@@ -12,7 +12,10 @@ from typing import Any
 from rivven.types import Principal
 
 Judge = Callable[[Sequence[bytes]], Callable[[], str | None]]
-"""Takes a client's chain (DER, leaf first). Returns a function that says why it is not trusted now."""
+"""Takes a client's certificate chain (DER, leaf first), and returns a check that can be repeated.
+
+The check returns why the chain is no longer trusted, or None.
+"""
 
 SCOPE_KEY = "rivven.peer"
 
@@ -33,7 +36,7 @@ class HttpPeer:
 
 
 def peer_in(scope: MutableMapping[str, Any]) -> HttpPeer:
-    """The peer of a request."""
+    """Returns the `HttpPeer` that the listener has put into a request's ASGI scope."""
     peer = scope[SCOPE_KEY]
     assert isinstance(peer, HttpPeer)
     return peer

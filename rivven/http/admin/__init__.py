@@ -1,2 +1,5 @@
-"""The Admin API offers over HTTP what Kafka has no API for. Every route is a row of one table. A row states
-its permission, and the gate enforces it."""
+"""The Admin API offers over HTTP what Kafka has no API for.
+
+Each route is declared as a `routes.Route`, also called a row of the route table. It states the permission
+that it needs, and the gate (`api.gate`), which authorises Kafka requests too, enforces it.
+"""

@@ -1,6 +1,8 @@
 """The Admin API as an ASGI application: finds a request's route, and validates it against the models.
 
 This module makes no access decision: `hygiene` runs before it, and `dispatch` before any body is read.
+
+A row is a `Route`: one entry of the route table. A problem is an HTTP error response (`problems`).
 """
 
 from __future__ import annotations
@@ -47,7 +49,7 @@ def build_application(
     build_console: Callable[[], AsgiApplication] | None = None,
     answered: Answered | None = None,
 ) -> AsgiApplication:
-    """The ASGI application that serves `rows` to callers that use one of the host `names`."""
+    """Returns the ASGI application that serves the routes `rows` under the host `names`."""
 
     def admit(row: Route, request: Request, parameters: Mapping[str, str]) -> Awaitable[AdminRequest]:
         if request.headers.get(QUORUM_HEADER) == "required":
@@ -66,7 +68,10 @@ def build_application(
 
 
 class Router:
-    """The ASGI application that serves `rows` to the callers that `admit` accepts. Wrap it in `Hygiene`."""
+    """The ASGI application that serves the routes `rows` to callers that `admit` accepts.
+
+    It must be wrapped in `Hygiene`.
+    """
 
     def __init__(
         self, rows: Sequence[Route], dispatch: AdminDispatch, admit: Admit, answered: Answered | None = None
@@ -157,7 +162,7 @@ class Router:
 
 
 def _matched(pattern: list[str], segments: list[str]) -> dict[str, str] | None:
-    """The parameters of a path, or None if it does not fit."""
+    """Match a request's path against a route's template. Returns the path parameters, or None."""
     if len(pattern) != len(segments):
         return None
     parameters = {}
@@ -170,7 +175,7 @@ def _matched(pattern: list[str], segments: list[str]) -> dict[str, str] | None:
 
 
 def _name_unheard(answer: Response, nodes: Sequence[int]) -> None:
-    """Name nodes that missed a revocation in a header and any body. A new body would change a 204."""
+    """List the nodes that have not applied a revocation in a header, and in the body if there is one."""
     answer.headers[UNHEARD_HEADER] = ", ".join(map(str, nodes))
     if answer.body:
         content = json.loads(bytes(answer.body)) | {UNHEARD_FIELD: nodes}
@@ -201,7 +206,9 @@ async def _admitted(row: Route, admit: Admit, request: Request) -> AdminRequest:
 
 
 def _needs_no_type(row: Route, request: Request) -> bool:
-    """Whether a bodyless request to a tenant's route may omit Content-Type: only if no form can send it."""
+    """Whether a request may omit Content-Type: it has no body, is for a tenant, and no HTML form can send
+    it.
+    """
     headers = request.headers
     empty = headers.get("content-length", "0") == "0" and "transfer-encoding" not in headers
     no_form = row.method == "DELETE" or headers.get("authorization", "").lower().startswith("bearer ")
@@ -209,7 +216,7 @@ def _needs_no_type(row: Route, request: Request) -> bool:
 
 
 def problem_response(problem: Problem) -> Response:
-    """A problem as a response."""
+    """Returns the HTTP error response (RFC 9457) for a `Problem`."""
     response = Response(problem.body(), status_code=problem.status, media_type=MEDIA_TYPE)
     for name, value in problem.headers:
         response.headers.append(name, value)

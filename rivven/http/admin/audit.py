@@ -35,7 +35,7 @@ UNPAGED_SECONDS = 8.0
 
 
 class OutputInfo(BaseModel):
-    """One place lines go to."""
+    """The state of one destination of audit lines."""
 
     name: str
     required: bool
@@ -45,7 +45,7 @@ class OutputInfo(BaseModel):
 
 
 class SpaceInfo(BaseModel):
-    """What the audit files take, as measured within the last minute."""
+    """The disk space that the audit files use, as measured within the last minute."""
 
     stored_bytes: int
     bound_bytes: int | None
@@ -55,7 +55,10 @@ class SpaceInfo(BaseModel):
 
 
 class HeadInfo(BaseModel):
-    """Where the chain stands. Keep `hash` elsewhere: `rivven audit verify --head` finds what was cut off."""
+    """The current end of the audit trail's hash chain, and the state of its outputs.
+
+    Keep `hash` elsewhere: with it, `rivven audit verify --head` detects a truncated trail.
+    """
 
     next_sequence: int = Field(description="The number the next line gets.")
     hash: str = Field(description="SHA-256 of the last line.")
@@ -65,7 +68,7 @@ class HeadInfo(BaseModel):
 
 
 class SearchQuery(BaseModel):
-    """Which events; texts may use * and ?. Unknown parameters are refused."""
+    """The filters of an audit search. Patterns may use * and ?. Unknown parameters are refused."""
 
     model_config = ConfigDict(extra="forbid")
 
@@ -93,7 +96,7 @@ class SearchQuery(BaseModel):
 
 
 class NameQuery(BaseModel):
-    """A name that somebody may have tried to log in with."""
+    """A user name whose digest is wanted, in order to find its failed logins in the audit trail."""
 
     model_config = ConfigDict(extra="forbid")
 
@@ -101,13 +104,13 @@ class NameQuery(BaseModel):
 
 
 class NameDigest(BaseModel):
-    """What the reason of a failed login has instead of the name of an unknown user."""
+    """The digest that the audit event of a failed login records instead of an unknown user's name."""
 
     name_digest: str
 
 
 class Events(BaseModel):
-    """Events, the oldest first."""
+    """One page of audit events that match a search, oldest first."""
 
     items: list[dict[str, Any]]
     next: str | None = Field(default=None, description="The cursor for older events; null if there are none.")
@@ -118,7 +121,7 @@ class Events(BaseModel):
 
 
 class FindingInfo(BaseModel):
-    """One thing that is wrong. The line is 0 where it is about the whole trail."""
+    """One fault that verifying the audit trail found. `line` is 0 if it concerns the whole trail."""
 
     file: str
     line: int
@@ -126,7 +129,7 @@ class FindingInfo(BaseModel):
 
 
 class Verification(BaseModel):
-    """The trail is intact if there are no findings."""
+    """The result of verifying the audit trail. The trail is intact if `findings` is empty."""
 
     findings: list[FindingInfo]
     whole: bool = Field(
@@ -143,7 +146,7 @@ class Verification(BaseModel):
 
 
 class LinesQuery(BaseModel):
-    """Where to begin."""
+    """The offset or time from which to read a tenant's audit trail."""
 
     model_config = ConfigDict(extra="forbid")
 
@@ -152,7 +155,7 @@ class LinesQuery(BaseModel):
 
 
 class TrailLine(BaseModel):
-    """One line, exactly as it was hashed, with the node whose chain it is in."""
+    """One audit line, exactly as it was hashed, and the node whose hash chain it belongs to."""
 
     offset: int
     node: int
@@ -160,7 +163,7 @@ class TrailLine(BaseModel):
 
 
 class TrailLines(BaseModel):
-    """Some lines of a tenant's trail, which has the offsets from `start` to below `end`."""
+    """A page of a tenant's audit trail. The whole trail has the offsets from `start` to below `end`."""
 
     items: list[TrailLine]
     start: int
@@ -168,7 +171,7 @@ class TrailLines(BaseModel):
 
 
 class TrailKey(BaseModel):
-    """A public key that checks the signatures in one node's chain."""
+    """A public key that verifies the signatures in one node's audit hash chain."""
 
     node: int
     key_id: str
@@ -176,7 +179,7 @@ class TrailKey(BaseModel):
 
 
 class TrailKeys(BaseModel):
-    """The oldest first."""
+    """The public keys that verify a tenant's audit trail, oldest first."""
 
     items: list[TrailKey]
 
@@ -220,7 +223,10 @@ async def _head(services: AuditServices, _call: AdminRequest) -> HeadInfo:
 
 
 def _bound(text: str, now_ms: int) -> str:
-    """Spells a time as the lines do, since they are compared as text. A year or a month begins theirs."""
+    """Format a search's time bound like the audit lines' timestamps, which are compared as text.
+
+    A bare year or month is returned unchanged, as it is a prefix of such timestamps.
+    """
     if re.fullmatch(r"(\d{4}(-\d\d)?)?", text):
         return text
     try:
@@ -296,7 +302,10 @@ async def _last_event(
 
 
 async def _name_digest(services: AuditServices, call: AdminRequest) -> NameDigest:
-    """Only administrators get a digest, because it tests a guess at a password typed as a name."""
+    """Returns the digest under which failed logins record an unknown user name.
+
+    Only administrators get it, because it can test a guess at a password that was typed as a name.
+    """
     name = without_namespace(call.query.name)
     if call.realm is None:
         call.require(Operation.ALTER, ResourceType.CLUSTER)

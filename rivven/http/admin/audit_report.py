@@ -32,7 +32,7 @@ from rivven.types import Permission as Effect
 
 
 class TrailCoverage(BaseModel):
-    """How far the trail is complete, now that the waiting counts are in it."""
+    """Up to when the audit trail is complete, after pending event counts have been written to it."""
 
     tenant: str = Field(description="Whose trail it is; empty for the operator's.")
     complete_until: str
@@ -44,7 +44,7 @@ class TrailCoverage(BaseModel):
 
 
 class FileQuery(BaseModel):
-    """Where to begin."""
+    """The time or cursor from which to read this node's audit files."""
 
     model_config = ConfigDict(extra="forbid")
 
@@ -53,14 +53,17 @@ class FileQuery(BaseModel):
 
 
 class FileLines(BaseModel):
-    """A part of this node's trail. Without Alter, a line of the type `hidden` stands for tenants' lines."""
+    """A page of this node's audit trail.
+
+    For a caller without Alter on the cluster, a line of the type `hidden` stands for tenants' lines.
+    """
 
     lines: str = Field(description="Exactly as they were hashed, with a newline between them.")
     next: str | None
 
 
 class AllowedActions(BaseModel):
-    """Actions on a resource, or on all whose text begins so, in the words of the trail."""
+    """The actions that a grant allows on a resource or a name prefix, named as in the audit trail."""
 
     actions: list[str]
     resource: str
@@ -68,7 +71,7 @@ class AllowedActions(BaseModel):
 
 
 class GrantInfo(BaseModel):
-    """Something that gives access."""
+    """One source of access: an ACL, a role membership, a role's permission, a policy or a transform."""
 
     kind: str = Field(description="acl, role (a membership), permission (of a role), policy or transform.")
     namespace: str = Field(description="Empty in the root, and for a whole tenant.")
@@ -144,7 +147,10 @@ async def _grants(services: AdminServices, call: AdminRequest) -> Listing[GrantI
 
 
 def _all_given(services: AdminServices, call: AdminRequest) -> Iterator[_Given]:
-    """Each collection is copied before it is walked, because the metadata may change between two items."""
+    """Yield every grant of access in the caller's tenant, or in the root.
+
+    Each collection is copied before it is walked, because the metadata may change between two items.
+    """
     image, roles = services.metadata.image, (call.realm or services).roles
     namespaces = image.realms.namespaces_of(managed_tenant(call)) if call.realm else []
     for role in roles.roles():

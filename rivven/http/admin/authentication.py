@@ -72,7 +72,7 @@ class _Verifiers(NamedTuple):
 
 
 def trust(peer: HttpPeer, principal: Principal) -> None:
-    """Protect a logged-in connection from eviction. Raises the 429 problem if the principal has too many."""
+    """Protect a logged-in connection from eviction. Raises 429 if its principal has too many connections."""
     if refusal := peer.take_place(principal):
         raise Problem(429, refusal, headers=[("Retry-After", "1"), ("Connection", "close")])
     peer.trusted = True
@@ -126,7 +126,10 @@ class RequestAuthentication:
         return await self._conclude(mechanism, step, peer, login), mechanism
 
     async def conclude_sign_on(self, step: Step, peer: HttpPeer) -> Authenticated:
-        """Admit, audit or delay a login by redirect as one with a bearer token. Raises the 401 problem."""
+        """Finish a single sign-on with the same audit and back-off as a bearer login.
+
+        Raises the 401 problem.
+        """
         return await self._conclude(BEARER, step, peer, None if self._logins is None else self._logins())
 
     async def _conclude(
@@ -165,7 +168,7 @@ class RequestAuthentication:
     def _record(
         self, mechanism: str, peer: HttpPeer, realm: str, who: Authenticated | None = None, reason: str = ""
     ) -> None:
-        """Record every failure, and the first success of each connection."""
+        """Audit every failed login, and the first successful one of each connection."""
         if self._trail is not None:
             event = AuditEvent(
                 AUTHENTICATION,
@@ -237,7 +240,7 @@ class RequestAuthentication:
 
 
 def unauthenticated() -> Problem:
-    """The answer to all missing or wrong credentials."""
+    """Returns the 401 problem, which is the same for all missing or wrong credentials."""
     return Problem(
         401, "log in with a user and password, a token or a client certificate", headers=CHALLENGES
     )

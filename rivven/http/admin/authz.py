@@ -1,7 +1,10 @@
-"""Routes that explain decisions, list who has a permission, and list a principal's permissions.
+"""Routes that explain access decisions, list who has a permission, and list a principal's permissions.
 
-Callers may always ask about themselves. Asking about others needs Describe on the cluster. In a tenant, a
-question is answered by the realm that would decide it, and may be put in the words of its policies.
+Callers may always ask about themselves. Asking about others needs Describe on the cluster.
+
+A question is the action and resource that a caller asks about. A realm is a tenant or one of its
+namespaces; each has its own rules. In a tenant, a question is answered by the realm that would decide the
+real request, and may use the action and resource names of the tenant's policies.
 """
 
 from __future__ import annotations
@@ -56,7 +59,10 @@ class _Query(BaseModel):
 
 
 class ExplainQuery(_Query):
-    """The question. Unknown parameters are refused."""
+    """The principal, action and resource whose access decision is to be explained.
+
+    Unknown parameters are refused.
+    """
 
     action: str = Field(max_length=100, description="produce, consume, ... or an operation of Kafka.")
     resource: str = Field(max_length=NAME_LENGTH_MAX, description="topic:NAME, group:NAME, cluster, ...")
@@ -73,7 +79,7 @@ class ExplainQuery(_Query):
 
 
 class WhoCanQuery(_Query):
-    """The question. Unknown parameters are refused."""
+    """The action and resource for which to list the allowed principals. Unknown parameters are refused."""
 
     action: str = Field(max_length=100)
     resource: str = Field(max_length=NAME_LENGTH_MAX)
@@ -81,13 +87,13 @@ class WhoCanQuery(_Query):
 
 
 class ShowQuery(_Query):
-    """About whom. Unknown parameters are refused."""
+    """The principal whose permissions are to be listed. Unknown parameters are refused."""
 
     principal: str = Field(default="", max_length=NAME_LENGTH_MAX, description="Yourself by default.")
 
 
 class VerdictInfo(BaseModel):
-    """What one engine says."""
+    """The verdict of one authorisation engine, such as ACLs, roles or policies, and the rule behind it."""
 
     engine: str
     verdict: str = Field(description="allow, deny or no opinion.")
@@ -98,7 +104,7 @@ class VerdictInfo(BaseModel):
 
 
 class RemedyInfo(BaseModel):
-    """One change that would allow it, and nothing else."""
+    """A suggested ACL or role change that would allow the denied operation, and nothing else."""
 
     kind: str = Field(description="acl or role.")
     text: str
@@ -126,13 +132,13 @@ class NextInfo(_Decided):
 
 
 class OperationInfo(_Decided):
-    """The decision about one of Kafka's operations."""
+    """The access decision about one Kafka operation, and the denied operations that may follow it."""
 
     next: list[NextInfo] = Field(description="What may come next. A remedy of these includes DESCRIBE.")
 
 
 class ExplainAnswer(BaseModel):
-    """Whether somebody may do something, and why."""
+    """Whether a principal may perform an action on a resource, and which rules decide that."""
 
     principal: str
     realm: str = of_tenants(_REALM)
@@ -148,7 +154,7 @@ class ExplainAnswer(BaseModel):
 
 
 class HolderInfo(BaseModel):
-    """Somebody who may."""
+    """A user or group that may perform the action, and the rule that allows it."""
 
     principal: str = Field(description="user:NAME, group:NAME, or user:* for everybody.")
     decided_by: str
@@ -156,7 +162,10 @@ class HolderInfo(BaseModel):
 
 
 class WhoCanAnswer(BaseModel):
-    """Who may do something. Users known only to an identity provider stand under their groups."""
+    """The principals that may perform an action on a resource.
+
+    Users known only to an identity provider are represented by their groups.
+    """
 
     action: str
     resource: str
@@ -166,7 +175,7 @@ class WhoCanAnswer(BaseModel):
 
 
 class EffectInfo(BaseModel):
-    """One rule or permission."""
+    """One operation on a resource that an ACL or a role allows or denies to the principal."""
 
     effect: str = Field(description="allow or deny.")
     resource: str
@@ -176,7 +185,7 @@ class EffectInfo(BaseModel):
 
 
 class ShowAnswer(BaseModel):
-    """What rules and roles say about somebody."""
+    """A principal's groups and roles, and all that ACLs and roles allow or deny to it."""
 
     principal: str
     realm: str = of_tenants(_REALM)
@@ -200,7 +209,9 @@ class AuthzRoutes:
         return explainer_for(call, self._root)
 
     def _question(self, call: AdminRequest, action: str, resource: str) -> tuple[AdminRequest, list[Action]]:
-        """The request as it is in the realm that decides the question, and the question's operations."""
+        """Parse the action asked about into operations, and rebind the request to the realm that decides
+        them.
+        """
         name = call.chosen
         try:
             if call.realm is not None and _is_policy(action, resource):
@@ -313,7 +324,9 @@ class AuthzRoutes:
     def _subject(
         self, call: AdminRequest, member: str, address: str = "", groups: tuple[str, ...] = ()
     ) -> Subject:
-        """The subject of the question: the caller, or another principal as it would be after a login."""
+        """Returns whose access is asked about: the caller, or another principal as it would be after a
+        login.
+        """
         own = call.subject
         try:
             about_self = not member or parse_member(member) == str(own.principal)
@@ -396,7 +409,7 @@ def _walled(realm: Realm, subject: Subject, action: Action) -> Decision | None:
 
 
 def _is_policy(action: str, resource: str) -> bool:
-    """Whether a question is in the words of a policy. Some actions also go with plain resources."""
+    """Whether an action and resource use the syntax of tenant policies instead of that of ACLs and roles."""
     if action in RBAC_ACTIONS or action in (UNMASK, ERASE):
         return "/" in resource or resource.startswith("tenant:")
     return action in POLICY_ACTIONS

@@ -22,25 +22,25 @@ DESCRIBE = Permission(Operation.DESCRIBE)
 
 
 class Liveness(BaseModel):
-    """Whether nothing has failed that a restart cures."""
+    """The liveness probe's answer: true unless something has failed that a restart would cure."""
 
     live: bool
 
 
 class Health(BaseModel):
-    """Yes or no: why not stands in the log and on the metrics."""
+    """The health probe's answer. The reasons for ill health are only in the log and the metrics."""
 
     healthy: bool
 
 
 class Readiness(BaseModel):
-    """Whether clients are served."""
+    """The readiness probe's answer: whether the broker serves clients."""
 
     ready: bool
 
 
 class Caller(BaseModel):
-    """Whom the broker takes the caller for."""
+    """The identity that the broker has authenticated for the caller."""
 
     principal: str
     tenant: str = of_tenants("Left out in the root.")
@@ -146,7 +146,7 @@ def routes(broker: BrokerView) -> list[Route]:
 
 
 async def whoami(call: AdminRequest) -> Caller:
-    """The caller as this request proved it."""
+    """Returns the caller's identity, and how this request was authenticated."""
     subject, identity = call.subject, call.identity
     tenant, _, namespace = subject.principal.realm.partition("/")
     return Caller(

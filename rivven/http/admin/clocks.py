@@ -17,7 +17,7 @@ from rivven.types import Operation
 
 
 class ClockTrust(Trial):
-    """The node whose clock is right. Nodes that hear a majority still go by that."""
+    """Names the node whose clock is right. Nodes that hear a majority still follow the majority's time."""
 
     node_id: int | None = Field(default=None, description="Null means the node that answers.")
 
@@ -31,7 +31,7 @@ class NodeClock(BaseModel):
 
 
 class TrustedClock(BaseModel):
-    """The time that was trusted."""
+    """The node and time that the operator declared right, and each node's clock before that."""
 
     node_id: int
     now_ms: int
@@ -49,7 +49,7 @@ def routes(services: AdminServices) -> list[Route]:
             return NodeClock(id=node_id)
 
     async def trust(call: AdminRequest) -> TrustedClock:
-        """This changes no metadata, so it works without a quorum."""
+        """Tell every node the chosen node's time. This changes no metadata, so it works without a quorum."""
         own = services.broker.node_id
         known = services.metadata.image.nodes.by_id if services.membership else {}
         nodes = sorted({own, *(key for key, node in known.items() if node.software)})

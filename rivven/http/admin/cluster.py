@@ -43,19 +43,19 @@ PARTITIONS_PER_COMMAND = 100
 
 
 class Trial(Input):
-    """A change that can be tried first."""
+    """The body of a cluster change that supports a dry run."""
 
     dry_run: bool = Field(default=False, description="Only check it.")
 
 
 class NodeAdmission(Trial):
-    """The approval of a node that waits."""
+    """Approves a node that is waiting to join the cluster, identified by its fingerprint."""
 
     fingerprint: str = Field(pattern="^[0-9a-f]{64}$", description="As the node's own log shows it.")
 
 
 class ThrottledTrial(Trial):
-    """A change that moves replicas."""
+    """The body of a cluster change that moves replicas, with an optional limit on their transfer rate."""
 
     throttle: int | None = Field(
         default=None,
@@ -66,19 +66,22 @@ class ThrottledTrial(Trial):
 
 
 class Draining(ThrottledTrial):
-    """Whether a node gives up its leaderships and copies."""
+    """Starts or ends draining a node, which moves its leaderships and replicas to other nodes."""
 
     draining: bool = Field(default=True, description="False ends it; what has moved does not come back.")
 
 
 class NodeLoss(Trial):
-    """The end of a node or of its disk."""
+    """The options for removing a node, or for declaring its disk lost."""
 
     force: bool = Field(default=False, description="Give up the replicas that would otherwise prevent it.")
 
 
 class PlannedMove(Input):
-    """One item of a plan. It is refused if the replicas are neither as before nor as after."""
+    """One partition's reassignment.
+
+    It is refused if the current replicas match neither `before` nor `after`.
+    """
 
     topic: str = Field(max_length=STORED_CHARACTERS_MAX)
     partition: int = Field(ge=0)
@@ -101,7 +104,7 @@ class Copies(Trial):
 
 
 class Election(Trial):
-    """Makes first replicas the leaders."""
+    """Requests leader elections, by default of each partition's preferred (first) replica."""
 
     topic: str | None = Field(
         default=None, max_length=STORED_CHARACTERS_MAX, description="Null means all topics."
@@ -112,21 +115,21 @@ class Election(Trial):
 
 
 class Elected(BaseModel):
-    """Counts of partitions."""
+    """How many partitions got a new leader in an election, and for how many that was impossible."""
 
     elected: int
     impossible: int = Field(description="The replica that should lead is down, drained or not in sync.")
 
 
 class Levels(BaseModel):
-    """The level of the cluster."""
+    """The cluster's feature level before and after a request to raise it."""
 
     before: int
     after: int
 
 
 class Unheard(BaseModel):
-    """The nodes that may still accept what was revoked before this request."""
+    """The nodes that have not confirmed earlier revocations, and so may still accept revoked credentials."""
 
     unheard_nodes: list[int]
 

@@ -48,7 +48,7 @@ State = Literal["up", "silent", "down", "joining", "waiting", "replaced"]
 
 
 class ClockInfo(BaseModel):
-    """What a node says about its own clock."""
+    """A node's report on its own clock: recent jumps, and whether they suspend deletion by age."""
 
     doubt: Doubt = Field(description="Why it holds deletion by age back; empty if it does not.")
     hold_seconds: int = Field(description="With the doubt leap: the time until the leap is believed.")
@@ -57,7 +57,7 @@ class ClockInfo(BaseModel):
 
 
 class NodeInfo(BaseModel):
-    """One node. What only the controller knows is null without a quorum."""
+    """The status of one node. Fields that only the controller knows are null without a quorum."""
 
     id: int
     state: State = Field(description="waiting: for approval, or to join again after a recovery.")
@@ -94,21 +94,21 @@ class NodeInfo(BaseModel):
 
 
 class Affected(BaseModel):
-    """Partitions or topics in one condition."""
+    """The number and some names of the partitions or topics that share a problem in the cluster's status."""
 
     count: int = 0
     names: list[str] = Field(default=[], description=f"At most {NAMES_MAX} that the caller may describe.")
 
 
 class Balancing(BaseModel):
-    """What `cluster.balance: auto` does, as the controller has it."""
+    """The state of automatic balancing (`cluster.balance: auto`), as the controller reports it."""
 
     state: str = Field(description="One of off, resting, moving, waiting, paused and blocked.")
     reason: str
 
 
 class SyncsInfo(BaseModel):
-    """A node's rounds of syncs in the last minute, as `rivven_commit_seconds` counts them."""
+    """Statistics of a node's disk syncs in the last minute, by round as in `rivven_commit_seconds`."""
 
     rounds: int
     mean_ms: float
@@ -119,7 +119,7 @@ class SyncsInfo(BaseModel):
 
 
 class ClusterInfo(BaseModel):
-    """The cluster and this node."""
+    """The status of the cluster, as the answering node sees it."""
 
     cluster_id: str
     node_id: int

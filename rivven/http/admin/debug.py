@@ -1,4 +1,4 @@
-"""Routes for looking inside a node. Any node passes them on, because the caller may reach only one."""
+"""Routes for a node's log levels and diagnostics. Any node forwards them, as a caller may reach only one."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ class _DebugHandlers:
         return NodeLoggers(**await self._ask(self._node(call), levels_only=True))
 
     async def alter(self, call: AdminRequest) -> NodeLoggers:
-        """Sends the change as a Kafka request, so that the node itself checks and audits it."""
+        """Change a node's log levels by a Kafka request, so that the node itself authorises and audits it."""
         from rivven.http.relay.kafka import checked
 
         node = self._node(call)

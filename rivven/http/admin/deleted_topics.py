@@ -1,4 +1,7 @@
-"""Routes that list, restore and purge the deleted topics that are in their grace period (ADR 0031)."""
+"""Routes that list, restore and purge the deleted topics that are in their grace period (ADR 0031).
+
+During that period the broker keeps a deleted topic's data, so such a topic is also called a kept topic.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +34,7 @@ from rivven.types import CLUSTER_NAME, WILDCARD, Operation, ResourceType
 CATCH_UP_SECONDS = 5.0
 
 GAINS_MAX = 1_000
-"""The most principals that an answer names."""
+"""The most principals that a restore's response lists as gaining access to the topic."""
 
 _TOPIC = ResourceType.TOPIC
 _CHANGES = (Operation.WRITE, Operation.DELETE, Operation.ALTER, Operation.ALTER_CONFIGS)
@@ -42,7 +45,7 @@ _NOT_NOTED = (
 
 
 class DeletedTopic(BaseModel):
-    """Times are milliseconds since 1970."""
+    """A deleted topic that can still be restored. Times are milliseconds since 1970."""
 
     topic: str
     id: UUID
@@ -190,7 +193,7 @@ class DeletedTopicRoutes:
             await self._news.wait(CATCH_UP_SECONDS)
 
     async def _named(self, call: AdminRequest) -> list[Topic]:
-        """The kept topics that a request means, in the order of their deletion."""
+        """Returns the deleted, still restorable topics that a request names, in the order of deletion."""
         await self._catch_up()
         name = call.stored(call.path["topic"])
         found = [
@@ -233,7 +236,10 @@ def _require_administrator(call: AdminRequest) -> None:
 
 
 def _shown(call: AdminRequest, gains: dict[str, str]) -> list[GainedAccess]:
-    """Names others only to a caller who may ask who can read a topic."""
+    """List who gains access by a restore.
+
+    Other users are named only to a caller with Describe on the cluster.
+    """
     if gains and not call.access.sees(Operation.DESCRIBE, ResourceType.CLUSTER, CLUSTER_NAME):
         own = f"user:{call.subject.principal.name}"
         others = {"unknown": "somebody else gains access"} if gains.keys() - {own} else {}

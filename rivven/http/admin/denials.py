@@ -1,7 +1,8 @@
-"""The route that lists the recent denials of all nodes, each with the advice of `authz`.
+"""The route that lists the recent access denials of all nodes, each with the advice of `authz`.
 
-A denial is judged by today's rules, for the session that was refused. Whoever has Describe on a realm's
-cluster sees its denials. Others see only their own, and among those no name that they might not know.
+Each denial is explained by the current rules, for the session that was refused. A realm is the root, a
+tenant or a namespace. Whoever has Describe on a realm's cluster resource sees all its denials. Others see
+only their own, and only those that reveal no resource name to them.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ _CHANGED = "The name is too long, holds a secret or does not print, so no comman
 
 
 class DenialsQuery(BaseModel):
-    """Whose denials. Unknown parameters are refused."""
+    """Selects recent access denials by principal and age. Unknown parameters are refused."""
 
     model_config = ConfigDict(extra="forbid")
 
@@ -77,7 +78,7 @@ class DenialInfo(BaseModel):
 
 
 class DenialsAnswer(BaseModel):
-    """What was lately refused, the newest first. A node forgets its denials when it stops."""
+    """The recent access denials, newest first. A node forgets its denials when it stops."""
 
     items: list[DenialInfo]
     complete: bool = Field(description="False if older denials are left out.")
@@ -123,8 +124,10 @@ class DenialRoutes:
         )
 
     def _places(self, call: AdminRequest) -> dict[str, AdminRequest]:
-        """The request as it is in each realm that it asks about: a namespace and its tenant, or a tenant
-        and all its namespaces."""
+        """Returns a copy of the request for each tenant or namespace whose denials it covers, by name.
+
+        A namespace includes its tenant, and a tenant includes all its namespaces.
+        """
         if call.realm is None:
             return {"": call}
         names = [call.realm.tenant.name, call.chosen]
@@ -137,7 +140,7 @@ class DenialRoutes:
     async def _collect(
         self, realms: list[str], principal: str, seconds: int
     ) -> tuple[list[Denial], list[int]]:
-        """The denials of all nodes, and the nodes that have not told theirs."""
+        """Returns the recent denials of all nodes, and the nodes that did not answer."""
         from rivven.http.relay.nodes import ListDenials
 
         async def ask(node: int) -> list[Denial] | None:

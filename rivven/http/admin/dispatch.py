@@ -1,6 +1,8 @@
 """Translates between requests of the Admin API and the gate. It must not know the web framework.
 
 A request passes in two steps, so that its body is not read before the caller may use the route.
+
+The gate (`api.gate`) authorises and audits requests. A realm is the root, a tenant or a namespace.
 """
 
 from __future__ import annotations
@@ -43,7 +45,7 @@ Kept in: http.admin.dispatch.
 """
 
 CLIENT_ID_LENGTH_MAX = 128
-"""Characters of a User-Agent that policies and the audit log see."""
+"""How many characters of the User-Agent header serve as the client id in policies and the audit log."""
 
 _log = logging.getLogger("rivven.http")
 
@@ -144,15 +146,19 @@ class AdminDispatch:
 
 
 def _judges(route: Route, parameters: Mapping[str, str]) -> tuple[str, ...]:
-    """The realms whose providers may have issued the caller's JWT. Where the operator may call too, the root
-    is first, or a tenant could lock the operator out by trusting the operator's provider."""
+    """Returns the tenants ("" is the root) whose identity providers are tried for the caller's JWT, in
+    order.
+
+    On a route that the operator may call too, the root is first. Otherwise a tenant could lock the
+    operator out by trusting the operator's provider.
+    """
     if not route.in_realms or "tenant" not in parameters:
         return ("",)
     return (parameters["tenant"],) if route.operator is None else ("", parameters["tenant"])
 
 
 class _RouteRequest(GatedRequest[BaseModel | Raw | Problem | None]):
-    """The gate's view of a request. A `Problem` is one of its possible answers."""
+    """An Admin API request in the form that the authorisation gate runs. Its answer may be a `Problem`."""
 
     log = _log
 

@@ -12,7 +12,7 @@ PATH = "/openapi.json"
 
 
 class OpenApiDocument:
-    """Serves the description of the rows that `describe` was given."""
+    """Serves the OpenAPI document of the routes that were passed to `describe`."""
 
     def __init__(self) -> None:
         self._rows: Sequence[Route] = ()

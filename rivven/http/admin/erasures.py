@@ -29,7 +29,7 @@ NeedsKeys = Callable[
 
 
 class ShredRequest(Input):
-    """What is to be erased for ever."""
+    """Names the topic to erase for ever by destroying its encryption keys."""
 
     topic: str = Field(min_length=1, max_length=TOPIC_NAME_MAX)
     accept_plaintext_history: bool = Field(

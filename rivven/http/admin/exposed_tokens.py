@@ -26,7 +26,7 @@ _DANGEROUS_CHARACTERS = 40
 
 
 class ExposedQuery(Input):
-    """Where to go on."""
+    """The cursor at which to continue searching the audit trail for exposed tokens."""
 
     after: str = Field(default="", pattern=r"^([0-9]{1,18}-[0-9]{1,18})?$", description="The last `next`.")
 
@@ -40,14 +40,14 @@ class ExposedToken(BaseModel):
 
 
 class ExposedTokens(BaseModel):
-    """What one part of the trail exposes. The newest part comes first."""
+    """The still valid tokens found in one part of the audit trail. The newest part is searched first."""
 
     items: list[ExposedToken]
     next: str | None = Field(description="The value of `after` for the next part; null at the end.")
 
 
 class _Judge:
-    """Compares texts with the tokens of one tenant, or with those of the root and of all tenants."""
+    """Checks whether strings from the audit trail are valid tokens of one tenant, or of the whole cluster."""
 
     def __init__(self, services: AuditServices, tenant: str, now_ms: int) -> None:
         self._image, self._tenant, self._now_ms = services.metadata.image, tenant, now_ms
@@ -105,7 +105,7 @@ def unexpired_jwt(text: str, now_ms: int) -> ExposedToken | None:
 
 
 async def in_own_trail(services: AuditServices, call: AdminRequest) -> ExposedTokens:
-    """What a part of this node's audit files exposes."""
+    """Returns the still valid tokens that appear in one part of this node's audit files."""
     from rivven.http.relay.nodes import FindTokens
 
     page = await services.nodes().ask(services.metadata.node_id, FindTokens(call.query.after))
@@ -116,7 +116,7 @@ async def in_own_trail(services: AuditServices, call: AdminRequest) -> ExposedTo
 async def in_tenant_trail(
     services: AuditServices, trails: TenantTrailAccess, tenant: str, call: AdminRequest
 ) -> ExposedTokens:
-    """What a part of a tenant's trail exposes of that tenant's tokens."""
+    """Returns a tenant's still valid tokens that appear in one part of its audit trail."""
     before = int(call.query.after.partition("-")[2]) if call.query.after else None
     page = await trails.search(tenant, EventFilter(), _EVENTS_AT_ONCE, "", before)
     texts: set[str] = set()

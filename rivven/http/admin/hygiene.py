@@ -57,9 +57,12 @@ AsgiApplication = Callable[[Scope, Receive, Send], Awaitable[None]]
 
 
 class Hygiene:
-    """`names` are the host names that callers may use, in lower case and without a port. `probes` are the
-    paths that answer under any name, because a probe knows only an address. `refuse` sends a problem in
-    another shape than the Admin API's."""
+    """ASGI middleware that refuses unsafe or malformed requests, and adds security headers to responses.
+
+    `names` are the host names that callers may use, in lower case and without a port. `probes` are the
+    paths that answer under any name, because a probe knows only an address. `refuse` sends an error in
+    another format than the Admin API's.
+    """
 
     def __init__(
         self,
@@ -107,7 +110,7 @@ class Hygiene:
             await self._refuse(Problem(503, "the broker is stopping"), answer)
 
     def _problem_of(self, scope: Scope, headers: list[tuple[bytes, bytes]], upload: bool) -> Problem | None:
-        """Returns the problem for which the request is refused on its head alone, or None."""
+        """Check a request before its body is read. Returns the problem to refuse it with, or None."""
         if scope["http_version"] not in ("1.1", "1.0"):
             return Problem(505, "the Admin API supports only HTTP/1.1 and HTTP/1.0")
         size = sum(len(name) + len(value) for name, value in headers) + len(scope["raw_path"])

@@ -1,4 +1,7 @@
-"""What a node that is cut off from the voters refuses. It may have missed any change, revocations too."""
+"""Refuses Admin API requests on a node that is cut off from the metadata quorum.
+
+Such a node may have missed any change, including revocations.
+"""
 
 from __future__ import annotations
 
@@ -50,7 +53,10 @@ class Isolation:
 
 
 def _diagnoses(route: Route) -> bool:
-    """Whether a stopped node still serves the route. Tenants' open routes could use revoked credentials."""
+    """Whether a node that isolation has stopped still serves the route.
+
+    Tenants' routes are excluded even if they need no permission, as they could accept revoked credentials.
+    """
     if isinstance(route.permission, Open):
         return "tenant" not in route.parameters
     return route.method == "GET" and route.path in _FOR_DIAGNOSIS

@@ -27,7 +27,7 @@ KEY_NAME_MAX = 2_048
 
 
 class KekInfo(BaseModel):
-    """One key-encryption key and what rests on it."""
+    """One key-encryption key, its state, and what is encrypted under it."""
 
     name: str = Field(description="The key it is a version of; empty for the configured default.")
     key_id: str
@@ -66,7 +66,7 @@ class KeysInfo(BaseModel):
 
 
 class TopicKeysInfo(BaseModel):
-    """The keys of one topic."""
+    """The encryption keys of one topic."""
 
     topic: str
     topic_id: str
@@ -91,7 +91,7 @@ class TopicKeysInfo(BaseModel):
 
 
 class RotateRequest(Input):
-    """Which key gets a new version."""
+    """Names the key-encryption key that gets a new version."""
 
     key: str = Field(default="", max_length=KEY_NAME_MAX, description="Empty for the configured default.")
 
@@ -107,7 +107,7 @@ class RotatedInfo(BaseModel):
 
 
 class RewrappedInfo(BaseModel):
-    """What was rewrapped."""
+    """The result of rewrapping topic keys under the current key-encryption keys."""
 
     rewrapped: int
     unchanged: int
@@ -116,13 +116,13 @@ class RewrappedInfo(BaseModel):
 
 
 class TopicRequest(Input):
-    """Which topic."""
+    """Names the topic that a key operation applies to."""
 
     topic: str = Field(min_length=1, max_length=erasures.TOPIC_NAME_MAX)
 
 
 class StartedOverInfo(BaseModel):
-    """A topic that is written again although the keys of what it held are lost."""
+    """A topic that accepts writes again under a new key, after the keys of its old records were lost."""
 
     topic: str
     topic_key: str = Field(description="Id of the key of new segments.")
@@ -130,7 +130,7 @@ class StartedOverInfo(BaseModel):
 
 
 class ProgressInfo(BaseModel):
-    """Re-encryption of one topic."""
+    """The progress of re-encrypting one topic."""
 
     topic: str
     topic_id: str

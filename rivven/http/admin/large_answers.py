@@ -1,4 +1,4 @@
-"""Helps routes whose answers grow with the metadata. The work yields the loop."""
+"""Helpers for routes whose responses grow with the metadata. They yield to the event loop as they work."""
 
 from __future__ import annotations
 
@@ -44,8 +44,10 @@ def require_on_topic(call: AdminRequest, operation: Operation, name: str) -> Non
 
 
 def operators_topics(access: Access, operation: Operation, names: Collection[str]) -> set[str]:
-    """The stored names that an operator's route may show. No rule of the root can name a tenant's topic, so
-    Alter on the cluster stands for those."""
+    """Returns those of the stored topic `names` on which the caller, in the root, has `operation`.
+
+    No rule of the root can name a tenant's topic, so such topics need Alter on the cluster instead.
+    """
     of_tenants = set(filter(prefix_of, names))
     found = access.filter(operation, ResourceType.TOPIC, (name for name in names if name not in of_tenants))
     if of_tenants and access.sees(Operation.ALTER, ResourceType.CLUSTER, CLUSTER_NAME):

@@ -69,7 +69,7 @@ _SHOWN_FAMILIES = [
 
 
 class ChangesQuery(Input):
-    """Where a watch goes on."""
+    """The metadata index after which to list changes, and how long to wait for one."""
 
     since: int = Field(ge=0, description="metadata.index of the last answer, from any node.")
     wait: int = Field(

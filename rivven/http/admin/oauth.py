@@ -104,7 +104,7 @@ def read_form(body: bytes, authorization: Sequence[str], tenant: str) -> TokenFo
 
 
 def as_oauth(problem: Problem, form: TokenForm | None) -> OAuthProblem:
-    """Returns the OAuth error for a problem. A credential of another realm is reported as invalid."""
+    """Convert a `Problem` to an OAuth error. A credential of another tenant is reported as invalid."""
     if isinstance(problem, OAuthProblem):
         return problem
     if problem.status in (401, 403) and form is not None:

@@ -47,7 +47,10 @@ class Listing(BaseModel, Generic[Item]):
 def page(
     sources: Iterable[Source], key: Callable[[Source], str], show: Callable[[Source], Item], query: PageQuery
 ) -> Listing[Item]:
-    """The page of `sources` that `query` asks for; only what is shown is turned into an item by `show`."""
+    """Returns the page of `sources` that `query` asks for.
+
+    `show` converts only that page's entries to items.
+    """
     wanted = query.limit + 1
     chosen = heapq.nsmallest(wanted, (source for source in sources if key(source) > query.after), key=key)
     shown = chosen[: query.limit]

@@ -1,7 +1,10 @@
-"""Finds the realm in which a request of the Admin API acts, and the gate that decides about it.
+"""Finds the realm in which a request of the Admin API acts, and the gate that authorises it.
 
-A row `in_realms` has one handler and up to three paths. Its plain path means the caller's own realm. The same
-path under ``/v1/tenants/{tenant}`` or ``.../namespaces/{namespace}`` names one.
+A realm is a tenant or one of its namespaces. The root is what lies outside all tenants. Each has its own
+gate (`api.gate`), which applies its access rules.
+
+A route (`row`) with `in_realms` has one handler and up to three paths. Its plain path means the caller's
+own realm. The same path under ``/v1/tenants/{tenant}`` or ``.../namespaces/{namespace}`` names a realm.
 """
 
 from __future__ import annotations
@@ -32,7 +35,11 @@ _PREFIXED = re.compile("/v1/tenants/(?P<tenant>[^/]+)(?:/namespaces/(?P<namespac
 
 
 class Place(NamedTuple):
-    """A request's gate, subject, rule and realm. `AdminRequest` explains the last three fields."""
+    """Where and how a request is authorised: the gate, the caller, the permission, and the tenant or
+    namespace.
+
+    `AdminRequest` explains the last three fields.
+    """
 
     gate: Gate
     subject: Subject
@@ -43,14 +50,14 @@ class Place(NamedTuple):
 
 
 def other_paths(row: Route) -> list[str]:
-    """The paths under which a row is served beside its own."""
+    """Returns a route's additional paths, under ``/v1/tenants/{tenant}`` and under a tenant's namespaces."""
     if not row.in_realms or not row.path.startswith("/v1/") or "tenant" in row.parameters:
         return []
     return [prefix + row.path.removeprefix("/v1") for prefix in PREFIXES]
 
 
 def plain_path(path: str) -> tuple[str, dict[str, str]]:
-    """A path without its tenant and namespace, and those as parameters."""
+    """Split the tenant and namespace off a path. Returns the remaining path, and those two as parameters."""
     found = _PREFIXED.match(path)
     if found is None:
         return path, {}
@@ -58,7 +65,7 @@ def plain_path(path: str) -> tuple[str, dict[str, str]]:
 
 
 def in_each_realm(of_root: list[Route], build: Callable[[Realm], list[Route]]) -> list[Route]:
-    """Serve the root's routes in realms too. For each request, `build` makes the realm's own routes."""
+    """Serve routes in tenants and namespaces too. For each request, `build` makes that realm's own routes."""
 
     async def handle(number: int, own: Handler, call: AdminRequest) -> BaseModel | Raw | None:
         return await (own if call.realm is None else build(call.realm)[number].handler)(call)
@@ -70,7 +77,10 @@ def in_each_realm(of_root: list[Route], build: Callable[[Realm], list[Route]]) -
 
 
 class PlaceFinder:
-    """Finds the realm and gate of a request, on the event loop. `root` is the root's gate."""
+    """Finds the tenant or namespace of a request, and the gate that authorises it, on the event loop.
+
+    `root` is the gate for requests outside any tenant.
+    """
 
     def __init__(self, root: Gate, realms: LiveRealms | None) -> None:
         self._root = root

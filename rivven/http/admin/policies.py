@@ -14,7 +14,7 @@ from rivven.types import Operation
 
 
 class PolicyInfo(BaseModel):
-    """One policy in force."""
+    """One active Cedar policy."""
 
     id: str = Field(description="Its @id, as decisions name it.")
     effect: str = Field(description="permit or forbid.")

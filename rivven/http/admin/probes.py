@@ -13,7 +13,7 @@ PATHS = ("/livez", "/healthz", "/readyz", "/syncedz")
 
 
 def verdict(broker: BrokerView, path: str) -> dict[str, bool]:
-    """The answer to one of `PATHS`. Raises the 503 problem."""
+    """Returns the response body of the health probe at `path`. Raises the 503 problem if the probe fails."""
     if path == "/livez":
         return _holds("live", broker.live)
     if path == "/healthz":
@@ -30,7 +30,7 @@ def _holds(word: str, condition: Callable[[], bool]) -> dict[str, bool]:
 
 
 def early_answers(broker: BrokerView) -> dict[bytes, AsgiApplication]:
-    """For each path, an application that answers GET as the route does."""
+    """Returns an ASGI application for each probe's path, for use until the Admin API has been built."""
 
     async def answer(scope: Scope, _receive: Receive, send: Send) -> None:
         try:

@@ -42,7 +42,7 @@ class ProblemCode(StrEnum):
 
 
 class FieldProblem(BaseModel):
-    """One place of a request that is wrong. The value itself is never repeated: it may be a secret."""
+    """One invalid field of a request. Its value is never repeated, because it may be a secret."""
 
     field: str = Field(description="Where: body.name, query.limit.")
     reason: str = Field(description="What is wrong with it.")
@@ -50,7 +50,7 @@ class FieldProblem(BaseModel):
 
 
 class ProblemDocument(BaseModel):
-    """RFC 9457: `type` is about:blank, so `title` is the meaning of the status."""
+    """The body of an error response (RFC 9457). `type` is about:blank, so `title` is the status's phrase."""
 
     type: str = "about:blank"
     title: str = Field(description="The meaning of the status code.")
@@ -63,7 +63,10 @@ class ProblemDocument(BaseModel):
 
 
 class Problem(Exception):
-    """Ends a request with this status. `detail` and `facts` are sent to the caller."""
+    """An exception that ends a request with an HTTP error status.
+
+    `detail` and `facts` are sent to the caller.
+    """
 
     def __init__(
         self,
@@ -95,7 +98,7 @@ class Problem(Exception):
         return self.error or f"HTTP_{self.status}"
 
     def body(self) -> bytes:
-        """The document, UTF-8."""
+        """The problem document (RFC 9457) as JSON in UTF-8."""
         document = ProblemDocument(
             title=HTTPStatus(self.status).phrase,
             status=self.status,
@@ -109,7 +112,7 @@ class Problem(Exception):
 
 
 def _safe_to_send(text: str) -> str:
-    """A text may quote the caller, who may have sent a very long name, or a secret in the place of one."""
+    """Shorten an error text and hide secrets in it, because it may quote whatever the caller sent."""
     return hide_secrets(cut_short(text, DETAIL_CHARACTERS_MAX))[:DETAIL_CHARACTERS_MAX]
 
 
@@ -166,7 +169,7 @@ _STATUS_OF = {code: status for status, codes in _STATUS_BY_CODE.items() for code
 
 
 def from_error(error: RivvenError) -> Problem:
-    """The problem of a failure that has a Kafka error code; codes not listed are faults of the request."""
+    """Convert an error with a Kafka error code to an HTTP problem. Unlisted codes count as client errors."""
     code = None
     facts = {}
     # An error that another node has forwarded has lost its class, so its code is Kafka's name.

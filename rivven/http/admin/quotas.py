@@ -15,7 +15,7 @@ from rivven.types import Operation, QuotaEntity
 
 
 class QuotaInfo(BaseModel):
-    """The quotas of one entity."""
+    """The quotas of one entity, such as a user, a client id, an address or a topic."""
 
     key: str = Field(description="The entity in one line, such as client-id=x,user=<default>.")
     entity: dict[str, str | None] = Field(description="Names by entity type; null is the default.")
@@ -23,7 +23,7 @@ class QuotaInfo(BaseModel):
 
 
 class QuotaChange(Input):
-    """Changes of one entity; a quota of null is removed."""
+    """Changes to the quotas of one entity, such as a user. A null value removes that quota."""
 
     entity: dict[str, str | None] = Field(
         min_length=1,

@@ -26,7 +26,7 @@ from rivven.types import Operation
 
 
 class RevocationInfo(BaseModel):
-    """One revocation. Times are milliseconds since 1970."""
+    """One revocation of a certificate or of JWTs. Times are milliseconds since 1970."""
 
     model_config = ConfigDict(from_attributes=True)
 
@@ -41,7 +41,7 @@ class RevocationInfo(BaseModel):
 
 
 class RevocationRequest(Input):
-    """What no longer counts, named in one of four ways."""
+    """The credential to revoke: a certificate by fingerprint or serial number, or JWTs by id or subject."""
 
     kind: Literal["certificate-fingerprint", "certificate-serial", "jwt-id", "jwt-subject"]
     value: str = Field(

@@ -26,14 +26,14 @@ from rivven_shared.rule_names import doubt_about_principal, doubt_about_resource
 
 
 class PermissionEntry(Input):
-    """Actions on the resources of a pattern."""
+    """One permission of a role: the actions allowed on the resources that match a pattern."""
 
     resource: str = Field(max_length=2_048, description="topic:orders-*, group:x, cluster, or *.")
     actions: list[str] = Field(min_length=1, max_length=100, description="produce, consume, ...")
 
 
 class RoleInfo(BaseModel):
-    """One role."""
+    """A role, where it is defined, and its permissions."""
 
     name: str
     source: str = Field(description="built-in, file or metadata; in a namespace also tenant.")
@@ -59,14 +59,14 @@ class NewRole(Input):
 
 
 class RoleChange(Input):
-    """What a role becomes."""
+    """The new description and permissions of a role, which replace the old ones."""
 
     description: str = Field(default="", max_length=DESCRIPTION_LENGTH_MAX)
     permissions: list[PermissionEntry] = Field(max_length=PERMISSIONS_MAX)
 
 
 class Members(Input):
-    """Users and groups."""
+    """The users and groups to give a role to, or to take it from."""
 
     members: list[str] = Field(
         min_length=1, max_length=MEMBERS_PER_COMMAND_MAX, description="user:NAME or group:NAME."
@@ -74,7 +74,7 @@ class Members(Input):
 
 
 class ChangedMembers(BaseModel):
-    """Those for whom something has changed."""
+    """The users and groups whose membership of the role the request actually changed."""
 
     changed: list[str]
 
@@ -83,7 +83,7 @@ DESCRIBE, ALTER = Permission(Operation.DESCRIBE), Permission(Operation.ALTER)
 
 
 class RoleRoutes:
-    """The handlers, over the directory of all roles and the metadata that holds the dynamic ones."""
+    """The handlers of the role routes. They read all roles, and change those stored in the metadata."""
 
     def __init__(self, roles: RoleDirectory, metadata: MetadataService) -> None:
         self._roles = roles

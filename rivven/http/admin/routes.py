@@ -1,8 +1,15 @@
-"""A route of the Admin API: its method, path, reach, rule, request and answer models, and audit event. Pure.
+"""A route of the Admin API: its method, path, reach, rule, request and answer models, and audit event.
 
-The rules are those of `api.permissions`, and the gate applies them. A part of the broker adds its routes here
-or in its feature's folder, with ``def routes(...) -> list[Route]``, and one line in `app.routes`. A row that
-tenants may use says `in_realms`; `places` finds the realm of a request.
+Pure.
+
+A `Route` is also called a row of the route table. Its rule is the permission that it needs
+(`api.permissions`), which the gate (`api.gate`) enforces. Its reach says whether it concerns the cluster,
+a tenant or a namespace. A realm is a tenant or a namespace, and the root is what lies outside all tenants.
+A stored name is a name with its namespace's prefix.
+
+A part of the broker adds its routes here or in its feature's folder, with ``def routes(...) ->
+list[Route]``, and one line in `app.routes`. A row that tenants may use says `in_realms`; `places` finds
+the realm of a request.
 """
 
 from __future__ import annotations
@@ -32,17 +39,17 @@ if TYPE_CHECKING:
 Method = Literal["GET", "POST", "PUT", "PATCH", "DELETE"]
 
 UNSAFE: frozenset[str] = frozenset({"POST", "PUT", "PATCH", "DELETE"})
-"""Methods that change something: they need application/json, and their rows an audit event."""
+"""The HTTP methods that change something. They need application/json, and their routes an audit event."""
 
 DRY_RUN_ROOT = "/dry-run"
-"""Stands before a path for a dry run. An older node would ignore a query or a header, and make the change."""
+"""The path prefix of dry runs. An older node would ignore a query or a header, and make the change."""
 
 _PATH = re.compile(r"(?:/(?:[a-z0-9.-]+|\{[a-z_]+\}))+")
 _PARAMETER = re.compile(r"\{([a-z_]+)\}")
 
 
 class Input(BaseModel):
-    """A JSON body: what it does not name is refused, and values are not repeated in errors."""
+    """The base of request models. Unknown fields are refused, and errors never repeat values."""
 
     model_config = ConfigDict(extra="forbid", hide_input_in_errors=True)
 
@@ -54,7 +61,7 @@ def of_tenants(description: str) -> Any:
 
 @dataclass(frozen=True, slots=True)
 class Media:
-    """An answer that is not JSON of a model: its content type."""
+    """Declares the content type of a route whose response is not the JSON of a model."""
 
     content_type: str
 
@@ -69,7 +76,7 @@ class Raw:
 
 @dataclass(slots=True)
 class AdminRequest:
-    """A request that passed the checks of its row, with its caller and its data."""
+    """An authenticated and authorised Admin API request, with its caller and its validated data."""
 
     subject: Subject
     identity: Authenticated
@@ -78,9 +85,9 @@ class AdminRequest:
     now_ms: int
     request_id: str
     query: Any = None
-    """The row's `query` model, validated; None when it has none."""
+    """The query parameters, validated against the route's `query` model; None if it has no such model."""
     body: Any = None
-    """The row's `request` model, validated; None when it has none."""
+    """The body, validated against the route's `request` model; None if it has no such model."""
     made: str = ""
     """The generated name of what a handler created, for the audit log (``delegation-token:id``)."""
     outcome: Mapping[str, Fact] = field(default_factory=dict)
@@ -90,25 +97,28 @@ class AdminRequest:
     unheard: Sequence[int] = ()
     """After a route that `revokes`: the nodes that have not applied the revocation yet."""
     realm: Realm | None = None
-    """The realm in which the request acts, or None in the root. With `Reach.TENANT`, it is the tenant."""
+    """The tenant or namespace in which the request acts, or None outside tenants.
+
+    With `Reach.TENANT`, it is the tenant.
+    """
     chosen: str = ""
-    """The name of the realm that the path or the login chose. It is `realm` or one of its namespaces."""
+    """The tenant or namespace that the path or the login named: `realm` or one of its namespaces."""
     translation: Translation | None = None
     """Maps the caller's topic, group and transactional names to stored ones; None without tenants."""
     dry_run: bool = False
-    """The handler must check all that it can, and change nothing."""
+    """Whether this is a dry run, in which the handler checks all that it can and changes nothing."""
 
     @property
     def prefix(self) -> str:
-        """What the stored names of the caller's namespace begin with."""
+        """The prefix that the broker adds to names in the caller's namespace when it stores them."""
         return "" if self.translation is None else self.translation.prefix
 
     def owns(self, stored: str) -> bool:
-        """Whether a stored name is of the caller's namespace."""
+        """Whether a name, as the broker stores it, belongs to the caller's namespace."""
         return self.translation is None or self.translation.owns(stored)
 
     def stored(self, name: str) -> str:
-        """The caller's name of a group or transactional id, as the broker knows it."""
+        """Returns the broker's internal name, with the namespace prefix, for a group or transactional id."""
         return name if self.translation is None else self.translation.stored(name)
 
     def local(self, stored: str) -> str:
@@ -116,11 +126,11 @@ class AdminRequest:
         return stored if self.translation is None else self.translation.local(stored)
 
     async def submit(self, metadata: MetadataService, command: Any) -> Any:
-        """Commits a command and returns its reply. A dry run only decides it."""
+        """Commit a metadata command and return its reply. A dry run computes the reply without committing."""
         return await (metadata.rehearse(command, self.now_ms) if self.dry_run else metadata.submit(command))
 
     def stored_topic(self, name: str) -> str:
-        """As `stored`, for a topic, which may be imported."""
+        """Returns the broker's internal name for a topic, which may be imported from another namespace."""
         return name if self.translation is None else self.translation.stored_topic(name)
 
     def require(self, operation: Operation, resource_type: ResourceType, name: str = CLUSTER_NAME) -> None:
@@ -135,9 +145,12 @@ Handler = Callable[[AdminRequest], Awaitable[BaseModel | Raw | None]]
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """One row. `audited` is the audit event's type, required for unsafe methods. `target` names what is
-    changed, with path parameters in braces (``user:{name}``); `names` takes it from the body instead. `facts`
-    selects what the audit log records of a body, and must leave out secrets."""
+    """One route of the Admin API: its method, path, required permission, models and handler.
+
+    `audited` is the audit event's type, required for unsafe methods. `target` names what is changed, with
+    path parameters in braces (``user:{name}``); `names` takes it from the body instead. `facts` selects
+    what the audit log records of a body, and must leave out secrets.
+    """
 
     method: Method
     path: str
@@ -166,7 +179,7 @@ class Route:
     rehearses: bool = False
     """The handler honours `AdminRequest.dry_run`, so the route is also served under `DRY_RUN_ROOT`."""
     rehearsal_answers: bool = False
-    """The dry run has the route's response, instead of none."""
+    """Whether a dry run returns the route's usual response, instead of an empty 204."""
     raw_body: bool = False
     """The body has any content type, and the handler gets its bytes."""
     reads_body: bool = False
@@ -174,11 +187,11 @@ class Route:
     invited: bool = False
     """Whether the only accepted credential is the invitation of the tenant that the path names."""
     optional_body: bool = False
-    """Without a body, the handler gets None."""
+    """Whether the request may omit its body. The handler then gets None."""
     oauth_form: bool = False
     """The body is OAuth's form, which holds the credential. The handler gets an `oauth.TokenForm`."""
     in_realms: bool = False
-    """The handler acts on `AdminRequest.realm`. A row without this refuses the principals of tenants."""
+    """Whether tenants' principals may use the route. If so, the handler acts on `AdminRequest.realm`."""
     operator: Permission | None = None
     """The root permission with which an operator may use the route in a tenant. None admits no operator."""
     for_tenant: Literal["itself", "default", "default unless named", "all"] = "itself"
@@ -216,7 +229,10 @@ class Route:
         return tuple(_PARAMETER.findall(self.path))
 
     def as_dry_run(self) -> Route:
-        """The row for a dry run, which is not audited as a change. Raises the 404 problem if it has none."""
+        """Returns the route's dry-run variant, which is not audited as a change.
+
+        Raises 404 if it has none.
+        """
         if not self.rehearses:
             raise Problem(404, "this route has no dry run")
         asking = replace(self, audited=None, only_asks=True, revokes=False)

@@ -11,7 +11,7 @@ from rivven.types import Operation
 
 
 class RotatedSecretInfo(BaseModel):
-    """A secret that was made anew, in effect now."""
+    """Describes a broker secret that has just been rotated. The new secret is in effect, and is not shown."""
 
     name: str
     key_id: str = Field(description="Of token-hash: tells its keys apart; empty otherwise.")

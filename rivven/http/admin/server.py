@@ -106,7 +106,7 @@ class AdminServer(HttpListener):
                 connection.close()
 
     async def start(self) -> Address:
-        """Serve from the first connection on; returns the real address. Raises OSError."""
+        """Start listening and return the bound address. Raises OSError."""
         address = self.bind()
         self._accepting.spawn(self._serve_when_asked(), "admin listener")
         _log.info("admin listener ready", address=str(address))
@@ -166,7 +166,10 @@ class AdminServer(HttpListener):
         return None
 
     def _take_place(self, connection: HttpConnection, principal: Principal) -> str | None:
-        """Count a connection in its principal's shares of listener and broker. Returns any refusal."""
+        """Count a connection against its principal's connection limits.
+
+        Returns why it is refused, or None.
+        """
         assert self._admission is not None
         if connection not in self._connections:  # It closed during the login.
             return None

@@ -73,12 +73,12 @@ class BrokerView(Struct, frozen=True):
 
 
 class AuditServices(Struct, frozen=True):
-    """The trail, and a search of one page of its files (None: there is no file)."""
+    """What the audit routes need. `search` reads one page of the audit files, and is None without a file."""
 
     trail: AuditTrail
     search: Callable[[EventFilter, int, str], Awaitable[SearchPage]] | None
     verify: Callable[[], Awaitable[dict[str, Any]]]
-    """Checks this node's files in a worker process. Raises RivvenError."""
+    """Verifies this node's audit files in a worker process. Raises RivvenError."""
     authentication: AuthenticationServices
     metadata: MetadataService
     nodes: Callable[[], NodeRelay]

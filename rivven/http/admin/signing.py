@@ -55,12 +55,12 @@ class _Signers:
 
 
 def not_encrypting() -> Problem:
-    """The answer of a broker without encryption at rest."""
+    """Returns the 501 problem for a key route on a broker without encryption at rest."""
     return Problem(501, "this broker does not encrypt: see storage.encryption")
 
 
 def routes(keys: KeyService | None, audit: Signing) -> list[Route]:
-    """The rows of this module; `keys` is None without encryption."""
+    """Returns the routes for signing keys. `keys` is None without encryption."""
     signers = _Signers(keys, audit)
 
     async def public_keys(call: AdminRequest) -> PublicKeysInfo:

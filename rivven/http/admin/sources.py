@@ -1,6 +1,7 @@
-"""The routes by which runners report on their sources, and by which people see those reports.
+"""The routes by which connector runners report their source connectors' status, and people read it.
 
-A report is a client's claim. It is bounded, and reaches neither the metadata nor the audit trail.
+A runner is the client process that runs source connectors, so its report is untrusted. A report is
+bounded, and reaches neither the metadata nor the audit trail.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
     from rivven.telemetry.source_board import SourceFacts
 
 SOURCES_LEVEL: Final = 7
-"""From this level on, every node takes the reports that other nodes pass on."""
+"""The cluster level from which every node accepts the source status reports that other nodes forward."""
 
 REPORT_CHARACTERS_MAX: Final = 1_000
 """Limit (Source connectors): a text in a source connector's status report, in characters. Refusal: the runner
@@ -42,7 +43,7 @@ _State = Literal[
 
 
 class SourceReport(Input):
-    """What a source is doing. A runner sends it every two seconds."""
+    """The status of a source connector. The process that runs the connector sends it every two seconds."""
 
     runner: str = Field(pattern=r"^[A-Za-z0-9._-]{1,64}$")
     state: _State
@@ -57,7 +58,7 @@ class SourceReport(Input):
 
 
 class SourceInfo(BaseModel):
-    """A source as its runner has reported it. Figures that are unknown or out of date are null."""
+    """A source connector's last reported status. Figures that are unknown or out of date are null."""
 
     name: str
     state: _State

@@ -25,7 +25,7 @@ class StreamsGroupInfo(BaseModel):
 
 
 class StreamsMemberInfo(BaseModel):
-    """One thread of the application."""
+    """One member of a streams group: a thread of the Kafka Streams application."""
 
     member: str
     process: str
@@ -36,7 +36,7 @@ class StreamsMemberInfo(BaseModel):
 
 
 class StreamsGroupDetails(StreamsGroupInfo):
-    """The same with its members."""
+    """A streams group with its members."""
 
     members: list[StreamsMemberInfo]
 

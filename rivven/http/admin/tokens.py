@@ -75,7 +75,7 @@ class TokenSecret(BaseModel):
 
 
 class TokenRequest(BaseModel):
-    """A token to make."""
+    """The settings of an API token to create."""
 
     model_config = ConfigDict(extra="forbid", strict=True)
 
@@ -124,7 +124,7 @@ class TokenRequest(BaseModel):
 
 
 class RotationRequest(BaseModel):
-    """A new secret."""
+    """The options for replacing an API token's secret."""
 
     model_config = ConfigDict(extra="forbid", strict=True)
 
@@ -134,7 +134,7 @@ class RotationRequest(BaseModel):
 
 
 class TokenQuery(PageQuery):
-    """A list, perhaps of one owner's."""
+    """Selects a page of API tokens, optionally those of one owner."""
 
     owner: str = Field(default="", max_length=PRINCIPAL_CHARACTERS_MAX, description="User:NAME.")
 

@@ -37,7 +37,7 @@ _TOPIC = ResourceType.TOPIC
 
 
 def _as_text(value: Any) -> Any:
-    """A setting may be a number or a boolean in JSON."""
+    """Convert a topic setting that JSON gave as a number or a boolean to text."""
     return str(value).lower() if isinstance(value, int | float) else value
 
 
@@ -51,11 +51,11 @@ class TopicListQuery(PageQuery):
 
 
 class NoQuery(Input):
-    """Refuses every parameter, so that a mistaken `?dry_run=true` changes nothing."""
+    """A query model that refuses every parameter, so that a mistaken `?dry_run=true` changes nothing."""
 
 
 class TopicCreation(Input):
-    """What is left out gets the broker's default."""
+    """A topic to create. Omitted fields get the broker's defaults."""
 
     name: _Name
     partitions: int | None = Field(default=None, ge=1, lt=2**31, strict=True)
@@ -64,14 +64,14 @@ class TopicCreation(Input):
 
 
 class TopicAlteration(Input):
-    """What is left out stays as it is."""
+    """Changes to a topic's partition count and settings. Whatever is omitted stays as it is."""
 
     partitions: int | None = Field(default=None, ge=1, lt=2**31, strict=True, description="The new total.")
     settings: dict[_Name, _Value | None] = Field(default={}, description="Null restores a default.")
 
 
 class CreatedTopic(BaseModel):
-    """Without DescribeConfigs on the topic, the numbers that the request left out are null."""
+    """The topic that was created. Defaulted numbers are null unless the caller has DescribeConfigs on it."""
 
     name: str
     partitions: int | None
@@ -79,7 +79,10 @@ class CreatedTopic(BaseModel):
 
 
 class TopicDescription(BaseModel):
-    """`records` and `size_bytes` are null while the leader of a partition does not answer."""
+    """A topic's layout, settings and size.
+
+    `records` and `size_bytes` are null while the leader of a partition does not answer.
+    """
 
     name: str
     partitions: int

@@ -50,7 +50,7 @@ class TransactionInfo(BaseModel):
 
 
 class TransactionDetails(TransactionInfo):
-    """The same with the partitions of an open transaction."""
+    """A transactional id and its latest transaction, with the partitions of an open transaction."""
 
     partitions: dict[str, list[int]] = Field(description="By topic; only those that the caller may describe.")
 
@@ -60,7 +60,7 @@ class TransactionQuery(PageQuery):
 
 
 class IdsToDelete(Input):
-    """Which transactional ids go. Those with an open transaction stay."""
+    """Selects the transactional ids to delete. Those with an open transaction are never deleted."""
 
     prefix: str = Field(max_length=KEY_LENGTH_MAX, description="How they begin; empty for all.")
     unused_ms: int = Field(default=0, ge=0, description="Only those that have not changed for this long.")

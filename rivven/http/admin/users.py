@@ -48,7 +48,7 @@ Group = Annotated[str, Field(min_length=1, max_length=256)]
 
 
 class UserInfo(BaseModel):
-    """One user."""
+    """A user's name, state, groups, roles and login mechanisms."""
 
     name: str
     enabled: bool
@@ -90,7 +90,7 @@ class PasswordCompared(BaseModel):
 
 
 class UserChange(Input):
-    """What to change; what is null or empty stays."""
+    """Changes to a user. Fields that are null or empty change nothing."""
 
     enabled: bool | None = None
     add_groups: list[Group] = Field(default=[], max_length=GROUPS_MAX)
@@ -101,7 +101,7 @@ class UserChange(Input):
 
 
 class PasswordSet(BaseModel):
-    """The user as it is now."""
+    """The user after its creation or a password change, with the password if the broker generated it."""
 
     user: UserInfo
     password: str | None = Field(
@@ -111,7 +111,7 @@ class PasswordSet(BaseModel):
 
 
 class RightsQuery(BaseModel):
-    """Unknown parameters are refused."""
+    """The groups to assume when listing a user name's roles and ACLs. Unknown parameters are refused."""
 
     model_config = ConfigDict(extra="forbid")
 
@@ -119,13 +119,13 @@ class RightsQuery(BaseModel):
 
 
 class UserRights(BaseModel):
-    """What applies to a name, whether or not there is such a user."""
+    """The roles and ACLs that apply to a user name, whether or not such a user exists."""
 
     rights: list[str] = Field(description="One line for each role and ACL.")
 
 
 class UserRoutes:
-    """The handlers; `iterations` is what typed passwords get (``auth.scram.iterations``)."""
+    """The handlers of the user routes. `iterations` is the SCRAM iteration count for chosen passwords."""
 
     def __init__(self, own: AdminServices | Realm, entropy: Entropy, iterations: int) -> None:
         self._metadata, self._roles, self._chain = own.metadata, own.roles, own.chain
@@ -135,17 +135,17 @@ class UserRoutes:
         self._iterations = iterations
 
     async def listing(self, call: AdminRequest) -> Listing[UserInfo]:
-        """Every user."""
+        """List the users."""
         return page(
             self._users.names(), lambda name: name, lambda name: self._shown(self._found(name)), call.query
         )
 
     async def show(self, call: AdminRequest) -> UserInfo:
-        """One user."""
+        """Describe the user that the path names."""
         return self._shown(self._found(call.path["name"]))
 
     async def create(self, call: AdminRequest) -> PasswordSet:
-        """Make a user; 409 when there is one."""
+        """Create a user. Raises the 409 problem if the name is taken."""
         name = call.body.name
         try:
             check_user_name(name)
@@ -175,7 +175,7 @@ class UserRoutes:
         return await self._set_password(self._own(call).name, call.body.password)
 
     async def compare_password(self, call: AdminRequest) -> PasswordCompared:
-        """Compare a password without a reset, which ends sessions, or a login, whose failure is delayed."""
+        """Check whether a password is the user's current one, without logging in or ending any session."""
         stored = self._metadata.image.scram_credentials(self._own(call).name)
         password = call.body.password.get_secret_value()
 
@@ -186,7 +186,7 @@ class UserRoutes:
         return PasswordCompared(same=await self._passwords.work(lambda: all(map(matches, stored))))
 
     async def change(self, call: AdminRequest) -> UserInfo:
-        """Enable, disable, add to groups, take out of groups."""
+        """Enable or disable a user, or change its groups."""
         name, body = self._own(call).name, call.body
         command = AlterUser(
             name,
@@ -199,7 +199,7 @@ class UserRoutes:
         return self._shown(self._found(name))
 
     async def delete(self, call: AdminRequest) -> None:
-        """Remove every credential, setting and role; its sessions end."""
+        """Delete a user with all its credentials, settings and roles, and end its sessions."""
         user = self._own(call)
         deletions = tuple(ScramDeletion(user.name, mechanism.code) for mechanism, _ in user.mechanisms)
         results = await self._metadata.submit(AlterScram(deletions=deletions))

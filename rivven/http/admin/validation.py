@@ -1,4 +1,4 @@
-"""Turns a request's query and body into the models of its row, and a handler's result into JSON. Pure."""
+"""Validates a request's query and body against its route's models, and serialises the result. Pure."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ from rivven.http.admin.routes import Route
 
 
 def validated(row: Route, query: bytes, body: bytes) -> dict[str, BaseModel]:
-    """The `query` and the `body`, if the row takes them. Raises a problem that names all wrong fields."""
+    """Returns the validated `query` and `body`, if the route takes them.
+
+    Raises a problem with the wrong fields.
+    """
     given: list[tuple[str, type[BaseModel], Any]] = []
     if row.query is not None:
         given.append(("query", row.query, _query_values(row.query, query)))

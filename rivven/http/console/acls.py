@@ -23,7 +23,7 @@ Word = Annotated[str, Field(min_length=1, max_length=2 * TEXT_LENGTH_MAX)]
 
 
 class NewRule(Input):
-    """The words of `rivven acl create`."""
+    """An ACL to create, with the same fields as the arguments of `rivven acl create`."""
 
     principal: Word
     resource: Word

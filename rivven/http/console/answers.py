@@ -34,7 +34,7 @@ class ListQuery(Input):
 
 
 class SortedQuery(ListQuery):
-    """A list that a figure can sort, by default with the largest first."""
+    """The query of a list that can be sorted by a numeric column, by default with the largest first."""
 
     ascending: bool = False
 
@@ -65,7 +65,10 @@ async def containing(items: Iterable[T], key: Callable[[T], str], query: ListQue
 
 
 async def ranked(figures: Mapping[T, float | None], query: SortedQuery) -> tuple[list[T], dict[str, Any]]:
-    """Like `paged`, but sorted by a figure, unknown ones last. Figures change, so `after` counts rows."""
+    """Like `paged`, but sorted by a numeric column, unknown values last.
+
+    Values change, so `after` counts rows.
+    """
     after, sign = query.after or "0", 1 if query.ascending else -1
     if not (after.isdecimal() and len(after) < 10):
         raise Problem(422, "in a sorted list, `after` is a number of rows")

@@ -1,4 +1,4 @@
-"""What the coordinators tell a person about groups of all kinds: their members, offsets and lag."""
+"""Collects the members, offsets and lag of groups of all kinds from their coordinators, for the console."""
 
 from __future__ import annotations
 
@@ -176,7 +176,7 @@ class Consumers:
         return found
 
     async def at_work(self, call: AdminRequest, groups: Mapping[str, Any]) -> dict[str, list[SeenMember]]:
-        """Like `members`, but skips empty groups."""
+        """Returns the members of each group, like `members`, but skips empty groups."""
         busy = {
             name: group
             async for some in this_turn().slices(groups.items())

@@ -9,7 +9,7 @@ from rivven.rights.authorizer import Subject
 
 
 class ReaderView(NamedTuple):
-    """How a caller reads a topic to see it as another reader would."""
+    """The rights and masks with which a caller previews a topic as another reader would see it."""
 
     subject: Subject
     """The caller, without the right to lift the reader's masks."""

@@ -2,6 +2,9 @@
 
 They make Kafka requests in the caller's name. `rivven_client.letters` decides about each letter, as it does
 for `rivven group redrive`. A request does a bounded amount of work, and the page asks again.
+
+A dead letter, or letter, is a record in a dead-letter topic. It stands for a record (a job) that a group
+failed to process. Sending it back, a redrive, lets the group process the job again.
 """
 
 from __future__ import annotations
@@ -53,7 +56,7 @@ STEP_SECONDS = 5
 READ_SECONDS = 30
 PAUSE_SECONDS = 0.1
 LETTERS_AT_ONCE = 25
-"""A request holds this many letters and their records, of at most 1 MiB each."""
+"""How many dead letters and their records, of at most 1 MiB each, a request holds in memory."""
 COMPRESSED_FROM_BYTES = 16 << 10
 
 REQUESTS_PER_PRINCIPAL_MAX = 2
@@ -82,7 +85,7 @@ class NewRedrive(Input):
 
 
 class _ConsoleLogs:
-    """Implements `LetterLogs` for one request."""
+    """Gives the dead-letter logic (`LetterLogs`) access to topics, in the name of one request's caller."""
 
     letters_at_once = LETTERS_AT_ONCE
 
@@ -137,7 +140,7 @@ class _ConsoleLogs:
         limit: int,
         client_id: str = "",
     ) -> tuple[list[tuple[Any, ...]], int]:
-        """Fetches once, and returns what `whole_records` finds."""
+        """Send one Fetch request for `offsets` of a partition, and decode it with `whole_records`."""
         kafka, call, kind = self._kafka, self._call, m.FetchRequest
         asked = kind.FetchPartition(
             partition=partition, fetch_offset=offsets.start, partition_max_bytes=FETCH_BYTES
@@ -161,7 +164,9 @@ class _ConsoleLogs:
         return found
 
     async def tombstones(self, topic: str, partition: int, offsets: range) -> dict[bytes, int]:
-        """The keys of a whole partition have no bound, so the broker does not collect them."""
+        """Always raises 422: the console does not search for tombstones, as a partition's keys are
+        unbounded.
+        """
         raise Problem(422, f"{topic} is compacted, and must be searched for tombstones; {_USE_THE_COMMAND}")
 
     async def send(self, topic: str, partition: int, record: ReadRecord) -> None:
@@ -207,7 +212,7 @@ class LetterRoutes:
             self._running -= Counter([who])
 
     async def listing(self, call: AdminRequest) -> Raw:
-        """The letters that are not yet sent back, oldest first. The fetch applies the caller's masks."""
+        """List the dead letters that are not yet redriven, oldest first, with the caller's masks applied."""
         query, consumers, now = call.query, Consumers(self._kafka), asyncio.get_running_loop().time
         call.require(Operation.DESCRIBE, ResourceType.GROUP, call.stored(query.group))
         group = await consumers.existing(call, query.group)
@@ -244,7 +249,10 @@ class LetterRoutes:
         )
 
     async def _reads_unmasked(self, call: AdminRequest, topic: str) -> bool:
-        """A cause may quote its job, and the job's topic may have got a mask after the letter was written."""
+        """Whether the caller may read `topic` with no mask applied.
+
+        A dead letter's cause may quote the failed record, whose topic may have got a mask since.
+        """
         return _may(call, Operation.READ, topic) and not (await self._rules.masks(call, topic))["on_read"]
 
     async def plan(self, call: AdminRequest) -> Raw:
@@ -263,7 +271,11 @@ class LetterRoutes:
             self._sending.discard(bookmark)
 
     async def _step(self, call: AdminRequest, *, dry_run: bool) -> Raw:
-        """Handles the next letters. `stopped` says why a run cannot go on, and `more` that it can."""
+        """Redrive the next dead letters, or check them in a dry run.
+
+        In the response, `stopped` says why the redrive cannot go on, and `more` that another request is
+        needed.
+        """
         body, now = call.body, asyncio.get_running_loop().time
         counts, notes, stopped, more = Counter[str](), list[str](), None, False
         with self._logs(call) as logs:
@@ -304,7 +316,10 @@ def _may(call: AdminRequest, operation: Operation, topic: str) -> bool:
 
 
 def _row(partition: int, offset: int, timestamp: int, *rest: Any) -> dict[str, Any]:
-    """What the page shows of a letter. Anybody who may write to its topic can have made it."""
+    """Returns a dead letter's row for the page.
+
+    Its content is untrusted: any writer of its topic can forge it.
+    """
     headers = dict(rest[2] or ()) if rest else {}
 
     def text(name: str) -> str | None:

@@ -43,7 +43,7 @@ _HAS_MEMBERS = "the group has members; stop its consumers first"
 
 
 class GroupsQuery(SortedQuery):
-    """With `topic`, the groups that read it or have committed there, and their lag in it alone."""
+    """Selects a page of groups. With `topic`, only those that read it or committed there, with that lag."""
 
     topic: Name = ""
     sort: Literal["lag"] | None = None
@@ -58,7 +58,7 @@ class GroupQuery(NamedGroup, SortedQuery):
 
 
 class PlanQuery(Input):
-    """`value` is an offset, a time in milliseconds, or a number of messages."""
+    """An offset reset to preview. By `to`, `value` is an offset, a time in milliseconds, or a shift."""
 
     group: Name
     topic: Name

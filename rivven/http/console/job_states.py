@@ -24,7 +24,7 @@ _HIDDEN = "the reason needs DescribeConfigs on the group, and Describe on its de
 
 
 class JobStates:
-    """The answers about one group to a caller who may describe it."""
+    """Queries the states of one share group's jobs (its records) for a caller who may describe the group."""
 
     def __init__(self, kafka: Kafka, call: AdminRequest, group: str) -> None:
         self._kafka, self._call, self._group = kafka, call, group
@@ -33,7 +33,10 @@ class JobStates:
         self.letter_topic = name if seen else None
 
     async def counts(self, places: Iterable[Place]) -> JobCounts | None:
-        """`places` are those of the group that the caller may describe. None if the coordinator is silent."""
+        """Count the group's jobs by state in the partitions `places`.
+
+        None if the coordinator does not answer.
+        """
         kafka, call, places = self._kafka, self._call, list(places)
         try:
             parts = await self._ask(self._group, places)
@@ -64,7 +67,10 @@ class JobStates:
         return found
 
     async def unsent(self, source: str, topics: Iterable[str]) -> dict[int, range]:
-        """The offsets that the redrive of one of `topics` has yet to pass. Raises RivvenError."""
+        """Returns, by partition of the dead-letter topic `source`, the offsets that are not yet redriven.
+
+        An offset counts until the redrives of all `topics` have passed it. Raises RivvenError.
+        """
         kafka, call = self._kafka, self._call
         places = places_of(kafka.topic(call, source))
         passed: dict[Place, int] | None = None

@@ -123,7 +123,7 @@ class Logins:
         return held.fits(principal, 1, LOGINS_MAX)
 
     def _watch(self, login: BrowserLogin) -> None:
-        """End the session if its time is over, or else look again when it will be."""
+        """End a browser session if it has expired, or else schedule another check for its deadline."""
         if login.timer is not None:
             login.timer.cancel()
         left = min(login.ends_at, login.idle_at) - self._clock.monotonic()

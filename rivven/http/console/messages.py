@@ -48,7 +48,7 @@ SCHEMA_ROUNDS_MAX = 4
 
 
 class MessageQuery(Input):
-    """`offset`, `time_ms` and `since` say where the oldest wanted message is."""
+    """A search for a topic's messages. `offset`, `time_ms` and `since` give the oldest wanted message."""
 
     partition: Number | None = None
     newest_first: bool = True
@@ -77,7 +77,7 @@ class ReaderQuery(MessageQuery):
 
 @dataclass(slots=True)
 class _Scan:
-    """The offsets from `low` to before `high` are still unread in a partition."""
+    """A search's progress in one partition: the offsets from `low` to below `high` are still unread."""
 
     partition: int
     low: int

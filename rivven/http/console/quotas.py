@@ -20,7 +20,10 @@ _Alter = m.AlterClientQuotasRequest
 
 
 class NewQuotas(Input):
-    """A name of null is the default of its type. A value may have a unit, and null removes the quota."""
+    """The quotas to set for one entity. A null name means the default entity of its type.
+
+    A value may have a unit, and null removes the quota.
+    """
 
     entity: dict[Name, Name | None] = Field(min_length=1, max_length=2)
     values: dict[Name, Name | None] = Field(max_length=8)

@@ -49,7 +49,10 @@ Text = Annotated[str, Field(max_length=BODY_BYTES_MAX)]
 
 
 class MessagePart(Input):
-    """A key or a value. With `schema` the text is JSON, by default for the newest of the topic's subject."""
+    """The key or value of a message to produce.
+
+    With the format `schema`, `text` is JSON to encode, by default with the topic's newest schema.
+    """
 
     text: Text
     format: Literal["text", "hex", "schema"] = "text"
@@ -58,7 +61,7 @@ class MessagePart(Input):
 
 
 class NewMessage(Input):
-    """Without a value it is a tombstone."""
+    """A message to produce from the console. Without a value it is a tombstone."""
 
     key: MessagePart | None = None
     value: MessagePart | None
@@ -67,7 +70,10 @@ class NewMessage(Input):
 
 
 class CutQuery(Input):
-    """`value` is the offset or the time in milliseconds of the oldest message that stays."""
+    """A deletion of old records to preview.
+
+    `value` is the offset or time (ms) of the oldest record to keep.
+    """
 
     partition: Index | None = None
     to: Literal["latest", "offset", "time"]
@@ -110,7 +116,7 @@ class RecordRoutes:
         return answer(partition=index, offset=entry.base_offset)
 
     async def plan(self, call: AdminRequest) -> Raw:
-        """The first offsets before and after a deletion."""
+        """Preview a deletion of records: returns each partition's log start offset before and after it."""
         query, places = call.query, places_of(self._kafka.topic(call, call.path["topic"]))
         if query.partition is not None and not (places := places[query.partition : query.partition + 1]):
             raise not_found("there is no such partition")

@@ -56,7 +56,9 @@ _log = logging.getLogger("rivven.oidc")
 
 
 class Returned(Struct, forbid_unknown_fields=True):
-    """The browser's ticket, and what the provider has sent the browser back with."""
+    """The end of a single sign-on: the browser's login ticket, and the parameters of the provider's
+    redirect.
+    """
 
     ticket: str
     state: str
@@ -140,7 +142,7 @@ class SingleSignOn:
         return {"client_id": self.config.client_id, **hint}
 
     def _spend(self, returned: Returned, provider: Provider) -> str | None:
-        """Use the ticket up, or say why it does not count."""
+        """Check a login ticket and mark it as used. Returns why it is refused, or None."""
         state, begun = _derived("state", returned.ticket), returned.ticket.partition(".")[0][:20]
         if not hmac.compare_digest(state.encode(), returned.state.encode()):
             return "this login was not begun in this browser"
@@ -207,7 +209,7 @@ class SingleSignOn:
 
 
 def _problem_of(claims: dict[str, Any], config: SsoConfig, nonce: str) -> str | None:
-    """What an ID token must fulfil beyond any other JWT (OpenID Connect Core 3.1.3.7)."""
+    """Check an ID token's own rules (OpenID Connect Core 3.1.3.7). Returns why it is refused, or None."""
     if claims.get("iss") != config.issuer:
         return f"iss: {shown(claims.get('iss'))} is not the issuer of admin.sso"
     if claims.get("nonce") != nonce:

@@ -38,7 +38,7 @@ from rivven.protocol.api import ApiKey
 from rivven.types import Operation, ResourceType
 
 READERS_MAX = 10
-"""The groups that are shown with one partition."""
+"""The most consumer groups that are shown with one partition."""
 
 _RETENTION = ("cleanup.policy", "retention.ms", "retention.bytes")
 
@@ -65,7 +65,7 @@ class NewTopic(PartitionCount):
 
 
 class SettingValue(Input):
-    """Without a value, the topic returns to the default."""
+    """A new value for one topic setting. Null restores the default."""
 
     name: Name
     value: Name | None
@@ -161,7 +161,7 @@ class TopicRoutes:
     async def _totals(
         self, call: AdminRequest, topics: list[Topic], figure: str, again: bool = True
     ) -> dict[str, float | None]:
-        """Returns one figure for each topic. Only that figure is fetched, as there may be many topics."""
+        """Returns the number by which the list is sorted, for each topic. Nothing else is fetched."""
         if figure == "partitions":
             return {topic.name: topic.partitions for topic in topics}
         values = await self._figure(call, await _places(topics), "end" if figure == "rate" else figure)
@@ -246,7 +246,7 @@ async def _places(topics: Iterable[Topic]) -> list[Place]:
 
 
 def _choices(name: str) -> tuple[str, ...]:
-    """The values of a setting that has only a few."""
+    """Returns the allowed values of a topic setting that has a fixed set of them."""
     if (setting := KNOWN.get(name)) is None or setting.type is SettingKind.LIST:
         return ("delete", "compact", "compact,delete") if name == "cleanup.policy" else ()
     return setting.choices or (("false", "true") if setting.type is SettingKind.BOOLEAN else ())

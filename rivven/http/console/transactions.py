@@ -80,7 +80,7 @@ class TransactionRoutes:
         await self._nodes.ask(nodes[shard_of(stored, len(nodes))], AbortOngoing(stored))
 
     def _coordinators(self) -> list[int]:
-        """The leader of each shard. There is none before the first transaction."""
+        """Returns the leader of each partition of the transaction topic; empty until that topic exists."""
         topic = self._kafka.metadata.image.topics.get(TRANSACTION_TOPIC)
         return [] if topic is None else [row.leader for row in topic.rows] or [self._nodes.node_id]
 

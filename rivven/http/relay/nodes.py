@@ -61,7 +61,7 @@ VERSIONS = {
     ApiKey.CREATE_ACLS: 3,
     ApiKey.DELETE_ACLS: 3,
 }
-"""The Kafka requests that the console and the caches make."""
+"""The Kafka APIs that the console and the caches may relay, with the version used for each."""
 
 NOT_RELAYED = "a console does not make this request"
 """The error for an API that is not in `VERSIONS`. Older nodes send the same text for the APIs that they lack.
@@ -114,7 +114,7 @@ class ReadAudit(Struct, tag="read-audit"):
 
 
 class CatchUpTrail(Struct, tag="catch-up"):
-    """Has the node store all that it owes a tenant's trail. `TenantTrails.catch_up` answers."""
+    """Asks a node to write its pending audit events to a tenant's trail. `TenantTrails.catch_up` answers."""
 
     tenant: str
 
@@ -149,7 +149,7 @@ class ListIdsLikeStoredNames(Struct, tag="stored-names"):
 
 
 class ListFindings(Struct, tag="findings"):
-    """Lists the PII findings in the topics whose stored names have this prefix."""
+    """Lists the personal data (PII) detected in the topics whose stored names have this prefix."""
 
     prefix: str
 

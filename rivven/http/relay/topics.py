@@ -17,7 +17,7 @@ _SET, _DELETE = 0, 1
 
 
 class TopicChanges:
-    """The changes of one caller to one topic, which is named as in the caller's namespace."""
+    """Changes one topic with one caller's rights. The topic is named as in the caller's namespace."""
 
     def __init__(self, kafka: Kafka, call: AdminRequest, name: str) -> None:
         self._kafka, self._call, self._name = kafka, call, name
