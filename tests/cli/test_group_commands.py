@@ -267,7 +267,7 @@ def test_redrive_resumes_where_the_last_run_stopped(queue, monkeypatch):
     late = queue.begin()
     with closing(queue.begin().run()) as outcomes:
         assert [next(outcomes).result for _ in range(3)] == ["sent"] * 3
-    with pytest.raises(Unavailable, match="another run"):
+    with pytest.raises(Unavailable, match="another redrive"):
         list(late.run())
     queue.admin.alter_topic(queue.name, {"max.message.bytes": "200"})
     assert queue.redrive(code=16) == {"sent": 1} and "refuses its record" in queue.said

@@ -104,7 +104,7 @@ def test_tenant_encryption_key_cannot_have_a_second_owner(broker):
         client.create_topic("roots", encryption_key="roots")
         reader = client.create_user("reader")
     for key in "tenant-owner", "roots":
-        with pytest.raises(ClientFailed, match="this key"):
+        with pytest.raises(ClientFailed, match=r"this (encryption )?key"):
             make_tenant(broker, "thief", key=key)
     assert rivven_as(broker, None, "role", "grant", "readonly", "user:reader").returncode == 0
     for route in "/v1/keys", "/v1/keys/topics":
