@@ -115,7 +115,9 @@ def cut_short(text: str, characters: int) -> str:
     near = text[: characters + _LOOK_AHEAD]
     lower, end = near.lower(), characters
     for mark, pattern, _ in _SECRETS:
-        for found in re.finditer(pattern, near) if mark in lower else ():
+        if mark not in lower:
+            continue
+        for found in re.finditer(pattern, near):
             if found.start() < characters < found.end():
                 end = min(end, found.start())
     return text[:characters] if end == characters else (text[:end] + HIDDEN)[:characters]

@@ -124,8 +124,8 @@ def _check_partition(files: Files, directory: str, segments: dict[int, _Logged],
 def fit_of(files: Files, root: str, frames: Sequence[WalFrame]) -> Fit:
     """Compare the entries with the bytes of those segments that are there. Raises OSError.
 
-    This judges a WAL whose origin nothing else proves. It would be too strict for every WAL, because some file
-    systems show old data in blocks that were never synced.
+    This judges a WAL whose origin nothing else proves. It would be too strict for every WAL, because some
+    file systems show old data in blocks that were never synced.
     """
     cache = FileCache(files, OPEN_FILES)
     segments: dict[str, FileRef | None] = {}

@@ -28,7 +28,9 @@ def digest_of(root: str, sources: Iterable[str]) -> str:
 def current_build(root: str) -> str | None:
     """Returns the folder of the build that matches the source under `root`, or None."""
     builds = os.path.join(root, BUILDS)
-    for name in os.listdir(builds) if os.access(builds, os.R_OK) else ():
+    if not os.access(builds, os.R_OK):
+        return None
+    for name in os.listdir(builds):
         try:
             with open(os.path.join(builds, name, SOURCES), encoding="utf-8") as stream:
                 if digest_of(root, stream.read().split()) == name:

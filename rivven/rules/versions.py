@@ -85,7 +85,9 @@ def _add_weak_tags(selector: Selector, shapes: list[Shape], referenced: Sequence
                 if mixed and (name := _last_name(path)):
                     fields[name] = tag
     for shape in referenced:
-        for identity, _, tags in shape.tagged if shape.type != "JSON" else ():
+        if shape.type == "JSON":
+            continue
+        for identity, _, tags in shape.tagged:
             for tag in [tag for tag in tags if tag in wanted][:1]:
                 identities[identity] = tag
     full_names = {each for shape in every for each in _full_names(shape)} if paths else set()

@@ -137,14 +137,15 @@ def verify(
     named = [{"trail": name, **facts} if len(results) > 1 else facts for name, facts in results.items()]
     if output != "table":
         show_one(output, {"intact": intact, "trails": named} if len(named) > 1 else named[0])
-    for facts in named if output == "table" else ():
-        findings = facts.pop("findings")
-        show_one(output, facts)
-        if findings:
-            click.echo()
-            show_rows(output, findings, ("file", "line", "reason"))
-        if facts is not named[-1]:
-            click.echo()
+    else:
+        for facts in named:
+            findings = facts.pop("findings")
+            show_one(output, facts)
+            if findings:
+                click.echo()
+                show_rows(output, findings, ("file", "line", "reason"))
+            if facts is not named[-1]:
+                click.echo()
     return Exit.OK if intact else Exit.STORAGE
 
 

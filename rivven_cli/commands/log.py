@@ -201,7 +201,9 @@ def _name_further(path: Path) -> None:
     from rivven.log.files import OsFiles
     from rivven.log.offline.verify import further_directories
 
-    for directory in further_directories(OsFiles(), str(path)) if path.is_dir() else ():
+    if not path.is_dir():
+        return
+    for directory in further_directories(OsFiles(), str(path)):
         click.echo(
             f"{directory} belongs to another process, and is not looked at: name it to repair it.", err=True
         )

@@ -69,5 +69,7 @@ def _roles(session: CliSession) -> Doubted:
 
 def _scopes(session: CliSession) -> Doubted:
     for token in rest.list_tokens(session.admin):
-        for entry in token["scope"] or () if token["state"] == "active" else ():
+        if token["state"] != "active":
+            continue
+        for entry in token["scope"] or ():
             yield f"scope {entry} of token {token['id']}", doubt_about_scope(entry)
