@@ -51,7 +51,9 @@ Room = Callable[[Pool, str, bool], int]
 
 
 class _Part(Enum):
-    """The kinds of cost in a `_Holding`, other than the records of broker-assigned groups."""
+    """The kinds of memory cost that a group or member is charged for, other than the stored records of
+    broker-assigned groups.
+    """
 
     LIVE = auto()
     STORED = auto()
@@ -61,7 +63,9 @@ class _Part(Enum):
 
 
 _Key = tuple[str, Any]
-"""A group id with a member id, a partition of a share group, `_GROUP` or `_GENERATION`."""
+"""Identifies what is charged: a group id, paired with a member id, a share group's partition, `_GROUP` (the
+group itself) or `_GENERATION` (its stored generation).
+"""
 _GROUP, _GENERATION = "", None
 
 _Change = tuple[_Key, object, Cost | None]
@@ -131,8 +135,9 @@ class Charges:
             return outcome
 
         def payer(key: _Key) -> str:
-            """The sender pays for new state, for its member, and for generations and partitions that it
-            changes. It also takes over a group without a payer. Other members keep theirs."""
+            """Returns the principal to charge for a key. The request's sender pays for new state, its own
+            member, the generations and partitions that it changes, and a group without a payer.
+            """
             known = self._holdings.get(key)
             own = known is None or key == speaker or not isinstance(key[1], str)
             unpaid = known is not None and not known.principal and not _is_member(key)
@@ -202,7 +207,9 @@ class Charges:
             self._holdings[key] = new
 
     def _after(self, events: list[Any]) -> dict[_Key, dict[object, Cost]]:
-        """Returns the costs that each holding affected by these events will have after them."""
+        """Returns the memory costs that each affected group, member, generation or share partition will have
+        after these events.
+        """
         after: dict[_Key, dict[object, Cost]] = {}
         for event in events:
             for key, part, cost in self._changes(event):
@@ -249,7 +256,9 @@ class Charges:
                 yield from self._seen(event)
 
     def _moved(self, new: Group) -> Iterator[_Change]:
-        """Yields the changed costs of a classic group that takes the place of the live one."""
+        """Yields the memory costs that change when this new state of a classic group replaces its current
+        one.
+        """
         name = new.group_id
         old = self._classic.get(name) or Group(name)
         if new.idle:

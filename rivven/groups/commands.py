@@ -157,7 +157,7 @@ class MemberRequest(Struct, frozen=True):
 
 
 class ShareRequest(Struct, frozen=True):
-    """A command of `share/commands`. It may be answered with `MemberRefused`."""
+    """Wraps a command for a share group (`share/commands`). It may be answered with `MemberRefused`."""
 
     group_id: str
     command: Any
@@ -173,11 +173,19 @@ class MemberRefused(Struct, frozen=True):
 
 
 class Unassigned(Struct, frozen=True):
+    """A reply that tells the request's handler to recompute the group's target assignment if it is outdated,
+    and then to submit `command` again.
+    """
+
     command: Any
     """The command to resubmit once the target assignment is computed."""
 
 
 class Unprepared(Struct, frozen=True):
+    """A reply that tells the request's handler to run long work outside the state machine, and then to submit
+    the request again.
+    """
+
     steps: Generator[None, None, Any]
     """Steps for the caller to run. It passes their result as `prepared` in the next request."""
 
@@ -189,7 +197,9 @@ class Reshuffle(Struct, frozen=True):
 
 
 class PlanTargets(Struct, frozen=True):
-    """Asks for a `consumer.planning.Plan` of the target assignment. The reply is None if that is current."""
+    """Asks for a `consumer.planning.Plan`, which computes the group's target assignment. The reply is None if
+    no new target assignment is due.
+    """
 
     group_id: str
 
@@ -283,8 +293,9 @@ class ExpireOffsets(Struct, frozen=True):
 
 
 class MatchTopicIds(Struct, frozen=True):
-    """Remove these groups' offsets that belong to an earlier topic of the same name, and give those without
-    a topic id the present one; answered with None."""
+    """Removes these groups' offsets that belong to an earlier topic of the same name, and adds the current
+    topic id to offsets that have none. Answered with None.
+    """
 
     group_ids: tuple[str, ...]
 
@@ -297,7 +308,9 @@ class ForgetTopics(Struct, frozen=True):
 
 
 class MoveOffsets(Struct, frozen=True):
-    """Move these groups' offsets to the new names of kept and restored topics. Answers True once done."""
+    """Moves these groups' offsets to the new names of topics that were deleted but kept for undo, or
+    restored. Answered with True once all are moved.
+    """
 
     group_ids: tuple[str, ...]
 

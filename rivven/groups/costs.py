@@ -28,7 +28,9 @@ SLOT = 64
 """The bytes charged for a set entry that refers to an object that exists anyway."""
 
 FREE_TEXT = 64
-"""This many bytes of offset metadata are free, so that short metadata can change while the pool is full."""
+"""This many bytes of an offset's metadata are not charged, so that short metadata can change while the memory
+pool is full.
+"""
 
 FREE_RUNS = 4
 """A share partition is always charged for this many ranges of in-flight records, so that delivery goes on
@@ -64,7 +66,9 @@ def classic_group(group_id: str, protocol_type: str | None) -> Cost:
 
 
 def revived_group(protocol_type: str | None) -> Cost:
-    """The cost of a stored group that gets members again. It is 0 unless the protocol type is long."""
+    """The bytes charged when a stored, empty group gets members again: 0 unless its protocol type is a long
+    string.
+    """
     return Cost(offset_text(protocol_type or ""))
 
 

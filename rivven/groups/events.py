@@ -127,7 +127,7 @@ class GroupMoved(Struct, frozen=True):
 
 
 class GroupRested(Struct, frozen=True):
-    """Volatile: the group's in-memory state is dropped, and only its durable state remains."""
+    """Volatile: an idle classic group's in-memory state is dropped, and only its durable state remains."""
 
     group_id: str
 
@@ -156,7 +156,9 @@ class ShareMemberSeen(Struct, frozen=True):
 
 
 class LocksTimed(Struct, frozen=True):
-    """Volatile: a share partition's stored window, with the ends of its locks on the monotonic clock."""
+    """Volatile: a share partition's delivery state, with the expiry of its record locks on the monotonic
+    clock.
+    """
 
     group_id: str
     place: tuple[UUID, int]
@@ -164,7 +166,9 @@ class LocksTimed(Struct, frozen=True):
 
 
 class CausesKept(Struct, frozen=True):
-    """Volatile: why the records of a share partition that wait for dead letters have failed, by offset."""
+    """Volatile: by offset, the failure causes of a share partition's records that wait to be written to the
+    dead-letter topic.
+    """
 
     group_id: str
     place: tuple[UUID, int]
@@ -184,7 +188,9 @@ commit and of the group becoming empty, and the monotonic time at which this was
 
 
 class StampsSeen(Struct, frozen=True):
-    """Volatile: these are the group's offsets whose dates were in the future."""
+    """Volatile: records which of a group's committed offsets have timestamps in the future, so that they can
+    still expire.
+    """
 
     group_id: str
     stamps: FutureStamps

@@ -77,7 +77,8 @@ class Member(Struct, frozen=True):
 
 @dataclass(slots=True)
 class Group:
-    """One group. Tickets in `joining` and `syncing` are requests held back; None is never a ticket.
+    """One classic consumer group. `joining` and `syncing` hold the tickets that identify its waiting
+    JoinGroup and SyncGroup requests; None is never a ticket.
 
     A member that waits for an answer has no entry in `deadlines` (it cannot send heartbeats), except a
     member that joins for the first time: nobody would notice that its client has gone.
@@ -110,7 +111,7 @@ class Group:
     newcomer: bool = False
     """Whether a new member joined during the current interval of the initial rebalance delay."""
     changed: set[str] = field(default_factory=set, compare=False)
-    """The members that were put or dropped since this copy was made."""
+    """The ids of the members that were added, replaced or removed since this copy of the group was made."""
 
     def copy(self) -> Group:
         """A group that can be changed without changing this one; members are shared, they are immutable."""
@@ -191,7 +192,9 @@ class Group:
             self.leader = member.member_id
 
     def drop(self, member_id: str) -> Member:
-        """Remove a member whose tickets have been answered. If it was the leader, the next member leads."""
+        """Remove a member whose waiting requests have been answered. If it was the leader, the next member
+        leads.
+        """
         member = self.members.pop(member_id)
         self.changed.add(member_id)
         self._discount(member)

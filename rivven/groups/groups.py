@@ -174,7 +174,7 @@ class GroupMachine:
         return OBJECTS_PER_HOLDING * self.charges.holding_count + len(self.offsets)
 
     def has(self, group_id: str) -> bool:
-        """Whether the group is among the `group_ids`."""
+        """Whether this state machine knows a group with this id."""
         classic = self.offsets, self._groups, self.stored, self.pending.by_group
         return any(group_id in each for each in (*classic, self.consumer_groups, self.share_groups))
 
@@ -210,10 +210,9 @@ class GroupMachine:
         return judged
 
     def _room(self, pool: Pool, principal: str, new: bool) -> int:
-        """The bytes that a principal may still take from one of the node's pools.
-
-        What is not `new` may exceed the pool by a quarter, so that existing groups go on working when it is
-        full.
+        """Returns the bytes that a principal may still take from one of the node's memory pools. Growth of
+        existing state (`new` is False) may exceed the pool by a quarter, so that existing groups go on
+        working when it is full.
         """
         settings = self._settings
         bound = {

@@ -1,6 +1,7 @@
 """JoinGroup: who may become or stay a member, and whether that takes a rebalance (KIP-345, KIP-394).
 
-Pure. Every path either answers the ticket or leaves it in `group.joining`, where `rebalance` answers it.
+Pure. Every path either answers the request, or leaves its ticket (the handle for a later reply) in
+`group.joining`, where `rebalance` answers it.
 """
 
 from __future__ import annotations

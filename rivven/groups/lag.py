@@ -44,7 +44,9 @@ def lags_in(progress: Progress, bounds: Bounds) -> list[int | None]:
 
 
 class LargestLags:
-    """Keeps `most` lags, taking each owner's largest round-robin so that no owner crowds out the others."""
+    """Selects at most `most` consumer lags to report. It takes each owner's largest in turn, so that no owner
+    crowds out the others.
+    """
 
     def __init__(self, most: int) -> None:
         self._most = most

@@ -81,7 +81,8 @@ def heartbeat(command: Heartbeat | SyncGroup, group: Group | None) -> ErrorCode:
 
 
 def leave(transition: Transition, command: LeaveGroup) -> tuple[ErrorCode, ...]:
-    """Remove the named members, then rebalance once. Each unknown member gets an error."""
+    """Removes the members that a LeaveGroup names, then rebalances once. Each unknown member gets an
+    error."""
     members_before = len(transition.group.members)
     errors = tuple(
         _leave_one(transition, member_id, instance_id) for member_id, instance_id in command.members

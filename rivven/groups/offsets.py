@@ -21,7 +21,7 @@ from rivven.groups.subscription import topics_of
 from rivven.machine.state_machine import Moment
 
 CONSUMER = "consumer"
-"""The protocol type whose member metadata names topics."""
+"""The protocol type of ordinary consumers, whose member metadata lists their subscribed topics."""
 
 
 def check_commit(command: CommitOffsets, group: Group | None) -> ErrorCode:

@@ -39,7 +39,9 @@ class PendingOffsets:
         return [staged for line in self.by_group.get(group_id, {}).values() for staged in line]
 
     def masked(self, group_id: str, table: OffsetTable) -> OffsetTable:
-        """A group's offsets with UNSTABLE for every pending partition."""
+        """Returns a group's committed offsets, with UNSTABLE for each partition that has an offset in an open
+        transaction.
+        """
         if group_id not in self.by_group:
             return table
         table = {topic: dict(partitions) for topic, partitions in table.items()}
@@ -57,14 +59,16 @@ class PendingOffsets:
         self._ledger.add(staged.offset.committed.principal, costs.pending_offset(staged.offset))
 
     def overtake(self, group_id: str, topic: str, partition: int, until: OffsetStaged | None = None) -> None:
-        """Drop the offsets of a partition that were written before `until`, by default all."""
+        """Drops a partition's offsets in open transactions, because a later write supersedes them: those
+        written before `until`, or by default all.
+        """
         for staged in tuple(self.by_group.get(group_id, {}).get((topic, partition), ())):
             if staged is until:
                 break
             self._remove(staged)
 
     def end(self, producer_id: int, commit: bool) -> list[OffsetStored]:
-        """End a producer's transaction, and return the offsets that count from now on."""
+        """Ends a producer's transaction, and returns its offsets that now take effect."""
         ended = list(self._by_producer.get(producer_id, {}).values())
         for staged in ended:
             if commit:

@@ -208,8 +208,9 @@ class GroupCoordinator(Coordinator[GroupMachine]):
         return self._shard(self.shard_of(group_id)).check().committed.consumer_groups.get(group_id)
 
     def share_groups(self) -> list[dict[str, ShareGroup]]:
-        """The share groups of each served shard, from its deciding machine, which alone knows when locks
-        end."""
+        """The share groups of each shard that this node serves. They come from the state machine's deciding
+        copy, because the committed copy does not know when record locks expire.
+        """
         shards = self._shards.values()
         return [shard.runner.deciding.share_groups for shard in shards if shard.loaded and not shard.failed]
 
@@ -257,7 +258,9 @@ class GroupCoordinator(Coordinator[GroupMachine]):
                     _log.error("offsets of deleted topics stay until the next start: %s", error)
 
     def topics_renamed(self) -> None:
-        """Move offsets to the new names of kept or restored topics. Loading shards do so afterwards."""
+        """Moves committed offsets to the new names of topics that were deleted but kept for undo, or
+        restored. A shard that is still loading does so when it has loaded.
+        """
         for shard in self._shards.values():
             if shard.loaded and (shard.runner.deciding.offsets or shard.runner.deciding.pending.by_group):
                 self._move_offsets(shard)

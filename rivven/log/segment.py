@@ -2,6 +2,10 @@
 
 It belongs to the event loop and writes nothing itself. The names in a partition's directory are Kafka's:
 the base offset in 20 digits, then `.log`, `.index`, `.timeindex` or `.snapshot`.
+
+*Sealed* means encrypted, and never closed: a sealed segment has a header with its wrapped data key, and holds
+each batch as an encrypted *frame*. A *plain* segment is not encrypted. Three attributes have similar names:
+`sealed` is that header, `seal` is the cipher for new frames, and `seals` counts the encryptions.
 """
 
 from __future__ import annotations
@@ -52,7 +56,7 @@ def base_offset_of(name: str, suffix: str = "log") -> int | None:
 class Segment:
     """One log segment. `end_position` includes queued bytes; `written_position` only those in the file.
 
-    The header of a sealed segment is written with its first frame, so an empty segment has no header.
+    The header of an encrypted segment is written with its first frame, so an empty segment has no header.
     """
 
     __slots__ = (
@@ -88,7 +92,7 @@ class Segment:
         self.first_append_ms = -1
         self.first_timestamp = -1
         self.holes: tuple[Hole, ...] = ()
-        """The byte ranges that an operator gave up, in order.
+        """The damaged byte ranges that an operator's repair gave up, in order. Readers skip them.
 
         A range at the end lies after `end_position`.
         """
@@ -105,26 +109,31 @@ class Segment:
         self.retired = False
         """The segment was replaced or deleted, so positions in it are no longer valid."""
         self.sealed: SegmentHeader | Unread | None = UNREAD if size else None
-        """The header of a sealed segment; None for a plain or empty one. `segment_kind.learn` reads it."""
+        """The encryption header: None if the segment is unencrypted or empty, and `UNREAD` until
+        `segment_kind.learn` has read it from the file.
+        """
         self.only_sealed = False
-        """True if the topic has only sealed segments, so that this one is a forgery if it is plain."""
+        """True if the topic allows only encrypted segments, so that an unencrypted one is a forgery."""
         self.seal: Seal | None = None
         """The header and cipher for encrypting new frames. Only the active segment has them."""
         self.seals = 0
-        """How often the data key is known to have been used. Random nonces limit this to `SEALS_MAX`."""
+        """How many encryptions the segment's data key is known to have done. The segment is rolled at
+        `SEALS_MAX`, so that random nonces do not repeat.
+        """
 
     def __repr__(self) -> str:
         return f"Segment({self.data.path}, {self.end_position} bytes)"
 
     @property
     def start(self) -> int:
-        """The position of the first batch. `sealed` must have been read from the file."""
+        """The file position of the first batch. The encryption header (`sealed`) must have been read."""
         assert self.sealed is not UNREAD
         return 0 if self.sealed is None else SEGMENT_HEADER_BYTES
 
     @property
     def overhead(self) -> int:
-        """The bytes that encryption adds to each batch. `sealed` must have been read from the file."""
+        """The bytes that encryption adds to each batch. The encryption header (`sealed`) must have been
+        read."""
         assert self.sealed is not UNREAD
         return 0 if self.sealed is None else FRAME_OVERHEAD_BYTES
 

@@ -1,8 +1,23 @@
-"""Reads the live records of a shard's log, in time slices. `live_records` has the terms and the design.
+"""Loads a coordinator's state from a shard, one partition of its internal topic, in time slices.
 
-    find the newest index -> read the records that it lists -> read the tail -> hand out what is still live
+The state depends only on the newest record of each key, so a load skips as much of the rest as it can.
 
-Without an index the tail is the whole log. History is only stepped over: the machine never decodes it.
+Terms
+-----
+* A *settled* record is the newest value of its key that is outside a transaction, or in a committed one.
+* An *open* record is in a transaction that has not ended, and is newer than its key's settled record.
+* Both kinds are *live*. All else is *history*: replaced values, aborted records, tombstones and markers.
+* An *index* is a record that lists the offsets that were live at one offset, the index's `end`.
+* The *tail* is the log from that `end` on. Without an index it is the whole log.
+
+Steps
+-----
+1. Search backwards for the newest index.
+2. Read the records that it lists.
+3. Read the tail, whose records and transaction markers may turn earlier records into history.
+4. Yield what is still live. The state machine never decodes history.
+
+`live_records` tracks which offsets are live, and explains why an index cannot be outdated.
 """
 
 from __future__ import annotations
@@ -42,6 +57,7 @@ LOAD_BYTES = 256 << 10
 """The most bytes of one read, unless a single batch is larger."""
 
 NEARBY_OFFSETS = 2_048
+"""Indexed records within this many offsets of each other are fetched with one read."""
 USUAL_RECORD_BYTES = 128
 """The assumed size of a record, to estimate how many bytes one read needs for the indexed records nearby."""
 
@@ -49,10 +65,11 @@ FIRST_WINDOW = 16
 """The search for an index begins with this many offsets at the log's end, and widens fourfold."""
 
 HEADERS_CACHED = 4_096
+"""The most distinct sets of record headers that a load keeps in parsed form."""
 
 
 class _Found(NamedTuple):
-    """A record that is live so far. `producer` is None outside a transaction."""
+    """A record that nothing read so far has replaced. `producer` is None outside a transaction."""
 
     key: bytes | None
     value: bytes | None
@@ -68,7 +85,9 @@ class _Read(NamedTuple):
 
 
 class Loader:
-    """One load of the committed log below `end`. It leaves in `live` what it has found."""
+    """One load of a shard's committed log below offset `end`. It also fills `live` with the offsets of the
+    live records, from which the next index is written.
+    """
 
     def __init__(self, store: PartitionStore, end: int, live: LiveRecords, turn: TimeSlice) -> None:
         self._store = store
@@ -125,6 +144,8 @@ class Loader:
         return None
 
     async def _last_index_in(self, offset: int, below: int) -> bytes | None:
+        """Returns the encoded bytes of the last index found by reading from `offset` up to `below`, or
+        None."""
         last = None
         while offset < below:
             data, offset = await self._read(offset, LOAD_BYTES)
@@ -140,26 +161,35 @@ class Loader:
     # -- reading records -------------------------------------------------------------------------------------
 
     async def _read_listed(self, index: LiveIndex) -> None:
-        """Read the listed records that compaction and retention have left."""
+        """Reads the records that the index lists, except those that compaction or retention has removed."""
         listed = sorted(index.settled + index.open)
         open_offsets = set(index.open)
+        # `listed[at]` is always the next offset to read. Each `bisect_left(listed, x)` gives the position of
+        # the first listed offset that is at least x.
         at = bisect_left(listed, self._store.log_start_offset)
         while at < len(listed):
+            # Size the read to reach the last listed offset that is near the next one.
             farthest = listed[bisect_left(listed, listed[at] + NEARBY_OFFSETS, at) - 1]
             size = min(LOAD_BYTES, (farthest - listed[at] + 1) * USUAL_RECORD_BYTES)
             data, next_offset = await self._read(listed[at], size)
             for position, header in iterate_batches(data):
+                # `listed[at:following]` are the unread offsets up to this batch's end. The batch is parsed
+                # only if one of them lies inside it: compaction may have removed them all.
                 following = bisect_left(listed, header.last_offset + 1, at)
                 if following > at and listed[following - 1] >= header.base_offset:
                     await self._take_listed(data, position, header, set(listed[at:following]), open_offsets)
                 at = following
                 if self._turn.over():
                     await self._turn.next()
+            # Skip listed offsets that the read has passed without finding them.
             at = bisect_left(listed, next_offset, at)
 
     async def _take_listed(
         self, data: bytes, position: int, header: BatchHeader, wanted: set[int], open_offsets: set[int]
     ) -> None:
+        """Takes the records at the offsets `wanted` from one batch. Those in `open_offsets` still wait for
+        their transaction's marker.
+        """
         _check(data, position, header)
         body, producer = batch_body(data, position, header), _producer_of(header)
         for span in _spans(header, body):
@@ -184,6 +214,7 @@ class Loader:
                     await self._turn.next()
 
     async def _take_batch(self, data: bytes, position: int, header: BatchHeader) -> None:
+        """Takes all records of one batch of the tail, or ends a transaction if the batch is its marker."""
         _check(data, position, header)
         self.tail += tail_length(max(1, header.record_count), header.size_bytes)
         if not header.record_count:
@@ -201,6 +232,7 @@ class Loader:
                 await self._turn.next()
 
     def _take(self, body: bytes, span: RecordSpan, offset: int, producer: ProducerEpoch | None) -> None:
+        """Makes a record the newest of its key. A tombstone outside a transaction only removes the key."""
         self.records_read += 1
         key = body[span.key_start : span.key_end] if span.key_start >= 0 else None
         value = body[span.value_start : span.value_end] if span.value_start >= 0 else None
@@ -214,6 +246,7 @@ class Loader:
         self._found[offset] = _Found(key, value, self._headers_of(body, span), producer)
 
     def _headers_of(self, body: bytes, span: RecordSpan) -> tuple[str, bytes]:
+        """Returns the principal that is charged for a record, and its topic id, from the record's headers."""
         stored = body[span.value_end : span.end]
         parsed = self._headers.get(stored)
         if parsed is None:
@@ -233,7 +266,7 @@ class Loader:
 
 
 def _index_in(data: bytes, position: int, header: BatchHeader) -> bytes | None:
-    """The encoded index if this batch is one."""
+    """Returns the encoded index of live records that this batch holds, or None for any other batch."""
     if header.record_count != 1 or header.is_control:
         return None
     if data.find(INDEX_HEADER.encode(), position, position + header.size_bytes) < 0:

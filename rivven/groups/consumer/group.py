@@ -1,4 +1,5 @@
-"""A group of type `consumer`: the newest value of each of its keys, and indexes over them.
+"""The state of a group of type `consumer`: the newest value of each of its record keys in
+`__consumer_offsets`, and indexes over them. `consumer/groups` defines target, plan, basis and duty.
 
 Compaction may remove any older record, so `apply` must give the same result for keys in any order.
 """
@@ -97,8 +98,10 @@ class Basis(NamedTuple):
     """The inputs from which the group's target assignment was last computed."""
 
     changes: int
+    """The group's count of membership changes (`ConsumerGroup.changes`) when the plan began."""
     metadata_version: object
     sizes_hash: int
+    """A hash of the partition counts that the plan used, to recognise metadata changes that do not matter."""
     outline: Any = None
     """For a streams group: the task layout and hosts that the plan found (`streams.planning.Outline`)."""
 
@@ -129,9 +132,9 @@ class ConsumerGroup:
         self.holders: Counter[tuple[object, int]] = Counter()
         """By topic and partition: how many members have it assigned, or are still revoking it."""
         self.stages: Counter[tuple[int, MemberProgress]] = Counter()
-        """How many members have each epoch and progress."""
+        """For each pair of member epoch and `MemberProgress`: the number of members in that state."""
         self.supporters: Counter[str] = Counter()
-        """How many classic members know each of the clients' assignors."""
+        """By name of a client-side assignor: how many classic members support it."""
         self.classic_count = 0
         # The rest is not durable.
         self.resolved: dict[str, Resolved] = {}
@@ -142,12 +145,17 @@ class ConsumerGroup:
         self.reports: dict[str, Any] = {}
         """By member of a streams group: the task offsets that it last reported for its local state."""
         self.reshuffled = 0
-        """The epoch of the last `Reshuffle`. Members revoke all partitions before they reach it."""
+        """The group epoch that the last `Reshuffle` command began. A member must revoke all its partitions
+        before it enters that epoch.
+        """
         self.changes = 0
         """Counts the membership changes that could change the target assignment."""
         self.basis: Basis | None = None
+        """The inputs of the current target assignment, or None until this coordinator has computed one."""
         self.revision = object()
-        """A token that each `SetTargets` replaces, so that the parts of a stale plan are ignored."""
+        """A token for the version of the target assignment. Each `SetTargets` command replaces it, so that
+        the commands of a competing, stale computation are ignored.
+        """
 
     @property
     def epoch(self) -> int:

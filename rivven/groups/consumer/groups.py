@@ -9,6 +9,17 @@ Terms
 - The *target* is the assignment that the group should reach. A *plan* computes it (`planning`).
 - A member's *assignment* is what it holds now. Each heartbeat moves it towards the target (`reconciling`).
 - A *duty* is a deadline by which a member must revoke partitions or, if it is classic, join or sync.
+- A *classic* member or group uses the older protocol of JoinGroup, SyncGroup and Heartbeat.
+- A *transition* collects the events and replies of one decision. Nothing changes until `apply` gets them.
+
+Storing a plan
+--------------
+A plan runs outside the state machine, and comes back as a chain of `SetTargets` commands, its *parts*.
+
+- The group's `revision` is a token that each part replaces. A part names the token that it expects in
+  `follows`, and is ignored if the group has another. So the parts of two plans never interleave.
+- The last part carries the plan's `basis`: the versions of the membership and metadata that it was computed
+  from. The target is *outdated* once they differ from the present ones, or if the group has no basis.
 
 One request, several commands
 -----------------------------
@@ -21,6 +32,7 @@ does in small steps before it submits the request again:
 | `Unassigned`   | have the target computed, if it is outdated                          |
 | `Unprepared`   | run the steps that convert a classic group, or reconcile many topics |
 
+`Unassigned` also serves to repeat a request after the group has become a classic one.
 Other commands may be decided in between, so each result is checked again when it comes back.
 
 Members, epochs, targets and assignments are durable, and a member is told its assignment only after that is
@@ -70,6 +82,7 @@ from rivven.machine.state_machine import Moment, Outcome
 from rivven.machine.timers import Timers
 
 MEMBERS_PER_WAKE = 64
+"""The most member deadlines that one `wake` handles, so that mass expiry does not stall the event loop."""
 
 _LOADED = 0
 """The deadline of a member that was read from the log. Its session begins at the first wake."""
@@ -81,6 +94,7 @@ _REQUESTS: dict[type, Callable[[ConsumerTransition, MemberRequest], Any]] = {
     SyncGroup: classic_members.sync,
     Heartbeat: classic_members.heartbeat,
 }
+"""The function that decides each type of member request."""
 
 
 class ConsumerGroups:
@@ -95,6 +109,7 @@ class ConsumerGroups:
         self._timers = Timers[tuple[str, str]]()
 
     def apply(self, event: object) -> None:
+        """Changes the groups by one event. Only `ConsumerStored` is durable; the others live in memory."""
         match event:
             case MemberSeen(group_id, member_id, deadline, duty, resolved, report):
                 group = self._groups[group_id]
@@ -112,6 +127,7 @@ class ConsumerGroups:
                 self._store(event)
             case Reshuffle(group_id):
                 group = self._groups[group_id]
+                # Counting a change outdates the target, so that a new plan is made.
                 group.reshuffled, group.changes = group.epoch, group.changes + 1
             case SetTargets(group_id):
                 group = self._groups[group_id]
@@ -143,7 +159,11 @@ class ConsumerGroups:
     def request(
         self, request: MemberRequest, classic: Group | None, ticket: int | None, now: Moment
     ) -> Outcome:
-        """Decide a member's request. `classic` is the classic group of that name, if there is one."""
+        """Decides a member's join, sync or heartbeat, and changes the group's type if the request needs that.
+
+        `classic` is the classic group with the same id, if there is one. `ticket` identifies the waiting
+        request. The reply may be work for the handler, as the module's table shows.
+        """
         command = request.command
         group = self._groups.get(command.group_id)
         kind = StreamsGroup if isinstance(command, StreamsHeartbeat) else ConsumerGroup
@@ -192,6 +212,7 @@ class ConsumerGroups:
         if isinstance(command, DescribeStreams):
             return _outcome([], ticket, group.describe() if isinstance(group, StreamsGroup) else None)
         if isinstance(command, SetTargets):
+            # Another plan or a new topology has replaced the revision if this part is stale.
             current = group is not None and group.revision is command.follows
             return _outcome([self._set_targets(command, now)] if current else [], ticket, None)
         if isinstance(command, LeaveGroup):
@@ -210,9 +231,12 @@ class ConsumerGroups:
         return _outcome([], ticket, Plan(group, image, group.assignor(self._settings.assignors)))
 
     def _set_targets(self, command: SetTargets, now: Moment) -> ConsumerTransition:
-        """Stores one part of a new target assignment. Only the last part raises the target's epoch."""
+        """Stores one part of a new target assignment. Only the last part, which carries the plan's `basis`,
+        raises the target's epoch.
+        """
         group = self._groups[command.group_id]
         transition = self._transition(group, now)
+        # A plan that changes neither targets nor epoch stores nothing, and only updates the basis.
         if command.epoch > group.target.epoch:
             # After a crash between a plan's parts, the group epoch shows that the targets are incomplete.
             transition.store(Key.EPOCH, max(group.epoch, command.epoch))
@@ -240,7 +264,9 @@ class ConsumerGroups:
         return _outcome(list(transitions.values()), None, None, again)
 
     def check_commit(self, command: CommitOffsets) -> ErrorCode:
-        """Check a commit's member epoch. An older one is valid for partitions held since then (KIP-1251)."""
+        """Checks the member id and epoch of an offset commit, and returns NONE if it is allowed. An older
+        epoch is valid for partitions that the member has held ever since (KIP-1251).
+        """
         group = self._groups[command.group_id]
         epoch = command.generation
         plain = command.producer is None  # The commit is in no transaction.
@@ -259,6 +285,7 @@ class ConsumerGroups:
             held_since(now, group.key_of(offset.topic, image), offset.partition, epoch)
             for offset in command.offsets
         )
+        # Here `now` is the member's current assignment, and no time.
         if 0 < epoch <= now.epoch and (epoch == now.epoch or all(held)):
             return ErrorCode.NONE
         # Classic members and transactional producers know only the classic error.
@@ -271,6 +298,9 @@ class ConsumerGroups:
 def _outcome(
     transitions: list[ConsumerTransition], ticket: int | None, reply: Any, again: int | None = None
 ) -> Outcome:
+    """Merges the transitions into one outcome, with `reply` for the request `ticket`. `again` is the time of
+    a further wake, if one is needed.
+    """
     events, volatile = [], []
     replies = [] if ticket is None else [(ticket, reply)]
     wakes = [] if again is None else [again]

@@ -91,7 +91,8 @@ def advance(
 
 
 def _is_long(group: ConsumerGroup, request: MemberRequest) -> bool:
-    """Whether the member has so many topics that its assignment must be prepared outside the machine."""
+    """Whether the member has so many topics that its assignment must be computed outside the state
+    machine."""
     command = request.command
     now, target = group.assignments[command.member_id], group.targets.get(command.member_id, ())
     if len(now.assigned) + len(now.revoking) + len(target) <= TOPICS_AT_ONCE:

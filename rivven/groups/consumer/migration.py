@@ -1,4 +1,6 @@
-"""Changes the type of a group while its members keep their partitions. Each change is one atomic batch."""
+"""Converts a group between the classic and the `consumer` type while its members keep their partitions. Each
+conversion is stored as one atomic batch.
+"""
 
 from __future__ import annotations
 
@@ -70,7 +72,7 @@ def _basis(old: classic.Group, image: MetadataImage) -> object:
 
 
 def upgrade(transition: ConsumerTransition, old: classic.Group, prepared: Any) -> None:
-    """Fill the transition's new group from a classic one, which may be empty.
+    """Converts a classic group, which may be empty, into the transition's new `consumer` group.
 
     `prepared` is the result of `convert`. If the group has changed since, that work is repeated here.
     """

@@ -26,7 +26,11 @@ TARGETS_AT_ONCE = 300
 
 
 class SetTargets(Struct, frozen=True):
-    """Part of a new target assignment, as a delta. It is ignored unless the group's revision is `follows`."""
+    """A command that stores the changed target assignments of some members, as one part of a plan.
+
+    It is ignored unless the group's revision token is still `follows`. It then sets the token to `revision`,
+    which the plan's next part expects.
+    """
 
     group_id: str
     follows: object
@@ -150,7 +154,9 @@ class Plan:
 
     @cached_property
     def _new(self) -> dict[str, set[str]]:
-        """By pattern, the matching topics that some member may read and that are in no target."""
+        """By regular expression: the matching topics that some member may read and that are in no member's
+        target assignment yet.
+        """
         topics, taken = self._view.topics, set[UUID]().union(*self._targets.values())
         new = defaultdict[str, set[str]](set)
         for visible, matches in {each.topics: each.matches for each in self._resolved.values()}.items():

@@ -92,7 +92,9 @@ def free(group: ConsumerGroup, own: Assignment, topic_id: object, indexes: froze
 
 
 def may_continue(now: Assignment, epoch: int, reported: Partitions | None) -> bool:
-    """Whether a heartbeat's member epoch is valid. The previous epoch is, if only one response was lost."""
+    """Whether a heartbeat's member epoch is valid. The member's previous epoch is accepted too if only one
+    response was lost.
+    """
     if epoch == now.epoch:
         return True
     if reported is None or not epoch == now.previous_epoch < now.epoch:

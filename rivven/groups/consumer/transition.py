@@ -39,7 +39,9 @@ class MemberSeen(Struct, frozen=True):
 
 
 class PreparedAssignment(Struct, frozen=True):
-    """A precomputed assignment for a member with many topics. It is valid while `basis` is unchanged."""
+    """A precomputed assignment for a member with many topics. It is valid only while the inputs that it was
+    computed from (`basis`) are unchanged.
+    """
 
     basis: tuple[object, ...]
     assignment: Assignment
@@ -140,7 +142,9 @@ class ConsumerTransition:
         return after
 
     def prepare(self, member_id: str, reported: Partitions | None) -> Steps[PreparedAssignment]:
-        """Precompute `reconcile` and `shown` in steps, outside the state machine. Changes no state."""
+        """Precomputes a member's next assignment, and the part of it that the member may see, in steps
+        outside the state machine. Changes no state.
+        """
         now, basis = self.group.assignments[member_id], self._basis(member_id)
         reconciling = reconcile(self.group, member_id, reported, partial(self._free, now))
 
@@ -180,7 +184,9 @@ class ConsumerTransition:
         return topic is not None and topic.name in self._resolved.topics
 
     def renew(self, member_id: str, member: ConsumerMember, duty: int | None) -> None:
-        """Restarts a member's session. It ends early at `duty`, the deadline of what the member owes."""
+        """Restarts a member's session. It ends early at `duty`, the deadline by which the member must revoke
+        partitions, join or sync.
+        """
         classic = member.classic
         session_ms = classic.session_timeout_ms if classic else self.setting("session.timeout.ms")
         session_end = self.now.steady_ms + session_ms

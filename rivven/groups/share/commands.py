@@ -1,6 +1,10 @@
-"""The commands inside a `ShareRequest`, and their replies. Those with a tag also travel between nodes.
+"""The commands for share groups, which a `ShareRequest` wraps, and their replies.
 
-The state machine may answer a tagged command for only its first partitions, so that no command runs long.
+Commands with a msgspec tag also travel between nodes. The state machine may answer such a command for only
+its first partitions, so that no command runs long.
+
+A *window* is a group's delivery state in one partition, and a *run* is a range of its records with the same
+state. An *archiving* record has failed, and waits to be written to the dead-letter topic.
 """
 
 from __future__ import annotations
@@ -14,7 +18,7 @@ from rivven.groups.share.delivery import Offer, Span, Window
 from rivven.groups.share.notes import WorkerNotes
 
 Place = tuple[UUID, int]
-"""A topic id and a partition."""
+"""Identifies a partition that a share group reads: its topic id and its index."""
 
 PageKey = tuple[UUID, int, int]
 """Identifies a page of a share group's waiting jobs: topic id, partition and page number."""
@@ -34,7 +38,9 @@ class ShareMember(NamedTuple):
 
 
 class Beat(Struct, frozen=True):
-    """A share heartbeat; None fields are unchanged. Answered with the `ShareMember`, or None on leave."""
+    """A share group member's heartbeat. Fields that are None are unchanged. Answered with the `ShareMember`,
+    or with None if the member leaves.
+    """
 
     member_id: str
     epoch: int
@@ -56,20 +62,25 @@ class SetWindows(Struct, frozen=True):
 
 
 class FindArchiving(Struct, frozen=True):
-    """Asks which records wait for their dead letters. Answered with a `Window` of only those runs."""
+    """Asks which failed records wait to be written to the dead-letter topic. Answered with a `Window` that
+    has only those records.
+    """
 
     place: Place
 
 
 class FindCauses(Struct, frozen=True):
-    """Asks why archiving records have failed. Answered with each known `FailureCause`, by offset."""
+    """Asks why the records that wait for the dead-letter topic have failed. Answered with each known
+    `FailureCause`, by offset.
+    """
 
     place: Place
 
 
 class ApplyNotes(Struct, frozen=True):
-    """Applies a worker's verdicts on its jobs. Answered with an `ErrorCode` for each partition that was
-    handled, which may be only the first few."""
+    """Applies a worker's acknowledgements and lock renewals for its jobs. Answered with an `ErrorCode` for
+    each partition that was handled, which may be only the first few.
+    """
 
     notes: list[tuple[Place, WorkerNotes]]
 
@@ -83,12 +94,16 @@ class FinishArchiving(Struct, frozen=True):
 
 
 class SharePosition(NamedTuple):
-    """Where a partition's leader should read for a share group. Both are None if there is no window yet."""
+    """Where a partition's leader should read for a share group. Offset and leader epoch are None if the group
+    has no delivery state for the partition yet.
+    """
 
     offset: int | None
     leader_epoch: int | None
     end: int | None = None
-    """In a group of jobs: the first offset that was never offered. Delays matter from there on."""
+    """For a share group that runs jobs: the first offset that the group has not looked at. The leader must
+    report delay headers from there on.
+    """
     oldest: int | None = None
     """The lowest offset of a waiting job, so that the partition's leader can report when retention has
     deleted it."""
@@ -104,7 +119,9 @@ class FindPositions(Struct, frozen=True, tag=1):
 
 
 class Acquire(Struct, frozen=True, tag=2, omit_defaults=True):
-    """Locks offered records for a member. Answered with the locked runs of each offer."""
+    """Locks, for a member, records that the partitions' leader has read and offers. Answered with the locked
+    offset ranges of each partition.
+    """
 
     member_id: str
     offers: list[tuple[Place, Offer]]

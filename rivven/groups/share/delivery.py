@@ -40,7 +40,9 @@ class Span(NamedTuple):
 
 
 REJECTED, GIVEN_UP, GONE, INVALID_DELAY, TOO_LATE = -1, -2, -3, -4, -5
-"""Why records wait for their dead letters. Only a group of jobs has the last three."""
+"""The reasons for which a record goes to the dead-letter topic. The last three occur only in share groups
+that run jobs.
+"""
 
 MEMBER_ID_BYTES_MAX = 64
 """The size limit of a member id, which is stored with every lock. Clients send a UUID.
@@ -65,7 +67,9 @@ class Run(NamedTuple):
 
 
 class Window(NamedTuple):
-    """A share partition's state. Offsets from `end` on are undelivered; below it only `runs` are open."""
+    """A share group's delivery state in one partition. Offsets from `end` on were never delivered. Below
+    `end`, the records in `runs` are unfinished, and all others are finished.
+    """
 
     end: int
     leader_epoch: int = -1
@@ -81,7 +85,7 @@ class Window(NamedTuple):
 
 
 class Delay(NamedTuple):
-    """A record's header `rivven-not-before-ms`."""
+    """The delivery delay of one job, from its record's header `rivven-not-before-ms`."""
 
     offset: int
     due_ms: int
@@ -92,7 +96,9 @@ class Delay(NamedTuple):
 
 
 class Offer(Struct, frozen=True):
-    """The records that a partition's leader offers. From `first` to `end`, only `batches` are deliverable."""
+    """The records that a partition's leader has read for a share fetch, so that the coordinator can lock
+    them. Of the offsets from `first` to `end`, only those in `batches` can be delivered.
+    """
 
     leader_epoch: int
     log_start: int
@@ -100,7 +106,9 @@ class Offer(Struct, frozen=True):
     end: int
     batches: tuple[Span, ...] = ()
     known_epoch: int | None = None
-    """The window's leader epoch when the leader read its position, or None if there was no window."""
+    """The leader epoch in the group's delivery state when the partition's leader asked where to read, or None
+    if the group had no state for the partition.
+    """
     epoch_end: int | None = None
     """The end offset of `known_epoch` in this leader's log, if that is an earlier epoch."""
     delays: tuple[Delay, ...] = ()
@@ -121,7 +129,7 @@ class Terms(NamedTuple):
     unfinished_max: int
     dead_letters: bool = False
     jobs: bool = False
-    """Whether the group lets workers take locks over."""
+    """Whether the share group runs jobs, so that workers may take over its members' record locks."""
 
     @property
     def taken_ms(self) -> int:
@@ -129,7 +137,9 @@ class Terms(NamedTuple):
 
 
 def current(window: Window, terms: Terms) -> Window:
-    """Returns the window without expired locks. Failed records stay only to await their dead letters."""
+    """Returns a partition's delivery state with the records of expired locks released. Records that have
+    failed for good stay in it only until their dead letters are written.
+    """
     runs = (run if not run.holder or run.until_ms > terms.steady_ms else Run(*run[:3]) for run in window.runs)
     runs = (run._replace(until_ms=GIVEN_UP) if exhausted(run, terms) else run for run in runs)
     return window._replace(runs=_joined(run for run in runs if terms.dead_letters or not archiving(run)))
@@ -157,7 +167,7 @@ def available(run: Run) -> bool:
 
 
 def taken_over(run: Run) -> bool:
-    """Whether a worker holds the lock, and not a member."""
+    """Whether a job worker has taken the lock on these records over from the member that fetched them."""
     return len(run.holder) > MEMBER_ID_BYTES_MAX
 
 
@@ -182,7 +192,9 @@ def weight(runs: Iterable[Run]) -> int:
 
 
 def next_offset(window: Window, terms: Terms, *, full: bool = False) -> int | None:
-    """The first offset that a member could acquire, or None while the window or the group is full."""
+    """The first offset that a member could acquire, or None while the partition or the group has reached its
+    limit on records in flight.
+    """
     fresh = window.end if not full and vacancies(window.runs, terms) > 0 else None
     return next((run.first for run in window.runs if available(run)), fresh)
 

@@ -30,10 +30,13 @@ class ShareGroup(Struct):
     epoch: int = 0
     members: dict[str, ShareMember] = {}
     windows: dict[Place, Window] = {}
-    """Each partition's delivery state, as it is stored. Its locks end at dates that are never used to decide:
-    the method `window` gives their monotonic times."""
+    """Each partition's delivery state, as it is stored. The wall-clock expiry of its locks decides nothing:
+    the method `window` gives their times on the monotonic clock.
+    """
     timed: dict[Place, Window] = {}
-    """Volatile: the windows with locks that this coordinator has written, on its monotonic clock."""
+    """Volatile: the delivery states with record locks that this coordinator has written, with the locks'
+    expiry on its monotonic clock.
+    """
     resumed_ms: int | None = None
     """Volatile: when this coordinator took the group over."""
     causes: Causes = {}
@@ -49,8 +52,9 @@ class ShareGroup(Struct):
         return GroupState.STABLE if self.members else GroupState.EMPTY
 
     def window(self, place: Place, terms: Terms) -> Window | None:
-        """A partition's window on the monotonic clock. A lock that was read from the log gets its full time
-        again, because its date may come from another clock."""
+        """Returns a partition's delivery state, with lock expiry on the monotonic clock. A lock that was read
+        from the log gets its full time again, because its date may come from another clock.
+        """
         stored = self.windows.get(place)
         if stored is None or not stored.runs:
             return stored
@@ -60,7 +64,7 @@ class ShareGroup(Struct):
         )
 
     def current(self, place: Place, terms: Terms) -> Window:
-        """A partition's window without the expired locks."""
+        """Returns a partition's delivery state, with the records of expired locks released."""
         return delivery.current(self.window(place, terms) or Window(0), terms)
 
     def unfinished(self, place: Place, terms: Terms) -> OpenRecords:
@@ -106,7 +110,9 @@ class ShareGroup(Struct):
                 yield topic.name, {at[1]: self.unfinished(at, terms) for at in places if at in self.windows}
 
     def archiving(self, image: MetadataImage, place: Place, terms: Terms) -> Window:
-        """The window with only the runs that wait for dead letters. A deleted topic has none."""
+        """Returns a partition's delivery state with only the failed records that wait for the dead-letter
+        topic. A deleted topic has none.
+        """
         window, topic = self.windows.get(place), image.topics_by_id.get(place[0])
         if window is None or not window.runs or topic is None or topic.kept:
             return Window(0)
@@ -138,7 +144,9 @@ class ShareGroup(Struct):
         return [] if whole else some
 
     def obsolete(self, image: MetadataImage) -> list[ShareStored]:
-        """Tombstones for the windows of deleted topics, and for a group that has nothing else."""
+        """Returns tombstones for the delivery state of deleted topics, and for the group itself if nothing
+        else is left of it.
+        """
         gone = [place for place in self.windows if place[0] not in image.topics_by_id]
         some, whole = self._removals(gone)  # The next sweep deletes the rest.
         return self.tombstones() if whole and not self.members and len(gone) == len(self.windows) else some
@@ -155,7 +163,9 @@ class ShareGroup(Struct):
 
 
 def windows_at_once(group_id: str) -> int:
-    """Returns how many window records fit in 1 MiB. The key of each repeats the group's name."""
+    """Returns how many records of partitions' delivery state fit in 1 MiB. The key of each repeats the
+    group's name.
+    """
     return max(1, (1 << 20) // (512 + len(group_id.encode())))
 
 

@@ -66,20 +66,25 @@ from rivven.machine.timers import Timers
 MEMBERS_PER_WAKE = 64
 
 RUNS_AT_ONCE = 1_000
-"""A command handles no further partition after this many runs, acknowledgements and batches."""
+"""Bounds the work of one command: it handles no further partition after this many record ranges,
+acknowledgements and batches.
+"""
 
 _LOADED = 0
 """The deadline of a member that was read from the log. Its session begins at the first wake."""
 
 _NOT_YET = SharePosition(None, growth.ADDED.leader_epoch)
-"""The position of an added partition without a window: the leader neither reads nor picks a start offset."""
+"""The read position reported for a newly added partition that has no delivery state yet. The partition's
+leader then neither reads nor picks a start offset.
+"""
 
 _Changes = dict[str | Place | PageKey | None, Any]
-"""The keys and values of `ShareStored` events."""
+"""The changes to a share group that one command collects. Each key and value becomes a `ShareStored`
+event."""
 
 
 class _JobTurn(NamedTuple):
-    """The time and the room for waiting jobs, as a member's command finds them."""
+    """What one command needs to know to schedule jobs: the current date, and how many more jobs may wait."""
 
     expiry_ms: int
     """The date that has certainly been reached, which decides whether a job is due."""
@@ -306,8 +311,10 @@ class ShareGroups:
         return _JobTurn(now.expiry_ms, memory, group.waiting_count >= most or not memory)
 
     def _around(self, group: ShareGroup, windows: dict[Place, Window | None]) -> dict[Place, Window]:
-        """Returns the extra windows to store when an operator sets `windows`, so that partitions which were
-        added to those topics are still read from offset 0 (`growth`)."""
+        """Returns the delivery states of other partitions to store when an operator resets those in
+        `windows`, so that partitions which were added to those topics are still read from offset 0
+        (`growth`).
+        """
         topics = self._image().topics_by_id
         chosen = {place: window for place, window in windows.items() if window and place[0] in topics}
         sizes = growth.known_sizes({topic_id for topic_id, _ in chosen}, (), chosen)
@@ -408,7 +415,9 @@ def _store(changes: _Changes, place: Place, pages: PageChanges) -> None:
 def _reassign(
     group: ShareGroup, member_id: str, sizes: dict[UUID, int], changes: _Changes
 ) -> tuple[tuple[UUID, int], ...]:
-    """Returns the member's assignment. An added partition without a window waits for the next heartbeat."""
+    """Returns a share group member's assignment. A newly added partition that has no delivery state yet is
+    left out until the next heartbeat.
+    """
     former = [group.members[member_id]] if member_id in group.members else []
     known = growth.known_sizes(sizes, chain(former, group.members.values()), group.windows)
     reached, added = growth.grow(sizes, known, group.windows, windows_at_once(group.group_id))
@@ -420,7 +429,8 @@ def _reassign(
 def _boundaries(
     group: ShareGroup, sizes: Iterable[tuple[UUID, int]], at_once: int = 1
 ) -> dict[Place, Window]:
-    """Returns windows that record the partition counts of the topics that a member gives up.
+    """Returns empty delivery states (windows) that make the group remember the partition counts of the topics
+    that a member gives up, so that it can recognise partitions added later.
 
     `at_once` members share one limit on these windows. Beyond it, the group later delivers too many records.
     """
@@ -436,7 +446,8 @@ def _look(
     terms: Terms,
     turn: _JobTurn,
 ) -> list[SharePosition]:
-    """Returns where the leader should read each partition for a member.
+    """Returns where the leader should read each partition for a member. A fetch may name a newly added
+    partition before any heartbeat has, so such a partition gets its delivery state here.
 
     A fetch may name a newly added partition before any heartbeat has, so such a partition gets its window
     here.
@@ -514,7 +525,8 @@ def _acknowledge(group: ShareGroup, command: Acknowledge, changes: _Changes, ter
 def _apply_notes(
     group: ShareGroup, command: ApplyNotes, changes: _Changes, told: Causes, terms: Terms, date_ms: int
 ) -> list[ErrorCode]:
-    """Applies workers' notes on their jobs, and returns an error code for each partition handled.
+    """Applies workers' notes (acknowledgements and lock renewals), and returns an error code for each
+    partition handled.
 
     A stale note changes nothing, and does not stop the others. In a group that is no longer a group of jobs,
     workers can still finish the jobs that they have taken over.

@@ -1,8 +1,9 @@
 """A share group reads a partition added to one of its topics from offset 0, whatever its reset setting. Pure.
 
-An added partition gets its window as soon as the group learns of it. The group knows a topic's partition
-count from a member's assignment or, without a member, from the topic's last window. If the last partition has
-no window yet, the next partition therefore gets its window before it exists.
+An added partition gets its *window*, the group's delivery state for it, as soon as the group learns of it.
+The group knows a topic's partition count from a member's assignment or, without a member, from the topic's
+last window. If the last partition has no window yet, the next partition therefore gets its window before it
+exists.
 """
 
 from __future__ import annotations
@@ -57,8 +58,9 @@ def grow(
 
 
 def boundaries(sizes: Iterable[tuple[UUID, int]], windows: Windows) -> list[Place]:
-    """Returns the partitions that need a window so that the group remembers these topics' partition counts.
-    Topics of which it has read nothing are left out."""
+    """Returns the partitions that need an empty delivery state so that the group remembers these topics'
+    partition counts. Topics of which it has read nothing are left out.
+    """
     unmarked = [
         (topic_id, count)
         for topic_id, count in sizes

@@ -78,7 +78,8 @@ def truncated(window: Window, pages: PageChanges, end: int) -> Window:
 
 
 def without_gone(window: Window, pages: PageChanges, offer: Offer, terms: Terms) -> Window:
-    """Marks the unlocked jobs whose records are gone, so that they get dead letters.
+    """Marks for the dead-letter topic the unlocked jobs whose records no longer exist: those below the log's
+    start, or in the range that the leader has read but in none of its batches.
 
     Records are gone if they lie below the log's start, or in the offered range but in none of its batches.
     """

@@ -1,4 +1,7 @@
-"""Notes: how a worker renews and finishes records without a share session (ADR 0033). Pure.
+"""How a job worker renews and finishes records without a share session (ADR 0033). Pure.
+
+A *note* is a worker's acknowledgement or lock renewal for one delivery of a record. It is *stale* if that
+delivery is over. The *window* is the group's delivery state in one partition.
 
 A worker's first note about a record takes the lock over from the member that has fetched it.
 """
@@ -20,7 +23,7 @@ cuts it."""
 
 
 class Note(Struct, frozen=True, forbid_unknown_fields=True):
-    """A worker's verdict on one delivery of a record.
+    """A worker's acknowledgement or lock renewal for one delivery of a record.
 
     An unknown field is refused, so that a request of a newer worker is never partly ignored.
     """
@@ -39,7 +42,7 @@ class Note(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class WorkerNotes(Struct, frozen=True, forbid_unknown_fields=True):
-    """One worker's notes about one partition, with ascending offsets."""
+    """One worker's acknowledgements and lock renewals for one partition, with ascending offsets."""
 
     worker: Annotated[str, Meta(pattern=r"^[0-9a-f]{64}\Z")]
     notes: Annotated[list[Note], Meta(min_length=1)]
@@ -66,7 +69,7 @@ EXPIRED = FailureCause("LockExpired")
 
 
 def is_about(note: Note, run: Run, holder: str) -> bool:
-    """Whether the note is about the present delivery. Any other note is stale."""
+    """Whether a worker's acknowledgement refers to the record's current delivery. Otherwise it is stale."""
     of_a_member = bool(run.holder) and not delivery.taken_over(run)
     return run.deliveries == note.delivery and (run.holder == holder or (of_a_member and not note.taken))
 
@@ -74,7 +77,9 @@ def is_about(note: Note, run: Run, holder: str) -> bool:
 def apply(
     window: Window, sent: WorkerNotes, terms: Terms, date_ms: int
 ) -> tuple[Window, list[Note], list[WaitingJob]]:
-    """Returns the window after the notes, those of them that were not stale, and the jobs that now wait."""
+    """Applies a worker's acknowledgements and renewals. Returns the partition's new delivery state, those of
+    them that were not stale, and the jobs that now wait for a retry.
+    """
     by_offset = {note.offset: note for note in sent.notes}
     runs, applied, waiting = [], [], []
     spans = [Span(offset, offset + 1) for offset in by_offset]
@@ -103,7 +108,7 @@ def expired(before: Window, after: Window, steady_ms: int) -> Iterator[int]:
 
 
 def awaited(window: Window, causes: Mapping[int, FailureCause]) -> dict[int, FailureCause]:
-    """Returns the causes of the records that wait for their dead letters."""
+    """Returns the failure causes of the records that still wait to be written to the dead-letter topic."""
     spans = [Span(offset, offset + 1) for offset in sorted(causes)]
     parts = delivery.cut(filter(delivery.archiving, window.runs), spans)
     return {span.first: causes[span.first] for _, span in parts if span}

@@ -1,4 +1,4 @@
-"""The jobs of a partition that wait for their time, outside its window (ADR 0034). Pure.
+"""A partition's delayed and retrying jobs, which are kept apart from its records in flight (ADR 0034). Pure.
 
 They are stored in pages, so that a change rewrites few of them, and a reset deletes few records.
 """

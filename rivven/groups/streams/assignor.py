@@ -1,5 +1,11 @@
-"""The assignor `sticky`. It gives all members the same number of active tasks, give or take one, and prefers
-those that have a task's state. No process gets a task twice. Given its own result, it changes nothing.
+"""The `sticky` assignor of streams groups, which distributes tasks among members. Pure.
+
+A *task* is a subtopology id with a partition number. One member runs it as the *active* task, and others may
+keep a copy of its state as *standbys*. A member is a thread of a *process*, whose threads share a disk.
+
+All members get the same number of active tasks, give or take one, and members that have a task's state are
+preferred. No process gets a task twice. Given its own result, the assignor changes nothing. Its functions are
+generators that yield wherever other work may run.
 """
 
 from __future__ import annotations
@@ -25,6 +31,11 @@ class CandidateProcess(NamedTuple):
 def sticky(
     sizes: Mapping[str, int], stateful: Container[str], standbys: int, members: Sequence[CandidateProcess]
 ) -> Steps[list[Partitions]]:
+    """Returns each member's target assignment, in the order of `members`.
+
+    `sizes` has the number of tasks of each subtopology. Each task of a subtopology in `stateful` gets up to
+    `standbys` standby tasks.
+    """
     if not members:
         return []
     placement = _Placement(sizes, members)
@@ -46,8 +57,11 @@ class _Placement:
         }
         """By task: the members that hold it. The first has the active task, the others have standbys."""
         self._threads: defaultdict[str, list[int]] = defaultdict(list)
+        """By process id: its members."""
         self._loads: list[tuple[int, int, int]] = []
-        """By member: (task count, rank within its process, member). The rank alternates between processes."""
+        """By member: (task count, rank within its process, member). Sorting by rank spreads tasks over the
+        processes when task counts are equal.
+        """
         for member, candidate in enumerate(members):
             self._loads.append((0, len(self._threads[candidate.process_id]), member))
             self._threads[candidate.process_id].append(member)
@@ -55,6 +69,7 @@ class _Placement:
         self._was_active: defaultdict[Task, list[int]] = defaultdict(list)
         self._was_standby: defaultdict[Task, list[int]] = defaultdict(list)
         self._on_disk: defaultdict[Task, dict[str, int]] = defaultdict(dict)
+        """By task and process id: the offset that the process's local state of the task has reached."""
 
     def recall(self) -> Steps[None]:
         """Notes which members had each task before, and which processes have its state on disk."""
@@ -79,6 +94,7 @@ class _Placement:
                 if not self._holders[task]:
                     for member in preferred(task):
                         if (load := self._loads[member][0]) < each + bool(extra):
+                            # A member that goes beyond `each` uses up one of the extra tasks.
                             extra -= load == each
                             self._give(task, member)
                             break
@@ -113,6 +129,7 @@ class _Placement:
         return moved
 
     def targets(self) -> Steps[list[Partitions]]:
+        """Returns each member's tasks, grouped by subtopology and by active or standby role."""
         lists: list[dict[TaskRole, list[int]]] = [{} for _ in self._members]
         for (key, index), holders in self._holders.items():
             for member in holders:
@@ -125,7 +142,9 @@ class _Placement:
         return targets
 
     def _with_state(self, task: Task) -> Iterator[int]:
-        """The members whose process has state of the task, the most recent first."""
+        """Yields members whose process has state of the task, best first: its former holders, then the least
+        loaded thread of their processes, then that of each process with state on disk, newest first.
+        """
         former, on_disk = self._was_active[task] + self._was_standby[task], self._on_disk[task]
         yield from former
         processes = [self._members[member].process_id for member in former]
@@ -142,6 +161,7 @@ class _Placement:
         self._count(member, 1)
 
     def _count(self, member: int, step: int) -> None:
+        """Adds `step` to a member's task count, and keeps `_by_load` sorted."""
         load, rank, _ = self._by_load.pop(bisect_left(self._by_load, self._loads[member]))
         self._loads[member] = load + step, rank, member
         insort(self._by_load, self._loads[member])

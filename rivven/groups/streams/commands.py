@@ -20,7 +20,7 @@ class TaskRole(NamedTuple):
 
 
 Task = tuple[str, int]
-"""The id of a subtopology, and a partition."""
+"""A task of a streams application: the id of its subtopology, and a partition number."""
 
 
 class TaskOffsets(NamedTuple):
@@ -50,6 +50,8 @@ class Host(NamedTuple):
 
 
 class StreamsReply(Struct, frozen=True):
+    """The answer to a StreamsGroupHeartbeat. `assignment` is None if the member need not be told it again."""
+
     epoch: int
     interval_ms: int = 0
     assignment: Owned | None = None
@@ -57,4 +59,5 @@ class StreamsReply(Struct, frozen=True):
     missing: tuple[InternalTopic, ...] = ()
     """The missing internal topics, which the caller creates with the member's permissions."""
     hosts_epoch: int = 0
+    """The epoch of the target assignment that `hosts` describes."""
     hosts: tuple[Host, ...] = ()

@@ -1,4 +1,11 @@
-"""A group of type `streams`. It adds a topology to the members, targets and assignments of its base."""
+"""The state of a streams group: a `ConsumerGroup` whose members are assigned tasks instead of partitions.
+
+It stores two more records. The *topology* describes the topics that the application reads and writes. The
+*run* (`ApplicationRun`) lasts from the first member's join until the last member leaves.
+
+A member's *target* is the set of tasks that it should get. The inherited `basis` holds the inputs of the
+current targets, and `revision` is a token that a running computation of targets must still match.
+"""
 
 from __future__ import annotations
 
@@ -25,6 +32,9 @@ class StreamsMember(ConsumerMember, frozen=True, omit_defaults=True):
     tags: tuple[tuple[str, str], ...] = ()
 
     def succeeds(self, other: ConsumerMember | None) -> bool:
+        """Whether this member may take over the tasks of `other`: both have the same process and topology
+        epoch.
+        """
         return (
             isinstance(other, StreamsMember)
             and self.process_id == other.process_id
@@ -32,6 +42,7 @@ class StreamsMember(ConsumerMember, frozen=True, omit_defaults=True):
         )
 
     def wants_same(self, other: ConsumerMember | None) -> bool:
+        """Whether replacing `other` by this member needs no new target assignment."""
         return isinstance(other, StreamsMember) and self.succeeds(other) and self.endpoint == other.endpoint
 
 
@@ -42,6 +53,7 @@ class ApplicationRun(NamedTuple):
     """The date at which the initial rebalance delay ends, or 0 without one. The delay itself is timed by
     `StreamsGroup.delay_ends_ms`, on the monotonic clock."""
     shutdown_by: str = ""
+    """The id of the member that has asked the whole application to shut down, or empty."""
 
 
 class DelayTimed(Struct, frozen=True):
@@ -52,14 +64,19 @@ class DelayTimed(Struct, frozen=True):
 
 
 class Description(NamedTuple):
+    """A streams group as StreamsGroupDescribe reports it."""
+
     state: GroupState
     epoch: int
     target_epoch: int
     topology: StreamsTopology
     members: dict[str, tuple[StreamsMember, Assignment, Partitions, TaskOffsets]]
+    """By member id: the member, its current assignment, its target assignment and its task offsets."""
 
 
 class StreamsGroup(ConsumerGroup):
+    """A group of a Kafka Streams application's threads, with their topology and their tasks."""
+
     kind = "streams"
     event = StreamsStored
     members: dict[str, StreamsMember]  # type: ignore[assignment]
@@ -69,7 +86,10 @@ class StreamsGroup(ConsumerGroup):
         self.stored |= {Key.TOPOLOGY: {}, Key.RUN: {}}
         self.topology = StreamsTopology(0, {})
         self.delay_ends_ms: int | None = None
+        """When the initial rebalance delay ends, on the monotonic clock. None until a heartbeat has set
+        it."""
         self._readers: dict[str, str] = {}
+        """By input topic: the id of the subtopology that reads it."""
         self._subscription = Subscription()
 
     @property
@@ -94,12 +114,14 @@ class StreamsGroup(ConsumerGroup):
         return Description(self.state, self.epoch, self.target.epoch, self.topology, members)
 
     def standbys(self, image: MetadataImage) -> int:
+        """The configured number of standby tasks for each stateful task."""
         return image.of(GroupConfigs).value(self.group_id, STANDBYS, image.broker.static)
 
     def metadata_version(self, image: MetadataImage) -> object:
         return image.topics_version, self.standbys(image)
 
     def key_of(self, topic: str, image: MetadataImage) -> object:
+        """The key, in an assignment, of the active tasks that read this topic. None if no task reads it."""
         return TaskRole(self._readers[topic], True) if topic in self._readers else None
 
     def subscription_of(self, member: ConsumerMember) -> Subscription:

@@ -4,6 +4,11 @@ Epochs, sessions and revocation are those of `consumer/heartbeats`, with tasks i
 streams group adds a *topology*, which all members share and which can change only while none is running, and
 a *run*: the time from the first join until all members have left. A run may begin with a delay, so that more
 members can join before tasks are assigned, and any member can ask all others to end it.
+
+Instead of a reply, a heartbeat may return work for the request's handler, which then submits it again: a
+`Subscription` asks it to check the member's rights to the topics, and `Unassigned` to compute the *target
+assignment*, the tasks that each member should get. A static member that is *away* has left for a restart, and
+keeps its tasks until its session ends.
 """
 
 from __future__ import annotations
@@ -37,6 +42,7 @@ def heartbeat(
             "the user is not authorised for one of the topology's topics",
             ErrorCode.TOPIC_AUTHORIZATION_FAILED,
         )
+    # `stages` has the epochs of all members, so this asks whether any member is not away.
     running = any(epoch != AWAY for epoch, _ in group.stages)
     run = group.run
     now = transition.now
@@ -53,6 +59,7 @@ def heartbeat(
         delay_ends_ms = now.steady_ms + delay_ms
     if command.shutdown and not run.shutdown_by:
         run = run._replace(shutdown_by=command.member_id)
+    # A negative epoch means that the member leaves, for good or for a restart.
     if command.epoch < JOIN:
         transition.store(Key.RUN, run)
         heartbeats.leave(transition, command, known)
@@ -61,6 +68,7 @@ def heartbeat(
     # A heartbeat leaves out the task offsets that have not changed.
     reported = zip(group.reports.get(command.member_id, TaskOffsets()), command.offsets, strict=True)
     transition.report = TaskOffsets(*(old if new is None else new for old, new in reported))
+    # `first` is work that the handler must do before the member can be answered, or None.
     first = transition.admit(request, command.member_id, member)
     # Nothing is stored for a member whose right to the topics has yet to be checked.
     if not isinstance(first, Subscription):
@@ -115,6 +123,8 @@ def _answer(
     delayed: bool,
 ) -> StreamsReply | Unassigned:
     """Reconciles an admitted member's tasks, and builds the reply with the group's statuses."""
+    # The basis holds the task layout and hosts. There is none until this coordinator has computed a target
+    # assignment for the present topology.
     if group.basis is None:
         return Unassigned(request.command)
     member_id, (layout, hosts) = request.command.member_id, group.basis.outline
@@ -130,6 +140,7 @@ def _answer(
             f"member {run.shutdown_by} has asked all members to stop"
         )
     available = (lambda _role, _indexes: []) if stale or delayed else _available(group, member_id)
+    # `now` is the member's new assignment, and `tell` says whether the reply must include it.
     now, tell = heartbeats.advance(transition, request, member, available)
     tell |= request.command.owned is not None  # A client resends only `owned` after a lost response.
     interval_ms = transition.setting("heartbeat.interval.ms")
@@ -145,6 +156,7 @@ def _available(group: StreamsGroup, member_id: str) -> Available:
 
     @cache
     def locked() -> dict[str, set[int]]:
+        """By subtopology: the tasks that other threads of the member's process hold or are revoking."""
         tasks, process_id = defaultdict[str, set[int]](set), group.members[member_id].process_id
         for other, now in group.assignments.items():
             if other != member_id and group.members[other].process_id == process_id:

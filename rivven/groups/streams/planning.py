@@ -1,4 +1,9 @@
-"""Computes a streams group's target assignment, task layout and hosts, outside the state machine."""
+"""Computes a streams group's target assignment, task layout and hosts, outside the state machine.
+
+The *target assignment* is the tasks that each member should get. The *layout* is the number of tasks of each
+subtopology and of partitions of each topic. The *hosts* tell interactive queries which endpoint has the state
+of which partitions. The plan's *basis* records its inputs, so that the group can tell when it is outdated.
+"""
 
 from __future__ import annotations
 
@@ -16,23 +21,33 @@ from rivven.groups.streams.topology import TaskLayout, lay_out
 
 
 class Outline(NamedTuple):
+    """What a plan has found besides the target assignment, for the replies to heartbeats."""
+
     layout: TaskLayout
     hosts: tuple[Host, ...]
 
 
 class TaskPlan(Plan):
+    """One computation of a streams group's target assignment, from a copy of the group's state."""
+
     def __init__(self, group: StreamsGroup, image: MetadataImage) -> None:
         super().__init__(group, image, "sticky")
         self._topology, self._standbys = group.topology, group.standbys(image)
         self._threads, self._reports = group.members.copy(), group.reports.copy()
         # Until the first task has started, only the state on the members' disks is worth keeping.
         self._kept = self._targets if group.holders else {}
+        """The previous target assignment, which the assignor tries to preserve. Empty if no member holds a
+        task.
+        """
 
     def steps(self) -> Steps[list[SetTargets]]:
+        """Returns the commands that store the new target assignment. Yields wherever other work may run."""
         layout = yield from lay_out(self._topology, self._view.topics)
+        # If neither this hash nor the members have changed, the targets stay as they are.
         sizes_hash = hash((self._standbys, *layout.sizes.values(), *layout.problem.values(), layout.missing))
         if unchanged := self._unchanged(sizes_hash):
             return unchanged
+        # Members with an older topology get no tasks.
         candidates = {
             key: CandidateProcess(
                 member.process_id,

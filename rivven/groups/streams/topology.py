@@ -1,4 +1,10 @@
-"""What a Kafka Streams application reads and writes, and the tasks and internal topics that follow."""
+"""The topology of a Kafka Streams application, and the tasks and internal topics that it needs. Pure.
+
+A *topology* consists of *subtopologies* (`parts`), each of which reads *source* topics of the user or
+*repartition* topics that a subtopology writes. A *changelog* topic backs up a task's state. Repartition and
+changelog topics are *internal*: they are created for the application. *Copartitioned* topics are joined, so
+they need equal partition counts. A topic's *size* is its partition count.
+"""
 
 from __future__ import annotations
 
@@ -18,6 +24,7 @@ TASKS_MAX = 10_000
 """Limit (Streams groups): tasks of a topology. Refusal: the status `INCORRECTLY_PARTITIONED_TOPICS`."""
 
 NAMES_SHOWN = 5
+"""The most topic names that one error or status message lists."""
 
 
 class StreamsStatus(IntEnum):
@@ -59,6 +66,8 @@ class Subtopology(NamedTuple):
 
 
 class StreamsTopology(NamedTuple):
+    """An application's subtopologies by id, with the epoch that the application has given this version."""
+
     epoch: int
     parts: dict[str, Subtopology]
 
@@ -74,9 +83,12 @@ class TaskLayout(Struct, frozen=True):
     """A topology's partition and task counts, given the existing topics. A `problem` means no tasks."""
 
     sizes: dict[str, int] = {}
+    """The partition count of each input and changelog topic."""
     tasks: dict[str, int] = {}
+    """The number of tasks of each subtopology."""
     problem: dict[StreamsStatus, str] = {}
     missing: tuple[InternalTopic, ...] = ()
+    """The internal topics that have yet to be created."""
 
 
 def invalid(reason: str) -> RivvenError:
@@ -156,6 +168,7 @@ def _input_sizes(topology: StreamsTopology, sources: dict[str, int]) -> Steps[di
     readers, unvisited, sizes = topology.readers(), topology.parts.copy(), sources.copy()
     for part in topology.parts.values():
         sizes.update({topic.name: topic.partitions for topic in part.repartition_sources if topic.partitions})
+    # Largest first, so that the first size to reach a repartition topic is the largest that leads to it.
     for first in sorted(sizes, key=sizes.__getitem__, reverse=True):
         reached = [first]
         while reached:
