@@ -61,14 +61,14 @@ _NO_VALUE = b'"error":"RESOURCE_NOT_FOUND"'
 
 
 class Unspent(Exception):
-    """A call has failed without any effect, so another node may be asked."""
+    """An Admin API request has failed without changing anything, so it is safe to send to another node."""
 
     def __init__(self, failure: ClientFailed) -> None:
         self.failure = failure
 
 
 def path(*parts: str) -> str:
-    """``/v1/...`` of path segments, each escaped: names may hold anything."""
+    """Builds a ``/v1/...`` URL path from segments. Each is escaped, because names may hold any character."""
     return "/v1/" + "/".join(quote(part, safe="") for part in parts)
 
 
@@ -294,7 +294,10 @@ class AdminApi:
 
 
 def _problem_in(text: bytes) -> dict[str, Any]:
-    """The problem document in an error's body. It is empty if the body is none, such as a proxy's page."""
+    """Parses an error response's JSON problem document.
+
+    Any other body, such as a proxy's page, gives `{}`.
+    """
     try:
         content = json.loads(text)
     except ValueError:

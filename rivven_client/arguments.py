@@ -48,7 +48,10 @@ _WORDS = {
 
 
 class _Sealing:
-    """Stands for `Payloads` in annotations, whose import would load cryptography for everybody."""
+    """Stands for the class `Payloads` when annotations are checked.
+
+    Importing the real class would load the cryptography package in every program.
+    """
 
 
 def check_options(options: Mapping[str, object], known: type) -> None:
@@ -88,7 +91,7 @@ def checked(function: Callable[Given, Result]) -> Callable[Given, Result]:
 
 
 def check_each(name: str, values: Iterable[object], hint: Any) -> None:
-    """The same as `check`, for `*values`."""
+    """Raises WrongArgument unless each of the values, as from `*args`, is of the given type."""
     for value in values:
         if isinstance(value, (list, tuple, set)):
             raise WrongArgument(f"{name} are given one by one, not as a {type(value).__name__}: *{name}")
@@ -96,7 +99,7 @@ def check_each(name: str, values: Iterable[object], hint: Any) -> None:
 
 
 def check(name: str, value: object, hint: Any) -> None:
-    """Raise WrongArgument unless the value is of that type."""
+    """Raises WrongArgument unless an argument's value matches its type annotation."""
     if not _fits(value, hint):
         given = f"this {type(value).__name__}" if _is_list(value) else _words(type(value))
         raise WrongArgument(f"{name} must be {_words(hint)}, not {given}")

@@ -27,9 +27,9 @@ _UNRECORDED = ("describe", "rbac-")
 
 
 class AccessJudge:
-    """Gives each grant, token and user its verdict.
+    """Decides from the audit trail whether each grant, token and user was used, unused, or cannot be judged.
 
-    `dated` is False if the trail may lack changes without a gap that says so.
+    `dated` is False if changes to them may be missing from the trail even where it shows no gap.
     """
 
     def __init__(self, uses: TrailUses, gaps: TrailGaps, since: str, *, dated: bool) -> None:
@@ -70,9 +70,9 @@ class AccessJudge:
         return {"state": state, "last_used": last or None, "unused_since": since or None, "note": note}
 
     def _matches(self, namespace: str, names: Iterable[str], allows: Sequence[Item]) -> tuple[str, bool]:
-        """Returns when a request of `names` that `allows` covers was last allowed.
+        """Returns the time of the last allowed request that one of `names` made and that `allows` covers.
 
-        The second result is whether a decision without a recorded resource may be such a request too.
+        The second result is whether an audit line that lacks its resource may be such a request too.
         """
         last, unnamed = "", False
         for name in names:
@@ -90,7 +90,10 @@ class AccessJudge:
         return max((at for each in found for at in each.values()), default="")
 
     def grants(self, grants: Sequence[Item]) -> Iterator[Item]:
-        """A grant is used if it covers an allowed request, even one that another grant has decided."""
+        """Yields each grant's row of the access report, with its verdict.
+
+        A grant counts as used if it covers an allowed request, even one that another grant has decided.
+        """
         members: dict[str, list[Item]] = {}
         parts: dict[str, list[Item]] = {}
         for grant in grants:

@@ -132,7 +132,7 @@ _decode = msgspec.json.Decoder(TrailEvent).decode
 
 
 class ChainReading:
-    """Takes a chain's lines in order, and passes their events to `take`."""
+    """Checks one node's hash chain of audit lines in order, and passes each line's event to `take`."""
 
     def __init__(
         self, name: str, gaps: TrailGaps, take: Callable[[TrailEvent], None], *, of_tenant: bool = False
@@ -149,13 +149,17 @@ class ChainReading:
         self._busy = ""
         """The time of the last line other than a checkpoint. Checkpoints go on while events are dropped."""
         self._behind = ""
-        """The time from which the clock went back, until a line has reached it again."""
+        """The latest timestamp before the node's clock was set back, or "" once the lines have passed it
+        again.
+        """
         self._run_since = ""
         """When the broker's present run began, or "" while it is not running."""
         self._recorded: Collection[str] | None = None
         self._seen: set[str] = set()
         self._older = False
-        """Whether the last run was of a version that leaves no mark of a run without its trail."""
+        """Whether the broker's last run was of an older version, which does not record that it has run with
+        auditing off.
+        """
         self._counts_hourly = True
         """False if the present run is known to be of a version that counts only by the minute."""
         self._first_sequence = 0
@@ -198,7 +202,10 @@ class ChainReading:
         self._gaps.add(self.name, since, until, hides, reason)
 
     def lost_until(self, until: str, reason: str, hides: tuple[str, ...] = EVERYTHING) -> None:
-        """Notes a gap after the last event, which includes the counts that were still open then."""
+        """Records that audit events may be missing from the chain's last event up to `until`.
+
+        The gap begins early enough to cover repeated events whose count was not yet written.
+        """
         since = shifted(self._busy, -COUNT_SECONDS)
         if self._counts_hourly and since:
             since = min(since, max(self._run_since, f"{since[:13]}:00:00.000Z"))
@@ -286,7 +293,10 @@ class ChainReading:
             self.gap(since, at, "audit.events lacks cluster_change, so a removed node would go unnoticed")
 
     def reaches(self, sequence: int, recorded: Collection[str]) -> None:
-        """Ends the chain of a running node, which has told its next number and what it records."""
+        """Finishes reading a running node's audit chain, and records a gap if its newest lines are missing.
+
+        `sequence` is the node's next line number, and `recorded` has the event types that it audits.
+        """
         if self._next < sequence:
             self.lost_until(END, "the node's newest events are not in its files")
         if self._run_since:
@@ -294,7 +304,9 @@ class ChainReading:
         self._end_run(END)
 
     def ends(self, reason: str) -> None:
-        """Ends a chain of which later lines may exist."""
+        """Finishes reading an audit chain that may have later lines, and records the time after it as a
+        gap.
+        """
         self.lost_until(END, reason)
         self._end_run(self.last)
 

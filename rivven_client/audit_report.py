@@ -62,7 +62,10 @@ def period_of(since: str, until: str, month: str) -> tuple[str, str]:
 
 
 class ReportDraft:
-    """Collects chains and their verdicts. Without `since`, the period begins with the oldest line."""
+    """An access report in the making: collects each node's audit chain and the result of verifying it.
+
+    Without `since`, the report's period begins with the oldest audit line.
+    """
 
     def __init__(self, since: str, until: str, tenant: str = "") -> None:
         self._gaps, self._tenant = TrailGaps(), tenant

@@ -23,13 +23,15 @@ class AuditSearch(NamedTuple):
     """The result of a search. At most one of `unsearched` and `more` is set."""
 
     events: list[Item]
-    """The oldest first."""
+    """The audit events that match, oldest first."""
     unsearched: str = ""
     """Says how far the search has looked, if it gave up before it had enough events or had seen all."""
     more: bool = False
     """Whether older events may match too, but were beyond the wanted number."""
     newest: int = -1
-    """The number or offset up to which the trail was searched, or -1 if the node does not say."""
+    """The sequence number or offset of the newest audit event searched, or -1 if the node does not report
+    it.
+    """
 
 
 def search_trail(api: AdminApi, query: Mapping[str, str | int], count: float, seconds: float) -> AuditSearch:
@@ -57,7 +59,10 @@ def search_trail(api: AdminApi, query: Mapping[str, str | int], count: float, se
 
 
 def _search_old_node(api: AdminApi, query: Mapping[str, str | int], count: float) -> AuditSearch:
-    """Nodes of 0.5.0 and older have no cursor, and do not say where they have stopped."""
+    """Searches the audit trail of a node of 0.5.0 or older with a single request.
+
+    Such nodes have no cursor, and do not report how far back they have searched.
+    """
     limit = int(min(count, PAGE_EVENTS))
     events = rest.audit_events(api, query={**query, "limit": limit})["items"]
     if len(events) == count:

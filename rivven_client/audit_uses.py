@@ -160,9 +160,13 @@ class TrailUses:
     def __init__(self, since: str, until: str, tenant: str, gaps: TrailGaps) -> None:
         self.since, self.until = since, until
         self._early = shifted(since, COUNT_SECONDS)
-        """A count by the minute that is dated before this may stand for events before the period."""
+        """Repeated events are audited as one count per minute. A count dated before this time may include
+        events from before the report's period.
+        """
         self._late = shifted(until, COUNT_SECONDS)
-        """A count by the minute that is dated before this may still stand for events in the period."""
+        """Repeated events are audited as one count per minute. A count dated before this time may still
+        include events of the report's period.
+        """
         self._tenant = tenant
         self._gaps = gaps
         self.users: dict[str, str] = {}
@@ -264,7 +268,7 @@ class TrailUses:
             self._note_topic(event)
 
     def _since(self, event: TrailEvent) -> str:
-        """When the events that a count stands for may have begun."""
+        """Returns the earliest time of the repeated events that one counting audit line stands for."""
         return self._part.since if self._part else shifted(event.timestamp, -COUNT_SECONDS)
 
     def _flooded(self, event: TrailEvent) -> None:
@@ -294,7 +298,7 @@ class TrailUses:
         return not event.request_id and kind not in self._begun_later
 
     def _has_room(self, *whose: str) -> bool:
-        """Counts a new name for the owner `whose`, and returns whether it may still be kept."""
+        """Counts one more resource name for `whose`, and returns whether that stays within `_NAMES_KEPT`."""
         self._names[whose] += 1
         return self._names[whose] <= _NAMES_KEPT
 

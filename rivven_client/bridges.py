@@ -162,12 +162,12 @@ class BridgeCalls(Calls):
 
     @reads
     def bridge_consents(self) -> list[Item]:
-        """At the source: the consents, each with its `state`."""
+        """Lists the bridges that this cluster, as their source, has consented to, each with its `state`."""
         return list(rest.list_consents(self.api))
 
     @changes
     def revoke_bridge_consent(self, name: str) -> Item:
-        """At the source: end a consent, and with it the bridge's connections."""
+        """Revokes this source cluster's consent to a bridge, which ends the bridge's connections."""
         return dict(rest.delete_consent(self.api, name))
 
 

@@ -44,7 +44,10 @@ def record(
     timestamp: int = 0,
     headers: Sequence[tuple[str, bytes | None]] | None = None,
 ) -> Record:
-    """A record with more than value and key, in librdkafka's order; `timestamp` 0 is now."""
+    """Builds a record for `BulkWriter` as a tuple in librdkafka's argument order.
+
+    A `timestamp` of 0 is now.
+    """
     return (value, key, partition, None, None, timestamp, headers)
 
 

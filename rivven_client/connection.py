@@ -237,7 +237,7 @@ class Connection:
         return self._fatal
 
     def accepted(self) -> None:
-        """Forget refusals: a broker has answered."""
+        """Clears the collected login and certificate failures, because a broker has answered."""
         self._fatal = None
         self.connected()
 

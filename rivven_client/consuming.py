@@ -47,7 +47,10 @@ class Received:
 
 @dataclass(frozen=True, slots=True)
 class Start:
-    """Where to begin without a group: earliest or latest; or offset, before_end or time with their value."""
+    """The position at which a reader without a group starts.
+
+    `at` is "earliest" or "latest", or else "offset", "before_end" or "time", which need a `value`.
+    """
 
     at: str = "latest"
     value: int | None = None

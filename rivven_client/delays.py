@@ -18,7 +18,9 @@ from rivven_client.worker import in_thread
 NOT_BEFORE_HEADER = "rivven-not-before-ms"
 
 ASK_S = 5.0
-"""The longest wait for a topic's retention. A delay is refused only by an answer that is as recent."""
+"""The timeout for looking up a topic's retention, and the greatest age of a cached retention by which a
+delayed job may be refused.
+"""
 KNOWN_S = 60.0
 TOPICS_MAX = 1_000
 
@@ -31,7 +33,10 @@ class Delayed(dict[str, Any]):
 
 
 def delayed(options: dict[str, Any], delay: float | timedelta) -> dict[str, Any]:
-    """Adds the header to a record's options. A time that has passed needs none."""
+    """Returns a record's options with the header that delays its job.
+
+    A delay that is already over adds none.
+    """
     seconds: object = delay.total_seconds() if isinstance(delay, timedelta) else delay
     if isinstance(seconds, bool) or not isinstance(seconds, Real) or math.isnan(seconds):
         raise WrongArgument("delay must be a number of seconds, or a timedelta")
@@ -73,7 +78,11 @@ class Retentions:
         self._asking: dict[str, Future[_Retention]] = {}
 
     def admit(self, topic: str, options: Delayed) -> bool:
-        """Returns False while the record must wait for an answer. Raises Refused. Never blocks."""
+        """Returns whether a delayed job may be sent now, or False while its topic's retention is being looked
+        up.
+
+        Raises Refused if retention would delete the job before its delay ends. Never blocks.
+        """
         if topic in self._asking and self._asking[topic].done():
             if len(self._known) >= TOPICS_MAX:
                 self._known.clear()

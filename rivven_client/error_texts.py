@@ -44,7 +44,7 @@ _MESSAGES_IN_KAFKAS_PROTOCOL = {
 }
 
 _UNKNOWN_FIELD_OF_OLDER_NODES = ("unknown key", "Extra inputs")
-"""The first is Rivven's wording. Earlier releases passed on pydantic's, which is the second."""
+"""How older nodes begin the error for an unknown request field: in Rivven's words, or in pydantic's."""
 
 _LOGIN_INTERRUPTED = ("Local: Broker transport failure", "Local: Timed out")
 
@@ -88,17 +88,26 @@ def is_counted_together(reason: str | None, details: Mapping[str, Any]) -> bool:
 
 
 def is_tls_alert(librdkafka_text: str) -> bool:
-    """TLS 1.3 refuses a client's certificate after the handshake, which librdkafka calls a disconnect."""
+    """Whether librdkafka's error reports a TLS alert.
+
+    TLS 1.3 refuses a client's certificate after the handshake, which librdkafka classes as a disconnect.
+    """
     return "SSL alert number" in librdkafka_text
 
 
 def is_interrupted_login(librdkafka_text: str) -> bool:
-    """librdkafka reports a connection that is lost during a login with the code of a refused login."""
+    """Whether librdkafka's error means a connection lost during a login.
+
+    Its code is that of a refused login.
+    """
     return any(cause in librdkafka_text for cause in _LOGIN_INTERRUPTED)
 
 
 def is_outside_transaction(librdkafka_text: str) -> bool:
-    """librdkafka has one code for a call in any wrong state. In the state Ready no transaction is open."""
+    """Whether librdkafka has refused a call because no transaction is open, which it calls the state Ready.
+
+    The error code is the same for every wrong state, so only the text tells.
+    """
     return "state Ready" in librdkafka_text
 
 

@@ -82,7 +82,7 @@ class JobsInfo:
     retrying: int
     next_due_ms: int | None
     full: bool
-    """No more jobs can be delayed or paused, which holds up new ones."""
+    """Whether the group can hold no more delayed or paused jobs, which holds up new ones."""
     dead: int | None
     dead_letter_topic: str | None
     unwritten: int
@@ -92,7 +92,7 @@ class JobsInfo:
 
 @dataclass(frozen=True, slots=True)
 class GroupInfo:
-    """All about one group."""
+    """A group's description, with its members and committed offsets."""
 
     group: str
     state: str

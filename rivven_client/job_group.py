@@ -29,7 +29,11 @@ _log = logging.getLogger("rivven_client")
 
 
 class GroupTerms(NamedTuple):
-    """The defaults are for a worker that may not read them: 15 s is the least that brokers usually allow."""
+    """The settings of a share group that a worker depends on, such as lock duration and delivery limit.
+
+    The defaults apply if the worker may not read the settings: 15 s is the shortest lock that brokers usually
+    allow.
+    """
 
     lock_s: float = 15.0
     deliveries_max: float = math.inf
@@ -40,7 +44,10 @@ class GroupTerms(NamedTuple):
 
 
 def outlasts_retention(terms: GroupTerms, message: Message, pause_s: float) -> bool:
-    """Whether the job's record could be gone after this pause, and its dead letter then without a copy."""
+    """Whether retention could delete a job's record before a retry pause of `pause_s` ends.
+
+    The job's dead letter would then have no copy of the record.
+    """
     age_ms = 1000 * (time.time() + pause_s) - message.timestamp()[1]
     return message.timestamp()[1] >= 0 and age_ms > terms.retentions_ms.get(message.topic() or "", math.inf)
 
@@ -108,7 +115,10 @@ def with_admin_api(connection: Connection) -> Connection:
 def finished_up_to(
     connection: Connection, group: str, topics: Sequence[str], terms: GroupTerms
 ) -> dict[tuple[str, int], int] | None:
-    """The end of each partition, if the group has finished all jobs that it can get. Raises ClientFailed."""
+    """Returns each partition's end offset if the share group has finished every job it can get, or else None.
+
+    Raises ClientFailed.
+    """
     from confluent_kafka import IsolationLevel, TopicPartition
     from confluent_kafka.admin import OffsetSpec
 

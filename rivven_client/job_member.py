@@ -104,7 +104,9 @@ class WorkerState:
         self._decoding = threading.Lock()
         self.terms = GroupTerms()
         self.notes: JobNotes | None = None
-        """The worker's notes to the coordinator, or None if the group does not have share.jobs.enable."""
+        """Sends lock renewals and job outcomes to the coordinator. None unless the group has
+        share.jobs.enable.
+        """
         self.stopping = False
         """Whether the worker starts no more jobs."""
         self.abandoned = False
@@ -194,7 +196,9 @@ class JobMember:
         self._connection = Connection(state.profile, program="rivven-client")
         self._files = Watched(self._connection.files())
         self._unconfirmed: dict[tuple[str | None, int | None, int | None], tuple[float, Message]] = {}
-        """The accepts that a note may have to repeat, oldest first."""
+        """The accepted jobs that the broker has not confirmed, oldest first. `JobNotes` may have to resend
+        them.
+        """
 
     def __enter__(self) -> None:
         from confluent_kafka import AcknowledgeType
@@ -238,9 +242,9 @@ class JobMember:
                     self._repeat_accept(found[1])
 
     def _repeat_accepts(self, before: float) -> None:
-        """Repeats in notes the accepts that were made before `before` and are still unconfirmed.
+        """Resends through `JobNotes` the accepts that were made before `before` and are still unconfirmed.
 
-        librdkafka loses accepts with their connection, and may take longer than a lock to notice.
+        librdkafka loses accepts with their connection, and may notice only after the job's lock has expired.
         """
         while self._unconfirmed and self._unconfirmed[key := next(iter(self._unconfirmed))][0] < before:
             self._repeat_accept(self._unconfirmed.pop(key)[1])
@@ -304,9 +308,9 @@ class JobMember:
 
 
 class Holding:
-    """The jobs of one member's fetch, from their start to their acknowledgement.
+    """Tracks the jobs of one share consumer's fetch, from their start to their acknowledgement.
 
-    Jobs that the notes have taken over may run on after the member has fetched again.
+    Jobs whose locks `JobNotes` renews may run on after the consumer has fetched again.
     """
 
     def __init__(self, member: JobMember, messages: list[Message], start: Start, lost: Lost) -> None:
@@ -318,9 +322,10 @@ class Holding:
         self._pausing: list[tuple[float, Message]] = []
         """The jobs that are to be released, each with the end of its pause. Infinity waits for the stop."""
         self._locks: dict[int, JobLock] = {}
-        """The jobs that notes look after, by the `id` of their messages."""
+        """The locks of the jobs that were handed to `JobNotes`, by the `id` of their messages."""
         self._owed: list[tuple[Message, JobLock]] = []
-        """The jobs that the notes look after, and that librdkafka still needs acknowledged before it fetches.
+        """The jobs that were handed to `JobNotes`, but must still be acknowledged to librdkafka before it
+        fetches.
         """
         self._outcomes: SimpleQueue[Outcome] = SimpleQueue()
         self._reporting = threading.Lock()
@@ -332,7 +337,10 @@ class Holding:
 
     @property
     def slots(self) -> int:
-        """How many slots the jobs need. A pausing job needs none."""
+        """How many of the worker's concurrency slots these jobs occupy.
+
+        A job that waits for a retry takes none.
+        """
         return min(len(self._running) + len(self._waiting), self._member.size)
 
     def step(self, may_release: Callable[[], bool]) -> bool:
@@ -394,7 +402,7 @@ class Holding:
             self._lock_of(message).on_loss = partial(self._lost, job)
 
     def _lock_of(self, message: Message, ending: JobEnding | None = None) -> JobLock:
-        """Gives the job to the notes, unless they have it already."""
+        """Returns the job's lock, and hands the job to `JobNotes` if that has not happened yet."""
         assert self._state.notes is not None
         if new := (lock := self._locks.get(id(message))) is None:
             lock = self._locks[id(message)] = JobLock.of(message)
@@ -494,7 +502,11 @@ class Holding:
         return self._taken_at + PAUSE_SHARE * self._state.terms.lock_s
 
     def _end(self, message: Message, ending: JobEnding) -> None:
-        """Ends a job by a note if the notes have it or it has a cause to report, else by the member."""
+        """Reports a job's outcome to the broker.
+
+        It goes through `JobNotes` if that holds the job's lock or there is an error to report, and otherwise
+        through the share consumer.
+        """
         if self._state.notes is not None and (ending.error or id(message) in self._locks):
             self._lock_of(message, ending)
         elif ending.verdict == "release":
@@ -503,7 +515,9 @@ class Holding:
             self._member.acknowledge(message, ending.verdict)
 
     def _release(self, until: float) -> None:
-        """Releases the jobs whose pause ends by `until`, and acknowledges those that the notes have taken."""
+        """Releases the failed jobs whose pause ends by `until`, and acknowledges to librdkafka the jobs whose
+        locks `JobNotes` has taken over.
+        """
         for end, message in self._pausing:
             if end <= until and id(message) in self._locks:
                 self._lock_of(message, STOPPED)
@@ -513,7 +527,10 @@ class Holding:
         self._owed = [each for each in self._owed if not self._pay(*each, until)]
 
     def _pay(self, message: Message, lock: JobLock, until: float) -> bool:
-        """Acknowledges to librdkafka a job that the notes have, if that is due. Returns whether it did."""
+        """Acknowledges to librdkafka, if it is time, a job that was handed to `JobNotes`.
+
+        Returns whether it did.
+        """
         state, ending = lock.state, lock.ending
         if state in ("taken", "over"):
             # The broker skips this. Were it to hit a later delivery, a release would lose no job.

@@ -81,7 +81,10 @@ def failed(verdict: Literal["release", "reject"], at: float, error: type, text: 
 
 @dataclass(eq=False, slots=True)
 class JobLock:
-    """One delivery of a job. Its holder sets `ending` and `on_loss`, and `JobNotes` sets `state`."""
+    """The lock on one delivery of a job.
+
+    The worker sets `ending` and `on_loss`, and `JobNotes` sets `state`.
+    """
 
     topic: str
     partition: int
@@ -90,9 +93,13 @@ class JobLock:
     ending: JobEnding | None = None
     on_loss: Callable[[], None] | None = None
     state: Literal["member's", "taken", "over", "left"] = "member's"
-    """The module's overview explains the states."""
+    """Who is responsible for the lock: `member's` (the share consumer), `taken` (`JobNotes` renews it),
+    `over` (ended or lost), or `left` (`JobNotes` can no longer send).
+    """
     repeated: bool = False
-    """Whether the ending may have arrived before, so that its refusal means nothing."""
+    """Whether the job's outcome may have reached the coordinator before, so that a refusal of it is
+    ignored.
+    """
 
     @property
     def key(self) -> tuple[str, int, int, int]:
@@ -105,7 +112,10 @@ class JobLock:
 
 
 class _NoteBatch(NamedTuple):
-    """Notes of one kind about one partition, because the broker gives one code for them all."""
+    """Lock renewals or job outcomes that are sent together.
+
+    They are of one kind and one partition, because the broker answers them all with one error code.
+    """
 
     locks: list[JobLock]
     texts: list[str]
@@ -122,7 +132,7 @@ class _NoteBatch(NamedTuple):
 
 
 class NotingWorker(Protocol):
-    """The part of a worker's state that its notes need."""
+    """The part of a worker's state that `JobNotes` needs to renew locks and report outcomes."""
 
     terms: GroupTerms
     stopping: bool
@@ -134,9 +144,10 @@ class NotingWorker(Protocol):
 
 
 class NoteLine:
-    """Carries notes as the commits of a consumer that never joins the group. Only one thread may use it.
+    """Sends a worker's lock renewals and job outcomes to the coordinator, in the metadata of offset commits.
 
-    librdkafka's admin client can abort the process when a coordinator restarts (librdkafka#4605).
+    It commits with a consumer that never joins the group, because librdkafka's admin client can abort the
+    process when a coordinator restarts (librdkafka#4605). Only one thread may use it.
     """
 
     def __init__(self, profile: Profile, group: str, lock_s: float) -> None:
@@ -218,7 +229,10 @@ class JobNotes:
         return bool(self._locks)
 
     def keep(self, lock: JobLock) -> None:
-        """Takes the lock over, or sends its ending. Call it again when the ending is set."""
+        """Starts renewing a job's lock, or sends the job's outcome if `lock.ending` is set.
+
+        Call it again after setting `lock.ending`.
+        """
         former = lock
         with self._changing:
             if lock.state == "member's":

@@ -87,7 +87,10 @@ class JobRuns:
                     self._hang(run)
 
     def give_up(self, job: Job[Any], why: BaseException) -> None:
-        """Cancels a job if that is possible, and reports `why` as its outcome, unless it has come again."""
+        """Cancels a running job if possible, and reports `why` as its outcome.
+
+        Does nothing if the job has been delivered again meanwhile.
+        """
         with self._lock:
             run = self._runs.get(job.identity)
             if run is not None and run.verdict is None and run.delivery and run.delivery[0] is job:

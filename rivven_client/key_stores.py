@@ -227,7 +227,7 @@ def _jks_key(sealed: bytes, password: str) -> PrivateKeyTypes:
 
 
 def _der_value(data: bytes) -> tuple[bytes, bytes]:
-    """The content of the first value, and what follows it."""
+    """Splits DER bytes into the content of their first value and the bytes after that value."""
     start, size = 2, data[1]
     if size & 0x80:
         start += size & 0x7F

@@ -26,7 +26,7 @@ CLOCK_SKEW_MS = 1_000
 
 Result = Literal["sent", "duplicate", "other", "gone", "invalid", "skipped"]
 _Place = tuple[int, int]
-"""A partition and an offset."""
+"""A record's position in a topic: its partition and offset."""
 
 
 class Stuck(Refused):
@@ -42,7 +42,7 @@ class LetterOutcome:
     result: Result
     reason: str = ""
     doubt: str = ""
-    """Why only `force` has sent the letter."""
+    """Why the dead letter would not have been sent back without `force`, or "" if there was no objection."""
 
 
 class ReadRecord(NamedTuple):
@@ -55,7 +55,10 @@ class ReadRecord(NamedTuple):
 
 
 class LetterLogs(Protocol):
-    """The requests of a run. They take the caller's rights, and a read fails instead of being masked."""
+    """The broker requests that sending dead letters back needs.
+
+    They run with the caller's rights, and a read fails instead of returning masked records.
+    """
 
     letters_at_once: int
     """The position is stored after this many letters, so a killed run repeats at most these."""
@@ -70,16 +73,19 @@ class LetterLogs(Protocol):
         """The offsets of each partition, up to the last stable offset if `committed`."""
 
     async def read(self, topic: str, partition: int, offsets: Sequence[int], limit: int) -> list[ReadRecord]:
-        """The first committed records among ascending `offsets`."""
+        """Reads up to `limit` committed records of a partition, at the ascending `offsets`."""
 
     async def tombstones(self, topic: str, partition: int, offsets: range) -> dict[bytes, int]:
         """The offset of each key's last tombstone, also behind an open transaction."""
 
     async def send(self, topic: str, partition: int, record: ReadRecord) -> None:
-        """Commits a record, with -1 to any partition. Raises Stuck if the topic refuses its content."""
+        """Writes and commits a record; partition -1 means any.
+
+        Raises Stuck if the topic refuses its content.
+        """
 
     async def positions(self, group: str, topic: str) -> dict[int, int]:
-        """A share group's start offsets."""
+        """Returns a share group's start offsets, which store where the next redrive begins."""
 
     async def store(self, group: str, topic: str, partition: int, position: int) -> None: ...
 
@@ -203,7 +209,11 @@ class LetterRun:
     def _choose(
         self, letter: ReadRecord, place: _Place, original: ReadRecord | None
     ) -> tuple[ReadRecord | None, str]:
-        """Returns the record to send, if any, and a doubt. A recreated topic uses its offsets again."""
+        """Chooses what to send back for a dead letter: the original record, the letter's copy, or nothing.
+
+        The second result is the reason, if any, why sending needs `force`. For example, a recreated topic
+        reuses offsets, so the record at the letter's offset may be another one.
+        """
         # A redrive must not bring back what was erased or deleted. So the letter's own copy is sent without
         # doubt only if retention alone can have removed the original.
         (partition, offset), copy = place, (letter.key, letter.value)
@@ -239,7 +249,10 @@ class LetterRun:
         return letter, "its copy may have been masked on write" if self._masked_copies else ""
 
     async def _look_for_erasures(self, partitions: set[int]) -> None:
-        """Runs before each batch of letters, because an erasure may come during a run."""
+        """Reads the topic's new tombstones in these partitions, so that no erased key is sent back.
+
+        It runs before each batch of dead letters, because an erasure may happen during a redrive.
+        """
         self._facts = await self._masks(self._topic)
         if not (partitions and self._facts.get("compacted", True)):  # An older broker does not say.
             return

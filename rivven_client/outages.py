@@ -32,7 +32,7 @@ class Outage:
         self._patience_s = FIRST_CONTACT_S, RESTART_S
 
     def allow(self, always_s: float | None, once_reached_s: float | None = None) -> None:
-        """Ride out outages of another length than the default."""
+        """Sets for how long the client tolerates having no broker connection, instead of the default."""
         if always_s is not None:
             self._patience_s = always_s, always_s
         elif once_reached_s is not None:
@@ -40,7 +40,7 @@ class Outage:
 
     @property
     def patience_s(self) -> float:
-        """How long an outage is ridden out."""
+        """For how many seconds the client tolerates having no broker connection before it fails."""
         return self._patience_s[self._reached]
 
     @property

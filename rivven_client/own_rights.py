@@ -25,12 +25,18 @@ def visible_settings(connection: Connection, name: str) -> dict[str, str]:
 
 
 def sees_group_settings(connection: Connection, name: str) -> bool:
-    """Raises ClientFailed unless the group may be described."""
+    """Whether the caller may read a group's settings.
+
+    Raises ClientFailed if it may not describe the group.
+    """
     return may_on_group(connection, name, "DESCRIBE_CONFIGS")
 
 
 def may_on_group(connection: Connection, name: str, operation: str) -> bool:
-    """Raises ClientFailed unless the group may be described."""
+    """Whether the caller has this ACL operation on a group.
+
+    Raises ClientFailed if it may not describe the group.
+    """
     asked = connection.read_each(
         lambda admin: admin.describe_consumer_groups([name], include_authorized_operations=True)
     )
@@ -43,7 +49,10 @@ def _holds(described: Any, operation: str) -> bool:
 
 
 def may(connection: Connection, action: str, resource: str) -> bool:
-    """Asks the Admin API, which also answers about a resource that is missing or may not be described."""
+    """Whether the caller may perform an action on a resource. True if the Admin API cannot be asked.
+
+    The Admin API also answers about a resource that is missing or that the caller may not describe.
+    """
     from rivven_client.admin import AdminApi
 
     question = {"action": action, "resource": resource}

@@ -78,7 +78,7 @@ class Fields:
 
 
 def replaced(text: str, found: Iterable[FoundField], other: Callable[[str, str], str]) -> str:
-    """The text with `other(path, field)` in the place of every field."""
+    """Returns the JSON text with each found field's value replaced by `other(path, value)`."""
     parts: list[str] = []
     at = 0
     for begin, end, path in found:
@@ -92,7 +92,10 @@ def _lies_in(path: str, lacking: str) -> bool:
 
 
 class _Walk:
-    """One pass over a text. `place` is a path as chosen, `path` the same with the numbers of elements."""
+    """One scan of a JSON text for the chosen fields.
+
+    In its methods, `place` is a field's path with `*` for array elements, and `path` has their indexes.
+    """
 
     def __init__(self, text: str) -> None:
         self._text = text

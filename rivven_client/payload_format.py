@@ -94,16 +94,19 @@ class SealingRules:
     """Which topics and fields are encrypted. Producers and consumers must use the same rules."""
 
     def __init__(self, fields: Mapping[str, Iterable[str]], plain: Collection[str]) -> None:
-        """Raises PayloadRefused for fields that cannot be chosen."""
+        """Takes the fields to encrypt by topic, and the topics that stay unencrypted.
+
+        Raises PayloadRefused for an invalid field path.
+        """
         self._fields = {topic: _chosen(topic, paths) for topic, paths in fields.items()}
         self._plain = frozenset(plain)
 
     def fields(self, topic: str) -> Fields | None:
-        """The fields to seal; None: the whole value."""
+        """Returns the topic's JSON fields to encrypt, or None if the whole value is encrypted."""
         return self._fields.get(topic)
 
     def plain(self, topic: str) -> bool:
-        """Whether records are sent and taken as they are."""
+        """Whether the topic's records are produced and consumed without encryption."""
         return topic in self._plain
 
     def accepted(self, topic: str, sealed: tuple[str, ...]) -> Fields | None:
@@ -132,7 +135,7 @@ def _chosen(topic: str, paths: Iterable[str]) -> Fields:
 
 
 class PayloadSeal:
-    """A data key for one topic, with the header that goes with all it seals."""
+    """Encrypts and decrypts one topic's values with one data key, and holds the header that names the key."""
 
     def __init__(self, topic: str, header: bytes, data_key: bytes, fields: Fields | None) -> None:
         self.header = header
@@ -142,11 +145,11 @@ class PayloadSeal:
         self._bound = topic.encode() + b"\0" + header + b"\0"
 
     def seal(self, nonce: bytes, plain: bytes, path: str = "") -> bytes:
-        """Nonce, ciphertext and tag of a value or of the field at a path. No nonce may come twice."""
+        """Encrypts a value, or the field at a path, into nonce, ciphertext and tag. Never reuse a nonce."""
         return nonce + self._aead.encrypt(nonce, plain, self._bound + path.encode())
 
     def seal_fields(self, nonces: Sequence[bytes], text: str, found: Sequence[FoundField]) -> bytes:
-        """The text with a JSON string in the place of each field that was found in it."""
+        """Returns the JSON text with each found field encrypted, as a base64 string."""
         fresh = iter(nonces)
 
         def sealed(path: str, plain: str) -> str:

@@ -35,11 +35,12 @@ Headers = Iterable[Header] | Mapping[str, str | bytes | None] | None
 
 
 class Payloads:
-    """Seals and opens the values of records. Safe to use from several threads.
+    """Encrypts (`seal`) and decrypts (`open`) record values end to end. Threads may share it.
 
-    Topics in `fields` have those fields of their JSON sealed, all others the whole value; records of topics
-    in `plain` are sent as they are, and taken so. `key` names a KEK of the provider, by default its own;
-    `trusted` are owners of further KEKs, such as arn:aws:kms:REGION:ACCOUNT, whose data keys are taken too.
+    For topics in `fields`, only those fields of the JSON are encrypted. Topics in `plain` are not encrypted,
+    and for all others the whole value is. `key` names a key-encryption key (KEK) of the provider, by default
+    its own. `trusted` lists the owners of further KEKs whose data keys are accepted, such as
+    arn:aws:kms:REGION:ACCOUNT.
     """
 
     def __init__(

@@ -38,7 +38,9 @@ TOPIC_SETTINGS = {"cleanup.policy": "delete", "retention.ms": str(30 * _DAY_MS),
 """What both new topics get, whatever the broker's defaults are."""
 
 _FOR_COPIES = ("encryption.enabled", "encryption.key", "max.message.bytes")
-"""A dead-letter topic needs these as its queue has them, or letters lose their copies."""
+"""The settings that a dead-letter topic inherits from its queue. Otherwise it could not store copies of the
+failed records.
+"""
 
 
 @dataclass(slots=True)
@@ -52,7 +54,7 @@ class QueueReport:
     """The queue's new topics, with their settings."""
     new_group_settings: dict[str, str] = field(default_factory=dict)
     not_applied: list[str] = field(default_factory=list)
-    """What was asked for, and is different in the existing topic."""
+    """The requested settings that were not applied, because the topic already exists with other values."""
     warnings: list[str] = field(default_factory=list)
 
 
@@ -113,7 +115,7 @@ def broker_setting(connection: Connection, name: str) -> str | None:
 
 
 def lacking_settings(own: Mapping[str, str], everything: Mapping[str, str]) -> dict[str, str]:
-    """The defaults of a queue that the broker knows, and for which a group has no value."""
+    """Returns the default queue settings that the broker supports and that the group has not set."""
     return {key: value for key, value in GROUP_SETTINGS.items() if key in everything and key not in own}
 
 

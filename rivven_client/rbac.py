@@ -11,7 +11,10 @@ from rivven_client.failures import ClientFailed, FailureKind
 
 
 class RbacApi:
-    """The routes under ``rbac``. With a `namespace=` in the login, listings and groupings are of that one."""
+    """Calls the Admin API's ``rbac`` routes, which manage a tenant's policies and role memberships.
+
+    If the login has a `namespace=`, listings and memberships are limited to that namespace.
+    """
 
     def __init__(self, api: AdminApi) -> None:
         self.api = api
@@ -66,7 +69,10 @@ class RbacCalls(Calls):
 
     @changes
     def add_policy(self, role: str, action: str, object_: str) -> None:
-        """`add_policy("role:shipping", "stream.subscribe", "stream:acme/prod/orders")`."""
+        """Allows a role an action on an object.
+
+        For example: `add_policy("role:shipping", "stream.subscribe", "stream:acme/prod/orders")`.
+        """
         RbacApi(self.api).add(role, action, object_)
 
     @changes
@@ -83,7 +89,10 @@ class RbacCalls(Calls):
 
     @changes
     def assign(self, role: str, member: str) -> None:
-        """`assign("role:shipping", "user:bob")`. Unlike `grant`, it also works for a delegate."""
+        """Gives a role to a user or group: `assign("role:shipping", "user:bob")`.
+
+        Unlike `grant`, it also works for a delegated administrator.
+        """
         RbacApi(self.api).assign(role, member)
 
     @changes

@@ -611,7 +611,10 @@ class BatchReading:
                 in_thread(self._private.close)
 
     def _commit_at_end(self) -> None:
-        """librdkafka commits at its close too, but in a rebalance only after it has left the group."""
+        """Commits the processed offsets before closing, and waits for a rebalance to end if necessary.
+
+        librdkafka commits on close too, but during a rebalance only after it has left the group.
+        """
         self._store(self._places())
         owed = self._carried | _offsets(self._places()) if self._count else {}
         deadline = _now() + REJOIN_S_MAX

@@ -36,9 +36,10 @@ _WRITER = {"linger.ms": 0, "message.max.bytes": 100_000_000, "compression.type":
 
 
 class Redrive:
-    """One pass over the letters in `source` that exist now. The constructor checks rights and masks.
+    """Sends the dead letters that are now in `source` back to their topic.
 
-    `force` sends doubtful letters, and `skip` passes over those that would raise Stuck.
+    The constructor checks rights and masks. `force` also sends letters that may be stale or erased, and
+    `skip` passes over those that would raise Stuck.
     """
 
     def __init__(
@@ -132,7 +133,9 @@ class _ClientLogs:
                 raise from_kafka_error(error, f"reading {topic} without masks")
 
     async def send(self, topic: str, partition: int, record: ReadRecord) -> None:
-        """Waits for each record: otherwise one that is refused would leave a hole behind the position."""
+        """Writes one record and waits for its acknowledgement, so that the stored position never passes a
+        record that was refused.
+        """
         from confluent_kafka import KafkaError, KafkaException
 
         errors = []
@@ -203,6 +206,6 @@ class _ClientLogs:
 
 
 def _headers(record: Any) -> list[tuple[str, bytes | None]] | None:
-    """Returns None if a name is not UTF-8, which confluent-kafka cannot handle."""
+    """Returns a record's headers, or None if a name is not UTF-8, which confluent-kafka cannot handle."""
     headers = raw_headers(record)
     return None if headers is UNREADABLE else headers or []

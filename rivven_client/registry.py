@@ -95,7 +95,7 @@ class RegistryApi(AdminApi):
         return _typed(self.get(place, _flags(deleted=deleted) | ({"format": format_} if format_ else {})))
 
     def by_id(self, schema_id: int | UUID, subject: str = "", format_: str = "") -> Item:
-        """The schema of a number or GUID. `subject` says in which context a number counts."""
+        """Returns the schema with this numeric id or GUID. `subject` selects the context of a numeric id."""
         query = {name: text for name, text in (("subject", subject), ("format", format_)) if text}
         kind = "guids" if isinstance(schema_id, UUID) else "ids"
         return _typed(self.get(registry_path("schemas", kind, str(schema_id)), query))
@@ -281,7 +281,10 @@ class SchemaCalls(Calls):
 
     @changes
     def set_compatibility(self, level: str, subject: str | None = None) -> None:
-        """`set_compatibility("FULL", "orders-value")`."""
+        """Sets the compatibility level of a subject, or of the whole registry.
+
+        For example: `set_compatibility("FULL", "orders-value")`.
+        """
         self.registry.change_setting("config", subject, {"compatibility": level.upper()})
 
 

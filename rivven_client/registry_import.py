@@ -63,7 +63,7 @@ class ForeignRegistry(RegistryApi):
 @dataclass
 class ImportPlan:
     found: Versions
-    """All that the source has, with references before their referrers."""
+    """All schema versions of the source registry. A referenced schema comes before those that refer to it."""
     to_add: list[tuple[str, int]] = field(default_factory=list)
     to_delete: list[tuple[str, int]] = field(default_factory=list)
     settings: dict[str, Item] = field(default_factory=dict)

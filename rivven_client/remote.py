@@ -11,7 +11,7 @@ ANSWER_SECONDS = 120.0
 
 
 def verified(api: AdminApi, topic: str | None, quick: bool) -> Item:
-    """Ask for all parts of a verification, and add them up."""
+    """Has the broker verify the bucket page by page, and returns the pages' results added together."""
     asked = {"topic": topic, "quick": quick}
     whole = dict(rest.verify_remote(api, body=asked))
     while after := whole.pop("next"):

@@ -18,9 +18,10 @@ Given = TypeVarTuple("Given")
 
 
 class RestCall(Generic[*Given]):
-    """The arguments fill the route's braces in order, and are escaped. Every call raises ClientFailed.
+    """One route of the Admin API, callable as a function. Every call raises ClientFailed.
 
-    A `realm` is a tenant or TENANT/NAMESPACE in which the call acts, instead of the profile's.
+    The arguments are escaped, and fill the route's braces in order. A `realm` is a tenant or TENANT/NAMESPACE
+    in which the call acts, instead of the profile's.
     """
 
     method = "GET"
@@ -72,7 +73,7 @@ class Post(RestCall[*Given]):
 
 
 class PostMembers(RestCall[*Given]):
-    """A POST whose body always has these members. Their values are the last arguments."""
+    """A POST route whose JSON body has fixed member names. The call's last arguments are their values."""
 
     method = "POST"
 

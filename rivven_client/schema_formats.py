@@ -66,7 +66,7 @@ class RegistryFormat(ABC, Generic[Value]):
 
     TYPE: ClassVar[str]
     FETCHED_AS: ClassVar[str] = ""
-    """The `format` in which `reader` wants the schemas of writers."""
+    """The `format` query parameter with which writers' schemas are fetched from the registry for `reader`."""
 
     def __init__(self, own: OwnSchema | None, record_name: str, options: SchemaOptions) -> None:
         check_options(options, SchemaOptions)
@@ -200,7 +200,10 @@ class SchemaCodec(Generic[Value]):
             raise ValueError(f"the record does not fit its schema ({type(error).__name__})") from error
 
     def _version(self, subject: str, own: OwnSchema, done: dict[str, int], needed: str) -> dict[str, Any]:
-        """Register a schema after all that it refers to, or only look it up. The answer has `needed`."""
+        """Looks up or registers a schema under a subject, after the schemas that it refers to.
+
+        Returns the registry's answer, which includes the member that `needed` names.
+        """
         for each in own.references:
             if each.subject not in done:
                 other = in_context(context_of(subject), each.subject)
@@ -321,7 +324,7 @@ def _parsed(document: Document, what: str) -> Any:
 
 
 def _texts(node: Any, member: str = "type") -> Iterator[str]:
-    """The texts that can name another schema, in Avro or in JSON Schema."""
+    """Yields the strings in an Avro schema or a JSON Schema that may be the name of another schema."""
     if isinstance(node, str) and member in ("type", "items", "values", "$ref"):
         yield node
     elif isinstance(node, list):

@@ -37,7 +37,10 @@ def split_id(
 
 
 def split_indexes(content: bytes) -> tuple[tuple[int, ...], bytes] | None:
-    """Protobuf's message indexes are a count and that many numbers, all of them zigzag varints."""
+    """Splits a Protobuf payload into its message indexes and the rest, or returns None if it has none.
+
+    The indexes are written as a count and that many numbers, all of them zigzag varints.
+    """
     numbers: list[int] = []
     number = shift = 0
     for size, byte in enumerate(content[:64], 1):

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 def with_schema(values: Format[Value]) -> RegistryFormat[Value] | None:
-    """The format if it needs a registry."""
+    """Returns the value format if it uses a schema registry, and otherwise None."""
     return cast("RegistryFormat[Value]", values) if hasattr(values, "for_profile") else None
 
 

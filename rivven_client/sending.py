@@ -51,7 +51,7 @@ if TYPE_CHECKING:
     from rivven_client.schema_formats import SchemaCodec
 
 Answer = Callable[[Any, Any], None]
-"""A record's delivery callback. It is called once, with None or an error for `failure`, and the message."""
+"""A record's delivery callback. It is called once, with librdkafka's error or None, and the message."""
 
 ANY_PARTITION = -1
 
@@ -99,7 +99,7 @@ class SendingOptions(Login, total=False):
     """What every producer here takes beside `values`: how to connect, and how to send."""
 
     payloads: Payloads
-    """Seals values before they are sent."""
+    """Encrypts record values end to end before they are sent."""
     linger_ms: float
     """How long a record may wait for others to go with, 1 by default: more of it is more throughput."""
     compression: str

@@ -97,7 +97,10 @@ class RivvenBroker(taskiq.AsyncBroker):
         return self
 
     def add_middlewares(self, *middlewares: taskiq.TaskiqMiddleware) -> None:
-        """Refuses Taskiq's retry middlewares."""
+        """Adds middlewares.
+
+        Raises WrongArgument for Taskiq's retry middlewares, since the queue retries by itself.
+        """
         for each in middlewares:
             if isinstance(each, (taskiq.SimpleRetryMiddleware, taskiq.SmartRetryMiddleware)):
                 raise WrongArgument(
@@ -107,7 +110,7 @@ class RivvenBroker(taskiq.AsyncBroker):
         super().add_middlewares(*middlewares)
 
     def with_middlewares(self, *middlewares: taskiq.TaskiqMiddleware) -> Self:
-        """Refuses Taskiq's retry middlewares."""
+        """Adds middlewares and returns the broker. Raises WrongArgument for Taskiq's retry middlewares."""
         self.add_middlewares(*middlewares)
         return self
 
@@ -177,7 +180,7 @@ class _TaskRun:
         self.ackable = AckableMessage(data=data, ack=self._ack)
         self.task_id, self.is_last = task_id, is_last
         self.task: asyncio.Task[Any] | None = None
-        """The one in which Taskiq runs its hooks and the function."""
+        """The asyncio task in which Taskiq runs its hooks and the task's function."""
         self.ended = asyncio.Event()
         self.error: BaseException | None = None
         self.executed = self.saved = self.accepted = self.given_up = False
@@ -206,13 +209,18 @@ _RUN: ContextVar[_TaskRun | None] = ContextVar("rivven_task_run", default=None)
 
 
 class _Outcomes(taskiq.TaskiqMiddleware):
-    """The first middleware, so that it is the first to see a message, and the last to see its result."""
+    """The Taskiq middleware that passes each task's outcome back to its job.
+
+    It is installed first, so that it is the first to see a message and the last to see its result.
+    """
 
     def __init__(self) -> None:
         super().__init__()
         self.in_use = False
         self.expected: dict[str, deque[_TaskRun]] = {}
-        """By task id, which need not be unique. Taskiq begins messages in the order in which it gets them."""
+        """The deliveries that Taskiq has not begun yet, by task id. An id may repeat, and Taskiq begins
+        messages in the order in which it gets them.
+        """
 
     def expect(self, run: _TaskRun) -> None:
         self.expected.setdefault(run.task_id, deque()).append(run)
@@ -303,7 +311,10 @@ class _TaskWorker(Worker[bytes]):
                 await self._exit()
 
     async def _exit(self) -> None:
-        """Taskiq and Python would wait for the hung threads forever, with a worker that takes no jobs."""
+        """Ends the process because some tasks cannot be stopped.
+
+        Otherwise Taskiq and Python would wait for the hung threads forever, while the worker takes no jobs.
+        """
         _log.error("the worker's process exits, because %d of its tasks cannot be stopped", self._unfinished)
         try:
             await asyncio.wait([asyncio.create_task(self._broker.shutdown())], timeout=SHUTDOWN_S)
@@ -336,7 +347,10 @@ class _TaskWorker(Worker[bytes]):
         raise run.error
 
     async def _follow(self, run: _TaskRun, *, cancellable: bool) -> None:
-        """Returns only when the task has ended, so that one that hangs keeps its slot."""
+        """Passes a job to Taskiq and waits for its task to end, even after a cancellation.
+
+        A task that hangs thus keeps counting against the worker's concurrency.
+        """
         self._unfinished += 1
         try:
             self.begin(run)

@@ -60,7 +60,10 @@ def _admins(
 
 
 def trail_limits(days: int | None, size: int | None) -> dict[str, int]:
-    """The limits that are given. An older broker would refuse even a null."""
+    """Returns the request fields for a tenant's audit retention.
+
+    Unset ones are omitted: older brokers refuse null.
+    """
     return {name: value for name, value in (("audit_days", days), ("audit_bytes", size)) if value is not None}
 
 

@@ -36,7 +36,7 @@ class PartitionInfo:
 
 @dataclass(frozen=True, slots=True)
 class TopicInfo:
-    """All about one topic; `settings` are those that differ from the broker's defaults."""
+    """A topic's description. `settings` has those that differ from the broker's defaults."""
 
     name: str
     id: str

@@ -31,7 +31,10 @@ class TransformCalls(Calls):
         timeout_ms: int | None = None,
         partitioner: str | None = None,
     ) -> Item:
-        """Run a module with at most your rights. By default it is the highest version called `name`."""
+        """Deploys a Wasm module as a transform from the topic `input` to `outputs`, with at most your rights.
+
+        By default it runs the highest version of the module called `name`.
+        """
         body: dict[str, Any] = {
             "input": input,
             "outputs": list(outputs),

@@ -10,7 +10,7 @@ from rivven_client.calls import Calls, Item, awaited, changes, reads
 from rivven_client.failures import ClientFailed, FailureKind
 
 SENT_BYTES_MAX = 17 << 20
-"""The broker refuses and audits a file of this size, so the rest of a larger one is not sent."""
+"""The most bytes of a module that are uploaded. The broker already refuses and audits a file of this size."""
 
 PIECE_BYTES = 512 << 10
 IMPORT_SECONDS = 60.0
@@ -73,7 +73,7 @@ class WasmCalls(Calls):
 
     @reads
     def wasm_module_bytes(self, name: str, version: int) -> bytes:
-        """The module with both signatures. Nothing is verified here."""
+        """Downloads a Wasm module with its two signatures, and verifies neither."""
         api, pieces = self.api, list[bytes]()
         while len(pieces) * PIECE_BYTES < SENT_BYTES_MAX and (not pieces or len(pieces[-1]) == PIECE_BYTES):
             piece = rest.module_bytes(api, name, version, query={"piece": len(pieces)})

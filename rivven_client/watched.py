@@ -19,7 +19,9 @@ class Watched:
         return self._found != self._seen and None not in self._found
 
     def taken(self) -> None:
-        """Note that the files have been read as `changed` last saw them."""
+        """Records the files' state at the last call of `changed` as read, so that only later changes
+        count.
+        """
         self._seen = self._found
 
     def _now(self) -> list[tuple[int, int, int] | None]:

@@ -18,13 +18,19 @@ if TYPE_CHECKING:
 
 
 def try_orders(api: AdminApi, plan: ErasureFindings, ticket: str) -> None:
-    """The broker's dry run of each order. Before a search has run, that checks rights and settings."""
+    """Has the broker validate a plan's erasure orders in a dry run.
+
+    For a plan whose search has not run yet, this checks only rights and settings.
+    """
     for body in replace(plan, ids=[]).bodies(ticket):
         rest.order_erasure(api.dry_run(), body=body)
 
 
 def place_orders(api: AdminApi, plan: ErasureFindings, ticket: str) -> Iterator[Item]:
-    """Yields each order once it is placed. A failure says which orders stand."""
+    """Submits a plan's erasure orders, and yields each once the broker has accepted it.
+
+    A failure's message names the orders that were accepted before it.
+    """
     if plan.undecodable == "stop" and plan.undecodable_records:
         cure = 'choose undecodable="keep" or "erase"'
         raise Refused(
@@ -68,7 +74,10 @@ class ErasureCalls(Calls):
         payloads: Payloads | None = None,
         context: str = "",
     ) -> ErasureFindings:
-        """Reads the topics and their dead letters here. Look at the plan's `warnings` and `copies`."""
+        """Searches topics and their dead-letter topics, in this process, for the records of `people`.
+
+        Returns the plan that `erase` takes. Check its `warnings` and `copies` first.
+        """
         from rivven_client.erasure.search import RecordSearch
 
         return RecordSearch(
@@ -90,12 +99,12 @@ class ErasureCalls(Calls):
 
     @reads
     def erasures(self) -> list[Item]:
-        """The orders that the broker keeps."""
+        """Lists the erasure orders that the broker keeps."""
         return list(rest.list_erasures(self.api))
 
     @reads
     def erasure(self, order: str) -> Item:
-        """An order, with its `state` and the nodes that it is `waiting_for`."""
+        """Returns one erasure order, with its `state` and the nodes that it is `waiting_for`."""
         return dict(rest.get_erasure(self.api, order))
 
     @changes
@@ -107,7 +116,11 @@ class ErasureCalls(Calls):
     def write_tombstones(
         self, order: str, people: People | None = None, *, payloads: Payloads | None = None, context: str = ""
     ) -> Item:
-        """After the wait: deletes each listed key whose newest value is listed, or matches `people`."""
+        """Writes tombstones for an erasure order's compacted topics, once the order's waiting time is over.
+
+        The key of a record that the order lists gets one if its newest value is listed too, or matches
+        `people`.
+        """
         from rivven_client.erasure.tombstones import TombstoneRun
 
         run = TombstoneRun(self.connection, order, people, payloads, context)
@@ -116,7 +129,7 @@ class ErasureCalls(Calls):
 
     @reads
     def erasure_certificate(self, order: str) -> bytes:
-        """The signed JSON of a complete order."""
+        """Returns the certificate of a completed erasure order, as signed JSON."""
         return certificate_of(self.api, order)
 
     @reads

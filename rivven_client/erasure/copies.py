@@ -77,7 +77,11 @@ class KnownCopies:
         return sorted(found)
 
     def beside(self, topics: Collection[str], searched: Collection[str]) -> Iterator[str]:
-        """The copies of these topics, unless they are `searched` too."""
+        """Describes each other place that may hold copies of these topics' records.
+
+        These are the outputs of transforms, unless `searched` too, both ends of bridges, and deleted topics
+        that are still kept.
+        """
         reached = list(topics)
         for topic in reached:  # It grows by the outputs, which may be inputs again.
             for each in (each for each in self._transforms if each["input"] == topic):

@@ -23,7 +23,7 @@ VERSIONS_READ = 200
 
 _LASTING = (FailureKind.NOT_FOUND, FailureKind.DENIED, FailureKind.INVALID)
 _Schema = tuple[str, str, list[tuple[str, str]]]
-"""The format, the text, and the references."""
+"""A registered schema: its format, its text, and the name and text of each schema that it refers to."""
 
 
 class Unsearchable(ValueError):
@@ -47,7 +47,9 @@ class SubjectDecoder:
 
     @cached_property
     def _versions(self) -> list[int] | None:
-        """None if the caller may not see the subject."""
+        """The subject's version numbers, deleted ones included, or None if the caller may not see the
+        subject.
+        """
         try:
             return self._registry.versions(self._subject, deleted=True)
         except ClientFailed as failure:
@@ -56,11 +58,17 @@ class SubjectDecoder:
             return None if failure.kind is FailureKind.DENIED else []
 
     def expects(self, schema_id: SchemaId) -> bool:
-        """Whether this topic is known to use schemas. The question sends nothing of a record."""
+        """Whether this schema id is already loaded, or the topic's subject may have schemas.
+
+        The check sends the registry no part of a record, not even the id.
+        """
         return isinstance(self._schemas.get(schema_id), tuple) or self._versions != []
 
     def load(self, schema_id: SchemaId, content: bytes) -> Any:
-        """Raises Unsearchable, and ClientFailed for an outage or a missing library."""
+        """Decodes a key or value with the schema of this id.
+
+        Raises Unsearchable if that is impossible, and ClientFailed for an outage or a missing library.
+        """
         if schema_id not in self._schemas:
             if len(self._schemas) >= SCHEMAS_MAX:
                 raise Unsearchable(f"the topic names more than {SCHEMAS_MAX} schemas")
@@ -152,7 +160,9 @@ class SubjectDecoder:
                         self._names.setdefault(_slot(field), set()).update((field.name, field.json_name))
 
     def _name(self, own: str, field: tuple[Any, ...], taken: Any) -> str:
-        """A name that another field has in this version stays that field's."""
+        """Returns the name under which to search a field: a sought name that it has in any schema version, or
+        else its `own`. Names in `taken` belong to other fields of this version, and are not used.
+        """
         if own in self._wanted:
             return own
         return min(

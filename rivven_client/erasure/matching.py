@@ -46,7 +46,7 @@ class RecordMatcher:
         self._seen: set[int] = set()
         self._writer: SchemaId | None = None
         self._lacking = Counter[SchemaId | None]()
-        """By schema: how many values had none of the fields."""
+        """For each schema id, how many record values had none of the fields that are searched."""
         self._having: set[SchemaId | None] = set()
 
     def matches(self, key: bytes | None, value: bytes | None, headers: Headers) -> bool:

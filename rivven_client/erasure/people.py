@@ -1,6 +1,6 @@
-"""Whom a search is for, and whether a decoded key, header or value names them. Pure.
+"""Holds the identifiers of the people to erase, and tests whether a decoded key, header or value has one.
 
-No message of this module quotes an identifier.
+This module does no I/O, and none of its messages quotes an identifier.
 """
 
 from __future__ import annotations
@@ -32,7 +32,10 @@ _WRAPPERS = frozenset(("string", "int", "long", "bytes", "$oid", "$numberLong", 
 
 
 def _number(text: str) -> str | None:
-    """4711.0 and 4.711e3 are 4711. A huge exponent would take the memory for all its zeros."""
+    """Normalizes a number's text, so that 4711.0 and 4.711e3 both become 4711.
+
+    Returns None for a number that is not finite, or whose huge exponent would fill memory with zeros.
+    """
     number = Decimal(text)
     if not number.is_finite() or not -100 < number.adjusted() < 100:
         return None
@@ -44,7 +47,10 @@ _decode = json.JSONDecoder(object_pairs_hook=tuple, parse_int=str, parse_float=_
 
 
 def json_in(content: bytes | str) -> Any:
-    """An object is a tuple of pairs, which keeps repeated names, and a number is text. Raises ValueError."""
+    """Parses JSON for a search. Raises ValueError.
+
+    An object becomes a tuple of pairs, which keeps repeated names, and a number becomes text.
+    """
     try:
         return _decode(content if isinstance(content, str) else content.decode(json.detect_encoding(content)))
     except (RecursionError, ArithmeticError):
@@ -75,14 +81,18 @@ def values_in(node: Any, path: str) -> Iterator[Any]:
 
 
 def dotted(path: str) -> str:
-    """Takes `items[*].id`, `$.items[].id` and `/items/*/id` for `items.*.id`. A lone dot is the whole."""
+    """Converts a field path to dotted form: `items[*].id`, `$.items[].id` and `/items/*/id` give
+    `items.*.id`.
+
+    A lone dot means the whole value.
+    """
     if path.startswith("/"):
         return ".".join(step.replace("~1", "/").replace("~0", "~") for step in path[1:].split("/"))
     return re.sub(r"^\$?\.", "", re.sub(r"\[\*?\]", ".*", path))
 
 
 class SoughtPlace(NamedTuple):
-    """A place in records, and each spelling of the identifiers that are sought there."""
+    """A key, field or header that is searched, with the identifiers sought there in text and binary form."""
 
     part: Literal["key", "header", "field", "key field"]
     name: str
@@ -93,7 +103,7 @@ class SoughtPlace(NamedTuple):
         return "the key" if self.part == "key" else f"the {self.part} {self.name or '.'}"
 
     def named_by(self, value: Any) -> str | None:
-        """The identifier that a plain value equals."""
+        """Returns the sought identifier that a decoded value equals, or None if it equals none."""
         if isinstance(value, bytes):
             if value in self.binary and not _PRINTABLE.fullmatch(value):
                 return self.binary[value]
@@ -106,7 +116,11 @@ class SoughtPlace(NamedTuple):
         return self.texts.get(str(value))
 
     def may_be_named_by(self, value: Any) -> bool:
-        """The bytes of the Integer 875,966,769 are the text 4611, which may be somebody else."""
+        """Whether a value equals the binary form of a sought identifier, which may be a coincidence.
+
+        For example, the bytes of the Integer 875,966,769 are also the text 4611, which may be somebody else's
+        id.
+        """
         return isinstance(value, bytes) and value in self.binary
 
 

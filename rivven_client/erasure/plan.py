@@ -71,13 +71,13 @@ class ErasureFindings:
     identifiers_found: int = 0
     warnings: list[str] = field(default_factory=list)
     copies: list[str] = field(default_factory=list)
-    """The known copies that an order would leave."""
+    """The known copies of the records elsewhere, which an erasure order would not remove."""
     ids: list[str] = field(default_factory=list, repr=False)
     """The ids of the erasure orders. They are kept, so that ordering the same findings again adds nothing."""
 
     @property
     def records(self) -> int:
-        """How many records an order would list."""
+        """How many records the erasure orders for this search would list."""
         return sum(topic.records for topic in self.topics)
 
     @property

@@ -31,7 +31,7 @@ def topic_id_of(connection: Connection, topic: str) -> str:
 
 
 def ends_of(connection: Connection, topic: str, *, stable: bool = True) -> dict[int, int]:
-    """The last stable offsets, or else the high watermarks."""
+    """Returns each partition's last stable offset or, without `stable`, its high watermark."""
     return {
         place[1]: end for place, end in readable_ends(connection, [topic], uncommitted=not stable).items()
     }

@@ -55,7 +55,9 @@ class _Newest(NamedTuple):
     offset: int
     timestamp: int
     state: str
-    """`due` for a tombstone, `newer` for a value that stays, or `tombstone`."""
+    """What the key's newest record is: `due` (a value to erase), `newer` (a value that stays) or
+    `tombstone`.
+    """
 
 
 @dataclass(slots=True)
@@ -63,7 +65,7 @@ class _TopicKeys:
     """What a run knows about the listed keys of one compacted topic."""
 
     listed: dict[str, Any]
-    """The topic as the order has it."""
+    """The topic's entry in the erasure order."""
     matcher: RecordMatcher | None
     offsets: dict[int, dict[int, int]]
     """The timestamps of the listed records, by partition and offset."""
@@ -222,7 +224,10 @@ class TombstoneRun:
         topic.positions = {number: offsets.start for number, offsets in ranges.items()}
 
     def _follow(self, topic: _TopicKeys, written: set[_Key] | None = None) -> None:
-        """Reads the committed records up to now. `written` are the keys whose tombstones are among them."""
+        """Reads the topic's new committed records, and updates the newest record of each key to erase.
+
+        `written` has the keys for which this run has just written tombstones.
+        """
         ends, mark = self._settled_ends(topic), (ORDER_HEADER, self._order.encode())
         ranges = {number: range(position, ends[number]) for number, position in topic.positions.items()}
         for message in self._read(topic, ranges, aborted=False):

@@ -40,7 +40,10 @@ _LOGICAL = {
 
 
 class AvroVersions:
-    """Takes schemas from the newest to the oldest. Older ones get the names and defaults of newer ones."""
+    """Gives each Avro schema of a topic its Arrow type and decoder.
+
+    Add schemas from newest to oldest, so that older ones get the field names and defaults of newer ones.
+    """
 
     def __init__(self) -> None:
         self._names: dict[tuple[str, str], str] = {}
@@ -69,7 +72,10 @@ class AvroVersions:
 
 
 def _defaults(record: dict[str, Any]) -> Iterator[tuple[str, Any]]:
-    """A default is written and read again, which applies its logical type."""
+    """Yields the name and default value of each field of an Avro record that has one.
+
+    Each default is encoded and decoded again, which applies its logical type.
+    """
     for field in record["fields"]:
         if field.get("default") is not None:
             alone = whole_schema({"type": "record", "name": "rivven.Default", "fields": [field]}, [record])
@@ -78,7 +84,10 @@ def _defaults(record: dict[str, Any]) -> Iterator[tuple[str, Any]]:
 
 
 def _type(node: Any, named: dict[str, Any], within: tuple[str, ...]) -> Type:
-    """`named` has each named type's definition, and its Arrow type once that is known."""
+    """Returns the Arrow type of an Avro schema node.
+
+    `named` has each named type's definition, which is replaced by its Arrow type once that is known.
+    """
     if isinstance(node, list):
         return reduce(merged, (_type(branch, named, within) for branch in node), UNKNOWN)
     if isinstance(node, str):

@@ -25,7 +25,7 @@ _like_time = re.compile(r"\d{4}-?\d\d-?\d\d[Tt ]\d\d|\d{4}-\d\d-\d\d\Z", re.ASCI
 _iso = re.compile(
     r"\d{4}-\d\d-\d\d(?:[T ]\d\d:\d\d(?::\d\d(?:\.\d+)?)?(?:Z|[+-]\d\d(?::?\d\d)?)?)?", re.ASCII
 ).fullmatch
-"""The forms that Python and DuckDB read alike."""
+"""Matches the ISO dates and times that Python and DuckDB parse alike."""
 _ZEROS, _DATE_SHAPE = str.maketrans("123456789", "000000000"), "0000-00-00"
 
 
@@ -39,7 +39,9 @@ class FieldTally:
     blank: bool = True
     """Whether each value is what a mask leaves by default: zero, false or asterisks."""
     forms: set[tuple[str, timedelta | None]] = field(default_factory=set)
-    """Some of the shapes and offsets of its times. Those of one form have the same order as text."""
+    """A sample of the text formats and UTC offsets of the field's times. If all times share one format and
+    offset, they sort correctly as text.
+    """
     shifted: bool = False
     """Whether a time has another offset than UTC."""
 
@@ -50,7 +52,10 @@ class FieldTally:
 
 
 class Census:
-    """`named` has the lowercase names that count even among too many others."""
+    """Counts the kinds of values in each field of a topic's records, for a bounded number of fields.
+
+    `named` has the lowercase names that the query uses, for which there is extra room.
+    """
 
     def __init__(self, named: Container[str]) -> None:
         self._named = named
@@ -87,7 +92,10 @@ class Census:
                 self.note((*path, ITEMS), list(chain.from_iterable(some)), each_item)
 
     def note_fields(self, path: Path, objects: list[Any], records: list[Any], *, every: bool = True) -> None:
-        """Without `every`, it notes only the named fields, and all that they contain."""
+        """Counts the kinds of values in each field of these objects.
+
+        Without `every`, it counts only the fields that the query names, and all that they contain.
+        """
         names = dict.fromkeys(chain.from_iterable(objects))
         every = every and len(names) <= FIELDS_MAX
         for name in names:

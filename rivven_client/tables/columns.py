@@ -143,7 +143,10 @@ def _type_of(values: list[Any], expected: Type, depth: int) -> Type:
 
 
 def settled(kind: Type, path: Path, chosen: Mapping[Path, Type]) -> Type:
-    """The type as DuckDB takes it, with the `chosen` types in their places."""
+    """Converts an inferred Arrow type to one that DuckDB accepts.
+
+    `chosen` overrides the types at some paths.
+    """
     if path in chosen:
         return chosen[path]
     if types.is_struct(kind):
@@ -157,12 +160,14 @@ def settled(kind: Type, path: Path, chosen: Mapping[Path, Type]) -> Type:
 
 
 def _is_no_struct(kind: Type) -> bool:
-    """DuckDB's struct needs fields, whose names differ in more than case."""
+    """Whether this is a struct that DuckDB refuses: it has no fields, or names that are empty or differ only
+    in case.
+    """
     return types.is_struct(kind) and (not kind.names or distinct(kind.names) != kind.names)
 
 
 def walk(kind: Type, path: Path) -> Iterator[tuple[Path, Type]]:
-    """The type itself, and those in its structs and lists."""
+    """Yields the path and Arrow type of a column, and of everything nested in its structs and lists."""
     if _is_no_struct(kind):
         kind = JSON
     yield path, kind
@@ -171,7 +176,7 @@ def walk(kind: Type, path: Path) -> Iterator[tuple[Path, Type]]:
 
 
 def distinct(names: Iterable[str], reserved: Iterable[str] = ()) -> list[str]:
-    """The names, with a number after each that is empty, reserved, or a repetition but for its case."""
+    """Makes column names unique, ignoring case, by numbering those that are empty, reserved or repeated."""
     wanted = [name.replace("\0", "_") for name in names]
     used, others, found = {"", *reserved}, {name.lower() for name in wanted}, []
     for name in wanted:
@@ -185,7 +190,7 @@ def distinct(names: Iterable[str], reserved: Iterable[str] = ()) -> list[str]:
 
 
 def column(values: list[Any], kind: Type) -> pa.Array:
-    """The values as an array of a settled type. Raises one of MISFITS."""
+    """Builds an Arrow array of the values, with a type that `settled` has returned. Raises one of MISFITS."""
     if types.is_nested(kind):
         return _nested(values, kind)
     if kind == JSON:

@@ -88,12 +88,15 @@ class QueryEngine:
 
     @property
     def warnings(self) -> list[str]:
-        """Why the answer may be wrong."""
+        """Returns the warnings that say why the query's result may be wrong."""
         masks = filter(None, map(Masks.warning, self._masks))
         return [*masks, *map(str, self.left_out), *(self._plan.warnings() if self._plan else ())]
 
     def start(self, sql: str, parameters: Sequence[Any], options: TableOptions, each: str = "") -> None:
-        """`each` is an expression for every column of the result, such as `{}::VARCHAR`."""
+        """Reads the topics to find their columns, and starts the SQL statement.
+
+        `each` is an expression to apply to every column of the result, such as `{}::VARCHAR`.
+        """
         topics, peek = self._call(self._open, sql)
         syntax = Syntax(self._database)
         tree = self._call(syntax.tree, sql)
@@ -129,7 +132,7 @@ class QueryEngine:
                 shutil.rmtree(self._folder, ignore_errors=True)
 
     def _interrupt(self) -> bool:
-        """Returns whether the running call has ended."""
+        """Interrupts DuckDB's running call, and returns whether it has ended within `CLOSE_S`."""
         for _ in range(round(CLOSE_S / POLL_S)):
             if self._running is None or wait([self._running], POLL_S).done:
                 return True
@@ -154,14 +157,16 @@ class QueryEngine:
         return reads(self._database.execute(parse, [sql]).fetchall()[0][0])
 
     def _rewritten(self, sql: str, tree: Node, uses: Uses, plan: QueryPlan) -> tuple[str, str]:
-        """The statement with its casts to times, and without them."""
+        """Returns two versions of the SQL statement: with casts of its text fields to times, and without."""
         syntax = Syntax(self._database)
         if mark_columns(syntax, uses.describes, self._masks):
             sql = syntax.sql(tree)
         return syntax.sql(tree) if plan.rewrite(syntax, tree) else sql, sql
 
     def _attempt(self, plan: QueryPlan, texts: tuple[str, str], parameters: Sequence[Any], each: str) -> None:
-        """Runs the statement in the first way that DuckDB takes."""
+        """Tries each `Typing` of the time fields in turn, and runs the statement with the first that DuckDB
+        accepts.
+        """
         tried, failures = [], []
         for plan.typing in Typing:
             sql = texts[0] if plan.typing is Typing.CASTS else texts[1]

@@ -22,7 +22,10 @@ MASKED, PERHAPS = "masked", "may be masked"
 
 
 class Masks:
-    """A fetch tells of masks on read. Only the Admin API knows those on write, and the columns."""
+    """What a query can find out about a topic's data masks.
+
+    A fetch reveals masks on read. Only the Admin API knows masks on write, and which columns are masked.
+    """
 
     def __init__(self, connection: Connection, table: TopicTable, *, columns: bool) -> None:
         self.table = table
@@ -53,7 +56,7 @@ class Masks:
         return f"{self.table.topic}: {how}, so sums and searches may be wrong; DESCRIBE marks the columns"
 
     def marks(self) -> dict[str, str]:
-        """By the name of the column."""
+        """Returns, by column name, the label that DESCRIBE shows for a column that is or may be masked."""
         if not self._read and not self._stored:
             return {}
         # The Admin API may have another login, which lifts masks that the consumer's does not.
@@ -88,7 +91,10 @@ class Masks:
 
 
 def mark_columns(syntax: Syntax, described: list[Node], masks: Sequence[Masks]) -> bool:
-    """Makes each DESCRIBE show the marks as `extra`. Returns whether the tree has changed."""
+    """Rewrites each DESCRIBE so that its `extra` column labels masked columns.
+
+    Returns whether any changed.
+    """
     changed = False
     for node in described:
         read = {each.get("table_name") for each in nodes(node)}

@@ -28,7 +28,7 @@ WARNED_FIELDS = 10
 _AS_TIME = {How.COMPARED, How.COMPUTED, How.ORDERED, How.OPAQUE}
 _ORDERED = {How.COMPARED, How.ORDERED, How.OPAQUE, How.TEXT_COMPARED}
 _WITHIN = {How.ORDERED: How.KEYED} | dict.fromkeys((How.CUT, How.COMPARED, How.COMPUTED), How.OPAQUE)
-"""What a use of an object or a list is for the fields within it."""
+"""Maps the way a statement uses an object or list to the way it thereby uses the fields inside."""
 _TIMES_AS_TEXT = "has times, but compares as text"
 _TIMES = {census.DATE, census.TIME}
 _ONE = {census.NAN: census.NAN, "object": "an object"}
@@ -99,7 +99,10 @@ _Place = tuple[TopicTable, Path]
 
 
 class QueryPlan:
-    """Made after the surveys. `rewrite` and `types` prepare the statement, and `warnings` follow its run."""
+    """Decides which text fields an SQL statement treats as times, once the topics' columns are known.
+
+    `rewrite` and `types` prepare the statement, and `warnings` is called after it has run.
+    """
 
     def __init__(self, uses: Uses, tables: Sequence[TopicTable]) -> None:
         self._uses, self._tables = uses, tables
@@ -113,7 +116,11 @@ class QueryPlan:
     def _find_hows(
         self, fields: list[TableField], casts: list[tuple[Use, list[TableField]]]
     ) -> dict[_Place, set[How]]:
-        """How each field is used. A comparison that can get no cast counts as opaque."""
+        """Returns the ways in which the statement uses each field, and adds to `casts` the uses that need a
+        cast.
+
+        A comparison of times where no cast can be written counts as `How.OPAQUE`.
+        """
         uses, by_name, own = self._uses, dict[str, list[TableField]](), dict[_Place, set[How]]()
         for field in fields:
             by_name.setdefault(field.names[-1].lower(), []).append(field)
@@ -151,7 +158,9 @@ class QueryPlan:
         return found
 
     def _is_typed(self, hows: set[How]) -> bool:
-        """Whether a field of times gets the type of a time."""
+        """Whether a text field that holds times, and is used in these ways, becomes a column of a time
+        type.
+        """
         if self.typing is Typing.CASTS:
             return How.OPAQUE in hows and not hows & AS_TEXT
         return self.typing is Typing.COLUMNS and bool(hows) and not hows & AS_TEXT
@@ -174,7 +183,7 @@ class QueryPlan:
         return found
 
     def rewrite(self, syntax: Syntax, tree: Node) -> bool:
-        """Writes the casts into the tree of which the uses were found. Returns whether there are any."""
+        """Adds the planned casts to times to the statement's syntax tree. Returns whether there were any."""
         casts = [(use, all(each.is_date for each in meant)) for use, meant in self._casts]
         casts += [(use, False) for use in self._null_uses() if self._uses.needs_time(use)]
         changed = {id(use.node) for use, _ in casts}
@@ -268,7 +277,9 @@ class QueryPlan:
 
 
 def _are_alike(fields: list[TableField]) -> bool:
-    """Whether all their values are times in one form, so that the texts compare with each other as times."""
+    """Whether all values of these fields are times in one format, so that comparing the texts compares the
+    times.
+    """
     forms = {form for each in fields for form in each.tally.forms}
     return all(each.is_time for each in fields) and len(forms) == 1
 

@@ -18,7 +18,7 @@ from rivven_client.protobuf_files import message_in
 from rivven_client.tables.columns import DEPTH_MAX, JSON, TEXT, TIME, Type, struct
 
 Reading = tuple[Type, Callable[[Any], Any]]
-"""A type, and the function that makes a value of it."""
+"""An Arrow type, and the function that converts Protobuf data to a value of that type."""
 
 _SCALARS = {
     Field.CPPTYPE_BOOL: pa.bool_(),
@@ -43,14 +43,20 @@ _WELL_KNOWN: dict[str, Reading] = {
 
 
 class ProtobufVersions:
-    """Takes schemas from the newest to the oldest. A field has the newest name of its number."""
+    """Gives each Protobuf schema of a topic its Arrow type and decoder.
+
+    Add schemas from newest to oldest, so that each field number gets its newest name.
+    """
 
     def __init__(self) -> None:
         self._names: dict[tuple[str, int], str] = {}
         self._read: dict[str, Reading] = {}
 
     def add(self, text: str, references: list[tuple[str, str]], indexes: tuple[int, ...]) -> Reading:
-        """The texts are serialized descriptors in base64, and `indexes` lead to the message."""
+        """Returns the Arrow type and the decoder of one Protobuf message type.
+
+        The schema texts are serialized descriptors in base64, and `indexes` are the message indexes.
+        """
         described, self._read = message_in(text, references, indexes), dict(_WELL_KNOWN)
         (kind, convert), parse = self._message(described, 0), GetMessageClass(described).FromString
         return kind, lambda payload: convert(parse(payload))

@@ -20,7 +20,7 @@ from rivven_client.topics import partition_numbers
 Ranges = dict[int, range]
 """The offsets to read, by partition."""
 OnProgress = Callable[[str, int, int], object]
-"""Takes what is being done, the offsets that are read, and their total."""
+"""A progress callback. It gets a label of the current step, the number of offsets read, and their total."""
 
 BATCH_RECORDS, BATCH_BYTES = 8192, 4 << 20
 POLL_S = 0.05
@@ -91,10 +91,16 @@ class _Appetite:
 
 
 class RangeReader:
-    """Several reads may run at once, each with its own consumer. They raise ClientFailed."""
+    """Reads ranges of a topic's offsets in batches. Raises ClientFailed.
+
+    Several reads may run at once, each with its own consumer.
+    """
 
     def __init__(self, connection: Connection, progress: OnProgress, *, aborted: bool = False) -> None:
-        """With `aborted`, it also reads the records of aborted transactions."""
+        """Prepares the consumers' settings.
+
+        With `aborted`, reads include the records of aborted transactions.
+        """
         self._settings = _SETTINGS | ({"isolation.level": "read_uncommitted"} if aborted else {})
         self.connection, self._progress = connection, progress
         self.stopped = threading.Event()
@@ -103,7 +109,10 @@ class RangeReader:
     def read(
         self, topic: str, ranges: Ranges, doing: str, client_id: str = ""
     ) -> Generator[list[Any], None, None]:
-        """A read with a `client_id` also measures the topic. Its statistics would pile up if it stalled."""
+        """Yields batches of the topic's records in these offset ranges. `doing` labels the progress reports.
+
+        With a `client_id`, librdkafka's statistics also measure the topic. They pile up if the read stalls.
+        """
         left = {number: offsets for number, offsets in ranges.items() if offsets}
         appetite, total = self._appetites.setdefault(topic, _Appetite()), sum(map(len, left.values()))
 
@@ -135,7 +144,9 @@ class RangeReader:
     def _batches(
         self, consumer: Any, topic: str, left: Ranges, progress: Callable[[], None]
     ) -> Iterator[list[Any]]:
-        """Takes from `left` what it yields."""
+        """Yields batches of records from the consumer, and shrinks the offset ranges in `left` as they are
+        read.
+        """
         count, heard = 16, time.monotonic()
         while left:
             if self.stopped.is_set():
@@ -176,7 +187,10 @@ class RangeReader:
 
 
 def _without_events(messages: list[Any], topic: str) -> tuple[list[Any], dict[int, int]]:
-    """The records, and the partition ends that were reached. A range's last offsets may hold no record."""
+    """Splits polled messages into records, and the end offsets of the partitions whose end was reached.
+
+    The ends are needed because a range's last offsets may hold no record.
+    """
     events: list[Any] = list(filter(Message.error, messages))
     ends = {}
     for event in events:

@@ -21,7 +21,7 @@ SCHEMAS_MAX = 1000
 
 _LASTING = (FailureKind.NOT_FOUND, FailureKind.DENIED, FailureKind.INVALID)
 _Writer = tuple[SchemaId, tuple[int, ...]]
-"""A schema, and in Protobuf the indexes of a message in it."""
+"""Identifies what a record was written with: its schema id and, in Protobuf, its message indexes."""
 
 
 class Undecodable(ValueError):
@@ -35,7 +35,10 @@ class _Registered(NamedTuple):
 
 
 class TopicSchemas:
-    """`note` takes all payloads, and `settle` then prepares `load`. An outage raises ClientFailed."""
+    """Fetches the schemas that a topic's keys or values name, and decodes with them.
+
+    Pass all payloads to `note`, then call `settle`, and then `load`. A registry outage raises ClientFailed.
+    """
 
     def __init__(self, connection: Connection, subject: str) -> None:
         self._connection, self._subject = connection, subject
@@ -52,11 +55,16 @@ class TopicSchemas:
 
     @property
     def all_json(self) -> bool:
-        """Whether `note` has seen what the payloads contain."""
+        """Whether all schemas seen are JSON Schemas, in which case `note` has already decoded the
+        payloads.
+        """
         return all(schema.format == "JSON" for schema in self._writers.values())
 
     def note(self, payloads: list[tuple[SchemaId, bytes]], documents: dict[int, Any] | None = None) -> bool:
-        """Returns whether each has a schema. `documents` gets those that are JSON, by their index."""
+        """Collects the schemas that these payloads name, and returns whether every payload has a usable one.
+
+        Payloads under a JSON Schema are decoded into `documents`, by their index.
+        """
         documents, complete = {} if documents is None else documents, True
         for index, (schema_id, content) in enumerate(payloads):
             try:
@@ -106,7 +114,7 @@ class TopicSchemas:
             self.type, self._loaders[writer] = merged(self.type, kind), load
 
     def load(self, schema_id: SchemaId, content: bytes) -> Any:
-        """Raises Undecodable."""
+        """Decodes a key or value with the schema of this id. Raises Undecodable."""
         _, writer, payload = self._split(schema_id, content)
         try:
             return self._loaders[writer](payload)

@@ -20,7 +20,10 @@ class Peek(NamedTuple):
 
 
 def reads(serialized: str) -> tuple[list[str], Peek | None]:
-    """The topics in an answer of `json_serialize_sql`. Raises WrongArgument."""
+    """Returns the topics that a statement reads, and a `Peek` if a few records answer it.
+
+    `serialized` is the output of DuckDB's `json_serialize_sql`. Raises WrongArgument.
+    """
     tree = json.loads(serialized)
     if tree.get("error_type") == "parser":
         raise WrongArgument(f'{tree["error_message"]}; a name such as "web-orders" needs double quotes')
@@ -37,7 +40,9 @@ def reads(serialized: str) -> tuple[list[str], Peek | None]:
 
 
 def _tables(node: Any, defined: set[str]) -> Iterator[str]:
-    """`defined` has the names from the WITH clauses that are in scope."""
+    """Yields the table names in a syntax tree, except the names in `defined`, which WITH clauses
+    introduce.
+    """
     if isinstance(node, list):
         for each in node:
             yield from _tables(each, defined)

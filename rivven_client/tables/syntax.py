@@ -65,7 +65,7 @@ class Syntax:
         return self.expression(f"NULL::{kind}") | {"child": expression | {"alias": ""}}
 
     def type_of(self, expression: Node) -> str:
-        """Empty if DuckDB refuses it."""
+        """Returns the SQL type of an expression, or "" if DuckDB refuses the expression."""
         try:
             return str(self._database.sql(f"SELECT {self.text(expression)}").types[0])
         except duckdb.Error:

@@ -46,7 +46,7 @@ _ID_COLUMNS = {"_schema_id": "value", "_key_schema_id": "key"}
 _ID_HEADERS = {id_header("key"), id_header("value")}
 _TIME_MAX_MS = 253_402_300_800_000  # Python's dates end at the year 10000.
 _NOT_JSON = (*MISFITS, msgspec.DecodeError)
-"""confluent-kafka can return with an exception set. A direct call, once optimised, would raise it later."""
+"""The exceptions that mean that a key or value could not be decoded as a JSON object."""
 _strict_object = msgspec.json.Decoder(dict).decode
 
 
@@ -61,7 +61,10 @@ class TableOptions(NamedTuple):
 
 
 class TopicTable:
-    """The records that are stable when it is made. Its calls raise ClientFailed."""
+    """A topic as a table for DuckDB, up to the last stable offsets at its creation.
+
+    Calls raise ClientFailed.
+    """
 
     def __init__(self, reader: RangeReader, topic: str, options: TableOptions, uses: Uses) -> None:
         self._reader, self.topic, self._options, self._uses = reader, topic, options, uses
@@ -90,7 +93,9 @@ class TopicTable:
         """The error that ended a scan. It is kept here because DuckDB passes on only its text."""
 
     def is_surveyed(self, path: Path) -> bool:
-        """Whether the census had all values of a field before the first scan."""
+        """Whether all values of this field were counted in the first pass over the topic, which finds its
+        columns.
+        """
         return path[0] == "value" and self._values.all_json
 
     def survey(self, peek: Peek | None) -> None:
@@ -122,7 +127,10 @@ class TopicTable:
         return [each for each in messages if each.value() or raw_headers(each) != placeholder]
 
     def _read(self, ranges: Ranges, doing: str, mark: str) -> Generator[list[Any], None, None]:
-        """Asks for unmasked records first, since only a refusal tells a consumer of masks."""
+        """Yields batches of the records in these offset ranges, and sets `masked` if the broker masks them.
+
+        It asks for unmasked records first, because only a refusal tells a consumer that masks apply.
+        """
         if not self.masked:
             try:
                 yield from self._reader.read(self.topic, ranges, doing, UNMASKED_READER)
@@ -143,7 +151,9 @@ class TopicTable:
             self.masked = True
 
     def _answers(self, peek: Peek) -> bool:
-        """Whether the records so far have the columns that a peek names, and enough decodable rows."""
+        """Whether the records read so far answer a simple LIMIT query: they have its columns, and enough
+        rows.
+        """
         self._settle()
         named = peek.columns <= {name.lower() for name in self.schema.names}
         return named and sum(map(len, self._scan(probe=False))) >= peek.rows
@@ -214,7 +224,9 @@ class TopicTable:
     def _count_scanned(
         self, messages: list[Any], keys: list[Any], values: list[Any], shown: list[Any]
     ) -> None:
-        """Completes the census with what the survey does not decode."""
+        """Counts, during a scan, the kinds of the keys, headers and values that the first pass did not
+        decode.
+        """
         if not self._values.all_json:
             self._count_values(values, messages, self._starred and self._uses.stars != {How.SHOWN})
         if "_key" in self._uses.names:
@@ -364,7 +376,7 @@ def _object(content: bytes) -> dict[str, Any]:
 
 
 def _objects(contents: list[Any], headers: list[Any]) -> list[Any] | None:
-    """The fast path: all values, if each is a JSON object without a schema."""
+    """Decodes all values at once if each is a JSON object without a schema id, and otherwise returns None."""
     if _ID_HEADERS.isdisjoint(name for pairs in filter(None, headers) for name, _ in pairs):
         with suppress(*_NOT_JSON):
             return list(map(_strict_object, contents))
@@ -374,7 +386,10 @@ def _objects(contents: list[Any], headers: list[Any]) -> list[Any] | None:
 def _decoded(
     schemas: TopicSchemas, contents: list[Any], headers: list[Any], part: str, bad: dict[int, str]
 ) -> list[Any]:
-    """The keys or values. One that cannot be decoded is None, and has its reason in `bad`."""
+    """Decodes a batch of keys or values.
+
+    One that cannot be decoded becomes None, with its reason in `bad`.
+    """
     found: list[Any] = [None] * len(contents)
     for index, (content, pairs) in enumerate(zip(contents, headers, strict=True)):
         if content is None:

@@ -44,7 +44,11 @@ _THROUGH_ALIAS |= dict.fromkeys((How.COMPARED, How.COMPUTED), How.OPAQUE)
 
 
 class Use(NamedTuple):
-    """`path` is in lowercase, and empty for a star. `taker` is a min or max, or a cast to a time."""
+    """One use of a column or field in an SQL statement.
+
+    `path` is in lowercase, and empty for `*`. `taker` is the min, max or cast to a time that is applied to
+    it.
+    """
 
     path: Path
     how: How
@@ -55,7 +59,7 @@ class Use(NamedTuple):
 _MAKE_TEXT = re.compile(
     r"\|\||->>?|concat(_ws)?|format|printf|hash|(string_agg|group_concat|listagg|array_to_string)|.*json.*"
 )
-"""The functions that take a time, but would spell it their own way."""
+"""Matches the SQL functions that accept a time, but would format it differently from the stored text."""
 _RETURN_FIRST = re.compile(r"first|last|any_value|lag|lead|(first|last|nth)_value|arg_?m(in|ax)|m(in|ax)_by")
 _PACK = ("list", "array_agg", "list_value", "struct_pack", "row")
 _CHOOSE = ("if", "ifnull", "nullif")
@@ -89,7 +93,9 @@ class Uses:
         self.stars = {use.how for use in self.all if not use.path} - {How.PASSED}
 
     def with_aliases(self) -> Iterator[Use]:
-        """The uses of names. That of an alias also counts for what the alias stands for."""
+        """Yields each use of a name in the statement, and repeats an alias's use for the fields behind the
+        alias.
+        """
         for use in self.all:
             if use.path:
                 yield use
@@ -101,12 +107,17 @@ class Uses:
                 yield from (Use(path, how) for path in paths[1:])
 
     def needs_time(self, use: Use) -> bool:
-        """Whether a function takes it that DuckDB refuses with a bare NULL, but not with a time."""
+        """Whether the field is passed to a function that DuckDB refuses with a bare NULL, but accepts with a
+        time.
+        """
         call = self._calls.get(id(use.node))
         return call is not None and not self._binds(call, "NULL") and self._binds(call, "NULL::TIMESTAMPTZ")
 
     def _query(self, node: Node, how: How) -> None:
-        """`how` is the use of its columns."""
+        """Records how a query or subquery uses names.
+
+        `how` is the way in which its result columns are used.
+        """
         for entry in node["cte_map"]["map"]:
             self._renamed(entry["value"], entry["value"].get("aliases"))
         ordered = [
@@ -134,7 +145,10 @@ class Uses:
         self._table(node["from_table"], any(not use.path for use in self.all[before:]))
 
     def _items(self, node: Node, how: How, keys: list[Node]) -> None:
-        """`keys` are what the query orders or groups by."""
+        """Records how a SELECT list uses names.
+
+        `keys` are the expressions that the query orders or groups by.
+        """
         items = node["select_list"]
         # A key may name an item by its position, as in ORDER BY 2. `every` is set if all items are keys.
         numbers = {each["literal"]["text"] for each in keys if each["class"] == "CONSTANT"}
@@ -158,7 +172,7 @@ class Uses:
             self._note_aliases([alias] if alias else [], before)
 
     def _note_aliases(self, names: Sequence[str], before: int) -> None:
-        """The names stand for what the uses from the index `before` on hand on."""
+        """Records `names` as aliases of the fields that the uses in `all[before:]` pass on."""
         same = [use.path for use in self.all[before:] if use.how in _HANDED_ON]
         for name in names:
             self.aliases.setdefault(name.lower(), []).extend(same)
@@ -187,7 +201,9 @@ class Uses:
         self._note_aliases(names or (), before)
 
     def _within(self, tree: Any, how: How = How.OPAQUE) -> None:
-        """Visits the outermost expressions and queries."""
+        """Finds the outermost expressions and queries in a part of the syntax tree, and records their uses of
+        names.
+        """
         if isinstance(tree, list):
             for each in tree:
                 self._within(each, how)
@@ -247,7 +263,7 @@ class Uses:
         self._query(node["subquery"]["node"], how)
 
     def _choice(self, operands: list[Node], how: How) -> None:
-        """The result is one of the operands."""
+        """Records the uses in an expression that returns one of its operands, such as CASE or COALESCE."""
         self.all += [Use(path, How.PASSED) for path in map(_path, operands) if path]  # It is not only shown.
         if how in (How.COMPARED, How.COMPUTED, *_HANDED_ON) and self._has_text(operands):
             how = How.TEXT_COMPARED
@@ -311,14 +327,16 @@ class Uses:
         return self._syntax.type_of(trial)
 
     def _has_text(self, operands: list[Node]) -> bool:
-        """Whether any is a text that is no time, or that a function makes and so may be none."""
+        """Whether any operand is a string that is not a time, or a function's text result that may not be
+        one.
+        """
         if any(isinstance(v, str) and not self._syntax.is_time(v) for v in map(self._value, operands)):
             return True
         calls = [each for each in operands if each["class"] == "FUNCTION" and not _may_be_time(each)]
         return any(map(_may_be_time, operands)) and any(map(self._makes_text, calls))
 
     def _makes_text(self, call: Node) -> bool:
-        """`greatest(NULL, '2026-01-31')` is text too, but not with a time."""
+        """Whether a call returns text even when given a time, unlike `greatest(NULL, '2026-01-31')`."""
         is_text = self._type_of(call, "NULL") == "VARCHAR"
         return is_text and self._type_of(call, "NULL::TIMESTAMPTZ") in ("", "VARCHAR")
 
@@ -343,7 +361,7 @@ def _whole_table(select: Node) -> str:
 
 
 def _may_be_time(node: Node) -> bool:
-    """Whether it is a name, or returns one of its operands."""
+    """Whether an expression may yield a time field's value: it is a name, or returns one of its operands."""
     name = node.get("function_name", "").lower()
     chooses = name in (*_CHOOSE, "min", "max") or node["type"] in ("CASE_EXPR", "OPERATOR_COALESCE")
     return bool(_path(node) or chooses or _RETURN_FIRST.fullmatch(name))
@@ -359,7 +377,10 @@ def _operands(node: Node) -> list[Node]:
 
 
 def _path(node: Node) -> Path:
-    """The names in `a.b`, `(a).b`, `a['b']` or `a->>'$.b'`, with "" for what is no name."""
+    """Returns the field path of `a.b`, `(a).b`, `a['b']` or `a->>'$.b'`, or `()` for another expression.
+
+    A base that is not itself a name appears as "".
+    """
     if "column_names" in node:
         return tuple(name.lower() for name in node["column_names"])
     arrow = node.get("function_name") == "->>"
