@@ -69,7 +69,10 @@ class _AliasedOption(click.Option):
 
 
 class TransformCommand(click.Command):
-    """Beside --output-topic, --output is the format as in all other commands, and not that option's alias."""
+    """A transform command in which --output is an old alias of --output-topic.
+
+    If --output-topic is given too, --output means the output format, as in all other commands.
+    """
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         parts = [word.partition("=") for word in args]
@@ -79,7 +82,10 @@ class TransformCommand(click.Command):
 
 
 def add_aliases(command: click.Command, path: str, *, completing: bool) -> None:
-    """Adds the aliases of `command` and its subcommands. Completion would offer those of options."""
+    """Adds the hidden aliases of `command` and its subcommands.
+
+    During shell completion, options get no aliases, because the shell would offer them.
+    """
     inner = command.commands if isinstance(command, click.Group) else {}
     for name, each in inner.items():
         add_aliases(each, f"{path} {name}", completing=completing)

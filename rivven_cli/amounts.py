@@ -11,7 +11,10 @@ import click
 
 
 class Time(click.ParamType):  # type: ignore[type-arg]  # Only the newest click has a parameter.
-    """A length of time, given to the command in `unit`. Without `bare`, a number needs its unit."""
+    """A click type for a duration, which the command receives in `unit`.
+
+    Without `bare`, a number needs a unit.
+    """
 
     name = "time"
 
@@ -43,7 +46,10 @@ class Time(click.ParamType):  # type: ignore[type-arg]  # Only the newest click 
 
 
 class Instant(click.ParamType):  # type: ignore[type-arg]
-    """A moment, given to the command in milliseconds since 1970. With `ahead`, `90d` lies in the future."""
+    """A click type for a point in time, which the command receives in milliseconds since 1970.
+
+    A duration such as `90d` counts back from now, or with `ahead` into the future.
+    """
 
     name = "time"
     compact_dates = False
@@ -65,7 +71,10 @@ class Instant(click.ParamType):  # type: ignore[type-arg]
 
 
 class AuditMoment(Instant):
-    """A moment, given to the command as audit events spell it. An empty text sets no bound."""
+    """A click type for a point in time, in the timestamp format of audit events.
+
+    An empty text sets no bound.
+    """
 
     compact_dates = True
 
@@ -101,7 +110,10 @@ DURATION_DAYS = Time("d", 0, 99_999, bare=False)
 
 
 def say_moment(option: str, moment_ms: int, *, future: str = "", past: str = "") -> None:
-    """Says on standard error how an option was understood, and what follows if it is `future` or `past`."""
+    """Prints to standard error the UTC time that an option was parsed as.
+
+    `future` and `past` say what follows if that time lies in the future or in the past.
+    """
     from rivven.config.moments import moment_text
 
     ahead_ms = moment_ms - _now_ms(click.get_current_context(silent=True))
@@ -130,7 +142,10 @@ def plain_settings(settings: Mapping[str, str]) -> dict[str, str]:
 
 
 def size_text(size: int, *, exact: bool = False) -> str:
-    """A size as options take it: `1GiB`. A rounded one has a decimal, or with `exact` stays a number."""
+    """Formats a byte count as options accept it, such as `1GiB`.
+
+    A size that is no whole number of units is rounded to one decimal, or with `exact` keeps a smaller unit.
+    """
     units = [(1 << 10 * power, f"{letter}iB") for power, letter in enumerate("KMGTP", 1)]
     for step, unit in reversed(units):
         if size >= step and size % step == 0:
@@ -141,7 +156,7 @@ def size_text(size: int, *, exact: bool = False) -> str:
 
 
 def _now_ms(ctx: click.Context | None) -> int:
-    """The present, which is the same for all options of a command."""
+    """Returns the current time in milliseconds. All options of one command get the same value."""
     now_ms = time.time_ns() // 1_000_000
     return now_ms if ctx is None else int(ctx.meta.setdefault("rivven.now_ms", now_ms))
 

@@ -25,9 +25,9 @@ def save_certificate(
     about: dict[str, str],
     fetch: Callable[[str], dict[str, Any]] | None = None,
 ) -> None:
-    """Writes the erasure certificate to `target`, and prints its state and what it leaves open.
+    """Writes the erasure certificate to `target`, and prints its state and what it does not cover yet.
 
-    `fetch` gets the certificates of the kept topics that were shredded too, which are written beside it.
+    `fetch` gets the certificates of deleted topics that were shredded with it, which are written beside it.
     """
     write_certificate(target, certificate)
     state = certificate["state"]

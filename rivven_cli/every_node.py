@@ -17,7 +17,10 @@ if TYPE_CHECKING:
 
 
 class EveryNode:
-    """Queries all nodes for `noun`, the plural that messages use. Every method raises ClientFailed."""
+    """Asks the Admin API of all nodes for their local state. Every method raises ClientFailed.
+
+    `noun` names that state in messages, in the plural, such as "sessions".
+    """
 
     def __init__(self, session: CliSession, noun: str) -> None:
         self._noun = noun
@@ -56,11 +59,14 @@ class EveryNode:
         return self._session.admin.at(url or self._own_url)
 
     def listings(self, call: rest.GetAll[()], **query: str) -> dict[str, list[dict[str, Any]]]:
-        """The lists of the nodes that answer, by prefix. `require_complete` reports the others."""
+        """Returns each answering node's list, by its id prefix ("NODE/").
+
+        `require_complete` reports the others.
+        """
         return self.answers(lambda admin: list(call(admin, query=query)))
 
     def answers(self, ask: Callable[[AdminApi], Any]) -> dict[str, Any]:
-        """Like `listings`, for any request."""
+        """Calls `ask` on each node's Admin API, and returns the answers by the node's id prefix ("NODE/")."""
         found = {}
         for prefix, url in self._urls.items():
             try:
@@ -73,7 +79,9 @@ class EveryNode:
         return found
 
     def report_gaps(self) -> None:
-        """Like `require_complete`, but also warns of the nodes that were not asked."""
+        """Warns of the nodes that are down and were not asked, and raises ClientFailed if another did not
+        answer.
+        """
         for node in self._down:
             click.echo(
                 f"rivven: node {node} counts as down and was not asked. If it is only cut off, it may have"

@@ -18,7 +18,10 @@ from rivven_cli.output import warn
 
 
 def hand_back_at_the_end(data: Path, *others: Path) -> None:
-    """Call this before a command writes below these paths. Missing `others` go to the owner of `data`."""
+    """Arranges that files which root creates below these paths go to each path's owner when the command ends.
+
+    Call it before writing. Paths in `others` that do not exist yet go to the owner of `data`.
+    """
     context = click.get_current_context(silent=True)
     if os.geteuid() != 0 or context is None:
         return
@@ -57,7 +60,9 @@ def _hand_back(top: Path, before: set[str], owner: tuple[int, int]) -> None:
 
 
 def _of_root(top: Path) -> Iterator[tuple[str, int | None, str]]:
-    """Root's files and folders from `top` down: each path, and its name in an open folder."""
+    """Yields the files and folders from `top` down that root owns: path, folder descriptor, and name in
+    it.
+    """
     if os.path.isfile(top) and top.stat().st_uid == 0:
         yield str(top), None, str(top)
     if os.path.isdir(top):

@@ -44,7 +44,7 @@ NEEDS: Mapping[str, tuple[tuple[str, str, str], ...]] = {
 """For commands that speak Kafka's protocol: action, resource type, and the parameter with the names."""
 
 Need = tuple[str, str]
-"""An action and a resource."""
+"""A right that a command needs: an action, and the resource that it applies to."""
 
 
 def needs_of(command: str, parameters: Mapping[str, Any], failure: ClientFailed) -> list[Need]:
@@ -64,7 +64,10 @@ def needs_of(command: str, parameters: Mapping[str, Any], failure: ClientFailed)
 
 
 def denial_hint(profile: Profile, timeout_s: float, needs: list[Need]) -> str:
-    """Returns "" if the user has all these rights, so that the denial has another cause."""
+    """Returns a hint that says which of the needed rights the user lacks, and how to grant them.
+
+    It is "" if the user has them all, so that the denial has another cause.
+    """
     try:
         api = AdminApi(profile, timeout_s)
         answers = [rest.explain(api, query={"action": a, "resource": r}) for a, r in needs]

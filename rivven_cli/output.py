@@ -103,12 +103,14 @@ def readable(name: str, value: Any, *, exact: bool = False) -> Any:
 
 
 def quota_name(key: str) -> str:
-    """The name of a tenant's quota. The key `rules` would be taken for data rules."""
+    """Returns the display name of a tenant's quota: `rules` is shown as `acls`, lest it be read as data
+    rules.
+    """
     return "acls" if key == "rules" else key
 
 
 def named(facts: Mapping[str, Any], key: str) -> dict[str, Any]:
-    """Adds `name` to a result that has its name under `key`."""
+    """Returns a command's result with an added field `name`, which repeats the value under `key`."""
     return {**facts, "name": facts[key]}
 
 

@@ -43,7 +43,9 @@ class CliSession:
         self._admin: AdminApi | None = None
         self._registry: RegistryApi | None = None
         self.unheard: set[int] = set()
-        """The ids of the nodes that have not confirmed this command's revocation."""
+        """The ids of the nodes that have not confirmed that they applied this command's revocation of
+        access.
+        """
 
     @property
     def connection(self) -> Connection:
@@ -178,7 +180,7 @@ def _patience(timeout_s: float) -> dict[str, str]:
 
 
 def remember(flag: str) -> Callable[[click.Context, click.Parameter, Any], None]:
-    """The callback of an option that stands for the connection option `flag`."""
+    """Returns a click callback that stores the value of the connection option `flag` for the session."""
 
     def callback(ctx: click.Context, _option: click.Parameter, value: Any) -> None:
         if value is not None:
@@ -188,7 +190,7 @@ def remember(flag: str) -> Callable[[click.Context, click.Parameter, Any], None]
 
 
 def session_of(ctx: click.Context) -> CliSession:
-    """A session with the options that have been read so far."""
+    """Returns a `CliSession` with the connection options that click has parsed so far."""
     return CliSession(ctx.meta.get(_TYPED, {}))
 
 
@@ -212,5 +214,5 @@ def pass_session(function: Callable[Concatenate[CliSession, P], Result]) -> Call
 
 
 def connects(command: click.Command) -> bool:
-    """Whether the command takes a session."""
+    """Whether the click command connects to a broker, which shows in its taking a `CliSession`."""
     return hasattr(command.callback, "connects")

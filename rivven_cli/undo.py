@@ -75,7 +75,10 @@ def restore(
 
 
 def _report(found: Row, what: str, dry_run: bool, output: str) -> None:
-    """An older broker's answer has none of the lists."""
+    """Prints the result of restoring a topic: who gains access, which data rules lapse, and any refusal.
+
+    An older broker's answer lacks these lists.
+    """
     for each in found.get("gains", ()):
         warn(f"{'would gain' if dry_run else 'gains'} access: {each['principal']} ({each['gain']})")
     for rule in found.get("dropped_rules", ()):

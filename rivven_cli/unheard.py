@@ -1,6 +1,7 @@
-"""Finds the nodes that have not heard of a revocation that went over Kafka's protocol.
+"""Finds the nodes that have not yet applied a removal of access, such as a deleted user or ACL.
 
-Kafka's answers cannot name them, so the Admin API is asked afterwards.
+Such changes go over Kafka's protocol, whose answers cannot name those nodes, so the Admin API is asked
+afterwards.
 """
 
 from __future__ import annotations

@@ -53,7 +53,7 @@ class BridgeHandler(Handler):
         }
 
     def mirrors(self) -> set[str]:
-        """Returns the names of the mirror topics in the root realm."""
+        """Returns the names of the mirror topics of those bridges that do not copy into a tenant."""
         every = rest.list_bridges(self.site.api)
         return {name for each in every if not each["into"] for name in each["mirrors"]}
 

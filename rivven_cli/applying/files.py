@@ -103,7 +103,10 @@ def _entries(file: Path, strimzi: StrimziReader) -> Iterator[PlacedEntry]:
 
 
 def _line(lines: Mapping[KeyPath, int], path: KeyPath) -> int:
-    """The line of a key, or of the nearest one above it: what an alias brings has no line of its own."""
+    """Returns the line number of a YAML key, or else of its nearest parent key.
+
+    Keys that come from a YAML alias have no line of their own.
+    """
     known = (path[:length] for length in range(len(path), 0, -1))
     return next((lines[each] for each in known if each in lines), 0) or min(lines.values())
 

@@ -28,7 +28,10 @@ def losing_settings(
 
 
 def keeping_less(old: Mapping[str, str], new: Mapping[str, str | None]) -> list[str]:
-    """Compares effective settings. None is a default that is unknown, and may be any value."""
+    """Returns the topic settings whose change from `old` to `new` may make the topic keep fewer records.
+
+    Both are effective settings. None stands for an unknown default, which may be any value.
+    """
     policy = new[CLEANUP_POLICY]
     policies = {"compact", "delete"} if policy is None else set(policy.split(","))
     added = policies - set(old[CLEANUP_POLICY].split(","))

@@ -50,7 +50,10 @@ class QueueEntry(FileEntry, frozen=True, kw_only=True):
 
 
 class QueueHandler(Handler):
-    """A key's name is `TOPIC GROUP`. `create_queue` adds what is missing; `TopicHandler` changes a topic."""
+    """Plans and applies work queues, each of which is identified by `TOPIC GROUP`.
+
+    `create_queue` adds a queue's missing parts, and `TopicHandler` changes an existing topic.
+    """
 
     kind, section, entry = "queue", "queues", QueueEntry
     labelled = False
@@ -141,7 +144,11 @@ class QueueHandler(Handler):
         )
 
     def exported(self) -> list[Members]:
-        """The topics are in their own section. No request lists the groups that only have settings."""
+        """Returns the work queues as file entries, without their topics, which are exported in their own
+        section.
+
+        It warns if a queue's group is not found: no request lists groups that only have settings.
+        """
         connection, found = self.site.session.connection, list[Members]()
         names = {each.name for each in list_topics(connection)}
         prefix = dead_letter_prefix(connection) if names else ""

@@ -85,7 +85,7 @@ def _left_out(site: ApplySite) -> Iterator[str]:
 
 
 def show_sets(session: CliSession, name: str | None, output: str) -> None:
-    """Prints the named sets of the caller's realm, or the resources of one."""
+    """Prints the named apply sets of the caller's tenant or namespace, or the resources that one set owns."""
     site = ApplySite(session)
     labels = rest.list_marks(site.api, realm=site.realm)
     made = [
@@ -150,7 +150,11 @@ def apply_entries(
 
 
 class ApplyRunner:
-    """Executes a plan. A named set records each step first, which fails if a concurrent apply was faster."""
+    """Executes the plan of `rivven apply`.
+
+    With a named apply set, each step is first recorded on the broker, which fails if a concurrent apply was
+    faster.
+    """
 
     def __init__(self, plan: ApplyPlan) -> None:
         self.done = 0

@@ -34,7 +34,10 @@ def exported_subjects(site: ApplySite) -> list[Members]:
 
 
 def _entry(registry: RegistryApi, subject: str) -> Members:
-    """Lists all versions: references may name any of them, and masks collect tags from all."""
+    """Returns a schema subject's entry for an apply file.
+
+    It lists all versions, because references may name any of them, and masks collect tags from all.
+    """
     config = registry.setting("config", subject)
     if others := sorted(config.keys() - SUBJECT_SETTINGS.values()):
         warn(f"the file leaves out the settings {', '.join(others)} of the subject {subject}")

@@ -76,7 +76,9 @@ class PlannedChange:
 
 
 class ApplySite:
-    """The target of an apply: the caller's user and realm, and the connections to the cluster."""
+    """The target of `rivven apply`: the caller's user, tenant and namespace, and the connections to the
+    cluster.
+    """
 
     def __init__(self, session: CliSession) -> None:
         self.session = session
@@ -110,7 +112,9 @@ class ApplySite:
         return self._connections[namespace]
 
     def require(self, realm: str, operation: str = "ALTER", resource: str = "cluster") -> None:
-        """Raises ClientFailed unless the caller may perform `operation` on a resource of the realm."""
+        """Raises ClientFailed unless the caller may perform `operation` on a resource in that tenant or
+        namespace.
+        """
         if (realm, operation, resource) not in self._granted:
             question = {"action": operation, "resource": resource}
             if not rest.explain(self.api, query=question, realm=realm)["allowed"]:
@@ -127,7 +131,7 @@ class EntryFault(ValueError):
 
 
 class FileEntry(Struct, frozen=True, kw_only=True):
-    """One item of a list in the file."""
+    """The base of the entries of an apply file. Each is one item of a list such as `topics`."""
 
     def given(self, *names: str) -> Members:
         return {
@@ -169,7 +173,9 @@ class Handler(ABC):
     together: ClassVar[int] = 1
     """The maximum number of changes in one request."""
     labelled: ClassVar[bool] = True
-    """Whether a set owns what it creates of this kind, and so may prune it."""
+    """Whether a named apply set labels the resources of this kind that it creates, so that --prune may delete
+    them.
+    """
 
     def __init__(self, site: ApplySite) -> None:
         self.site = site

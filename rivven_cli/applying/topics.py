@@ -238,7 +238,9 @@ class TopicHandler(Handler):
 
 
 def _is_the_brokers(setting: str, realm: str) -> bool:
-    """Whether the topic's owner does not manage a setting: reassignment throttles, a tenant's encryption."""
+    """Whether the broker manages this topic setting itself: reassignment throttles, and a tenant's
+    encryption.
+    """
     return _THROTTLE in setting or (bool(realm) and setting.startswith("encryption."))
 
 
@@ -258,7 +260,9 @@ def setting_text(name: str, given: Amount | bool | list[str], known: Mapping[str
 
 
 def _as_digits(text: str) -> str:
-    """Helm and other tools write whole numbers as floats, such as 6.048e+08. Other text stays as it is."""
+    """Rewrites a whole number that Helm or another tool wrote as a float, such as 6.048e+08, in plain
+    digits.
+    """
     if not re.fullmatch(r"[+-]?[0-9]{1,30}(\.[0-9]{0,30})?([eE][+-]?[0-9]{1,2})?", text):
         return text
     if (number := Decimal(text)) == Decimal(repr(float(LONG_MAX))):  # A float rounds Kafka's "for ever" up.

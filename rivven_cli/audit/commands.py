@@ -152,7 +152,10 @@ def verify(
 def _verified(
     trails: dict[str, list[str]], keys: tuple[Path, ...], heads: list[str], whole: bool
 ) -> dict[str, dict[str, Any]]:
-    """Verifies each audit trail and returns its report. A head found in no trail counts against all."""
+    """Verifies each audit trail, and returns the results by trail.
+
+    `heads` are the hashes from --head. One that occurs in no trail is reported as a fault of every trail.
+    """
     from rivven.audit.verify import Verifier
     from rivven.log.files import OsFiles
 
@@ -392,7 +395,10 @@ def download_(session: CliSession, directory: Path, output: str) -> None:
 
 
 def _of_tenant(session: CliSession, files: tuple[Path, ...], remote: bool = False) -> bool:
-    """Whether the command is about a tenant's own trail. Without --remote, only tenant-like profiles ask."""
+    """Whether the command should read a tenant's audit trail from the broker, instead of local files.
+
+    Without --remote, the broker is asked only if the profile looks like a tenant's.
+    """
     if files or not (remote or session.may_be_a_tenant):
         return False
     try:

@@ -42,7 +42,7 @@ def following_all(logs: Mapping[str, tuple[Path, int]], label: str | None) -> It
 
 
 def _looks(path: Path, last: int) -> Iterator[Event | None]:
-    """The events of one log, and None whenever there are no more for now."""
+    """Yields the events of one audit log as they are written, and None whenever there are no more for now."""
     file: BinaryIO = _begin(path, last)
     try:
         while True:
@@ -124,7 +124,7 @@ def _open(path: Path) -> BinaryIO:
 
 
 def _begins_by(file: BinaryIO, last: int) -> bool:
-    """Whether the first whole event from the file's position on is not after the line `last`."""
+    """Whether the next complete audit event in the file has a sequence number of at most `last`."""
     first = next(_read(file), None)
     return first is not None and first["sequence"] <= last
 

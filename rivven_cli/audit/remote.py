@@ -37,7 +37,7 @@ class RemoteSearch(NamedTuple):
     limit: int
     follow: bool = False
     says_more: bool = False
-    """Whether to say that older events match too. `tail` does not."""
+    """Whether to tell the user that older audit events match too. `rivven audit tail` does not."""
 
     @property
     def query(self) -> dict[str, str]:

@@ -1,4 +1,4 @@
-"""Shows the report of `rivven audit report` as tables, CSV and HTML. Its names are strangers' text."""
+"""Renders the report of `rivven audit report` as tables, CSV and HTML. The names in it are untrusted text."""
 
 from __future__ import annotations
 
@@ -42,7 +42,10 @@ _STYLE = (
 def report_of_files(
     trails: Mapping[str, Iterable[bytes]], verified: Mapping[str, Item], since: str, until: str
 ) -> Item:
-    """`trails` has the lines of each, and `verified` what `rivven audit verify` says about it."""
+    """Builds the access report from audit log files.
+
+    `trails` has each trail's lines, and `verified` has what `rivven audit verify` found for it.
+    """
     draft = ReportDraft(since, until)
     for name, lines in trails.items():
         chain, facts = draft.chain(name), verified[name]
@@ -61,7 +64,7 @@ def report_of_files(
 
 
 def write_new(path: Path, lines: Iterator[str]) -> None:
-    """Only the owner may read a report, and none replaces one that was kept."""
+    """Writes a report to a new file that only its owner may read. Raises CommandFailed if the file exists."""
     try:
         path.touch(0o600, exist_ok=False)
         with path.open("w", encoding="utf-8", newline="") as file:
@@ -84,14 +87,17 @@ def _text(value: Any) -> str:
 
 
 def _tables(report: Item) -> Iterator[tuple[str, Sequence[Item]]]:
-    """A section that was left out has no table, lest it seem empty."""
+    """Yields the name and rows of each report section.
+
+    One that was left out is skipped, lest it seem empty.
+    """
     for name in _TABLES:
         if report[name] or (report[name] is not None and name != "left_out"):
             yield name, report[name]
 
 
 def _columns(name: str, rows: Sequence[Item]) -> list[str]:
-    """The columns that say something. Those of the topics' four questions always stay."""
+    """Returns the columns of a report section that have a value in some row. `unmasked` always stays."""
     return [each for each in _TABLES[name] if each == "unmasked" or any(_text(row[each]) for row in rows)]
 
 
@@ -114,7 +120,7 @@ def show_report(report: Item) -> None:
 
 
 def csv_lines(report: Item) -> Iterator[str]:
-    """One table, whose column `section` says which of the others a row fills."""
+    """Yields the whole access report as one CSV table, whose column `section` names each row's section."""
     columns = list(dict.fromkeys(column for each in _TABLES.values() for column in each))
     yield audit_csv_line(["section", *columns])
     whole = report | {"name": report["tenant"], "note": f"coverage: {_summary(report)['coverage']}"}

@@ -23,7 +23,10 @@ if TYPE_CHECKING:
 
 
 def is_tenant(session: CliSession) -> bool:
-    """Whether the profile logs in to a tenant. The root gets 404, as does anybody at an older broker."""
+    """Whether the profile logs in to a tenant.
+
+    It asks for the tenant's audit keys. Users outside tenants get 404, as does everybody on an older broker.
+    """
     try:
         rest.audit_keys(session.admin)
     except ClientFailed as failure:

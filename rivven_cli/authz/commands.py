@@ -98,7 +98,11 @@ def _denial(denial: dict[str, Any]) -> Iterator[str]:
 
 
 def _choices(operation: dict[str, Any]) -> list[tuple[str, dict[str, Any]]]:
-    """An operation and those that may come next, each after its purpose."""
+    """Returns the operations that a denied user may have wanted, each as a pair of its purpose and the
+    operation.
+
+    These are the denied operation itself, and those that a client may try next.
+    """
     following = [(each["purpose"], each) for each in operation["next"]]
     if not following:
         return [("", operation)]

@@ -83,7 +83,7 @@ _lib = library(_SIGNATURES)
 
 
 def _refreshing(source: Callable[[str], tuple[Any, ...]]) -> Any:
-    """librdkafka's callback for JWTs. `source` is what confluent-kafka takes as `oauth_cb`."""
+    """Wraps a JWT source, of the form of confluent-kafka's `oauth_cb`, as librdkafka's C refresh callback."""
 
     def refresh(handle: int, _config: bytes | None, _opaque: int | None) -> None:
         token, ends, *more = source("")

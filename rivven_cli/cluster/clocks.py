@@ -65,7 +65,7 @@ def trust_clock(session: CliSession, node: int | None, yes: bool, dry_run: bool,
 
 
 def clock_advice(nodes: list[dict[str, Any]], leader: int | None) -> Iterator[tuple[str, str]]:
-    """Each problem of a clock, with the next step."""
+    """Yields each problem with a node's clock, together with what the operator should do about it."""
     machines = {node["id"]: node for node in nodes if node["version"] and node.get("beside") is None}
     for number, node in machines.items():
         offset, clock = node["clock_offset_ms"] or 0, node.get("clock") or {}

@@ -18,7 +18,10 @@ QUIET_SECONDS = 20
 
 
 class _Node:
-    """One node's child process. Its files lie beside its data directory; `said` deduplicates log events."""
+    """One node of `rivven cluster dev`, run as a child process.
+
+    Its files lie beside its data directory, and `said` keeps a log event from being printed twice.
+    """
 
     def __init__(self, directory: Path, said: dict[str, float]) -> None:
         self._said = said

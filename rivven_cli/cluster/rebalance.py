@@ -103,7 +103,9 @@ class _Rebalance:
         self._idle_since: float | None = None
 
     def carry_out(self, within: float | None) -> list[str]:
-        """Returns the partitions that have not moved."""
+        """Runs the rebalance plan's moves, and returns the names of the partitions whose move has not
+        finished.
+        """
         with Progress("partitions moved") as progress:
             for found in watch(self._session, within):
                 unfinished = len(self._waiting) + found["moving"]["count"]

@@ -78,7 +78,7 @@ def shrink(
 
 
 def _is_missing(file: Path) -> bool:
-    """A folder that cannot be read proves nothing."""
+    """Whether the file certainly does not exist. An error such as an unreadable folder gives False."""
     try:
         file.stat()
     except OSError as error:

@@ -28,7 +28,7 @@ NAMES_SHOWN = 5
 STALLING_MS = 2_000
 """Syncs that take this long can cost a node its quorum."""
 FOLLOWING_LEVEL = 9
-"""From this cluster level on, internal topics follow the voters."""
+"""From this cluster level on, the replicas of internal topics adapt to the set of voters."""
 
 _COLUMNS = ("id", "state", "role", "address", "rack", "version", "leads", "replicas", "secret_ids", "clients")
 _NO_ANSWER = (FailureKind.UNREACHABLE, FailureKind.TIMEOUT)
@@ -160,7 +160,9 @@ def _others(session: CliSession, found: Status) -> NodeFinder | None:
 
 
 def _with_own_disk(node: dict[str, Any], others: NodeFinder | None) -> dict[str, Any]:
-    """Adds what a node says of its own disk, if no heartbeat has told."""
+    """Returns a node's status with the disk figures from its own Admin API, if its heartbeats brought
+    none.
+    """
     if others is None or node.get("disk") or node["id"] not in others.statuses:
         return node
     own: Status = next(

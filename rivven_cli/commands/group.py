@@ -172,7 +172,11 @@ def alter(
 
 
 def _warn_if_unusable(session: CliSession, topic: str) -> None:
-    """The broker accepts any dead-letter topic, as Kafka does. Settings that are denied count as defaults."""
+    """Warns if a share group could not write dead letters to this topic.
+
+    The broker accepts any topic name, as Kafka does. Broker settings that the user may not read count as
+    defaults.
+    """
     from confluent_kafka.admin import ConfigResource
 
     from rivven_client.own_rights import may

@@ -247,7 +247,9 @@ def _fail_with(remaining: list[_Remaining]) -> NoReturn:
 
 
 def _losses(found: Repair, losses: list[Loss]) -> dict[str, Any]:
-    """What is given up, and what else the lost frames of a write-ahead log may have cost."""
+    """Describes the data that a repair gives up, including what damage to the write-ahead log may have
+    lost.
+    """
     frames = [] if found.wal is None else found.wal.frames
     damage = [] if found.wal is None else found.wal.damage
     empty = dict.fromkeys(("path", "position", "bytes", "first_offset", "last_offset", "reason"))
@@ -283,7 +285,7 @@ def _losses(found: Repair, losses: list[Loss]) -> dict[str, Any]:
 
 
 def _risky_steps(facts: dict[str, Any]) -> list[str]:
-    """What the repair will do that needs a confirmation."""
+    """Describes the steps of a log repair that the operator must confirm."""
     steps = []
     if facts["replayed_despite"]:
         steps.append("trust that it belongs here, because it fits the segments")
@@ -350,7 +352,7 @@ def dump(paths: tuple[Path, ...], records: bool, output: str) -> int:
 
 
 def _replayed(segment: Path) -> ReplayedFiles | None:
-    """The view of the segment's data directory, if a start would replay a write-ahead log there."""
+    """Returns the segment's data directory as it would be after replaying its write-ahead log, or None."""
     from rivven.log.files import OsFiles
     from rivven.log.framed_file import FormatTooNew
     from rivven.log.offline.replayed import replayed_around

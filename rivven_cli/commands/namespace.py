@@ -40,7 +40,7 @@ def given_quotas(quotas: tuple[str, ...], removed: tuple[str, ...] = ()) -> dict
 
 
 def holdings(used: dict[str, int]) -> str:
-    """What a tenant or namespace would lose, in words."""
+    """Formats how many namespaces, topics and users a deletion would remove, as in `3 topics, 2 users`."""
     return ", ".join(f"{used[kind]} {kind}" for kind in ("namespaces", "topics", "users") if kind in used)
 
 

@@ -223,7 +223,10 @@ def _from_file(source: Path | None) -> tuple[dict[str, str], dict[str, str]]:
 
 
 def _use_token_file(file: Path, settings: dict[str, str], secrets: dict[str, str], refused: bool) -> None:
-    """Replace the login. Links are not resolved, because the kubelet rotates a token by changing them."""
+    """Replaces a profile's login by a JWT file.
+
+    Links in its path are not resolved, because the kubelet rotates a token by changing them.
+    """
     from rivven_client.profile import TOKEN_URL
 
     if refused:

@@ -15,11 +15,14 @@ from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.nodes import NodeFinder, together
 
 Results = tuple[dict[int, Any], dict[int, ClientFailed]]
-"""The answers and the failures, by node id."""
+"""The results of asking several nodes: their answers and their failures, each by node id."""
 
 
 class DebugNodes:
-    """The nodes `only`, or all nodes if that is empty. The constructor raises ClientFailed."""
+    """Calls the debug routes of the nodes in `only`, or of all if it is empty.
+
+    Creating it may raise ClientFailed.
+    """
 
     def __init__(self, session: CliSession, only: Collection[int]) -> None:
         if session.admin.realm:

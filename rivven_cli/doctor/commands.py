@@ -91,7 +91,7 @@ def _find_nodes(session: CliSession) -> NodeFinder:
 
 
 def _servers(connection: Connection, report: CheckReport) -> bool:
-    """Whether one of the servers of the profile can be talked to."""
+    """Checks the profile's bootstrap servers, and returns whether at least one can be reached."""
     usable = False
     for place in places(connection.profile.servers):
         found = [
@@ -234,7 +234,10 @@ def _round_trip(connection: Connection, topic: str, report: CheckReport, refusal
 
 
 def _refused(tried: str, failure: ClientFailed, refusal: str) -> CheckFinding:
-    """Turns a failure into a finding. A denial gets the result `refusal`, FAILED only with --topic."""
+    """Turns a failure of the test record into a check result.
+
+    A denial gets `refusal`, FAILED only with --topic.
+    """
     if failure.kind is FailureKind.DENIED:
         needed = "the user needs produce and consume on this topic; `rivven authz describe` lists its rights"
         cure = needed if refusal == FAILED else "name one for the test with --topic"

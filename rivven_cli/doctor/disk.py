@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from rivven_client.nodes import NodeFinder
 
 SHARED_FROM_FILES = 2
-"""The write-ahead log saves nothing in rounds with fewer files."""
+"""The number of files per sync round from which a write-ahead log saves syncs, and so is worth advising."""
 
 _VOLUME = "use a volume with syncs of 1 to 2 ms, 3,000 writes a second, and three times the load's MB/s"
 _WAL_CURES = {
@@ -24,7 +24,9 @@ _WAL_CURES = {
 
 
 def disk_findings(session: CliSession, find_nodes: Callable[[], NodeFinder]) -> Iterator[CheckFinding]:
-    """One finding for each node. It yields nothing for a tenant, or a profile without the Admin API."""
+    """Yields a check result for each node's disk sync times, but none for a tenant or without the Admin
+    API.
+    """
     from rivven_client.own_rights import may
 
     if not session.connection.profile.admin_url:

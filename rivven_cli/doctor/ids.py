@@ -41,7 +41,9 @@ _USES = {
 
 
 def id_findings(connection: Connection, ids: Mapping[str, str]) -> Iterator[CheckFinding]:
-    """One finding for each of the settings in `ids`."""
+    """Checks whether the user may use the `group.id` and `transactional.id` in `ids`, and yields each
+    result.
+    """
     for setting, name in ids.items():
         use, tried = _USES[setting], f"{setting}={name}"
         need = use.action, f"{use.kind}:{name}"
@@ -68,7 +70,10 @@ def id_findings(connection: Connection, ids: Mapping[str, str]) -> Iterator[Chec
 
 
 def _tried(connection: Connection, use: _IdUse, name: str) -> bool:
-    """Whether the request is authorised. Any node checks that first, even if it is not the coordinator."""
+    """Whether the user may use this group or transactional id, as a harmless request for it shows.
+
+    Any node checks authorization first, even if it is not the coordinator.
+    """
     settings = connection.profile.settings
     dialler = SocketDialler(settings, settings.get("client.id", connection.program), connection.timeout_s)
     link = dialler.bootstrap()

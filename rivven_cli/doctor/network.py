@@ -21,7 +21,7 @@ KAFKA_PORT = 9092
 ENDS_SOON = timedelta(days=14)
 _UNKNOWN_AUTHORITY = (2, 18, 19, 20, 21)
 _OTHER_NAME = (62, 64)
-"""OpenSSL's X509_V_ERR codes."""
+"""OpenSSL's X509_V_ERR codes for a certificate that does not match the host name or the IP address."""
 
 
 class ServerAddress(NamedTuple):
@@ -47,7 +47,10 @@ def places(servers: str) -> list[ServerAddress]:
 
 
 def examine(place: ServerAddress, settings: Mapping[str, str], timeout_s: float) -> Iterator[CheckFinding]:
-    """Name, port and, where the settings say so, TLS of one server; ends at the first that fails."""
+    """Checks one server's DNS name, TCP port and, if configured, TLS.
+
+    It stops at the first check that fails.
+    """
     try:
         found = socket.getaddrinfo(place.host, place.port, type=socket.SOCK_STREAM)
     except OSError as error:

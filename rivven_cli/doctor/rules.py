@@ -21,11 +21,13 @@ NAMED_MAX = 100
 """The most findings of one kind."""
 
 Doubted = Iterator[tuple[str, str]]
-"""Rules as people know them, each with the reason why it never matches, or an empty one."""
+"""Descriptions of ACLs, roles or token scopes, each with the reason why it can never match, or "" if it
+can.
+"""
 
 
 def check_rules(session: CliSession, report: CheckReport) -> None:
-    """Names the rules of the caller's realm that never match, if the caller may list rules."""
+    """Reports the ACLs, roles and token scopes that can never match, as far as the caller may list them."""
     from confluent_kafka.admin import AclOperation
 
     try:

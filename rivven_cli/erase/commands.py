@@ -192,7 +192,10 @@ def _tried(session: CliSession, plan: ErasureFindings, ticket: str, dry_run: boo
 
 @contextmanager
 def _reading() -> Iterator[Any]:
-    """Yields the function that shows the progress. A key provider's failure must not count as undecodable."""
+    """Shows a progress bar while records are searched, and yields the function that updates it.
+
+    A key provider's failure ends the command, so that it is not mistaken for undecodable records.
+    """
     from rivven_keys.provider import KeyProviderError
 
     try:
@@ -263,7 +266,9 @@ def _obstacles(order: _Order) -> list[str]:
 
 
 def _order_id(_ctx: click.Context, _parameter: click.Parameter, given: str) -> str:
-    """An identifier that is typed in its place must not reach the broker in a path."""
+    """Validates an erasure order's id, so that a person's identifier typed by mistake never reaches the
+    broker.
+    """
     if len(given) != 32 or given.lower().strip("0123456789abcdef"):
         raise click.BadParameter("an order's id has 32 hex digits; `rivven erase list` shows them.")
     return given.lower()

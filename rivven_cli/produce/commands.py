@@ -237,7 +237,11 @@ def records_of_files(files: tuple[Path, ...], as_json: bool, separator: str | No
 
 @dataclass(frozen=True)
 class _Input:
-    """Where records come from. Without a `form` they are lines, with a warning if they look otherwise."""
+    """The input of `rivven produce`: values from arguments, files, or standard input.
+
+    `form` is the input format. Without one, each line is a record, and input that looks like JSON or CSV gets
+    a warning.
+    """
 
     values: tuple[str, ...]
     files: tuple[Path, ...]
@@ -278,9 +282,9 @@ class _Input:
 def _line_by_line(
     source: _Input, made: Callable[[bytes, str], Record], *, each_file: bool
 ) -> Iterator[list[Record]]:
-    """Records of the lines that are not blank.
+    """Yields blocks of records, one record for each input line that is not blank.
 
-    With `each_file`, lines count from the start of their file, and all before a bad one are written.
+    With `each_file`, line numbers restart in each file, and the records before a bad line are still yielded.
     """
     number = 0
     for name, blocks in source.streams():

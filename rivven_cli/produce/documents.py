@@ -17,7 +17,9 @@ _LOOKED_AT = 4 * 1024 * 1024
 _STRING = r'"[^"\\]*+(?:\\.[^"\\]*+)*+"'
 _STRING_OR_SPACE = re.compile(rf"({_STRING})|[ \t\r\n]+")
 _SPACE = re.compile(r"[ \t\r\n\x1a\ufeff]*")
-"""Between values there may also be the marks with which editors begin and end a file."""
+"""Matches what may stand between JSON values: white space, a byte-order mark, and the end-of-file mark
+Ctrl-Z.
+"""
 _NUMBER_MAY_GO_ON = re.compile(r"[0-9.eE+-]*\Z")
 _COLUMN = re.compile(r"[^\W\d][\w .()/%#€$\ufffd-]{0,60}")
 _SEPARATOR_LINE = re.compile(r'"?sep=(.)"?')
@@ -94,7 +96,9 @@ class _JsonText:
     def __init__(self) -> None:
         self.rest = ""
         self.state = "outside"
-        """Outside an array, or in one: `opened`, after an `element`, or after a `comma`."""
+        """The parser's position: outside an array, or in one just `opened`, after an `element` or after a
+        `comma`.
+        """
 
     def values(self, *, ended: bool) -> Iterator[bytes]:
         """Yields the complete values on one line each, with their own spelling. Raises ValueError."""
@@ -122,7 +126,7 @@ class _JsonText:
 
 
 def _end_of_value(text: str, at: int, ended: bool) -> int | None:
-    """Returns None if more text may complete the value. Raises ValueError."""
+    """Returns where the next JSON value ends, or None if more input may complete it. Raises ValueError."""
     try:
         end = _DECODER.raw_decode(text, at)[1]
     except RecursionError:
@@ -169,7 +173,7 @@ class _Table:
         self.separator = ""
         self.columns: list[str] = []
         self.begun: list[str] = []
-        """The lines of a row whose quoted cell goes on."""
+        """The lines read so far of a CSV row whose quoted cell continues on the next line."""
         self.size = 0
 
     def take(self, line: str) -> bytes | None:

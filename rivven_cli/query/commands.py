@@ -105,7 +105,7 @@ def query(
 
 
 def _batches(engine: QueryEngine, progress: Progress | None) -> Iterator[Any]:
-    """`progress` is a bar on the terminal that the rows need."""
+    """Yields the query's result batches, and first erases the progress bar, which shares their terminal."""
     while True:
         batch = engine.next_batch()
         if progress is not None:

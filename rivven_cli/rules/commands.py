@@ -82,7 +82,7 @@ def _rules_in(file: BinaryIO | None) -> Iterator[list[Any] | None]:
 
 
 def _feature_that_node_lacks(failure: ClientFailed) -> str | None:
-    """What an older node lacks, or None if the failure has another cause than the node's version."""
+    """Names the data rule feature that an older node lacks, or None if the failure has another cause."""
     from rivven_client.data_rules import lacks_member
 
     if failure.code == FailureCode.NO_SUCH_ROUTE:

@@ -57,7 +57,7 @@ _invite_option = click.option(
 
 
 def _admin_options(command: Callable[..., None]) -> Callable[..., None]:
-    """The options that `_let_in` takes."""
+    """Adds the options that name a tenant's administrators, their password and their identity providers."""
     for option in (
         click.option(
             "--issuers",
@@ -409,7 +409,7 @@ def _let_in(
     output: str,
     options: dict[str, Any],
 ) -> Mapping[str, Any]:
-    """Send the administrators that the options name, and show how they log in."""
+    """Sends a tenant's administrators, as the options name them, with `post`, and prints how they log in."""
     directory = options.pop("directory")
     body = _admins(**options)
     if directory is not None:
