@@ -57,7 +57,9 @@ class SignedDeployment(GuestClaims, frozen=True):
     dead_letter: str | None
     on_error: Literal["stop", "dead_letter"]
     start: Literal["earliest", "latest", "earliest-v2", "latest-v2"]
-    """Where a new group starts. `-v2` makes older runners refuse claims that they would otherwise ignore."""
+    """Where the transform's new consumer group starts reading. The suffix `-v2` makes older runners refuse
+    the deployment, instead of ignoring claims that they do not know.
+    """
     deployer: str
     group: str
     transactional_id_prefix: str
@@ -80,7 +82,10 @@ class Pins:
     """A runner's trusted keys and serial numbers. Thread-safe. Each runner locks its own state file."""
 
     def __init__(self, trust: TransformTrust, realm: str) -> None:
-        """`realm` is the login's realm, used unless `trust.namespace` is set. Raises ConfigError."""
+        """Loads the pinned cluster key and the runner's state file. Raises ConfigError.
+
+        `realm` is the login's tenant and namespace, which `trust.namespace` overrides.
+        """
         self._cluster_id = trust.cluster_id
         self._realm = realm if trust.namespace is None else trust.namespace
         self._lock = threading.Lock()

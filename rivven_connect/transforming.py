@@ -159,7 +159,9 @@ class TransformLoop:
         """The most records per transaction. It adapts, or under a quota every attempt could time out."""
         self._joined_at: float | None = None
         self._mark = os.urandom(8).hex()
-        """The marker that the broker substitutes for a withheld record. DescribeGroups reveals it."""
+        """The marker that the broker delivers in place of a record that a mask withholds. DescribeGroups
+        reveals it.
+        """
         self._doubted: dict[int, int] = {}
         """By partition, the offset of the last record that carried the withheld marker."""
         self._group: Any = None
@@ -396,7 +398,10 @@ class TransformLoop:
         return [TopicPartition(self._job.input, *place) for place in self._offsets.items()], self._group
 
     def _answered(self, error: Any, message: Any) -> None:
-        """The delivery callback. Only a refused record counts against the input, not a quota or fencing."""
+        """The delivery callback of output records.
+
+        It blames the input only if the broker refused the record itself, and not for a quota or fencing.
+        """
         if error is not None:
             failure = self._sender.failure(error, message.topic() or "", message)
             unsendable = isinstance(error, Refused) and error.kind is not FailureKind.NOT_FOUND

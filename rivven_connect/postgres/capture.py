@@ -375,7 +375,10 @@ class Capture:
                     self._mend(self._due)
 
     def _rehearse(self, suspects: list[str]) -> None:
-        """Raises RowsRefused if the changes that stopped the last run still cannot be written."""
+        """Retries only the changes that the broker refused in the last run, without committing them.
+
+        Raises RowsRefused if they still cannot be written, and otherwise NewRunNeeded.
+        """
         self._suspects = set(suspects)
         last_commit = max((int(mark.split()[0]) for mark in suspects), default=0)
         while not self._has_reached(last_commit + 1):

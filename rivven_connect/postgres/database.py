@@ -371,14 +371,17 @@ def _login(settings: PostgresSettings) -> dict[str, Any]:
 
 
 def cut_connections(settings: PostgresSettings) -> None:
-    """Cuts each connection that has these settings."""
+    """Shuts down the socket of each open database connection that has these settings."""
     with _cutting:
         found = [database for database, (own, _) in _uncut.items() if own == settings]
     _cut(*found)
 
 
 def _cut(*databases: Database) -> None:
-    """Fails all that waits for an answer. TCP notices no server that is frozen while its kernel runs."""
+    """Shuts down these connections' sockets, so that every call that waits on them fails.
+
+    TCP by itself does not notice a frozen server whose kernel still runs.
+    """
     with _cutting:
         copies = [_uncut.pop(each)[1] for each in databases if each in _uncut]
     for copy in copies:
@@ -592,7 +595,9 @@ class Database:
         return bool(self.ask(_LISTED, oid, publication))
 
     def empty(self, files: dict[int, int]) -> set[int]:
-        """Takes relations' files by OID. Returns the relations that still have that file, without a page."""
+        """Returns the OIDs of the relations that have no page and still have the data file given in
+        `files`.
+        """
         return {oid for (oid,) in self.ask(_EMPTY, list(files), list(files.values()))} if files else set()
 
     def horizon(self) -> int:

@@ -48,7 +48,10 @@ def _fingerprint(parts: dict[int, str], highest: int) -> str:
 def unused_partitions(
     database: Database, table: SourceTable, followed: FollowedTable, streamed: set[int]
 ) -> set[int]:
-    """Returns the new `FollowedTable.unused`. The stream announces a partition in `streamed` only once."""
+    """Returns the OIDs of the table's partitions that were seen empty and have had no streamed change since.
+
+    Partitions in `streamed` are excluded, because the stream announces each partition only once.
+    """
     if not table.partitioned:
         return set()
     known = followed.leaves or {}
@@ -60,10 +63,10 @@ def unused_partitions(
 def _was_not_altered(
     database: Database, table: SourceTable, followed: FollowedTable, publication: str
 ) -> bool:
-    """Whether a new file of the table can only come from a streamed TRUNCATE, or has the same rows.
+    """Whether a table's new data file can only come from a streamed TRUNCATE, or holds the same rows.
 
-    ALTER TABLE changes rows only with a column, or while the table is unlogged. A partition can also be
-    truncated without a word in the stream.
+    ALTER TABLE changes rows only along with a column, or while the table is unlogged. A partition can also be
+    truncated without any message in the stream.
     """
     if table.partitioned or table.ancestors or table.attributes != followed.attributes:
         return False

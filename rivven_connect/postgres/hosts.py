@@ -49,9 +49,9 @@ def two_primaries(one: str, other: str) -> SourceStopped:
 
 @contextmanager
 def lookout(settings: PostgresSettings, primary: Primary) -> Iterator[None]:
-    """Fails the block once another host is promoted, by cutting its connections to `primary`.
+    """Watches the other hosts during the block, and cuts the connections to `primary` if one is promoted.
 
-    An old primary that stays up never tells, and a frozen one answers nothing.
+    An old primary that stays up never reports the promotion, and a frozen one answers nothing.
     """
     promoted, ended = Event(), Event()
 
@@ -77,7 +77,10 @@ def lookout(settings: PostgresSettings, primary: Primary) -> Iterator[None]:
 
 
 def _ask(settings: PostgresSettings, hosts: Iterable[str]) -> tuple[list[Primary], list[str]]:
-    """Returns the primaries, each once even if it has two names, and why the other hosts are none."""
+    """Asks each database host whether it is a primary.
+
+    Returns the primaries, each once even if it has two names, and for each other host why it is not one.
+    """
     primaries: dict[str, Primary] = {}
     faults = []
     for host in hosts:

@@ -25,7 +25,7 @@ _FORK = re.compile(r"^(\d+)\t([0-9A-F]+/[0-9A-F]+)\t", re.MULTILINE)
 
 
 class Origin(NamedTuple):
-    """Where a source is about to read."""
+    """The PostgreSQL server, timeline and replication slot from which a source is about to read."""
 
     names: dict[str, str]
     """The server, timeline, database, slot and publication, for `SourcePosition.origin`."""

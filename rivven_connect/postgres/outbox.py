@@ -74,7 +74,9 @@ class FollowedTable(msgspec.Struct):
     requests: list[str] = []
     """The most recent `resnapshot` labels that were already acted on for this table."""
     attributes: str = ""
-    """`SourceTable.attributes` when `leaves` was read."""
+    """The fingerprint of the table's columns (`SourceTable.attributes`) at the time when `leaves` was
+    read.
+    """
     unused: set[int] = set()
     """The partitions that were seen empty, and of which the stream has had no change since."""
     types: dict[int, tuple[int, str]] = {}
@@ -113,7 +115,7 @@ class TableTopics(NamedTuple):
 
 
 class RowsRefused(SourceStopped):
-    """A row cannot be written to its topic. `marks` identifies the rows that may be the cause."""
+    """A row cannot be written to its topic. `marks` has the ids of the rows that may be the cause."""
 
     def __init__(self, line: str, marks: list[str]) -> None:
         super().__init__(line)
@@ -348,7 +350,11 @@ class Outbox:
             self._check(began)
 
     def _check(self, heard: float) -> None:
-        """Raises a record's failure, a stop or a refused login, or Unavailable if `heard` is too long ago."""
+        """Raises if the source cannot go on: a record has failed, a stop was requested, or the login was
+        refused.
+
+        Also raises Unavailable if the broker's last answer, at the time `heard`, is over `PATIENCE_S` old.
+        """
         if self._failure is not None:
             error, topic = self._failure
             if error.name() in _TOO_LARGE:

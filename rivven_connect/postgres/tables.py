@@ -167,7 +167,11 @@ class FollowedTables:
         followed.types = marks_of(types)
 
     def check_label(self, table: SourceTable, type_oid: int, label: str) -> None:
-        """Checks a streamed label that is new to the source. It may have been renamed before any look."""
+        """Checks an enum label that first appears in the stream, and schedules a new snapshot if it was
+        renamed.
+
+        The rename may have happened before the source ever read that label in the catalog.
+        """
         types = self._catalog.user_types([type_oid, *(column.type_oid for column in table.columns)])
         self.compare_types(table.name, types)
         if label not in types.labels.get(type_oid, ()):
