@@ -227,7 +227,9 @@ class GcpKmsProvider:
         return made if self._clock.monotonic() < until and _split(shown)[1] <= _split(made)[1] else None
 
     def _confirmed(self, key_id: str) -> dict[str, Any]:
-        """A version's description. Raises KeyGone only if the version is certainly gone."""
+        """Fetch the description of a key version from Cloud KMS. Raises KeyGone only if the version is
+        certainly gone, and not just invisible.
+        """
         _split(key_id)
         try:
             version = self._call(key_id)

@@ -277,7 +277,9 @@ class KeyringFile:
 
 
 def keyring_at(path: str | Path, passphrase: SecretReference | None = None) -> KeyringFile:
-    """The keyring file of a program that is not the broker; `create` makes it. Opens nothing yet."""
+    """Returns a `KeyringFile` on the real file system, for programs other than the broker. The file is
+    neither opened nor created yet.
+    """
     return KeyringFile(PrivateFiles(), str(path), passphrase.reveal if passphrase is not None else None)
 
 

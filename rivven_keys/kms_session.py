@@ -40,7 +40,9 @@ ARN: Final = re.compile(r"arn:[\w-]+:kms:(?P<region>[\w-]+):(?P<account>\d{12}):
 
 
 def client_config(config: KmsSettings) -> ClientConfig:
-    """Limits of every client: the attempts together take about `timeout_secs`."""
+    """Returns the timeouts, retries and connection limit of every AWS client. All attempts of a call together
+    take about `timeout_secs`.
+    """
     return ClientConfig(
         connect_timeout=config.timeout_secs / ATTEMPTS,
         read_timeout=config.timeout_secs / ATTEMPTS,

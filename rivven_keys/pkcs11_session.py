@@ -64,7 +64,9 @@ class _TokenSessions:
         self._initialized_by: dict[Path, int] = {}
         self._wrong_pins: set[tuple[Path, str]] = set()
         self.notes: dict[tuple[Path, str], Path] = {}
-        """By module and token: the file that remembers a wrong PIN across restarts of the process."""
+        """By PKCS#11 module and token: the file that records a rejected PIN, so that it is not tried again
+        after a restart.
+        """
         self._forking = threading.local()
         os.register_at_fork(before=self._pause, after_in_parent=self._resume, after_in_child=self._forked)
 
@@ -141,7 +143,9 @@ class _TokenSessions:
                 session.close()
 
     def _module(self, path: Path) -> Any:
-        """The module, initialized by this process. A child must not use what it has inherited."""
+        """Load the PKCS#11 library at `path`. After a fork it is initialized again, because a child process
+        must not use its parent's sessions.
+        """
         if not path.is_file():
             raise KeyRefused(f"pkcs11.module: {path}: there is no such file")
         try:

@@ -52,7 +52,9 @@ class Settling:
                     del self._changed[next(iter(self._changed))]
 
     def shown(self, name: str, *, changed_since: bool = False) -> None:
-        """Record that the service knows the key. `changed_since` means it reports a change after ours."""
+        """Record that the key service has confirmed that the key exists. `changed_since` means that the
+        service reports a later change of the key than this process made.
+        """
         with self._lock:
             if len(self._shown) < REMEMBERED_MAX:
                 self._shown[name] = None

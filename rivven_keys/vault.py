@@ -271,8 +271,9 @@ class VaultProvider:
         return _state(self._with_version(name, version), version)
 
     def _with_version(self, name: str, version: int) -> TransitKey:
-        """A key that has, or had, this version. Raises KeyGone only if that is certain, because a standby may
-        not have heard of the key or the version yet."""
+        """Read the transit key `name`, and check that it has, or once had, this version. Raises KeyGone only
+        if the version certainly does not exist, because a standby server may lag behind.
+        """
         try:
             key = self._read(name)
             if version <= key.latest:

@@ -9,7 +9,9 @@ _PRIORITIES = {"CRITICAL": 2, "ERROR": 3, "WARNING": 4, "DEBUG": 7}
 
 
 def is_journal(stream: IO[str]) -> bool:
-    """Whether systemd has connected this very stream. A child with a pipe inherits the variable too."""
+    """Whether the stream is connected to systemd's journal. The stream is compared with `JOURNAL_STREAM`,
+    because a child process that writes to a pipe inherits that variable too.
+    """
     try:
         found = os.fstat(stream.fileno())
     except (OSError, ValueError, AttributeError):

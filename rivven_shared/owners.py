@@ -1,4 +1,6 @@
-"""Lets root replace the files of a service without taking them away, and names the owner in a refusal."""
+"""Keeps a file's owner when root replaces the file, and explains "Permission denied" errors by naming the
+file's owner and the fix.
+"""
 
 from __future__ import annotations
 
@@ -44,7 +46,9 @@ def keep_owner(new: int, path: Path) -> os.stat_result | None:
 
 
 def why_failed(error: OSError) -> str:
-    """The system's words for an error. After "Permission denied" they go on with the owner and the cure."""
+    """Returns the system's message for an OSError. After "Permission denied", it adds who owns the file and
+    how to fix the access.
+    """
     words = error.strerror or str(error)
     if error.errno == errno.EACCES and (more := cure_of(error)):
         return f"{words}: {more}"
@@ -52,7 +56,9 @@ def why_failed(error: OSError) -> str:
 
 
 def cure_of(error: BaseException | None) -> str:
-    """The owner and the cure, if the error or one of its causes is a "Permission denied" for a file."""
+    """Returns a text that says who owns the file and how to fix the access, if the error or one of its causes
+    is a "Permission denied" for a file. Otherwise returns "".
+    """
     for _ in range(_CAUSES):
         if isinstance(error, OSError) and error.errno == errno.EACCES and isinstance(error.filename, str):
             return why_denied(error.filename)
@@ -61,7 +67,9 @@ def cure_of(error: BaseException | None) -> str:
 
 
 def with_cure(reason: str, hint: str = "") -> tuple[str, str]:
-    """Adds the owner and the cure to a text that quotes a PermissionError. No backup is needed then."""
+    """Returns an error's (reason, hint). If the reason quotes a "Permission denied", the file's owner and the
+    fix are added. A hint to restore a backup is then replaced, because the file is not damaged.
+    """
     quoted = re.search(r"\[Errno 13\] Permission denied: '([^']+)'", reason)
     if quoted and (more := why_denied(quoted[1])):
         reason = f"{reason}: {more}"
@@ -71,7 +79,9 @@ def with_cure(reason: str, hint: str = "") -> tuple[str, str]:
 
 
 def why_denied(name: str) -> str:
-    """What keeps this process from reading or writing a path, and the cure. Empty if nothing is seen."""
+    """Explains which owner or mode keeps this process from reading or writing a path, and how to fix it.
+    Empty if no obstacle is found.
+    """
     path = Path(os.path.realpath(name))
     needs = [(folder, os.X_OK) for folder in reversed(path.parents)]
     needs += [

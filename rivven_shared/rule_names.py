@@ -14,7 +14,9 @@ _SECOND_PRINCIPAL = re.compile(r"[,;]\s*(user|group|role):", re.IGNORECASE)
 
 
 def doubt_about_principal(principal: str) -> str:
-    """Judges ``User:alice`` or ``group:staff``. A comma alone is fine, because certificates have them."""
+    """Says why a principal such as ``User:alice`` or ``group:staff`` can never match, or returns "". A comma
+    alone is fine, because the names in certificates have commas.
+    """
     kind, _, name = principal.partition(":")
     kind = kind.lower()
     if name == "*":
@@ -27,7 +29,7 @@ def doubt_about_principal(principal: str) -> str:
 
 
 def doubt_about_name(kind: str, name: str, prefixed: bool) -> str:
-    """Judges the name, or the prefix of names, of a resource such as a ``topic``."""
+    """Says why the name or name prefix of a resource, such as a topic, can never match, or returns ""."""
     if name == "*":
         return (
             "prefixed '*' matches names that begin with '*' alone; every name is the literal '*'" * prefixed
@@ -44,7 +46,9 @@ def doubt_about_name(kind: str, name: str, prefixed: bool) -> str:
 
 
 def doubt_about_resource(resource: str) -> str:
-    """Judges a resource as a role or a scope writes it: ``topic:orders`` or ``topic:orders-*``."""
+    """Says why a resource of a role or a scope, such as ``topic:orders-*``, can never match, or returns
+    "".
+    """
     kind, _, name = resource.partition(":")
     prefixed = name != "*" and name.endswith("*")
     return name and doubt_about_name(kind.lower(), name[:-1] if prefixed else name, prefixed)
@@ -60,7 +64,7 @@ def doubt_about_acl(principal: str, kind: str, name: str, prefixed: bool) -> str
 
 
 def never_matches(doubt: str) -> str:
-    """The sentence with which every route refuses or reports a rule."""
+    """Returns the standard message for an access rule that can never match, with `doubt` as the reason."""
     return f"it would never match: {doubt}"
 
 

@@ -48,7 +48,9 @@ class SignatureRefused(ValueError):
 
 
 class SignedModule(NamedTuple):
-    """What the signatures say. `code` is the module without them, and `vendor` the id of the vendor's key."""
+    """A Wasm module with the name, version and digest that its signatures state. `code` is the module without
+    the signatures, and `vendor` is the id of the vendor's key.
+    """
 
     name: str
     version: int
@@ -125,7 +127,9 @@ def sign_statement(private: bytes, domain: str, claims: Mapping[str, Any]) -> st
 
 
 def verify_statement(statement: str, domain: str, keys: Iterable[bytes]) -> dict[str, Any]:
-    """The claims, if one of `keys` has signed them for this domain."""
+    """Verify that one of `keys` has signed a statement for this domain, and return the statement's JSON
+    claims.
+    """
     found = _STATEMENT.fullmatch(statement)
     if found is None:
         raise SignatureRefused(f"the {domain}'s signature is malformed")
@@ -145,12 +149,14 @@ def _message(domain: str, text: str) -> bytes:
 
 
 def succession(private: bytes, successor: bytes) -> str:
-    """The statement with which a cluster's key hands over to the next public key."""
+    """Returns a statement, signed with a cluster's old key, that names the public key which replaces it."""
     return sign_statement(private, "succession", {"key": successor.hex()})
 
 
 def follow(pinned: Iterable[bytes], successions: Iterable[str]) -> list[bytes]:
-    """The pinned keys, and those that they have handed over to. `successions` has the oldest first."""
+    """Returns the trusted public keys: the `pinned` ones, and each successor that a trusted key has named in
+    one of the signed `successions`, which are given oldest first.
+    """
     keys = list(pinned)
     for statement in successions:
         # It may be signed by a key older than the pinned one.
@@ -179,7 +185,9 @@ def verify_vendor(parts: ModuleParts, vendors: Iterable[bytes]) -> SignedModule:
 def countersignature(
     private: bytes, name: str, version: int, sha256: str, of_vendor: str, cluster_id: str, realm: str
 ) -> bytes:
-    """The sections that follow a module's code. The cluster's statement includes that of the vendor."""
+    """Sign a Wasm module with the cluster's key. Returns the two custom sections to append to its code: the
+    vendor's statement, and the cluster's, which includes the vendor's.
+    """
     claims = {"name": name, "version": version, "sha256": sha256, "vendor": of_vendor}
     of_cluster = sign_statement(private, "cluster", {**claims, "cluster": cluster_id, "realm": realm})
     return section(VENDOR_SECTION, of_vendor) + section(CLUSTER_SECTION, of_cluster)

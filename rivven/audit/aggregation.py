@@ -4,9 +4,10 @@ Pure apart from its own counters; the trail calls it on the event loop and ends 
 by every attribute that a decision can depend on, so a count is as informative as single events. The hot path,
 an allowed decision that was counted before, is two lookups and an increment.
 
-Allowed use is *steady* if the same kind was allowed in an earlier minute, within the last hour. It is counted
-until the hour of UTC ends, and its line says when the uses were. So a first use has a line at once, and a use
-after a pause within a minute. A crash loses only the number of further uses since the hour began.
+A *kind* of decision is one combination of those attributes. Allowed use is *steady* if the same kind was
+allowed in an earlier minute, within the last hour. It is counted until the hour of UTC ends, and its line
+says when the uses were. So a first use has a line at once, and a use after a pause within a minute. A crash
+loses only the number of further uses since the hour began.
 
 A client could invent endless names, so the lines about one principal are limited. Beyond the limit, decisions
 of one kind are counted together, whatever their names.
@@ -47,13 +48,19 @@ HOUR_MS: Final = 3_600_000
 
 COUNTED_SINCE: Final = "counted_since"
 COUNTED_UNTIL: Final = "counted_until"
-"""The details of a count that may cover more than the minute before its line: the bounds of its events."""
+"""The name of the audit line's detail that says when the last of its counted events happened. A count that
+may cover more than the minute before its line has it, together with `COUNTED_SINCE`.
+"""
 
 COUNTED_TOGETHER: Final = "counted_together"
-"""The detail that marks a count without names. Reports of 0.5.0 know such a line by its reason instead."""
+"""The name of the detail that marks an audit line which counts decisions without their resource names. Access
+reports of 0.5.0 recognize such a line by its reason instead.
+"""
 
 COUNT_SECONDS: Final = {"count_seconds": HOUR_MS // 1000}
-"""The detail that tells a report, at a node's start, how far back a crash may lose counts."""
+"""A detail of the audit event for a node's start: how many seconds decisions may be counted in memory before
+they are written. It tells access reports how far back a crash may have lost counts.
+"""
 
 DENIALS_PER_PERIOD: Final = 60
 """The most individual events per minute for one kind of denial. Further denials are only counted, so that a
@@ -87,7 +94,9 @@ ESCAPED_BYTES: Final = 6
 """The size of a character that JSON must escape."""
 
 EARLY_LINE_MS: Final = 2
-"""The pause that each count costs which a report has fetched early, so that reports cannot flood a trail."""
+"""The milliseconds to wait, for each count that an access report had written ahead of schedule, before counts
+are written early again. This keeps reports from flooding the audit trail.
+"""
 
 Key = tuple[object, ...]
 
@@ -140,13 +149,16 @@ class _Count(Struct, gc=False):
     reported: int = 0
     """How many of the counted decisions were recorded as individual events."""
     since_ms: int | None = None
-    """When the decisions that are not yet reported began. Only a count by the hour has it."""
+    """The start of the time span of the decisions that are counted but not yet written. Only hourly counts
+    have it.
+    """
     until_ms: int = 0
-    """The time by which the last of them was taken."""
+    """The end of the time span in which the counted decisions were made."""
 
 
 class Decisions:
-    """The counters of one period; `each` makes an event of every allowed decision as well.
+    """Counts authorization decisions for the audit trail, one period at a time. With `each`, every allowed
+    decision also becomes an event of its own.
 
     `now_ms` dates the counts by the hour, which exist only once `renew` has been called.
     """
@@ -162,14 +174,16 @@ class Decisions:
         self._hourly: dict[_Kind, _Count] = {}
         self._hourly_shares = Ledger()
         self._seen: dict[_Kind, int] = {}
-        """The minute of each permission's last use."""
+        """For each permission in use, the minute (see `_minute`) of its last use."""
         self._seen_earlier: dict[_Kind, int] = {}
         """The older generation of used permissions, which is dropped when `_seen` is full."""
         self._together: dict[Key, _Count] = {}
         self._spent: dict[Key, int] = {}
         """The audit bytes spent since the last `renew`, by principal and outcome."""
         self._early: dict[str, tuple[int, int]] = {}
-        """By tenant: when its counts were last fetched early, and when that may happen again."""
+        """By tenant: when an access report last had its counts written ahead of schedule, and when that may
+        happen again.
+        """
 
     def renew(self) -> None:
         """Reset every principal's allowance of individual lines. This is called once a minute."""
@@ -178,7 +192,9 @@ class Decisions:
 
     @property
     def full(self) -> bool:
-        """Whether the period must end now."""
+        """Whether so many subjects or distinct decisions are counted that the counting period must end
+        early.
+        """
         return len(self._by_subject) >= SUBJECTS_MAX or len(self._counts) >= KEYS_MAX
 
     def decided(
@@ -200,18 +216,24 @@ class Decisions:
         return self._first(subject, action, decision, request_id)
 
     def counts(self) -> Iterator[AuditEvent]:
-        """End the period and return the counts that no single event covers. They can be consumed later."""
+        """End the counting period, and return audit events with the numbers of the decisions that were not
+        recorded individually. The result may be consumed later.
+        """
         ended = [self._counts.values(), self._together.values()]
         self._counts, self._together, self._by_subject = {}, {}, {}
         return self._events(ended)
 
     def end_hour(self) -> Iterator[AuditEvent]:
-        """Like `counts`, but with the counts of steady use."""
+        """End the counting period and the hour. Returns the audit events of `counts`, followed by those that
+        count regularly repeated uses of permissions by the hour.
+        """
         ended, self._hourly, self._hourly_shares = self._hourly, {}, Ledger()
         return chain(self.counts(), self._events([ended.values()]))
 
     def early_counts(self, tenant: str, now_ms: int) -> tuple[Iterator[AuditEvent], int]:
-        """Returns the counts so far of a tenant or the root, and the time up to which they are complete."""
+        """Returns audit events for the decisions counted so far for a tenant or the root, without ending the
+        period. Also returns the time up to which the counts are complete.
+        """
         last_ms, next_ms = self._early.get(tenant, (0, 0))
         if last_ms <= now_ms < next_ms:
             return iter(()), last_ms
@@ -221,7 +243,9 @@ class Decisions:
         return _early_events(due), now_ms
 
     def early_hourly_counts(self, tenants: Container[str], now_ms: int) -> Iterator[AuditEvent]:
-        """The counts so far of these tenants' steady use, for the operator's report."""
+        """Returns audit events for these tenants' hourly counts of allowed decisions before the hour has
+        ended, so that the operator's access report includes them.
+        """
         return _early_events(_taken_early(self._hourly.values(), tenants, now_ms))
 
     def _events(self, ended: Iterable[Iterable[_Count]]) -> Iterator[AuditEvent]:
@@ -232,7 +256,8 @@ class Decisions:
     def _first(
         self, subject: Asking, action: Asked, decision: Decided, request_id: Callable[[], str]
     ) -> AuditEvent | None:
-        """Count the first decision of its kind for this subject object in this period.
+        """Count a decision that this subject object has not had before in this period. Returns an audit event
+        if one is due at once. Names are cut to TEXT_CHARS_MAX, because no audit line shows more.
 
         Names are cut to TEXT_CHARS_MAX, because no line shows more.
         """
@@ -279,7 +304,9 @@ class Decisions:
         return count
 
     def _may_cause_a_line(self, subject: Asking, action: Asked, decision: Decided) -> bool:
-        """Take one line from the caller's allowance. Returns False if it is used up."""
+        """Charge one audit line to the principal's allowance of bytes for this minute. Returns False if the
+        allowance is used up.
+        """
         whose = (*_owner(subject), decision.allowed)
         spent = self._spent.get(whose, 0)
         if not spent and len(self._spent) >= SUBJECTS_MAX:
@@ -313,13 +340,15 @@ class Decisions:
 
 
 def text_bytes(text: str) -> int:
-    """The most bytes that a text takes in a line."""
+    """An upper bound on the size of a text in an audit line, with JSON's escapes."""
     text = text[:TEXT_CHARS_MAX]
     return len(text) * (1 if text.isascii() and text.isprintable() else ESCAPED_BYTES)
 
 
 def _taken(count: _Count, now_ms: int) -> _Count:
-    """A copy with the decisions that are not yet reported. From now on they are."""
+    """Returns a copy of `count` with only the decisions that are not yet in the audit trail, and marks those
+    as reported in `count`.
+    """
     taken = _Count(count.subject, count.action, count.decision, count.count - count.reported)
     count.reported = count.count
     if count.since_ms is not None:

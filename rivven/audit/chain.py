@@ -1,8 +1,10 @@
-"""The chain: every line names the SHA-256 of the line before it, over that line's exact bytes.
+"""The hash chain of the audit trail: every line names the SHA-256 of the line before it, over that line's
+exact bytes.
 
 This module is pure. Changing, removing, inserting or moving a line changes the hash in every later line. An
 attacker who can rewrite the rest of the file can recompute the hashes. That is detected only by the
-signatures, while the key is safe, or by a head stored elsewhere (docs/secure/audit.md).
+signatures, while the key is safe, or by the hash of the last line (the *head*) if it was stored elsewhere
+(docs/secure/audit.md).
 """
 
 from __future__ import annotations
@@ -52,7 +54,7 @@ def with_signature(body: bytes, sign: Sign) -> bytes:
 
 
 def split_signature(data: bytes) -> tuple[bytes, bytes | None]:
-    """(what was signed, signature) of a line; the line itself and None when it has none."""
+    """Split an audit line into (signed bytes, signature). An unsigned line gives (the line, None)."""
     start = data.rfind(b',"signature":"')
     if start < 0 or not data.endswith(b'"}'):
         return data, None
@@ -64,7 +66,9 @@ def split_signature(data: bytes) -> tuple[bytes, bytes | None]:
 
 
 class Chain:
-    """Turns events into lines; holds the head. Belongs to one thread."""
+    """Turns audit events into numbered lines, each with the hash of the line before it. Only one thread may
+    use it.
+    """
 
     def __init__(self, head: Head) -> None:
         self.head = head

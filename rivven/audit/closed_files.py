@@ -29,7 +29,9 @@ DIGITS: Final = 20
 """The digits in a closed file's name. They cover 64 bits, so that names sort in chain order."""
 
 COMPRESSED: Final = ".indexed.gz"
-"""Not just `.gz`, which is the name that an operator's own gzip gives to a closed file."""
+"""The suffix of an audit file that the broker has compressed. It differs from plain `.gz`, which an
+operator's own gzip would use.
+"""
 
 CLOSED_SUFFIX: Final = re.compile(rf"\.([0-9]{{{DIGITS}}})(?:{re.escape(COMPRESSED)})?$")
 
@@ -91,7 +93,9 @@ class Compression:
         self._latest = "0" * 24
 
     def step(self) -> bool:
-        """Returns True once the file is replaced."""
+        """Compress the next block of the audit file. Returns True once the compressed file has replaced the
+        plain one.
+        """
         lines = self._source.read(BLOCK_BYTES, self._read)
         if not lines:
             self._replace()

@@ -29,7 +29,7 @@ BLOCK_BYTES: Final = 256 << 10
 """The most plain bytes in a block. It holds the longest line, and takes about 3 ms to compress."""
 
 NO_TIME: Final = "9999-12-31T23:59:59.999Z"
-"""Stands for the time of a damaged line, so that no reader skips it."""
+"""The timestamp that the index uses for a damaged audit line, so that no search by time skips the line."""
 
 _INDEX: Final = struct.Struct("<IQ24s")
 _GZIP_HEADER: Final = b"\x1f\x8b\x08\x04\x00\x00\x00\x00\x00\xff"  # deflate, with an extra field
@@ -67,7 +67,9 @@ def block_member(lines: bytes, latest: str) -> bytes:
 
 
 def first_member(plain_bytes: int, latest: str) -> bytes:
-    """The member that describes the whole file. Its length is always the same."""
+    """Returns the empty gzip member that begins a compressed audit file, and whose header describes the whole
+    file. Its length is always the same.
+    """
     return _member(b"", plain_bytes, latest)
 
 
@@ -115,7 +117,9 @@ class CompressedFile:
         return blocks
 
     def check_index(self) -> None:
-        """Checks that the blocks are all that the file has, which reading them need not show."""
+        """Check that the blocks in the index account for the whole compressed file, which reading the lines
+        would not always reveal. Raises DamagedFile.
+        """
         _ = self.blocks
 
     def size(self) -> int:

@@ -27,7 +27,7 @@ PAGE_BYTES = 4 << 20
 loop."""
 
 SKIP_SPEEDUP = 16
-"""A line that lacks a wanted text is not parsed, and costs this much less."""
+"""The factor by which skipping an audit line that lacks the searched text is cheaper than parsing it."""
 
 _PATTERN_FIELDS = "event_type", "principal", "action", "resource", "result", "reason"
 _SEQUENCE = re.compile(rb',"sequence":([0-9]{1,20}),')
@@ -91,7 +91,9 @@ def is_notable(event: Event) -> bool:
 
 
 class PlacedLine(NamedTuple):
-    """A line with its newline. A file is known by its first sequence number, which no rename changes."""
+    """An audit line, with its newline, and its location. `file` identifies the file by the sequence number of
+    its first line, which a rotation does not change.
+    """
 
     file: int
     position: int
@@ -99,15 +101,15 @@ class PlacedLine(NamedTuple):
 
     @property
     def cursor(self) -> str:
-        """Where a search goes on with the lines before this one."""
+        """The pagination cursor with which a backward search continues before this audit line."""
         return f"{self.file}-{self.position}"
 
 
 class SearchPage(NamedTuple):
-    """One step of a search backwards through a trail."""
+    """One page of results of a search through the audit trail, from newer to older events."""
 
     items: list[dict[str, Any]]
-    """The newest first."""
+    """The audit events that were found, the newest first."""
     next: str | None = None
     """The cursor of the next page, or None if no wanted line is left."""
     searched_to: str = ""
@@ -152,7 +154,7 @@ def events_of(
 
 
 def events_backwards(files: Files, paths: Sequence[str], wanted: EventFilter) -> Iterator[dict[str, Any]]:
-    """Like `events_of`, but the newest first."""
+    """Yields the audit events of the files that match the filter, the newest first. Raises OSError."""
     sieve = _Sieve(wanted)
     for path in reversed(paths):
         file = open_lines(files, path)
@@ -221,7 +223,9 @@ def search_page(
 
 
 def _sequence_of(line: bytes) -> int:
-    """A line's number without parsing it, or -1. Texts cannot imitate it, since their quotes are escaped."""
+    """Returns an audit line's sequence number without parsing the JSON, or -1 if it has none. A string in the
+    line cannot imitate that field, because its quotes are escaped.
+    """
     found = _SEQUENCE.search(line)
     return -1 if found is None else int(found[1])
 

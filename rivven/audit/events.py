@@ -36,7 +36,9 @@ AUTHORIZATION = "authorization"
 SESSION = "session"
 LIFECYCLE = "lifecycle"
 DATA_RULE = "data_rule"
-"""The event type for data rules: records withheld, refused or warned about, and findings."""
+"""The audit event type for data rules: records withheld, refused or warned about, and detected personal
+data.
+"""
 VIEW_AS = "view_as"
 """The action of a `data_rule` event: somebody has viewed a topic under another reader's masks."""
 RESIDENCY = "residency"
@@ -57,7 +59,9 @@ _WORDS: Mapping[tuple[ResourceType, Operation], str] = {
     (ResourceType.TOPIC, Operation.READ): "consume",
     (ResourceType.GROUP, Operation.READ): "join",
 }
-"""Actions with a word of their own, as in `rivven acl`; the others are Kafka's operations."""
+"""The operations that audit events name by a word of `rivven acl`, such as `produce`. All others keep Kafka's
+name.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,9 +90,13 @@ class AuditEvent:
     namespace: str = ""
     """The namespace's name within its tenant, such as ``prod``."""
     for_report: bool = False
-    """Whether this is a count that a report has fetched before its time. No line shows it."""
+    """Whether this event is a count that was written ahead of schedule for an access report. The flag is not
+    part of the audit line.
+    """
     coarse: bool = False
-    """Whether the guard against floods has made this count, which it must not count again."""
+    """Whether `FloodGuard` made this event to summarize many others. It must not summarize such an event
+    again.
+    """
 
 
 class Decided(Protocol):
@@ -137,24 +145,28 @@ class Asking(Protocol):
 
 
 def principal_text(principal: Principal) -> str:
-    """``user:name``, the spelling of the command line."""
+    """Format a principal as the command line does: ``user:name``."""
     return f"{principal.kind.lower()}:{principal.name}"
 
 
 def resource_text(kind: ResourceType, name: str) -> str:
-    """``topic:orders``, ``group:shop``, ``cluster`` ..., the spelling of the command line."""
+    """Format a resource as the command line does: ``topic:orders``, ``group:shop``, ``cluster`` and so on."""
     if kind is ResourceType.CLUSTER and name == CLUSTER_NAME:
         return "cluster"
     return f"{kind.name.lower().replace('_', '-')}:{name}"
 
 
 def action_word(operation: Operation, kind: ResourceType) -> str:
-    """``produce``, ``consume``, ``join``, or Kafka's operation in lower case (``alter-configs``)."""
+    """Returns an audit event's word for an operation: ``produce``, ``consume``, ``join``, or else Kafka's
+    name in lower case (``alter-configs``).
+    """
     return _WORDS.get((kind, operation)) or operation.name.lower().replace("_", "-")
 
 
 def in_realm(event: AuditEvent, realm: str) -> AuditEvent:
-    """Returns the event attributed to a tenant or namespace, with resource names local to that realm."""
+    """Returns the event attributed to a tenant or namespace, whose prefix is removed from the resource
+    names.
+    """
     if not realm:
         return event
     tenant, _, namespace = realm.partition("/")
@@ -167,7 +179,9 @@ def in_realm(event: AuditEvent, realm: str) -> AuditEvent:
 
 
 def _known_in(realm: str, name: str) -> str:
-    """A stored name without its prefix. The name of another namespace is left out."""
+    """Returns a stored resource name without its namespace prefix, as the tenant or namespace `realm` sees
+    it. Returns "" if the resource belongs to another one.
+    """
     owner = realm_of(name)
     if not owner:
         return name
@@ -175,12 +189,15 @@ def _known_in(realm: str, name: str) -> str:
 
 
 def by_operator(event: AuditEvent, realm: str) -> AuditEvent:
-    """Attribute an operator's event to a realm, marked so that it is not taken for a tenant user's."""
+    """Attribute an operator's event to a tenant or namespace, marked so that it is not taken for that of a
+    tenant's user.
+    """
     return in_realm(replace(event, details={"operator": True, **event.details}), realm)
 
 
 def operation_of(action: str, resource: str) -> tuple[Operation, ResourceType, str]:
-    """The question behind an authorisation event's `action` and `resource`; raises ValueError.
+    """Parse the `action` and `resource` of an authorization event into (operation, resource type, name).
+    Raises ValueError.
 
     The reverse of `action_word` and `resource_text`, for tools that put recorded decisions to a new rule set.
     """
@@ -263,7 +280,9 @@ def _text(text: str) -> str | None:
 
 
 def _clean(text: str) -> str:
-    """Every text of every trail passes here, once for each line and not for each request."""
+    """Hide the tokens in a text and truncate it, for an audit line. This runs once per line that is written,
+    not once per request.
+    """
     return hide_secrets(cut_short(text, TEXT_CHARS_MAX))[:TEXT_CHARS_MAX]
 
 

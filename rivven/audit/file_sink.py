@@ -169,7 +169,9 @@ class FileSink:
         self._files.sync_directory(self._directory)
 
     def _rotated_head(self) -> Head | None:
-        """Returns the head of the newest rotated file, for recovery from a crash during rotation."""
+        """Returns the next sequence number and the last line's hash from the newest rotated audit file, so
+        that the chain can continue after a crash during rotation.
+        """
         rotated = closed_files(self._files, self._path)
         if not rotated:
             return None
@@ -219,7 +221,9 @@ class FileSink:
         self._synced = True
 
     def _check_untouched(self) -> Sequence[AuditEvent]:
-        """If another process removed, replaced or changed the file, keep theirs, report it and start anew."""
+        """Check by its size that no other process has removed, replaced or changed the current audit file. If
+        one has, set the changed file aside, start a new one, and return an event that reports it.
+        """
         try:
             found = self._files.size(self._path)
         except FileNotFoundError:
@@ -327,7 +331,9 @@ class FileSink:
         return count
 
     def _first_of(self, path: str) -> Numbered | None:
-        """A closed file's first line. It is remembered, because a compressed one takes a while to open."""
+        """Returns the sequence number, previous hash and time of a rotated audit file's first line. The
+        result is cached, because a compressed file takes a while to open.
+        """
         if path not in self._firsts:
             try:
                 self._firsts[path] = read_first(open_lines(self._files, path))

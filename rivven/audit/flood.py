@@ -1,7 +1,8 @@
 """Keeps a flood of events from pushing older evidence out of a trail whose size has a bound.
 
-Pure. A chain can only lose its oldest lines, so a flood cannot be taken out afterwards. Instead it is not let
-in: whoever causes more than a fair part of the trail is counted coarsely.
+A *flood* is a great number of events from few users, and the *bound* is the audit trail's size limit. Pure. A
+chain can only lose its oldest lines, so a flood cannot be taken out afterwards. Instead it is not let in:
+whoever causes more than a fair part of the trail is counted coarsely.
 
 Terms:
 
@@ -67,28 +68,44 @@ from rivven.types import ANONYMOUS, WILDCARD
 Key = TypeVar("Key", bound=Hashable)
 
 TOGETHER: Final = "counted together: more events than this trail has room for"
-"""The reason of a count without names. Reports of 0.5.0 know such a line by its first two words."""
+"""The `reason` of an audit line that counts events without their resource names. Access reports of 0.5.0
+recognize such a line by the first two words.
+"""
 
 COMPRESSED_LINE_BYTES: Final = 64
-"""What a line takes in a compressed file, besides the names that clients choose. Half of it is the hash."""
+"""The estimated size of an audit line in a compressed file, without the names that clients choose. Half of it
+is the hash.
+"""
 
 ACCOUNTS_MAX: Final = 2_000
-"""The most accounts of single users in a group."""
+"""The most accounts (one user's bytes in the audit trail, for one kind of event) that are tracked separately
+in a group, such as a tenant.
+"""
 
 SHARED_ACCOUNTS: Final = 256
-"""Further users are spread over so many accounts for each kind of event, so that one blurs few others."""
+"""The number of accounts, per kind of event, that the users beyond `ACCOUNTS_MAX` share. With several, one
+user's flood costs only a few others the detail of their audit events.
+"""
 
 COUNTS_MAX: Final = 1_000
-"""The most counts of a group in an hour, of those with names and of those without."""
+"""The most counters of similar audit events that a group of users, such as a tenant, gets in an hour. It
+applies separately to counters with and without resource names.
+"""
 
 SMALL_PART: Final = 4_096
-"""Accounts that hold less than this part of the bound are stored only as their group's sum."""
+"""A user's bytes in the audit trail are saved across a restart only if they reach the trail's size limit
+divided by this. Smaller amounts are saved only in their group's sum.
+"""
 
 Account = tuple[str | int | bool, ...]
-"""The user, or the number of a shared account, and then the kind of its events."""
+"""The key under which bytes of the audit trail are charged: the user, or the number of an account that users
+share, followed by the kind of event.
+"""
 
 _NOBODY: Final[Account] = ()
-"""The account of the bytes that count for a group, but for none of its users."""
+"""The account for bytes of the audit trail that are charged to a group of users, but to none of its
+members.
+"""
 
 _ANONYMOUS: Final = principal_text(ANONYMOUS)
 _OWN_TYPES: Final = frozenset({AUDIT, LIFECYCLE, USAGE})
@@ -96,24 +113,28 @@ _DATA_ACTIONS: Final = frozenset({"produce", "consume"})
 _VARYING: Final = frozenset(
     {"count", "first_use", "client_id", "client_software", "connected_at_ms", COUNTED_SINCE, COUNTED_UNTIL}
 )
-"""The details that may differ among the events of one count."""
+"""The details that may differ among the audit events that one summary line counts."""
 
 
 class TrailBudget(NamedTuple):
-    """What one node may write into one trail."""
+    """The size limit, present size and retention time of one node's part of an audit trail."""
 
     bound_bytes: int
     used_bytes: int
     keep_ms: int
     compressed: bool = False
     removes: bool = True
-    """Whether lines are removed at the bound. Otherwise it only shares out the disk."""
+    """Whether old audit lines are removed when the trail reaches `bound_bytes`. If not, that limit only
+    serves to divide the disk fairly among users.
+    """
     writers: int = 1
-    """The nodes that write into the trail. The sizes above are the part of one."""
+    """The number of nodes that write into the audit trail. The budget's sizes are those of one node."""
 
     @property
     def hourly_bytes(self) -> int:
-        """What is repaid in an hour."""
+        """The bytes by which the users' charges for audit lines are reduced each hour, all together: half of
+        the size limit, spread over the retention time.
+        """
         return max(1, self.bound_bytes // 2 * HOUR_MS // self.keep_ms)
 
 
@@ -128,7 +149,9 @@ class _Sort(Enum):
 
 
 class HeldShare(NamedTuple):
-    """What an account holds, as it is stored. So the values of `_Sort` are part of a format."""
+    """The bytes of an audit trail that are charged to one account, as they are saved across restarts. The
+    values of `_Sort` are therefore part of a file format.
+    """
 
     tenant: str
     sort: _Sort
@@ -138,7 +161,9 @@ class HeldShare(NamedTuple):
 
 @dataclass(slots=True)
 class _CoarseCount:
-    """Events that share one line. `event` is that line without its number and times."""
+    """Counts similar audit events that are written as one summary line. `event` is that line without its
+    count and times.
+    """
 
     event: AuditEvent
     number: int = 0
@@ -159,7 +184,9 @@ class _CoarseCount:
             self.connected_at_ms = min(connected, self.connected_at_ms or connected)
 
     def take(self) -> AuditEvent:
-        """The line of what was added since the last one."""
+        """Returns the summary event for all events that were added since the last call, and resets the
+        count.
+        """
         counted: dict[str, Fact] = {
             "count": self.number,
             COUNTED_SINCE: self.since,
@@ -174,12 +201,14 @@ class _CoarseCount:
 @dataclass(slots=True)
 class _Group:
     held: dict[Account, int] = field(default_factory=dict)
-    """By account."""
+    """The estimated bytes of audit lines that are charged to each account of the group."""
     total: int = 0
     named: dict[Hashable, _CoarseCount] = field(default_factory=dict)
     unnamed: dict[Hashable, _CoarseCount] = field(default_factory=dict)
     announced: frozenset[Hashable] = frozenset()
-    """The keys of the last hour's counts without names, which need no new first line."""
+    """The keys of the last hour's summaries without resource names. A line has already announced each of
+    them, so none is written again.
+    """
 
     def add(self, account: Account, size: int) -> None:
         self.held[account] = self.held.get(account, 0) + size
@@ -187,7 +216,9 @@ class _Group:
 
 
 class FloodGuard:
-    """Decides how finely events are recorded in one trail. Without a budget, all are written as they are."""
+    """Decides whether each event of an audit trail is written in full or only counted, so that no user can
+    flood the trail. Without a budget, all are written in full.
+    """
 
     def __init__(self, now_ms: Callable[[], int], counted: Callable[[], None] = lambda: None) -> None:
         self._now_ms = now_ms
@@ -202,7 +233,9 @@ class FloodGuard:
         self._repaid_hour = now_ms() // HOUR_MS
 
     def holdings(self) -> list[HeldShare]:
-        """What a later run must know. It is empty while nobody holds a noticeable part of the bound."""
+        """Returns the bytes of the audit trail that are charged to each account, to be saved across a
+        restart. Negligible amounts are left out.
+        """
         least = 1 if self._budget is None else max(1, self._budget.bound_bytes // SMALL_PART)
         found = []
         for (tenant, sort), group in self._groups.items():
@@ -219,13 +252,13 @@ class FloodGuard:
         return found
 
     def restore(self, holdings: Iterable[HeldShare]) -> None:
-        """Takes over the holdings of an earlier run."""
+        """Restore the bytes charged to each account, which `holdings` returned before a restart."""
         for holding in holdings:
             self._group(holding.tenant, holding.sort).add(holding.account, holding.held_bytes)
             self._charged += holding.held_bytes  # Until the trail is measured, nothing else shows its size.
 
     def measured(self, budget: TrailBudget) -> None:
-        """Takes the trail's present bound and size."""
+        """Update the audit trail's size limit and measured size."""
         self._budget = budget
         self._charged = 0
 
@@ -259,7 +292,9 @@ class FloodGuard:
         return self._count_unnamed(group, account, event)
 
     def charge_change(self, event: AuditEvent) -> None:
-        """Charges an event that is written whatever its account holds."""
+        """Charge the audit event of an administrative change to its user. Such an event is always written in
+        full, however much the user has been charged.
+        """
         if self._budget is None or not event.principal:
             return
         group, account = self._account_of(event)
@@ -277,7 +312,9 @@ class FloodGuard:
         self._charge(group, account, event)
 
     def must_wait(self, change: AuditEvent) -> bool:
-        """Whether this user's changes take so much that more would crowd out the lines of others."""
+        """Whether a user's administrative changes must be refused for now, because their audit lines would
+        crowd out those of other users.
+        """
         budget = self._budget
         if budget is None or not budget.removes or not change.principal:
             return False
@@ -301,14 +338,16 @@ class FloodGuard:
 
     @property
     def reports_may_fetch(self) -> bool:
-        """Whether a report may have the open counts written now. Otherwise reports could flood the trail."""
+        """Whether an access report may have unfinished counts written to the audit trail now. This is
+        limited, so that reports cannot flood the trail.
+        """
         if self._budget is None:
             return True
         group = self._group("", _Sort.REPORTS)
         return group.total < self._limit(group)
 
     def early_counts(self) -> Iterator[AuditEvent]:
-        """The counts so far, for a report."""
+        """Returns summary events for what has been counted so far in this hour, for an access report."""
         for group in list(self._groups.values()):
             for count in [*group.named.values(), *group.unnamed.values()]:
                 if count.number:
@@ -316,7 +355,9 @@ class FloodGuard:
                     yield count.take()
 
     def end_hour(self) -> Iterator[AuditEvent]:
-        """Repays the accounts and yields the hour's counts. Nothing happens before the first is asked for."""
+        """Reduce the bytes charged to each account by the hourly amount, and yield the hour's summary events.
+        This is a generator, so nothing happens until it is iterated.
+        """
         ended: list[_CoarseCount] = []
         for group in self._groups.values():
             ended += [*group.named.values(), *group.unnamed.values()]
@@ -415,7 +456,9 @@ class FloodGuard:
 
 
 def refusal_of(change: AuditEvent, number: int) -> AuditEvent:
-    """The denial that stands for the `number` changes of a request whose user must wait."""
+    """Returns one audit event that records `number` changes of a request as denied, because their user has
+    used up its share of the audit trail.
+    """
     counted = _without_names(replace(change, event_type=AUTHORIZATION, result=DENIED))
     # A report takes a decision without `token_id` for one of 0.4.0.
     details = {**counted.details, "count": number, "token_id": None}
@@ -423,7 +466,9 @@ def refusal_of(change: AuditEvent, number: int) -> AuditEvent:
 
 
 def _after_repaying(held: Mapping[Key, int], amount: int) -> dict[Key, int]:
-    """Repays equal parts. What one does not need goes to the others."""
+    """Returns the balances in `held` after subtracting `amount` from them in equal parts. What a small
+    balance does not need is subtracted from the larger ones.
+    """
     left = {}
     for place, key in enumerate(sorted(held, key=held.__getitem__)):
         part = min(held[key], amount // (len(held) - place))
@@ -464,7 +509,9 @@ def _chosen_bytes(event: AuditEvent) -> int:
 
 
 def _lasting_resource(event: AuditEvent) -> str:
-    """Every session has a new id, which is no reason for a line of its own."""
+    """Returns the resource under which an audit event is counted. All sessions count as ``session:*``,
+    because each has a new id and would otherwise get its own line.
+    """
     return f"session:{WILDCARD}" if event.resource.startswith("session:") else event.resource
 
 
@@ -508,7 +555,9 @@ def _without_user(event: AuditEvent) -> AuditEvent:
 
 
 def _marks_of(event: AuditEvent) -> dict[str, Fact]:
-    """The details that even a count without names needs."""
+    """Returns the details of an audit event that access reports need, and that are therefore kept even in a
+    summary line without resource names.
+    """
     # Without these, a report would call the grants of the user's groups and roles unused.
     marks = {name: event.details[name] for name in ("groups", "engine") if name in event.details}
     if "operator" in event.details:

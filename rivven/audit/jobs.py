@@ -35,7 +35,9 @@ def search_trail(path: str, conditions: bytes, text: str, limit: int, cursor: st
 
 
 def find_tokens(path: str, cursor: str) -> dict[str, Any]:
-    """What looks like a token in the lines before `cursor`. `next` is the cursor for older ones."""
+    """Search the audit lines before `cursor` for texts that look like a token. The result's `next` is the
+    cursor for older lines.
+    """
     found: set[str] = set()
     searched = 0
     for line in lines_before(OsFiles(), path, cursor):
@@ -103,7 +105,9 @@ def _without_tenants(lines: list[bytes]) -> Iterator[bytes]:
 
 
 def verify_trail(path: str, keys_path: str, head: str) -> dict[str, Any]:
-    """Check the newest files against the signatures, and against a head from the broker's memory."""
+    """Verify the newest audit files against their signatures, and against `head`, the hash of a recent line
+    from the broker's memory.
+    """
     files = OsFiles()
     while True:
         paths = chain_files(files, path)

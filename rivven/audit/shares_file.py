@@ -1,4 +1,5 @@
-"""Stores what each user holds of the audit trails, so that a restart renews nobody's share.
+"""Stores how many bytes of the audit trails are charged to each user (see `audit.flood`), so that a restart
+does not reset anybody's allowance.
 
 This driver uses the file seam. The file is only a defence against floods: without it, all shares begin anew.
 """
@@ -22,11 +23,13 @@ MAGIC: Final = b"RVAS"
 VERSION: Final = 1
 
 Holdings = dict[str, list[HeldShare]]
-"""By trail."""
+"""The bytes that are charged to each user, by audit trail."""
 
 
 class SharesFile:
-    """Call its methods one at a time, from any thread."""
+    """The file that saves how many bytes of the audit trails are charged to each user. Any thread may call
+    its methods, but only one at a time.
+    """
 
     def __init__(self, files: Files, folder: str) -> None:
         self._files = files
@@ -34,7 +37,9 @@ class SharesFile:
         self._stored: Holdings = {}
 
     def load(self) -> Holdings:
-        """The stored holdings. A file that cannot be used is logged, and must not prevent the start."""
+        """Read the bytes charged to each user, by audit trail. An unusable file is logged and ignored,
+        because it must not prevent the start.
+        """
         try:
             if (found := framed_file.read(self._files, self._path, MAGIC, VERSION)) is not None:
                 _, payload = found
@@ -44,7 +49,7 @@ class SharesFile:
         return self._stored
 
     def store(self, holdings: Holdings) -> None:
-        """Writes the file if the holdings have changed. Raises OSError."""
+        """Write the bytes charged to each user to the file, if they have changed. Raises OSError."""
         if holdings == self._stored:
             return
         # Unlike msgspec, this encoder accepts a name with half a surrogate pair.

@@ -59,7 +59,9 @@ class SinkBroken(SinkFailed):
 
 @dataclass(frozen=True, slots=True)
 class Opened:
-    """The result of opening a sink: the head of its chain (None if it has none), and events to record."""
+    """The result of opening an audit sink: the sequence number and hash at which its chain continues (None if
+    it has no chain), and events to record.
+    """
 
     head: Head | None = None
     events: tuple[AuditEvent, ...] = ()

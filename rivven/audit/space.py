@@ -1,4 +1,4 @@
-"""How much of its volume a trail may take, and whether it is going to fill it. Pure."""
+"""Computes how much of its disk the audit trail may use, and whether it is about to fill the disk. Pure."""
 
 from __future__ import annotations
 
@@ -15,7 +15,9 @@ WARNING_DAYS: Final = 90
 """How long before the volume would be full the broker warns."""
 
 COMPRESSION_RATIO: Final = 8
-"""A cautious estimate. Ordinary lines shrink to a tenth."""
+"""A cautious estimate of the factor by which compression shrinks audit files. Ordinary lines shrink to a
+tenth.
+"""
 
 
 class Volume(NamedTuple):
@@ -27,7 +29,9 @@ class Volume(NamedTuple):
 
 
 class TrailSpace(NamedTuple):
-    """`bound_bytes` is None without a bound, and `warning` is empty unless the operator should act."""
+    """The disk usage and daily growth of the audit trail. `bound_bytes` is its size limit, or None. `warning`
+    is empty unless the operator should act.
+    """
 
     stored_bytes: int
     bound_bytes: int | None
@@ -37,13 +41,17 @@ class TrailSpace(NamedTuple):
 
 
 def default_bound(volume: Volume, trails: int) -> int:
-    """The bound of a new trail. Each of a machine's processes has a trail, and they share it."""
+    """Returns the default size limit of an audit trail: a tenth of the volume if the data directory is on it
+    too, or else half. It is divided among the `trails` of a machine's processes.
+    """
     share = volume.size // 10 if volume.shared else volume.size // 2
     return max(TRAIL_BYTES_MIN, share // trails)
 
 
 def budget_of(rules: FileRules, volume: Volume, stored_bytes: int) -> TrailBudget:
-    """What the guard against floods shares out. Without a bound, that is half of the volume."""
+    """Returns the space and retention time that `FloodGuard` divides among users. If the audit trail has no
+    size limit, the space is half of the volume.
+    """
     keep_ms = rules.keep_ms_max or 365 * DAY_MS
     bound = rules.keep_bytes_max or volume.size // 2
     if rules.keep_files_max is not None:
@@ -64,7 +72,9 @@ def space_of(files: Sequence[StoredFile], rules: FileRules, volume: Volume, now_
 
 
 def _daily_bytes(files: Sequence[StoredFile], rules: FileRules, now_ms: int) -> int:
-    """The growth in a day, by the newest files that cover one. A younger trail counts as a day old."""
+    """Estimate the audit trail's daily growth from its newest files that together cover a day. A younger
+    trail counts as one day old.
+    """
     size, age_ms = 0, 0
     for file in reversed(files):
         size += file.size // COMPRESSION_RATIO if rules.compress and not file.compressed else file.size

@@ -29,7 +29,9 @@ class Readable(Protocol):
 
 
 class Numbered(Struct, frozen=True):
-    """What the chain needs of a line: its number, the hash it names, and when it was written."""
+    """The fields of an audit line that the hash chain needs: its sequence number, the previous line's hash,
+    and its timestamp.
+    """
 
     sequence: int
     previous: str
@@ -45,7 +47,9 @@ class Numbered(Struct, frozen=True):
 
 
 class Tail(Struct, frozen=True):
-    """`head` is None when no whole line was found; `good_bytes` is where the last one ends."""
+    """Describes the end of an audit file. `good_bytes` is where its last whole line ends. `head` has the
+    sequence number and hash with which the chain continues, or is None if no whole line was found.
+    """
 
     head: Head | None
     good_bytes: int

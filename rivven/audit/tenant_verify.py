@@ -35,7 +35,9 @@ def pem_of(keys: Iterable[tuple[int, str]], node: int) -> bytes:
 
 
 class TenantVerifier:
-    """`keys` are node ids with public keys (PEM), the oldest first. Findings name a node and an offset."""
+    """Verifies a tenant's audit trail, which has one hash chain for each node. `keys` are node ids with
+    public keys (PEM), the oldest first. Each problem is reported with its node and offset.
+    """
 
     def __init__(self, keys: Sequence[tuple[int, str]]) -> None:
         self._keys = keys
@@ -52,7 +54,9 @@ class TenantVerifier:
             self.head = line_hash(data)
 
     def reports(self, *, from_beginning: bool) -> dict[int, AuditReport]:
-        """Unless the lines are `from_beginning` of the topic, a chain may lack its first ones."""
+        """Returns the verification report of each node's chain. Unless the topic was read `from_beginning`,
+        missing first lines are no error.
+        """
         reports = {node: chain.verify([], whole=from_beginning) for node, chain in self._chains.items()}
         for node, report in reports.items():
             if not pem_of(self._keys, node):

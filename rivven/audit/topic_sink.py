@@ -23,7 +23,9 @@ BATCH_BYTES_MAX: Final = 512 << 10
 """The size limit of a record batch, safely below the 1 MiB fetch limit of Kafka's consumers."""
 
 Sent = Callable[[int | SinkFailed | None], None]
-"""The callback of a send. It gets any failure or, at first, the sequence of the topic's last line."""
+"""The callback for a write to the audit topic. It gets the failure, if there was one. The first write reports
+the sequence number of the last line that the topic had before.
+"""
 Send = Callable[[Sequence[bytes], Sent], None]
 
 

@@ -64,7 +64,9 @@ TRAIL_SECONDS_TO_CLOSE: Final = 5.0
 """How long a shutdown waits for queued lines. A sink that does not answer must not hold up the broker."""
 
 OWN_TRAIL: Final = ""
-"""The key of the operator's trail among the holdings. That of a tenant's is the stored name of its topic."""
+"""The key of the operator's audit trail in the file of users' shares (`shares_file`). A tenant's trail has
+the stored name of its topic as its key.
+"""
 
 LINES_AT_ONCE: Final = 50
 """Lines chained before yielding to the event loop. A line takes about 30 µs."""
@@ -91,20 +93,28 @@ class OwnTrails(Protocol):
         ...
 
     def must_wait(self, change: AuditEvent) -> bool:
-        """As `FloodGuard.must_wait`, for the trail of the change's tenant."""
+        """Whether a change must be refused for now, because its user has used up its share of the tenant's
+        audit trail.
+        """
         ...
 
     def holdings(self) -> dict[str, list[HeldShare]]:
-        """As `FloodGuard.holdings`, for each tenant's trail."""
+        """Returns the bytes that are charged to each user in each tenant's audit trail, to be saved across a
+        restart.
+        """
         ...
 
     async def record_hourly_counts(self) -> None:
-        """Record the counts so far of all tenants' steady use, which the operator's report shows too."""
+        """Record all tenants' hourly counts of allowed decisions before the hour has ended, because the
+        operator's access report includes them.
+        """
         ...
 
 
 def seconds_to_next_period(now_ms: int) -> float:
-    """A period also ends with the hour, so that no count by the hour reaches into the next day or month."""
+    """Returns the seconds until the period of counting decisions ends. It ends with the hour at the latest,
+    so that no hourly count reaches into the next day or month.
+    """
     to_next_hour_ms = HOUR_MS - now_ms % HOUR_MS
     return min(PERIOD_SECONDS, max(to_next_hour_ms, 50) / 1000)  # A timer may fire a little early.
 
@@ -120,27 +130,33 @@ class AuditTrail:
         self.dropped = 0
         """Events counted instead of recorded, since start."""
         self.coarse = 0
-        """Events of a flood that this trail or a tenant's has counted coarsely, since start."""
+        """The number of events since the start that were only counted because their user flooded this audit
+        trail or a tenant's.
+        """
         self.scarce: Callable[[], bool] = lambda: False
         """Whether the disk is full."""
         self.tenants: OwnTrails | None = None
         """The tenants' own audit trails, or None until a tenant exists."""
         self.denied: Callable[[Asking, Asked, Decided, str], None] = lambda *_denial: None
-        """Hears of each denial, even if no output records it."""
+        """A callback that is called for each authorization denial, even if no audit sink records it."""
         self._in_scarcity = 0
         self._required = [queue for queue in queues if queue.required]
         self._clock = clock
         self._threads = threads
         self._settings = settings
         self.blocks = settings.block
-        """Whether requests ever have to wait for room."""
+        """Whether the audit trail is configured to make requests wait while its backlog is full."""
         self._types = settings.types | {AUDIT, LIFECYCLE, USAGE} if queues else frozenset()
         self._decisions = Decisions(each=settings.each, now_ms=lambda: clock.now_ms())
         self.guard = FloodGuard(lambda: clock.now_ms(), self.note_coarse)
         self.idle_holdings: dict[str, list[HeldShare]] = {}
-        """The holdings of the tenants' trails whose guards do not exist yet, or are closed."""
+        """The bytes charged to each user in those tenants' audit trails that have no running `FloodGuard`.
+        They are kept here so that they are still saved.
+        """
         self._logged_refusal = False
-        """Whether the log has named a user in this period who must wait."""
+        """Whether this period's log already has a message about a user whose changes are refused for flooding
+        the audit trail.
+        """
         self._hour = clock.now_ms() // HOUR_MS
         self._complete_ms = clock.now_ms()
         """When all counts were last recorded."""
@@ -192,7 +208,9 @@ class AuditTrail:
         self._checkpoint()
 
     async def close(self, last: AuditEvent | None = None) -> None:
-        """Record what was counted and `last`, sign, and deliver what is queued."""
+        """Shut the audit trail down: record the pending counts and the event `last`, sign the chain, and
+        deliver the queued lines.
+        """
         if self._timer is not None:
             self._timer.cancel()
         if self._chain is not None:
@@ -214,13 +232,15 @@ class AuditTrail:
         return self._chain.head if self._chain is not None else Head()
 
     def holdings(self) -> dict[str, list[HeldShare]]:
-        """What the guards against floods must still know after a restart, by trail."""
+        """Returns the bytes that are charged to each user, by audit trail, so that flood protection can
+        continue after a restart.
+        """
         of_tenants = self.idle_holdings if self.tenants is None else self.tenants.holdings()
         found = {OWN_TRAIL: self.guard.holdings(), **of_tenants}
         return {trail: holdings for trail, holdings in found.items() if holdings}
 
     def restore(self, holdings: Mapping[str, list[HeldShare]]) -> None:
-        """Take over the `holdings` of the last run."""
+        """Restore the bytes charged to each user, which `holdings` returned before a restart."""
         self.idle_holdings = dict(holdings)
         self.guard.restore(self.idle_holdings.pop(OWN_TRAIL, ()))
 
@@ -296,11 +316,15 @@ class AuditTrail:
 
     @property
     def congested(self) -> bool:
-        """Whether requests must wait (policy `block` only)."""
+        """Whether requests must wait because the audit backlog is full. That happens only with the policy
+        `block`.
+        """
         return self._settings.block and self.backlog >= self._settings.backlog_max
 
     def congests(self, subject: Asking | None) -> bool:
-        """Whether this subject's requests must wait, which those of others may not have to."""
+        """Whether this subject's requests must wait, because the audit backlog or the subject's share of it
+        is full.
+        """
         if not self._settings.block:
             return False
         who = "" if subject is None else principal_text(subject.principal)
@@ -343,7 +367,9 @@ class AuditTrail:
             )
 
     async def result(self, *events: AuditEvent) -> None:
-        """Like `intent`, but records the result of a change."""
+        """Record the result of an administrative change, and wait until every required sink has stored it
+        durably. Raises AuditUnavailable.
+        """
         try:
             await self._durably(events)
         finally:
@@ -372,7 +398,9 @@ class AuditTrail:
             raise AuditUnavailable("the audit trail did not record this change in time") from None
 
     async def settled(self) -> Head:
-        """The head, once every required sink has it on stable storage; raises AuditUnavailable."""
+        """Wait until every required sink has durably stored all lines so far. Returns the chain's next
+        sequence number and last hash. Raises AuditUnavailable.
+        """
         await self._chain_pending()
         head = self.head
         await self._stored(head.next_sequence - 1)
@@ -380,14 +408,17 @@ class AuditTrail:
         return head
 
     async def stored_head(self) -> Head:
-        """Returns a durable head: the newest, or an earlier one while a required sink is failing."""
+        """Returns a position of the hash chain (next sequence number and last hash) up to which all lines are
+        durable: the newest, or an earlier one while a required sink is failing.
+        """
         try:
             return await self.settled()
         except AuditUnavailable:
             return self._settled
 
     async def catch_up(self) -> tuple[int, int]:
-        """Record the root's counts so far, for a report.
+        """Write the decisions counted so far outside tenants, so that an access report includes them. Returns
+        a time, and the number of lines that the chain must have to hold all events before that time.
 
         Returns a time, and the number of lines that the chain needs to hold all events before that time.
         """
@@ -455,7 +486,9 @@ class AuditTrail:
             await asyncio.sleep(0)
 
     def _next_counts(self) -> list[AuditEvent]:
-        """Counts of ended periods, as many as are chained at once."""
+        """Returns the next events with counts of ended periods, at most as many as are appended to the chain
+        in one turn.
+        """
         events: list[AuditEvent] = []
         for _ in range(LINES_AT_ONCE):
             event = next(self._counted[0], None) if self._counted else None

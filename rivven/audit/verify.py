@@ -2,8 +2,8 @@
 
 This driver reads line by line through the file seam, and never loads a whole file. Editing, deleting or
 moving lines breaks the chain. Truncating the end or rewriting the whole chain does not. Those are detected by
-a head that was stored elsewhere, or by the signatures as long as the key is safe. A cut that the broker has
-noticed is a finding too, although the chain goes on from it without a break.
+a line's hash (a *head*) that was stored elsewhere, or by the signatures as long as the key is safe. A
+truncation that the broker has noticed is reported too, although the chain goes on from it without a break.
 """
 
 from __future__ import annotations
@@ -30,7 +30,9 @@ from rivven.audit.trail import CHECKPOINT_LINES, PERIOD_SECONDS
 from rivven.log.files import Files
 
 FINDINGS_MAX: Final = 100
-"""Most findings in a report. One change in the middle is one finding, not one for each later line."""
+"""The most problems in a verification report. One change in the middle of a chain is one problem, not one for
+each later line.
+"""
 
 UNSIGNED_MAX: Final = 3 * CHECKPOINT_LINES
 """The most unsigned lines in a row: CHECKPOINT_LINES, plus slack for one batch and a crash."""
@@ -39,13 +41,19 @@ UNSIGNED_SECONDS_MAX: Final = 5 * PERIOD_SECONDS
 NOTHING_SIGNED: Final = (
     "no line is signed: the chain was written anew, or its first start crashed before it could sign"
 )
-"""The finding for an unsigned chain. A start signs at once, so it was rewritten or crashed very early."""
+"""The message for an audit chain without any signature. A broker signs right after its start, so such a chain
+was rewritten, or the broker crashed very early.
+"""
 UNFINISHED: Final = "the line is not finished: a crash, or the end was cut off"
 LOST_LINES: Final = "the node found its audit file cut or changed"
-"""Begins the finding for a loss that the trail states itself. A report knows it by these words."""
+"""The beginning of the verification message for lost lines that the audit trail has recorded itself. Access
+reports recognize the message by these words.
+"""
 _OF_THE_TRAIL: Final = b'"event_type":"audit"'
 _LIFECYCLE: Final = b'"event_type":"lifecycle"'
-"""Marks a start. The lines before it may be as old as the preceding crash."""
+"""The bytes that identify the audit line of a lifecycle event, such as a broker's start. The lines before a
+start may be as old as the preceding crash.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +66,9 @@ class AuditFinding:
 
 
 class _Removal(NamedTuple):
-    """What a `retention` line says. Those of 0.5.0 and older have no `rule`."""
+    """The content of a `retention` audit line, which records that old lines were removed. Lines of 0.5.0 and
+    older have no `rule`.
+    """
 
     below: int
     last_hash: str
@@ -68,7 +78,9 @@ class _Removal(NamedTuple):
 
 @dataclass(slots=True)
 class AuditReport:
-    """A verification's result. `head` is the last line's, and lines from `signed_below` on are unsigned."""
+    """The result of verifying an audit trail. `head` has the last line's hash, `findings` lists the problems,
+    and no signature covers the lines from the sequence number `signed_below` on.
+    """
 
     files: int = 0
     lines: int = 0
@@ -82,7 +94,9 @@ class AuditReport:
     """What a signed line says about the removal of the lines before the first; empty if none does."""
     findings: list[AuditFinding] = field(default_factory=list)
     hashes: dict[str, int] = field(default_factory=dict, repr=False)
-    """Sequence numbers by hash, of the heads that were asked for."""
+    """The sequence number of each line whose hash was passed to the `Verifier` as one to look for, by that
+    hash.
+    """
 
     @property
     def intact(self) -> bool:
@@ -164,7 +178,9 @@ class Verifier:
             self._find(path, number + 1, str(error.strerror))
 
     def _check_name(self, path: str, first_line: bytes) -> None:
-        """Searches find a closed file by the number in its name, so a wrong one would hide its lines."""
+        """Check that the number in a rotated audit file's name is that of its first line. Searches find files
+        by that number, so a wrong one would hide lines.
+        """
         named, line = first_sequence(path), numbered(first_line)
         if named is not None and line is not None and line.sequence != named:
             self._find(path, 1, f"the file was renamed: it begins with the line {line.sequence}, not {named}")

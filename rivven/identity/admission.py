@@ -29,8 +29,9 @@ FAILURES_HELD_PER_PEER_MAX = 64
 would use up the address's connections and lock out valid clients at that address."""
 
 STRANGER_SECONDS = 2.0
-"""When connections run out, one still unauthenticated after this long may be closed; a login is faster.
-Otherwise connections that never log in would lock out their address, or all clients."""
+"""How long a connection may stay unauthenticated before it can be closed to make room for a new one. A login
+takes less time. Without this, connections that never log in could lock out other clients.
+"""
 
 _IPV6_SITE_BITS = 64
 """One IPv6 subscriber owns at least a /64, so it counts as one address."""
@@ -88,7 +89,9 @@ class ConnectionShares:
         self._total_max, self._per_peer_max = total_max, per_peer_max
 
     def take(self, connection: Hashable, principal: Principal, host: str) -> str | None:
-        """Count a connection that has logged in. Returns the reason if it is beyond the share instead."""
+        """Count a connection that has logged in, and return None. If the principal already has its share of
+        the connections, return the reason for refusing this one.
+        """
         if connection in self._holders:
             return None
         peer = peer_of(host)

@@ -60,7 +60,9 @@ class Credential:
 
     @property
     def for_kafka_only(self) -> str:
-        """Returns "transform" or "bridge" if the token is limited to records and offsets, else ""."""
+        """Returns "transform" or "bridge" for the token of a transform or a bridge, which may be used only
+        for records and offsets. Returns "" for any other credential.
+        """
         return "transform" if self.transform else "bridge" if self.consent else ""
 
 

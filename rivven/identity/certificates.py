@@ -26,8 +26,9 @@ from rivven.types import Principal
 
 
 class ClientCertificate(Struct, frozen=True):
-    """The facts of one certificate. Names are RFC 2253 text, `serial` is hex without leading zeros,
-    `fingerprint` the SHA-256 of the whole certificate in hex; times are wall-clock milliseconds."""
+    """The parsed fields of a client certificate. Names are RFC 2253 text, `serial` is hex without leading
+    zeros, `fingerprint` the SHA-256 of the whole certificate in hex; times are wall-clock milliseconds.
+    """
 
     names: CertificateNames
     issuer: str
@@ -50,7 +51,7 @@ class ClientCertificate(Struct, frozen=True):
 
 
 def read_certificate(der: bytes) -> ClientCertificate:
-    """The facts of a certificate (DER). Raises MalformedCertificate."""
+    """Parse a client certificate (DER) into a `ClientCertificate`. Raises MalformedCertificate."""
     try:
         parsed = x509.load_der_x509_certificate(der)
         subject = parsed.subject
@@ -134,7 +135,9 @@ class CertificateAuthentication:
         return PeerChain(chain, trust, now_ms)
 
     def name_of(self, certificate: ClientCertificate) -> MappedName | Unmapped:
-        """The principal's name with its prefix, and the rule that gave it."""
+        """Map a certificate to its principal's name, with the configured prefix. The result also says which
+        mapping rule gave the name, or why none did.
+        """
         mapped = self._mapping(certificate.names)
         return mapped if isinstance(mapped, Unmapped) else MappedName(self._prefix + mapped.name, mapped.by)
 

@@ -53,7 +53,9 @@ def without_namespace(login: str) -> str:
 
 
 def shown_name(name: str, digest: str, *, exists: bool) -> str:
-    """How a failed login's reason names the user. A name that nobody has may be a password."""
+    """Returns a user name as the log shows it for a failed login. An unknown name is replaced by its
+    `digest`, because it may be a password typed into the wrong field.
+    """
     return repr(name[:NAME_SHOWN_MAX]) if exists else digest
 
 
@@ -108,7 +110,9 @@ class Decoys:
         return Argon2Password(kind.phc(salt, tag))
 
     def name_digest(self, login: str) -> str:
-        """What stands for an unknown user's name. Without the key, nobody can test guesses against it."""
+        """Returns the keyed digest that logs show in place of an unknown user name. Without the key, nobody
+        can test guesses against it.
+        """
         name = without_namespace(login).encode("utf-8", errors="surrogatepass")
         return "#" + self._derive(b"name digest", name, 8).hex()
 

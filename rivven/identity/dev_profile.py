@@ -33,8 +33,9 @@ _ADDRESS_KEY = "bootstrap.servers"
 
 
 def write_client_files(directory: Path, admin: FirstAdmin, bootstrap_servers: str, ca_path: Path) -> None:
-    """Write both files. `bootstrap_servers` is ``host:port``. Raises OSError, or ValueError for a path that
-    cannot be written in such a file."""
+    """Write the development client files for librdkafka and for Java. `bootstrap_servers` is ``host:port``.
+    Raises OSError, or ValueError for a path that cannot be written in such a file.
+    """
     authority = str(ca_path.resolve())
     if not authority.isprintable():
         raise ValueError(f"the path {authority!r} cannot be written into a client file")

@@ -47,7 +47,7 @@ Fetch = Callable[[KeySource], Awaitable[JwkSet]]
 
 
 class IssuerKeys:
-    """The keys of one issuer."""
+    """Fetches and caches the public keys with which one issuer signs its JWTs."""
 
     def __init__(
         self,
@@ -83,7 +83,9 @@ class IssuerKeys:
             await asyncio.sleep(pause if failures else self.source.refresh_s)
 
     def refusal(self, kid: str | None, host: str) -> str | None:
-        """Why a login must not wait for `kid`; None when it may."""
+        """Why a login with the unknown key id `kid` is refused without waiting for the next key fetch. None
+        if the login may wait.
+        """
         if kid is not None and self._unknown.get(kid, 0.0) > self._clock.monotonic():
             return f"kid: {shown(kid)} was not a key of {self.source.issuer} a moment ago"
         if self._waiting[host] >= WAITING_PER_HOST_MAX or self._waiting.total() >= WAITING_MAX:
@@ -91,7 +93,9 @@ class IssuerKeys:
         return None
 
     async def wait(self, kid: str | None, host: str) -> None:
-        """Return after a fetch that began later than this call, or when the time is up."""
+        """Wait until a fetch of the issuer's keys that began after this call has ended, or until the
+        timeout.
+        """
         self._waiting[host] += 1
         before = self._keys
         try:
@@ -163,7 +167,9 @@ class IssuerKeys:
 
 
 class Jwks:
-    """Implements `jwt_verifier.SigningKeys`. Belongs to the event loop; `follow` needs a running one."""
+    """The signing keys of all trusted issuers. It implements `jwt_verifier.SigningKeys`, and runs on the
+    event loop.
+    """
 
     def __init__(
         self, fetch: Fetch, clock: Clock, tasks: Tasks, observer: SecurityMetrics | None = None
@@ -175,7 +181,9 @@ class Jwks:
         self._issuers: dict[str, tuple[IssuerKeys, asyncio.Task[None]]] = {}
 
     def follow(self, sources: Sequence[KeySource]) -> None:
-        """Keep the keys of these sources and no others; one that has not changed keeps its keys."""
+        """Refresh the signing keys of exactly these issuers from now on. An issuer whose source is unchanged
+        keeps its cached keys.
+        """
         wanted = {source.issuer: source for source in sources}
         for issuer, (keys, task) in list(self._issuers.items()):
             if wanted.get(issuer) != keys.source:

@@ -156,7 +156,9 @@ def _check_all_there(claims: dict[str, Any], path: str) -> None:
 
 
 def _at(claims: dict[str, Any], path: str) -> object:
-    """A claim by its name; by a path of names if it starts with a slash (``/realm_access/roles``)."""
+    """Look up a JWT claim by its name, or by a path into nested claims if the name starts with a slash
+    (``/realm_access/roles``).
+    """
     if not path.startswith("/"):
         return claims.get(path)
     found: object = claims

@@ -83,7 +83,9 @@ def parse_message(data: bytes) -> ClientMessage:
 
 
 def _authzid(text: str | None) -> str | None:
-    """The saslname unescaped (RFC 5801 4)."""
+    """Decode the authorization identity of an OAUTHBEARER message, which is escaped as a saslname (RFC 5801
+    4).
+    """
     if text is None:
         return None
     if re.search(r"=(?!2C|3D)", text):

@@ -150,7 +150,9 @@ async def fetch_provider(source: KeySource) -> Provider:
 
 
 async def redeem(source: KeySource, provider: Provider, sso: SsoConfig, code: str, verifier: str) -> str:
-    """The ID token for a code (RFC 6749 4.1.3). Raises CodeRefused and FetchFailed."""
+    """Exchange an authorization code for an ID token at the identity provider (RFC 6749 4.1.3). Raises
+    CodeRefused and FetchFailed.
+    """
     url, headers, secret = provider.token_endpoint, {}, ""
     form = {"grant_type": "authorization_code", "code": code, "code_verifier": verifier}
     form |= {"client_id": sso.client_id, "redirect_uri": sso.redirect_url}
@@ -227,7 +229,9 @@ def _client(source: KeySource, seconds_max: float) -> httpx.AsyncClient:
 async def _answer(
     client: httpx.AsyncClient, request: httpx.Request, addresses: Addresses | None
 ) -> httpx.Response:
-    """Send a request and return the unread response. Host and the TLS name stay those of the URL."""
+    """Send an HTTP request, and return the response with its body unread. With `addresses`, connect only to
+    the IP addresses that it returns; the Host header and the TLS server name stay those of the URL.
+    """
     import httpx
 
     if addresses is not None:

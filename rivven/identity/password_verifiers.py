@@ -58,7 +58,7 @@ class Argon2Shape(NamedTuple):
     lanes: int
 
     def phc(self, salt: bytes, tag: bytes) -> str:
-        """The PHC form of a hash of this cost."""
+        """Format an Argon2id hash with these cost parameters as a PHC string."""
         encoded = "$".join(b64encode(part).decode().rstrip("=") for part in (salt, tag))
         return f"$argon2id$v=19$m={self.memory_kib},t={self.passes},p={self.lanes}${encoded}"
 

@@ -83,7 +83,9 @@ def _draw(entropy: Entropy, length: int) -> str:
 
 
 def complexity_problems(password: str) -> list[str]:
-    """What a typed password lacks, as phrases; empty when it is acceptable."""
+    """Returns a phrase for each complexity requirement that a user's password fails; none if it is
+    acceptable.
+    """
     problems = []
     if len(password) < PASSWORD_LENGTH_MIN:
         problems.append(f"at least {PASSWORD_LENGTH_MIN} characters")
@@ -110,14 +112,14 @@ def require_complexity(password: str) -> None:
 def make_verifier(
     password: str, mechanism: ScramMechanism, iterations: int, entropy: Entropy
 ) -> ScramVerifier:
-    """A verifier with a fresh salt."""
+    """Derive a SCRAM verifier from a password, with a new random salt."""
     return derive_verifier(mechanism, password, entropy(SALT_BYTES), iterations)
 
 
 def verifiers_of(
     password: str, entropy: Entropy, iterations: int = GENERATED_ITERATIONS
 ) -> tuple[ScramVerifier, ...]:
-    """Verifiers of one password for every mechanism."""
+    """Derive a verifier from one password for each SCRAM mechanism."""
     return tuple(make_verifier(password, mechanism, iterations, entropy) for mechanism in ScramMechanism)
 
 

@@ -116,7 +116,9 @@ def _distinguished_name(names: CertificateNames) -> MappedName | Unmapped:
 
 
 def _the_one(kind: str, what: str, found: tuple[str, ...]) -> MappedName | Unmapped:
-    """Require exactly one name. Otherwise their order in the certificate would decide the identity."""
+    """Take the principal's name from a certificate field that must have exactly one value. With several
+    values, their order in the certificate would decide the identity.
+    """
     if len(found) != 1:
         return Unmapped(f"the certificate has {len(found)} {what}, the mapping {kind} needs exactly one")
     return MappedName(found[0], kind) if found[0] else Unmapped(f"the {kind} is empty")
@@ -150,8 +152,10 @@ def _parse(text: str) -> _Rule:
 
 
 def _parse_replacement(text: str, groups: int) -> tuple[str | int, ...]:
-    """Literal text and numbers of groups. As in Java a number takes as many digits as still name a group; a
-    reference to a group that does not exist is literal text (Kafka)."""
+    """Split a mapping rule's replacement into literal texts and the numbers of regex groups. As in Java a
+    number takes as many digits as still name a group; a reference to a group that does not exist is
+    literal text (Kafka).
+    """
     parts: list[str | int] = []
     position = 0
     while position < len(text):

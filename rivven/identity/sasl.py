@@ -130,7 +130,7 @@ class SaslExchange:
 
     @property
     def realm(self) -> str:
-        """The existing tenant or namespace that the last conversation was meant for."""
+        """The tenant or namespace that the last login attempt was meant for, if it exists."""
         return "" if self._login is None else self._login.realm
 
     def expired(self, now_ms: int) -> bool:

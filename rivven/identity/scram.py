@@ -53,7 +53,9 @@ class ScramLogins(Protocol):
         ...
 
     def shown(self, name: str) -> str:
-        """How the reason of a failed login gives the name, which may be a secret in the wrong field."""
+        """Returns the login name as the log shows it for a failed login. An unknown name may be a secret that
+        was typed into the wrong field.
+        """
         ...
 
     def decoy(self, name: str) -> ScramVerifier:

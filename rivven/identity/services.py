@@ -64,11 +64,13 @@ class AuthenticationServices:
         return self._decoys.name_digest(login)
 
     def shown(self, user: str) -> str:
-        """How the reason of a failed login names this user."""
+        """Returns a user name as the log shows it for a failed login: a digest, if no such user exists."""
         return shown_name(user, self.name_digest(user), exists=self.users.find(user) is not None)
 
     def admit(self, identity: Authenticated, host: str) -> Authenticated | Rejected:
-        """The final check of an authenticated identity. This class admits only the root realm."""
+        """The final check of an authenticated identity. This base class admits only logins outside any
+        tenant.
+        """
         return Rejected("there is no such tenant") if identity.principal.realm else identity
 
     @property

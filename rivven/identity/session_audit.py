@@ -17,7 +17,9 @@ def audit_sessions(sessions: Sessions, trail: AuditTrail) -> None:
 
 
 def connected(sessions: Sessions, tenant: str) -> dict[str, int]:
-    """When the oldest open session began, for each principal and API token of a tenant or the root."""
+    """Returns when the oldest open session connected, by principal and by API token id. It covers the
+    sessions of `tenant`, or those outside any tenant if that is empty.
+    """
     found: dict[str, int] = {}
     for each in sessions.all():
         if each.subject and tenant_of(each.subject.principal.realm) == tenant:

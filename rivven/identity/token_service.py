@@ -69,7 +69,9 @@ class TokenTerms:
     allowed_cidrs: tuple[str, ...] = ()
     made_with: Credential = NO_CREDENTIAL
     namespace: str | None = None
-    """A tenant token's realm, by default the creator's: `acme/prod`, or `acme` for tenant routes."""
+    """Where a tenant's token logs in: a namespace such as `acme/prod`, or `acme` for the tenant's own routes.
+    By default it is where the token's creator logged in.
+    """
     consent: Consent | None = None
 
 
@@ -140,7 +142,9 @@ class TokenService:
         self._is_local = is_local
         self._derivations = asyncio.Semaphore(DERIVATIONS_MAX)
         self._deriving = WeakValueDictionary[Hashable, asyncio.Lock]()
-        """Only one derivation of each principal waits for the semaphore, so principals take turns."""
+        """Lets only one key derivation of each principal wait for the shared semaphore, so that principals
+        take turns.
+        """
 
     @property
     def _tokens(self) -> Tokens:
@@ -233,7 +237,9 @@ class TokenService:
         return HashedSecret(self._keys.digest(secret), self._keys.key_id, verifiers)
 
     def _digest_of(self, secret: bytes) -> bytes:
-        """The hash that identifies this secret's token, under the key that the token was created with."""
+        """Returns the stored hash of the token that has this secret, trying every hash key. For an unknown
+        secret, returns its hash under the newest key.
+        """
         found = self._keys.digests(secret).values()
         return next((token for token in found if self._tokens.id_of(token) is not None), next(iter(found)))
 

@@ -28,7 +28,9 @@ from rivven.text import cut_short
 from rivven.types import Consent, Principal, Revocable
 
 DECOY_SHAPES = (VerifierShape(SCRAM_ITERATIONS, SALT_BYTES),)
-"""Decoys for unknown token ids need one shape, because all tokens' verifiers have the same."""
+"""The iteration count and salt length of the decoy SCRAM verifiers for unknown token ids. One pair suffices,
+because the verifiers of all real tokens have the same.
+"""
 
 
 class StoredSecret(Protocol):
@@ -98,15 +100,21 @@ class TokenAuthentication:
         """By origin kind: a function that returns why such a credential is no longer valid, or None. A token
         whose origin kind has no entry is refused."""
         self.consents: Callable[[str, Consent], str | None] = lambda _realm, _consent: None
-        """Returns why a consent to a bridge is not valid now, or None."""
+        """A callback for tokens that let a bridge of another cluster connect. It returns why the consent
+        behind the token is not valid now, or None.
+        """
         self.tenant = ""
         self.realm_of: Callable[[StoredToken], str | None] = lambda _token: ""
-        """Returns the realm that a token logs in to, or None if its namespace was deleted."""
+        """A callback that returns the tenant or namespace that a token logs in to, or None if its namespace
+        was deleted.
+        """
 
     # -- logins that send the whole token: PLAIN, bearer
 
     def verify(self, text: str, *, host: str, now_ms: int) -> Authenticated | Rejected:
-        """The identity a token's text proves to a peer at `host`."""
+        """Authenticate a client at `host` by the text of an API token. Returns its identity, or the
+        refusal.
+        """
         try:
             token_id, secret = parse_token(text)
         except MalformedToken as error:
@@ -279,7 +287,7 @@ def in_ranges(host: str, cidrs: Iterable[str]) -> bool:
 
 
 def canonical_range(text: str) -> str:
-    """An address or a range of addresses in one spelling; raises ValueError.
+    """Returns an IP address or CIDR range in canonical form. Raises ValueError.
 
     Bits beyond the prefix are refused: ``10.0.0.1/8`` is more likely a mistake than ``10.0.0.0/8``.
     """

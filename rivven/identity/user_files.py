@@ -68,7 +68,7 @@ def parse_users(text: bytes, source: str, of_file: VerifiersOfFile | None = None
 
 
 class _Reading:
-    """One pass over a document; gathers problems instead of stopping at the first."""
+    """One pass over the parsed users file, which collects all problems instead of stopping at the first."""
 
     def __init__(self, source: str, lines: Mapping[KeyPath, int], of_file: VerifiersOfFile | None) -> None:
         self._of_file = of_file

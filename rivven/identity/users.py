@@ -163,7 +163,8 @@ class Users:
         return shape if counts else None
 
     def _looked_up(self, name: str) -> tuple[FileUser | StoredUser, bool]:
-        """The user or a substitute, and whether it is the real user and enabled.
+        """Look up a user in constant time. Returns the user, or a substitute for an unknown name, and whether
+        the named user exists and is enabled.
 
         It takes the same time for a file user, a metadata user, a disabled user and an unknown name, so the
         timing of a login's first answer reveals nothing.

@@ -117,7 +117,9 @@ class _Lanes:
             self._taken(attempt)
 
     def next(self) -> _Attempt | None:
-        """The attempt to serve now: known passwords first, then address by address, name by name."""
+        """Take the next password check from the queue. Passwords that were correct before go first. The
+        others take turns by client address, and within an address by user name.
+        """
         if self._known:
             return self._known.popleft()
         if not self._peers:
@@ -199,8 +201,12 @@ class PasswordVerifications:
     async def verify_among(
         self, users: Users, user: str, password: str, host: str, tenant: tuple[str, int] | None = None
     ) -> Authenticated | Rejected:
-        """As `verify`, for a password alone. The name and number of a `tenant` keep its users' places in the
-        queue, and their remembered passwords, apart from those of all others."""
+        """Check a user's password against the directory `users`. Unlike `verify`, this accepts no API
+        token.
+
+        The name and number of a `tenant` keep its users' places in the queue, and their cached passwords,
+        apart from those of all other users.
+        """
         whole = user if tenant is None else f"{user}@{tenant[0]}"
         shown = shown_name(user, self._name_digest(whole), exists=users.find(user) is not None)
         if not _plausible(user, USER_CHARACTERS_MAX) or not _plausible(password, PASSWORD_CHARACTERS_MAX):

@@ -69,7 +69,7 @@ def users_file(path: Path, metrics: Metrics) -> FollowedFile:
 def first_users(
     file: FollowedFile, of_file: VerifiersOfFile = _verifiers_in
 ) -> tuple[bytes, dict[str, FileUser], str | None]:
-    """Read the users file when the broker starts. Raises StartFailed where `read_users_file` refuses it."""
+    """Read the users file when the broker starts. Raises StartFailed if the file is invalid or insecure."""
     try:
         return read_users_file(file, of_file)
     except UsersFileError as error:

@@ -104,11 +104,13 @@ class HeldTopic:
         self.ring: TopicRing | None = None
         """The unwrapped keys, or None while they are not in memory."""
         self.configured_key: str | None = None
-        """The `encryption.key` that must wrap the topic's keys. None if new segments are not sealed."""
+        """The `encryption.key` that must wrap the topic's keys. None if new segments are not encrypted."""
         self.writes_plain = False
         """True if new segments must be written unencrypted."""
         self.plain_checks = 0
-        """The number of running checks for plain segments. No plain segment may be started during one."""
+        """The number of running checks for unencrypted segments. No such segment may be started during a
+        check.
+        """
         self.file_error = file_error
         """Why the topic's key file cannot be used; empty if it can."""
         self.failure = ""
@@ -138,13 +140,14 @@ class HeldTopic:
 
     @property
     def only_sealed(self) -> bool:
-        """Whether the topic is known to have no plain segment."""
+        """Whether the topic is known to have no unencrypted segment."""
         return self.stored is not None and self.stored.only_sealed
 
     @property
     def may_begin_plain(self) -> bool:
-        """Whether a new plain segment would not be taken for a forgery. False if the topic's key file is
-        unreadable, because it may have `only_sealed` set.
+        """Whether the topic may start an unencrypted segment. It may not if it is flagged `only_sealed`
+        (fully encrypted), because such a segment would be taken for a forgery. An unreadable key file may
+        have that flag, so it forbids this too, as does a running check for unencrypted segments.
         """
         return not (self.only_sealed or self.plain_checks or self.file_error)
 
@@ -364,7 +367,7 @@ class HeldTopics:
     # -- many topics -----------------------------------------------------------------------------------------
 
     async def settle(self, topics: Sequence[HeldTopic]) -> None:
-        """Request the keys of these topics, and retry the unavailable ones in the background."""
+        """Load or create the keys of these topics, and retry the unavailable ones in the background."""
         await self._try_to_settle(topics)
         if not self._retrying and not all(topic.settled for topic in topics):
             self._retrying = True

@@ -33,7 +33,7 @@ class TopicKeyUse:
     key_name: str
     """The topic's `encryption.key`, which names its KEK; "" is the configured default."""
     encrypted: bool
-    """Whether new segments are sealed."""
+    """Whether the topic's new segments are encrypted."""
     newest: str | None
     """The hex id of the topic key for new segments; None while the topic has no keys."""
     keks: Mapping[str, str]
@@ -45,7 +45,7 @@ class TopicKeyUse:
     problem: str = ""
     """Why the topic's keys are unavailable; empty if they are loaded."""
     only_sealed: bool = False
-    """True if every segment is known to be sealed, so that a plain one is refused."""
+    """True if every segment is known to be encrypted, so that an unencrypted one is refused."""
     remote_keys: tuple[str, ...] = ()
     """The ids of the remote keys, which encrypt the topic's objects in the bucket."""
     plain_objects: bool = False

@@ -61,8 +61,9 @@ class Keks:
         return found
 
     async def shown(self) -> dict[str, list[KekInfo]]:
-        """Like `described`, but for display. It adds names that no topic uses, and the current KEK of each
-        name that the provider does not describe.
+        """Returns the KEKs to display, by key name. Unlike `described`, it includes key names that no topic
+        uses any more, and falls back to a name's current KEK if the provider refuses to list its KEKs.
+        Raises KeyProviderError.
 
         Raises KeyProviderError.
         """
@@ -82,7 +83,9 @@ class Keks:
         return found
 
     async def described_singly(self) -> tuple[dict[str, list[KekInfo]], list[Exception]]:
-        """Like `described`, but returns errors per name, so one failure does not block other rotations."""
+        """Ask the provider for the KEKs of each key name. Errors are returned per name, so that one failure
+        does not block the rotation of other names.
+        """
         found: dict[str, list[KekInfo]] = {}
         problems: list[Exception] = []
         for name in self.names():

@@ -232,7 +232,9 @@ class KeyOperations:
         return progress
 
     async def _note_plain(self, topic: Topic) -> None:
-        """Durably record the plain segments before rewriting them, because their copies stay unencrypted."""
+        """Durably record a topic's unencrypted segments before they are re-encrypted. Backups of them stay
+        unencrypted, which a later erasure certificate must state.
+        """
         now_ms = self._clock.now_ms()
         plain = {
             part.partition: [

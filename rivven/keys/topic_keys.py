@@ -169,7 +169,9 @@ class TopicKeys:
         return header, sealer
 
     def sealer(self, header: SegmentHeader) -> Sealer:
-        """The sealer of an existing segment. Raises KeyUnavailable, FrameRefused."""
+        """Returns the cipher that encrypts and decrypts an existing segment. Raises KeyUnavailable,
+        FrameRefused.
+        """
         return self._data_keys.get(header, self._unwrap_sealer)
 
     def export(self, header: SegmentHeader) -> bytes:
@@ -185,17 +187,21 @@ class TopicKeys:
         return topic.stored.key_ids[-1] if topic is not None and topic.stored is not None else None
 
     def only_sealed(self, topic_id: UUID) -> bool:
-        """Whether the topic is known to have no plain segment, so that any such segment is forged."""
+        """Whether the topic is known to have no unencrypted segment, so that any such segment is forged."""
         topic = self._held.topics.get(topic_id)
         return topic is not None and topic.only_sealed
 
     def may_begin_plain(self, topic_id: UUID) -> bool:
-        """Whether the topic may start a plain segment: it is not marked as only sealed, nor about to be."""
+        """Whether the topic may start an unencrypted segment: it is not flagged as fully encrypted, nor about
+        to be.
+        """
         topic = self._held.topics.get(topic_id)
         return topic is None or topic.may_begin_plain
 
     def older(self, topic_id: UUID) -> set[bytes]:
-        """Ids of the topic's keys that are neither the newest nor remote."""
+        """Returns the ids of the topic's superseded keys: all but the newest and those for objects in the
+        bucket.
+        """
         topic = self._held.topics.get(topic_id)
         if topic is None or topic.stored is None:
             return set()
@@ -209,7 +215,9 @@ class TopicKeys:
         return topic.stored.remote_ids
 
     def remote_key(self, topic_id: UUID, key_id: bytes) -> TopicKey:
-        """Returns a remote key, valid until the next `await`, which may wipe it. Raises KeyUnavailable."""
+        """Returns one of the keys that encrypt the topic's objects in the bucket. It is valid only until the
+        next `await`, during which it may be wiped. Raises KeyUnavailable.
+        """
         key = self._ring(topic_id).remote(key_id)
         if key is None:
             raise KeyUnavailable(f"this node has no remote key {key_id.hex()} of the topic")
@@ -335,7 +343,7 @@ class TopicKeys:
                 topic.stored = changed
 
     def unmarked(self) -> set[UUID]:
-        """Returns the topics that encrypt new segments, but may still have older plain segments."""
+        """Returns the topics that encrypt new segments, but may still have older unencrypted segments."""
         return {
             topic.topic_id
             for topic in self._held.topics.values()
@@ -367,7 +375,7 @@ class TopicKeys:
         return topic
 
     async def _loaded_keys(self, topic: HeldTopic) -> tuple[StoredTopic, TopicRing]:
-        """The keys of a topic whose lock is held. Raises StorageFailed."""
+        """Returns a topic's loaded keys. The caller must hold the topic's lock. Raises StorageFailed."""
         await self._held.open_ring(topic)
         if topic.stored is None or topic.ring is None:
             raise KeyUnavailable("the topic has no keys")

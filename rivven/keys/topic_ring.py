@@ -61,7 +61,9 @@ class TopicKey:
         return bytearray(self._aead.open(wrapped[:NONCE_BYTES], wrapped[NONCE_BYTES:], header.binding))
 
     def tag(self, message: bytes) -> bytes:
-        """The HMAC of a manifest, under a key that is derived for this purpose."""
+        """Returns the HMAC that authenticates a manifest in the bucket. Its key is derived from this topic
+        key.
+        """
         return hmac.digest(hmac.digest(self._secret, b"rivven manifest 1", "sha256"), message, "sha256")
 
     def rewrapped(self, header: SegmentHeader, data_key: bytearray, entropy: Entropy) -> SegmentHeader:
@@ -170,7 +172,9 @@ def new_ring(entropy: Entropy) -> TopicRing:
 
 
 def new_remote_key(number: int, entropy: Entropy) -> TopicKey:
-    """Generates a remote key. Its id begins with `number`, which counts the topic's rounds of keys."""
+    """Generate a key for a topic's objects in the bucket. Its id begins with `number`, the key's
+    generation.
+    """
     return TopicKey(number.to_bytes(4, "big") + entropy(KEY_ID_BYTES - 4), bytearray(entropy(DATA_KEY_BYTES)))
 
 

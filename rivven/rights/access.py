@@ -46,7 +46,9 @@ class Access:
         return self.decide(operation, resource_type, name).allowed
 
     def probe(self, operation: Operation, resource_type: ResourceType, name: str) -> bool:
-        """Like `allowed`, for one of several alternative permissions. A refusal is not reported as denial."""
+        """Whether the subject may perform `operation` on the named resource. A denial is not audited, because
+        the caller goes on to check an alternative permission.
+        """
         self.used = True
         subject = self.subject
         if subject is None:
@@ -64,7 +66,9 @@ class Access:
         return subject is not None and self._chain.decide(subject, action).allowed
 
     def grants(self, actions: Iterable[Action]) -> bool:
-        """Whether all actions are allowed. If not, none is reported, and the caller must check each."""
+        """Whether the subject may perform all the actions. Only then are the decisions audited; otherwise the
+        caller must check each action separately.
+        """
         subject, chain, decided = self.subject, self._chain, []
         if subject is None:
             return False
@@ -78,7 +82,9 @@ class Access:
         return True
 
     def grants_one(self, action: Action) -> bool:
-        """Whether the action is allowed, reporting only a grant. Every repeated Produce calls this."""
+        """Whether the subject may perform the action. A grant is audited, but a denial is not. Every repeated
+        Produce calls this.
+        """
         subject, chain = self.subject, self._chain
         if subject is None or not (decision := chain.decide(subject, action)).allowed:
             return False
@@ -86,7 +92,9 @@ class Access:
         return True
 
     def probe_cluster(self, operation: Operation) -> bool:
-        """Whether the operation is allowed on the cluster. A denial is not reported, as with `probe`."""
+        """Whether the subject may perform `operation` on the cluster. A grant is audited, but a denial is
+        not.
+        """
         return self.probe(operation, ResourceType.CLUSTER, CLUSTER_NAME)
 
     def vetoed(self, operation: Operation, resource_type: ResourceType, name: str) -> bool:

@@ -73,7 +73,9 @@ class AclAuthorizer:
         return self._new_view(subject) if view is None else view
 
     def _new_view(self, subject: Subject) -> View:
-        """Create the view for the subject, its groups and its roles. The index adds ``User:*``."""
+        """Create the `View` (decision cache) for the subject's user, groups and roles. The index adds the
+        ACLs of ``User:*``.
+        """
         groups = [f"Group:{group}" for group in subject.groups]
         roles = [f"Role:{role}" for role in roles_of_subject(self._roles, subject)]
         return self.book.view(subject.key, (subject.key[0], *groups, *roles), subject.host)

@@ -1,4 +1,5 @@
-"""Parses a file of access rules for trials, in the format of ``rivven acl list -o json``.
+"""Parses a file of ACLs that are to be tried out without being enforced, in the format of ``rivven acl list
+-o json``.
 
     [{"principal": "User:alice", "host": "*", "resource_type": "topic", "resource": "orders-",
       "pattern": "prefixed", "operation": "read", "permission": "allow"}]
@@ -29,7 +30,7 @@ FILE_BYTES_MAX = 32 << 20
 """The ACL file's size limit: about 150,000 ACLs, which a broker parses on a thread in 0.5 s."""
 
 RULES_MAX = 100_000
-"""The most ACLs in a candidate's file. They are indexed again at every change."""
+"""The most ACLs in a file of candidate rules. All of them are indexed again at every change of the file."""
 
 _KEYS = ("principal", "host", "resource_type", "resource", "pattern", "operation", "permission")
 _PRINCIPAL_KINDS = ("User", "Group", "Role")

@@ -45,7 +45,7 @@ def _remove(table: dict[K, list[AclBinding]], key: K, gone: Iterable[AclBinding]
 
 
 class _Patterns:
-    """Rules by the pattern of their resource name."""
+    """ACLs indexed by the resource name, or the prefix of names, that they apply to."""
 
     __slots__ = ("lengths", "literal", "prefixed")
 
@@ -95,7 +95,7 @@ class _Patterns:
 
 
 class AclIndex:
-    """A set of rules, arranged for look-up."""
+    """A set of ACLs, indexed by principal, host, resource type and resource name."""
 
     def __init__(self, bindings: Iterable[AclBinding]) -> None:
         self._filed: dict[_GroupKey, list[AclBinding]] = {}

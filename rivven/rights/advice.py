@@ -1,8 +1,8 @@
-"""Says which change would allow a denied action, and nothing else. Pure.
+"""Says which change would allow a denied action, without allowing any other. Pure.
 
-A remedy names one member, one resource and one operation, and the address if the question has one. Only what
-Kafka's rules imply comes with it, such as Describe with Read. Where no rule can be that narrow, a note takes
-the place of the remedies.
+A *remedy* is such a change, a new ACL or role. It names one member, one resource and one operation, and the
+client's address if one was given. Only what Kafka's rules imply comes with it, such as Describe with Read.
+Where no rule can be that narrow, an explanatory message takes the place of the remedies.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from rivven.types import WILDCARD, Operation, PatternType, ResourceType
 from rivven_shared.rule_names import doubt_about_acl
 
 ACL_RESOURCES = frozenset({"topic", "group", "cluster", "transactional-id"})
-"""Resources `rivven acl create` takes; for others only a role is advised."""
+"""The resource types that `rivven acl create` accepts. For other types, only a role is suggested."""
 
 _ONLY_BY_ROLE = (Operation.TWO_PHASE_COMMIT, Operation.ERASE)
 
@@ -71,7 +71,9 @@ class Advice(Struct, frozen=True):
 
 
 class Adviser:
-    """Suggests remedies. `named(role)` is true if an ACL or policy adds to the role's own permissions."""
+    """Suggests the ACL or role that would allow a denied action. `named(role)` is true if an ACL or policy
+    adds to the role's own permissions.
+    """
 
     def __init__(self, engines: Collection[str], roles: RoleDirectory, named: Callable[[str], bool]) -> None:
         self._engines = engines
@@ -96,7 +98,9 @@ class Adviser:
         return Advice(note="No ACL or role of this broker can allow only this.")
 
     def _placed(self, remedy: Remedy) -> Remedy:
-        """Add the tenant's realm to the command, because its user may be logged in to another realm."""
+        """Add `--tenant` or `--namespace` to the suggested command, because whoever runs it may be logged in
+        to another tenant or namespace.
+        """
         if not self._roles.realm:
             return remedy
         command = remedy.command.replace("rivven ", f"rivven --{realm_text(self._roles.realm)} ", 1)
@@ -184,7 +188,9 @@ def _resource(action: Action) -> str:
 
 
 def _verb(action: Action) -> str:
-    """Returns the action word for exactly this operation, or else Kafka's name in capitals."""
+    """Returns the CLI's word for exactly this operation, such as `produce`, or else Kafka's name in
+    capitals.
+    """
     word = TYPE_WORDS[action.resource_type]
     exact = (verb for verb, by_type in ACTIONS.items() if by_type.get(word) == (action.operation,))
     return next(exact, action.operation.name)

@@ -20,10 +20,11 @@ NAME_CHARACTERS_KEPT = 512
 
 
 def canonical_host(text: str) -> str:
-    """One spelling per address: IPv4-mapped IPv6 becomes IPv4, IPv6 is compressed, zone ids are dropped.
+    """Returns an IP address in canonical form: IPv4-mapped IPv6 becomes IPv4, IPv6 is compressed, and zone
+    ids are dropped.
 
-    Text that is no IP address (``*`` among it) comes back unchanged. Rules written by Java tools spell
-    ``::1`` as ``0:0:0:0:0:0:0:1``; dual-stack sockets report IPv4 peers as ``::ffff:a.b.c.d``.
+    Text that is no IP address (``*`` among it) comes back unchanged. Rules written by Java tools give ``::1``
+    as ``0:0:0:0:0:0:0:1``; dual-stack sockets report IPv4 peers as ``::ffff:a.b.c.d``.
     """
     try:
         address = ipaddress.ip_address(text.partition("%")[0])

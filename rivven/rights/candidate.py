@@ -1,4 +1,6 @@
-"""Builds the candidate of `authorization.shadow`, using the live parts where it has none of its own."""
+"""Builds the *candidate* of `authorization.shadow`: ACLs, roles and policies that are evaluated beside the
+live ones, but never enforced. Whatever that section does not configure is taken from the live rules.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +43,9 @@ _log = logging.getLogger("rivven.shadow")
 
 
 class AclFile:
-    """The access rules of a candidate. If the file becomes invalid, the previous rules stay."""
+    """The ACLs of the shadow policy, read from a watched file. If the file becomes invalid, the previous ACLs
+    stay.
+    """
 
     def __init__(self, path: Path, metrics: Metrics) -> None:
         self._file = FollowedFile("authorization.shadow.acl.file", path, FILE_BYTES_MAX, "`[]`", metrics)
@@ -64,7 +68,7 @@ class AclFile:
             ) from None
 
     def rules(self) -> tuple[int, tuple[AclBinding, ...]]:
-        """The rules as they are now (an `AclSource`)."""
+        """Returns the ACLs that were last loaded from the file. This method is an `AclSource`."""
         return self._version, self._bindings
 
     @property
@@ -127,7 +131,9 @@ def start_shadow(
     clock: Clock,
     tasks: Tasks,
 ) -> None:
-    """Evaluate the configured candidate beside `live` from now on. Raises StartFailed."""
+    """Start comparing the decisions of `live` with those of the rules in `authorization.shadow`, if there are
+    any. Raises StartFailed.
+    """
     wanted = config.shadow
     if not wanted.given:
         return

@@ -82,11 +82,15 @@ class Barrier(Protocol):
     """A check that runs before super users and engines. `TenantIsolation` implements it."""
 
     def refusal(self, subject: Subject) -> Decision | None:
-        """A denial if the subject may do nothing at all in this chain's realm, or else None."""
+        """Returns a denial if the subject has no access at all to the tenant or namespace that this chain
+        authorizes, or else None.
+        """
         ...
 
     def passed(self, subject: Subject, action: Action) -> Action | Decision:
-        """Return the action in the form that the engines are to be asked about, or a denial."""
+        """Check one action against tenant isolation. Returns the action to pass on to the authorization
+        engines, or a denial.
+        """
         ...
 
 
@@ -147,7 +151,7 @@ class AuthorizerChain:
             name for name, engine in self.engines.items() if getattr(engine, "steady", False)
         }
         self._pairs = tuple(sorted(self.engines.items(), key=lambda pair: pair[0] not in lasting))
-        """All engines with their names, the lasting ones first."""
+        """All engines with their names, starting with those whose decisions may be cached."""
         # Without a stamp nothing would tell that an answer is stale, so no engine is cached.
         remembered = len(lasting) if stamp is not None else 0
         self._lasting, self._others = self._pairs[:remembered], self._pairs[remembered:]
@@ -265,7 +269,9 @@ class AuthorizerChain:
         return decision if subject.scope is None else self._within(subject, action, decision)
 
     def passes(self, subject: Subject, operation: Operation) -> Decision | None:
-        """The decision for a super user, if the subject is one and that covers the operation."""
+        """Returns the grant that a super user gets without any engine being asked. None for other subjects,
+        and for the operation ERASE.
+        """
         return None if operation is _ERASE else self.super_users.get(subject.key[0])
 
     def vetoes(self, subject: Subject, action: Action) -> bool:
@@ -280,7 +286,9 @@ class AuthorizerChain:
         return self._ask(self.veto, self.engines[self.veto], subject, (passed,))[0].verdict is _DENY
 
     def _recalled(self, subject: Subject, action: Action) -> Decision:
-        """The combined answer of the lasting engines, from the cache if it is there."""
+        """Returns the combined decision of the engines whose decisions may be cached, from the cache if it is
+        there.
+        """
         if self._stamp() != self._stamped:
             self._refresh()
         who = subject.session_key if self._by_session else subject.key
@@ -303,7 +311,9 @@ class AuthorizerChain:
         return decision
 
     def _of_another(self, who: tuple[object, ...]) -> dict[tuple[str, int], Decision]:
-        """Create the cache of a new subject. It counts as an entry, because clients choose their ids."""
+        """Create the decision cache of a new subject. The subject itself counts towards the cache's size
+        limit, because clients choose their client ids.
+        """
         self._count()
         made = self._known[who] = {}
         return made
@@ -342,7 +352,9 @@ class AuthorizerChain:
         action: Action,
         known: Decision | None = None,
     ) -> Decision:
-        """Like `combine` for `known` and these engines' answers, but with less work for a single grant."""
+        """Ask the engines in `pairs`, and merge their decisions with the earlier decision `known`. The result
+        equals that of `combine`, but a single grant takes less work.
+        """
         actions = (action,)
         granted = known if known is not None and known.allowed else None
         asked = [known] if known is not None and granted is None else []

@@ -37,7 +37,7 @@ from rivven.rights.roles import RoleDirectory, member_text, roles_of_subject, ru
 from rivven.types import CLUSTER_NAME, WILDCARD, AclBinding, Operation, Permission, Principal, ResourceType
 
 ANY_ADDRESS = "127.0.0.1"
-"""The client address that is assumed when a question names none."""
+"""The client address that is assumed when a request for an explanation gives none."""
 
 _NOBODY = ""
 """The name of a placeholder user without permissions of its own. No real user can have it."""
@@ -51,13 +51,15 @@ class LocalUsers(Protocol):
 
 
 class Account(Struct, frozen=True):
-    """The explanation of one operation. It lists all `denials`, and has `remedies` only if there are none."""
+    """Explains the decision about one operation. `denials` lists every rule that denies it. `remedies`
+    suggests grants that would allow it, but only if no rule denies it.
+    """
 
     explanation: Explanation
     denials: tuple[Decision, ...]
     remedies: tuple[Remedy, ...]
     note: str = ""
-    """Why there is no remedy, although no denial is in the way."""
+    """Why no grant can be suggested for a refused operation, although no rule denies it."""
     warning: str = ""
     following: tuple[tuple[str, Account], ...] = ()
     """Further operations that a client may need next and that are denied too, as (purpose, explanation)."""
@@ -74,7 +76,8 @@ class Effect(Struct, frozen=True):
 
 
 def parse_question(action: str, resource: str) -> list[Action]:
-    """The operations an action on one resource means; Kafka's own names of operations are actions too.
+    """Parse an action word and a resource, such as ``produce`` and ``topic:orders``, into one `Action` for
+    each operation that the word stands for. Kafka's names of operations are accepted too.
 
     ``*`` and ``admin`` mean everything that they grant on the resource. Raises WordError.
     """
@@ -91,7 +94,9 @@ def parse_question(action: str, resource: str) -> list[Action]:
 
 
 class Explainer:
-    """Explains the live chain's decisions. `walled` returns the denial by tenant isolation, if any."""
+    """Explains the decisions of the running broker's authorizers. `walled` returns the denial by tenant
+    isolation, if there is one.
+    """
 
     def __init__(
         self,
@@ -133,9 +138,10 @@ class Explainer:
     # -- one question ----------------------------------------------------------------------------------------
 
     def explain(self, subject: Subject, action: Action, *, anywhere: bool = True) -> Account:
-        """The decision, every verdict, and what stands in the way or is missing.
+        """Explain whether the subject may perform the action: the decision, each engine's verdict, the rules
+        that deny it, and the grants that would allow it.
 
-        Unless the question is about `anywhere`, remedies hold only for the subject's address.
+        Unless `anywhere` is true, the suggested grants are limited to the subject's address.
         """
         account = self._account(subject, action, anywhere)
         if not account.remedies:
@@ -148,7 +154,9 @@ class Explainer:
         return structs.replace(account, following=lacking)
 
     def on_some(self, subject: Subject, action: Action) -> Decision:
-        """The decision about the action's operation on some resource of its type."""
+        """Decide whether the subject may perform the action's operation on at least one resource of that
+        type.
+        """
         return self._chain.authorize_any(subject, action.operation, action.resource_type)
 
     def _account(self, subject: Subject, action: Action, anywhere: bool) -> Account:
@@ -192,8 +200,9 @@ class Explainer:
     # -- everybody -------------------------------------------------------------------------------------------
 
     def candidates(self) -> list[str]:
-        """The principals to pass to `holds`, in order: the users, and those named in rules, bindings and
-        policies. ``user:*`` stands for everybody."""
+        """Returns the users and groups to check when listing who may perform an action: the local users, and
+        the principals named in ACLs, role bindings and policies. ``user:*`` stands for everybody.
+        """
         found = {f"user:{name}": None for name in self._users.names()}
         found |= {member_text(principal): None for principal in self._chain.super_users}
         found |= {member_text(binding.member): None for binding in self._roles.bindings()}
@@ -208,7 +217,9 @@ class Explainer:
         return ["user:*", *sorted(found)]
 
     def holds(self, member: str, action: Action, host: str = "") -> Decision:
-        """Returns the decision for a member. ``user:*`` is a user without permissions of its own."""
+        """Decide whether `member`, such as ``user:alice`` or ``group:staff``, may perform the action.
+        ``user:*`` stands for a user without permissions of its own.
+        """
         subject = self.anybody(host) if member == "user:*" else self.subject(member, host)
         decision = self._chain.decide(subject, action)
         return self._walled(subject, action) or self._through_cluster(subject, action, decision)
@@ -282,7 +293,9 @@ def policy_effects(policy: Policy) -> Iterator[Effect]:
 
 
 def _member(subject: Subject) -> str:
-    """The name under which rules are granted to the subject."""
+    """Returns ``user:NAME`` for the subject, or ``group:NAME`` if it only stands for a member of that
+    group.
+    """
     if subject.principal.name == _NOBODY and subject.groups:
         return f"group:{subject.groups[0]}"
     return f"user:{subject.principal.name}"

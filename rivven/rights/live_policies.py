@@ -30,7 +30,9 @@ class _OnlyFailures:
 def open_tenant_policies(
     directory: Path | None, observer: ReloadObserver, clock: Clock
 ) -> PolicyStore | None:
-    """The operator's policies for all tenants, or None. Raises StartFailed."""
+    """Load the operator's Cedar policies that apply to all tenants. None if there are none. Raises
+    StartFailed.
+    """
     settings = CedarConfig(policy_dir=directory)
     return open_policies(settings, "tenants", None, _OnlyFailures(observer), clock, forbids_only=True)
 

@@ -28,7 +28,9 @@ def open_roles(
     metrics: Metrics,
     changed: Callable[[], object] = lambda: None,
 ) -> RoleDirectory:
-    """The role directory; with a roles file it is loaded and watched from now on. Raises StartFailed."""
+    """Create the broker's `RoleDirectory`. If a roles file is configured, load it and start watching it.
+    Raises StartFailed.
+    """
     directory = RoleDirectory(lambda: metadata.image.of(Roles), users)
     path = config.authorization.rbac.file
     if path is not None:
@@ -40,7 +42,9 @@ def open_roles(
 
 
 class RolesFile:
-    """Keeps a directory's file roles up to date; a file that cannot be used leaves the last good ones."""
+    """Reloads the roles file into a `RoleDirectory` when it changes. If the file is invalid, the last valid
+    roles stay.
+    """
 
     def __init__(
         self, path: Path, directory: RoleDirectory, metrics: Metrics, key: str = "authorization.rbac.file"

@@ -74,7 +74,7 @@ LOOP_BURST_S: Final = 0.000_5
 
 
 class SharedRate:
-    """This node's share of one rate of one realm."""
+    """This node's share of one rate quota of a tenant or namespace, enforced with a token bucket."""
 
     __slots__ = ("bucket", "name", "quota", "share", "used", "used_at", "waited_s")
 
@@ -111,7 +111,9 @@ class SharedRate:
 
 
 class Flow:
-    """A realm's usage counter. The caller must call `Meter.wait_ms` once `total` reaches `until`."""
+    """Counts one kind of usage, such as produced bytes, of a tenant or namespace. The caller must call
+    `Meter.wait_ms` once `total` reaches `until`.
+    """
 
     __slots__ = ("charged", "quota", "total", "until")
 
@@ -123,7 +125,9 @@ class Flow:
 
 
 class Meter:
-    """A realm's usage on this node. A namespace's usage is also charged to its `tenant`'s rates."""
+    """The usage and quotas of one tenant or namespace on this node. A namespace's usage is also charged to
+    its `tenant`'s rate quotas.
+    """
 
     __slots__ = (
         "busy", "crowding", "elsewhere", "fetched", "flows", "full", "here", "measured", "meters",
@@ -142,18 +146,24 @@ class Meter:
         self.crowding: SharedRate | None = None
         """The tenant's share of event loop time, or None while no CPU share is enforced."""
         self.here: Figures = {}
-        """The realm's `SUMS` on this node. A tenant's totals include its namespaces."""
+        """The amounts that the tenant or namespace holds on this node, such as storage, by their names in
+        `SUMS`. A tenant's amounts include its namespaces.
+        """
         self.elsewhere: Figures = {}
         self.full: str | None = None
         """The reason for refusing batches if the storage quota is used up, else None."""
         self.measured: float = 0
-        """The realm's produced bytes and partition changes at the time when its storage was last measured."""
+        """The count of produced bytes and partition changes at the time when this meter's storage was last
+        measured.
+        """
         self.reported: Figures = {}
 
     def answered(
         self, busy_s: float, fetched: int | None = None, mutations: int = 0, produces: bool = False
     ) -> int:
-        """Count a request. Returns the milliseconds to wait, for the rates that this request has used."""
+        """Count the usage of a finished request. Returns the client's throttle time in milliseconds, from the
+        rate quotas that the request has used.
+        """
         self.requests += 1
         self.busy.total += busy_s
         flows = [self.busy, self.produced, self.records] if produces else [self.busy]
@@ -220,7 +230,9 @@ class Meter:
 
     @property
     def lineage(self) -> tuple[Meter, ...]:
-        """The meters whose quotas apply to this realm: its own and, for a namespace, its tenant's."""
+        """The meters whose quotas apply to this meter's usage: itself and, for a namespace, its tenant's
+        meter.
+        """
         return (self,) if self.tenant is None else (self, self.tenant)
 
     @property
@@ -242,7 +254,9 @@ class Meter:
                 rate.change(self.per_second(quota), rate.share, now)
 
     def add(self, name: str, amount: float) -> None:
-        """Change one of the `SUMS`."""
+        """Add `amount` to the total `name` (one of `SUMS`) of this meter and of its tenant's, without
+        checking quotas.
+        """
         if not amount:
             return
         for meter in self.lineage:
@@ -250,12 +264,12 @@ class Meter:
             self.meters.unreported.add(meter)
 
     def set(self, name: str, amount: float) -> None:
-        """Set this node's amount of one of the `SUMS`."""
+        """Set this node's part of the total `name` (one of `SUMS`, such as storage) to an absolute amount."""
         self.add(name, amount - self.here.get(name, 0))
 
     def refusal(self, name: str, more: float = 1) -> str | None:
-        """Return a message that names the quota which adding `more` to the sum `name` would exceed,
-        or None.
+        """Return a message that names the quota which adding `more` to the total `name` would exceed, or None
+        if no quota would be exceeded.
         """
         for meter in self.lineage:
             limit = meter.quotas.get(name, math.inf)
@@ -264,20 +278,24 @@ class Meter:
         return None
 
     def take(self, name: str, amount: float = 1) -> None:
-        """Add to a sum. Raises POLICY_VIOLATION if a quota has no room for it."""
+        """Add `amount` to the total `name` (one of `SUMS`). Raises POLICY_VIOLATION if that would exceed a
+        quota.
+        """
         if (reason := self.refusal(name, amount)) is not None:
             raise self.refused(reason)
         self.add(name, amount)
 
     def refused(self, reason: str) -> RivvenError:
-        """Count a refusal, and return its error."""
+        """Count a request that a quota has refused, and return the POLICY_VIOLATION error for it."""
         self.refusals += 1
         self.meters.unreported.add(self)
         self.meters.refused(reason)
         return RivvenError(reason, ErrorCode.POLICY_VIOLATION)
 
     def figures(self) -> Figures:
-        """The counters since this node's start, and its sums."""
+        """Returns this meter's usage for a report, by name: the counters since the node's start, and the
+        amounts held now.
+        """
         figures = {COUNTERS[flow.quota]: flow.total for flow in self.flows}
         figures |= {"requests": self.requests, "throttled_seconds": self.throttled_s}
         figures |= {"refusals": self.refusals, **self.here}
@@ -300,13 +318,15 @@ class Meters:
         self.active: dict[Meter, float] = {}
         """The meters that had requests since the last report."""
         self.limited: set[Meter] = set()
-        """The meters that have `rates`."""
+        """The meters of the tenants and namespaces that have a rate quota."""
         self.unreported: set[Meter] = set()
-        """The meters whose figures the controller may not have yet."""
+        """The meters whose latest usage the controller has not confirmed yet."""
         self.elsewhere: dict[int, Figures] = {}
-        """The other nodes' sums by realm number, also for realms that have no meter here yet."""
+        """The amounts, such as storage, that each tenant or namespace holds on other nodes, by its number. It
+        includes those that have no meter on this node yet.
+        """
         self._closed: set[int] = set()
-        """The numbers of the realms that were dropped, until the controller has been told."""
+        """The numbers of deleted tenants and namespaces, kept until the controller has been told."""
         # The name and version of the allocator that answered last. Without a name, a report has all meters.
         self._book, self._seen, self._reported_at = "", 0, now()
 
@@ -317,7 +337,7 @@ class Meters:
         return meter
 
     def close(self, meter: Meter) -> None:
-        """Forget a realm that was dropped."""
+        """Remove the meter of a deleted tenant or namespace."""
         for name, amount in list(meter.here.items()):
             meter.add(name, -amount)
         meter.quotas, meter.tenant = {}, None  # Later releases must not reduce the tenant's sums twice.

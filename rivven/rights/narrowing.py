@@ -18,7 +18,9 @@ from rivven.rights.roles import RoleDirectory, rules_of
 from rivven.types import CLUSTER_NAME, WILDCARD, AclBinding, Operation, PatternType, Permission, ResourceType
 
 COMPARISONS_MAX = 10_000
-"""The most (wanted pattern, ACL) pairs that a token exchange compares per realm: a few milliseconds."""
+"""The most (requested resource pattern, ACL) pairs that a token exchange compares in one tenant or namespace.
+They take a few milliseconds.
+"""
 
 Rights = dict[Pattern, int]
 """Permissions, as a bit field of allowed operations for each resource pattern."""
@@ -73,7 +75,8 @@ def common(first: Rights, second: Rights) -> Rights:
 def held(wanted: Rights, subject: Subject, chain: AuthorizerChain) -> Rights:
     """The part of `wanted` that the subject's roles and ACLs allow and do not wholly deny.
 
-    With too many rules to compare, it is all of `wanted`, which is still a ceiling.
+    With too many rules to compare, all of `wanted` is returned. That is safe, because a token's scope only
+    limits permissions and grants none.
     """
     engines = [each for each in chain.engines.values() if isinstance(each, AclAuthorizer | RbacAuthorizer)]
     allowing: list[AclBinding] = []
@@ -94,7 +97,9 @@ def held(wanted: Rights, subject: Subject, chain: AuthorizerChain) -> Rights:
 
 
 def manages(subject: Subject, chain: AuthorizerChain) -> bool:
-    """Whether the subject manages the realm of this chain."""
+    """Whether the subject has Alter on the cluster in this authorizer chain, and so administers the chain's
+    tenant or namespace.
+    """
     return chain.decide(subject, Action(Operation.ALTER, ResourceType.CLUSTER, CLUSTER_NAME)).allowed
 
 
@@ -126,7 +131,9 @@ def _words(pattern: Pattern, field: int) -> Sequence[str]:
 
 
 def _denied(acls: AclAuthorizer, subject: Subject, pattern: Pattern) -> int:
-    """Returns the operations denied on a whole pattern. A prefix is tested with an unused name."""
+    """Returns the bit field of the operations that ACLs deny on every resource that `pattern` matches. A
+    prefix is tested with a name that no resource has.
+    """
     literal = pattern.pattern_type is PatternType.LITERAL and not _is_every(pattern)
     name = pattern.name if literal else pattern.name + "\0"
     return bits(

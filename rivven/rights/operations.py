@@ -55,7 +55,9 @@ NAMEABLE_OPERATIONS: Mapping[ResourceType, frozenset[Operation]] = {
     **VALID_OPERATIONS,
     ResourceType.TOPIC: VALID_OPERATIONS[ResourceType.TOPIC] | {Operation.ERASE},
 }
-"""The operations that a policy or a question can name. Only a grant that names ERASE allows it."""
+"""By resource type, the operations that a policy or a permission check may name. This includes ERASE, which
+only a grant that names it allows.
+"""
 
 _IMPLIED_BY_ALLOW: Mapping[Operation, tuple[Operation, ...]] = {
     Operation.READ: (Operation.DESCRIBE,),
@@ -70,7 +72,7 @@ EVERY_BIT = sum(1 << operation for operation in KAFKA_OPERATIONS)
 
 
 def bits(operations: Iterable[Operation]) -> int:
-    """The bit field of some operations."""
+    """Returns a bit field in which the bit ``1 << code`` is set for each of the operations."""
     field = 0
     for operation in operations:
         field |= 1 << operation

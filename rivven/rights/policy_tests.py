@@ -46,8 +46,9 @@ class TestsRefused(ValueError):
 
 
 class PolicyTest(Struct, frozen=True):
-    """One test. If `allowed` is true, every question must be allowed; otherwise at least one must be
-    denied."""
+    """One test of access rules. If `allowed` is true, every authorization request in it must be allowed;
+    otherwise at least one must be denied.
+    """
 
     name: str
     questions: tuple[Question, ...]

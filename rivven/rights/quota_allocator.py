@@ -1,9 +1,9 @@
 """Divides tenants' rate quotas among the nodes, from the usage that nodes report to the controller each
 second (ADR 0024). Pure.
 
-A realm is identified by its number here, which is never reused. Shares are fractions of a quota, so a changed
-quota takes effect at once. The allocator's state is in memory only: a new controller rebuilds it from the
-reports.
+A *realm* is a tenant or a namespace. It is identified here by its number, which is never reused. Shares are
+fractions of a quota, so a changed quota takes effect at once. The allocator's state is in memory only: a new
+controller rebuilds it from the reports.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Final, TypeVar
 from msgspec import Struct
 
 HEADROOM: Final = 1.1
-"""A node that did not throttle gets a tenth more than it used."""
+"""The factor by which the quota share that a node asks for exceeds its usage, if it throttled no client."""
 
 RESERVE: Final = 0.01
 """This part of a quota is spread over the nodes, so that none is left with a rate of zero."""
@@ -25,14 +25,14 @@ PATIENCE_S: Final = 3.0
 K = TypeVar("K", bound=Hashable)
 
 Figures = dict[str, float]
-"""The usage counters and totals of one realm on one node, by name. Zero values are omitted."""
+"""The usage counters and totals of one tenant or namespace on one node, by name. Zero values are omitted."""
 
 ByRealm = dict[int, dict[int, Figures]]
-"""Figures by realm, and then by node."""
+"""Usage counters and totals, by the number of the tenant or namespace and then by node id."""
 
 
 class RateUse(Struct, frozen=True, array_like=True):
-    """One node's usage of one rate quota of one realm."""
+    """One node's usage of one rate quota of a tenant or namespace."""
 
     used: float
     throttled: bool
@@ -45,8 +45,8 @@ class RateUse(Struct, frozen=True, array_like=True):
 class UsageReport(Struct, frozen=True):
     """A node's periodic usage report to the controller.
 
-    `book` is the name of the allocator that answered last. `figures` has the realms that changed since that
-    answer, or all realms if `book` is empty.
+    `book` is the name of the allocator that answered last. `figures` has the usage of the tenants and
+    namespaces that changed since that answer, or of all if `book` is empty.
     """
 
     book: str
@@ -57,13 +57,15 @@ class UsageReport(Struct, frozen=True):
 
 
 class UsageGrant(Struct, frozen=True):
-    """The controller's answer to a `UsageReport`. With an empty `book`, it asks for a full report."""
+    """The controller's answer to a `UsageReport`, with the node's new quota shares. `book` is the allocator's
+    name; if it is empty, the node must send a full report.
+    """
 
     book: str
     version: int = 0
     shares: dict[int, dict[str, float]] = {}
     elsewhere: dict[int, Figures] = {}
-    """For each realm whose totals have changed, the totals summed over all other nodes."""
+    """For each tenant or namespace whose totals have changed, the totals summed over all other nodes."""
     whole: bool = False
     """Whether `elsewhere` is a full snapshot rather than a delta."""
 
@@ -94,7 +96,9 @@ class QuotaAllocator:
         self._figures: ByRealm = {}
         self._version = 0
         self._changed: dict[int, int] = {}
-        """The version at which each realm's sums last changed, the oldest first."""
+        """For each tenant or namespace, the allocator's version at which its totals last changed, the oldest
+        first.
+        """
 
     def take(self, node: int, report: UsageReport, alive: Collection[int], now: float) -> UsageGrant:
         """Record a node's report and return its grant. A node that stops reporting keeps its shares while it
@@ -122,7 +126,9 @@ class QuotaAllocator:
         return UsageGrant(self._name, self._version, shares, self._elsewhere(node, seen), whole=not seen)
 
     def figures_of(self, realms: Collection[int]) -> ByRealm:
-        """The last figures of these realms, by realm and node."""
+        """Returns the last reported usage of these tenants and namespaces, by their number and then by node
+        id.
+        """
         return {realm: dict(self._figures[realm]) for realm in realms if realm in self._figures}
 
     def is_complete(self, alive: Collection[int], now: float) -> bool:

@@ -148,17 +148,21 @@ class Quotas:
 
     @property
     def active(self) -> bool:
-        """Whether anything is limited; the one check on the hot path while nothing is."""
+        """Whether any quota or request rate is configured. While none is, a request checks nothing but
+        this.
+        """
         self._refresh()
         return self._active
 
     def limits(self, key: str) -> bool:
-        """Whether some quota of this key exists, for anybody."""
+        """Whether a quota with this configuration key, such as `producer_byte_rate`, is set for anybody."""
         self._refresh()
         return key in self._keys
 
     def of_client(self, key: str, user: str, client_id: str) -> list[RateBucket]:
-        """The bucket of a user's client, if it has such a quota."""
+        """Returns the token bucket for one quota of a user and client id, or None if no such quota
+        applies.
+        """
         self._refresh()
         limit = self._limit(key, user, client_id)
         return [] if limit is None else [self._bucket(key, limit)]

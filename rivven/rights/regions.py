@@ -50,19 +50,25 @@ class RegionGuard:
         """By tenant: the number of refusals that were not reported. Its next audit event states it."""
 
     def limits(self, realm: str) -> Iterator[tuple[str, tuple[str, ...]]]:
-        """Yield (cluster or tenant, permitted regions) for each limit on where a realm's data may be."""
+        """Yield (cluster or tenant, permitted regions) for each data residency limit that applies to a
+        tenant, a namespace or the root.
+        """
         if permitted := self._settings.permitted:
             yield "this cluster", permitted
         if (tenant := self._image().realms.tenants.get(tenant_of(realm))) and tenant.regions:
             yield f"tenant {tenant.name}", tenant.regions
 
     def refusal(self, realm: str, region: str | None, what: str = "the other end of the bridge") -> str:
-        """Why the data of a realm may not cross to or from a region. It is empty if it may."""
+        """Why the data of a tenant, a namespace or the root may not be sent to or received from a region.
+        Empty if it may.
+        """
         reasons = (outside(region, permitted, whose) for whose, permitted in self.limits(realm))
         return next((f"{what} {why}" for why in reasons if why), "")
 
     def check(self, realm: str, region: str | None, resource: str, principal: str = "") -> None:
-        """Raises POLICY_VIOLATION, and reports it, if `refusal` has a reason."""
+        """Raise POLICY_VIOLATION, and audit the refusal, if data residency limits forbid the transfer to or
+        from a region.
+        """
         if reason := self.refusal(realm, region):
             raise self.refuse(realm, resource, reason, principal)
 

@@ -1,4 +1,5 @@
-"""Replays recorded decisions against a candidate, and reports each as the same, changed or unknown.
+"""Replays recorded decisions of the audit trail against candidate access rules, and reports each as the same,
+changed or unknown.
 
 It does no I/O. The command reads the audit logs and passes in the content of each line.
 """

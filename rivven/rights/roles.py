@@ -37,7 +37,9 @@ class Role:
     description: str = ""
 
     def place(self, number: int) -> str:
-        """Where permission `number` is written, as far as it is known."""
+        """Returns where the role's permission with the index `number` is defined, such as ``file:line``, as
+        far as that is known.
+        """
         return self.permit_lines[number] if number < len(self.permit_lines) else self.where
 
 
@@ -53,7 +55,7 @@ class RoleBinding:
 
 @dataclass(frozen=True, slots=True)
 class FileRoles:
-    """What a roles file says."""
+    """The roles and role bindings that were parsed from a roles file."""
 
     roles: tuple[Role, ...] = ()
     bindings: tuple[RoleBinding, ...] = ()
@@ -162,8 +164,8 @@ class _BelowTenant:
 
 
 def _below(store: Store, above: Store) -> Store:
-    """Join a namespace's role store with its tenant's. The joined object stays the same while both do,
-    because `RoleDirectory` takes another object for a change.
+    """Returns a function that gives a namespace's role store joined with its tenant's. It returns the same
+    object until either store is replaced, because `RoleDirectory` takes a new object for a change.
     """
     joined: _BelowTenant | None = None
 
@@ -184,9 +186,11 @@ class RoleConflict(ValueError):
 
 
 class RoleDirectory:
-    """Implements `Memberships`. `store` gives the metadata's roles as committed.
+    """Knows all roles and their members, from every source. It implements `Memberships`. `store` gives the
+    metadata's roles as committed.
 
-    The directory of a namespace has its tenant's roles `above` it. `realm` is named in explanations.
+    The directory of a namespace has its tenant's roles `above` it. `realm` is the name of the tenant or
+    namespace, for explanations.
     """
 
     def __init__(
@@ -258,7 +262,9 @@ class RoleDirectory:
         return next(iter(self.parts_of(name)), None)
 
     def parts_of(self, name: str) -> list[Role]:
-        """Returns the definitions of a role name: the realm's own, then its tenant's."""
+        """Returns the definitions of a role name: this directory's own and then, in a namespace, the
+        tenant's.
+        """
         self._refresh()
         return [roles[name] for roles in (self._compiled.roles, self._compiled.inherited) if name in roles]
 
@@ -392,11 +398,13 @@ def rules_of(
 
 
 def realm_text(realm: str) -> str:
-    """``tenant acme`` or ``namespace acme/prod``, and nothing for the root."""
+    """Format the name of a tenant or namespace for messages, as ``tenant acme`` or ``namespace acme/prod``.
+    An empty name stays empty.
+    """
     return realm and f"{'namespace' if '/' in realm else 'tenant'} {realm}"
 
 
 def member_text(principal: str) -> str:
-    """A principal as people write a member: `user:alice` for `User:alice`."""
+    """Format a principal as the CLI writes a role's member: `user:alice` for `User:alice`."""
     kind, _, name = principal.partition(":")
     return f"{kind.lower()}:{name}"

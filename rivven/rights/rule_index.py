@@ -113,7 +113,9 @@ class RuleIndex:
         self._remembered = 0
 
     def view(self, key: object, principals: tuple[str, ...], host: str) -> View:
-        """A new view, kept as `views[key]`."""
+        """Create an empty decision cache (`View`) for these principals and this address, and store it as
+        `views[key]`.
+        """
         if len(self.views) >= ANSWERS_MAX:
             self.forget()
         made = self.views[key] = View(self, principals, host)

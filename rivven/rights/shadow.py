@@ -54,7 +54,9 @@ class Difference(Struct, frozen=True):
 
 
 class Shadow:
-    """A `DecisionObserver` in front of the live chain's own one. Belongs to the event loop."""
+    """Compares the live authorization decisions with those of candidate rules. It is a `DecisionObserver`
+    that passes each decision on to the original observer. It runs on the event loop.
+    """
 
     def __init__(
         self,
@@ -86,7 +88,7 @@ class Shadow:
             self._observer.shadow_dropped()
 
     async def run(self) -> None:
-        """Compare until cancelled."""
+        """Compare queued live decisions with those of the candidate rules, until cancelled."""
         while True:
             await asyncio.sleep(PAUSE_S)
             self.compare_some()
@@ -147,7 +149,9 @@ class Shadow:
 
 
 def _ask(chain: AuthorizerChain, subject: Subject, action: Action) -> Decision:
-    """Evaluate the action again. The name ``*`` means any resource of the type (see `chain.any_of`)."""
+    """Returns `chain`'s decision about an action that was observed earlier. The name ``*`` means any resource
+    of the type (see `chain.any_of`).
+    """
     if action.resource_name == WILDCARD:
         return chain.authorize_any(subject, action.operation, action.resource_type)
     return chain.decide(subject, action)

@@ -55,7 +55,7 @@ class Question:
 
     @property
     def about_some(self) -> bool:
-        """Whether the question is about some resource of a type, and not about a named one."""
+        """Whether this authorization request asks about any resource of a type, and not about a named one."""
         return self.action.resource_name == WILDCARD
 
 
@@ -130,7 +130,7 @@ class Candidate:
         return TrialAnswer(None, tuple(dict.fromkeys(name for answer in answers for name in answer.missing)))
 
     def within_scope(self, question: Question) -> Decision:
-        """Whether the scope of the question's token lets the action through at all."""
+        """Whether the action of an authorization request is within the scope of the request's token."""
         assert question.scope is not None
         operation, resource_type, _name = question.action
         ceiling = ScopeCeiling(self._roles)
@@ -162,7 +162,9 @@ class Candidate:
         return TrialAnswer(decision)
 
     def _ask_policies(self, rules: CompiledPolicies, question: Question) -> TrialAnswer:
-        """Ask the Cedar policies, unless the answer depends on an attribute that the question lacks."""
+        """Evaluate the Cedar policies for a request, unless their decision depends on an attribute that the
+        request lacks.
+        """
         operation, resource_type, name = question.action
         if question.principal.kind != USER or not is_valid(operation, resource_type):
             return TrialAnswer(_NO_WORD)
@@ -210,7 +212,9 @@ class Candidate:
         return unsure, tuple(names)
 
     def _silently(self, policy: Policy, question: Question, unknown: set[str]) -> set[str]:
-        """The unknown inputs that a policy depends on, but whose absence causes no error."""
+        """Returns the names of the unknown request attributes that a Cedar policy depends on, but whose
+        absence would not make its evaluation fail.
+        """
         mentions = policy.mentions
         kinds = {kind for kind, _name in mentions.entities}
         found = {f"context.{name}" for name in mentions.probed & unknown}
@@ -226,7 +230,7 @@ class Candidate:
 
 
 def _put(engine: Authorizer, question: Question) -> Decision:
-    """Ask one engine the question."""
+    """Returns one authorization engine's decision about the request `question`."""
     operation, resource_type, _name = question.action
     if question.about_some:
         return engine.authorize_any(question.subject, operation, resource_type)
@@ -234,7 +238,9 @@ def _put(engine: Authorizer, question: Question) -> Decision:
 
 
 def _looked_at(acls: Iterable[AclBinding]) -> dict[ResourceType, set[str]]:
-    """Per resource type, the kinds of principals its rules name, and ``address`` if one names a host."""
+    """Returns, by resource type, what the ACLs depend on: the kinds of principals that they name, and
+    ``address`` if one names a host.
+    """
     found: dict[ResourceType, set[str]] = {}
     for rule in acls:
         kinds = found.setdefault(rule.resource_type, set())
@@ -245,7 +251,7 @@ def _looked_at(acls: Iterable[AclBinding]) -> dict[ResourceType, set[str]]:
 
 
 def _reaching(rules: CompiledPolicies, question: Question, asked: Operation) -> Iterator[Policy]:
-    """The policies whose scope can match a question."""
+    """Returns the Cedar policies whose scope can match the authorization request."""
     action, kind = ACTIONS[asked], RESOURCES[question.action.resource_type]
     for policy in rules.book.policies.values():
         if not can_match(policy.json, action):

@@ -1,4 +1,5 @@
-"""The built-in patterns for personal data, each with the spellings that it matches.
+"""The built-in patterns for personal data. Each has one or more *spellings*: the formats in which such data
+is written, each with its own regex.
 
 The check of the first spelling (such as a checksum) also applies to a user's own regex under a built-in name,
 so that check must not depend on a spelling.

@@ -71,7 +71,9 @@ class SchemaCatalog:
         return known
 
     def shapes(self, ids: Sequence[int]) -> list[Shape]:
-        """Returns the shapes of these registered schema ids, omitting those that have not been supplied."""
+        """Returns the `Shape` (field structure) of each of these schema ids, omitting the schemas that have
+        not been supplied.
+        """
         self._listed.update(ids)
         found = [self.find(each) for each in ids]
         return [each.shape for each in found if each is not None]

@@ -237,7 +237,9 @@ def _inflate(data: BytesLike, at: int, header: BatchHeader, work_max: int | None
 
 
 def _sealed(header: BatchHeader, records: bytes, count: int) -> bytearray:
-    """Build a batch of `count` encoded records with the offsets and codec of `header`, and a new checksum."""
+    """Build a record batch of `count` encoded records with the offsets and codec of `header`, and a new
+    checksum.
+    """
     if not count:  # As after compaction: clients expect no codec in an empty batch.
         header = header._replace(attributes=header.attributes & ~CODEC_MASK)
     return seal_batch(header._replace(record_count=count), compress(header.codec, records))

@@ -17,7 +17,7 @@ _SHOWN_CHARACTERS_MAX: Final = 256
 
 
 class Watch:
-    """One pattern of one rule."""
+    """A text pattern that one data rule searches for."""
 
     def __init__(self, rule: str, pattern: TextPattern, action: str, mask: Mask) -> None:
         self.rule = rule
@@ -74,7 +74,7 @@ class Inspector(TextHook):
         self._keys = keys
         self.matched = False
         self.found: dict[Finding, int] = {}
-        """The findings of PII detection since the caller last cleared this dictionary."""
+        """The matches of PII detection since the caller last cleared this dictionary."""
         self.masked_number = ""
         """The name of the rule that has replaced a number with zero, since the caller last cleared this
         field.
@@ -108,7 +108,7 @@ class Inspector(TextHook):
         return text if changed else None
 
     def _detect(self, text: bytes, field: str) -> list[tuple[int, int, Watch]]:
-        """Record the findings, and return the spans whose action is `mask`."""
+        """Record the matches of PII detection in a text, and return the spans whose action is `mask`."""
         spans = self._detecting.find(text, field)
         if not spans:
             return spans

@@ -112,7 +112,9 @@ def _unselected(old: MaskField, new: MaskField) -> Iterator[str]:
 
 
 def _enclosing(field: str) -> list[str]:
-    """The names and pointers that select at least what `field` selects."""
+    """Returns the field names and JSON pointers whose masking would also hide `field`: its own, and those of
+    the fields that contain it.
+    """
     if not field.startswith("/"):
         return [field]
     steps = field[1:].split("/")

@@ -127,7 +127,7 @@ class Growth:
         self.work_left: i64 = -1
         """The remaining work budget. Negative in a worker process, where there is no budget."""
         self.used: list[Mask] = []
-        """The masks whose `uses` are not in `matched` yet."""
+        """The masks whose match counts (`uses`) have not been added to `matched` yet."""
         self.matched: dict[str, int] = {}
 
     def match(self, rule: str, count: int) -> None:
@@ -215,7 +215,7 @@ class Mask:
             )
 
     def number(self, number: int, bits: int) -> int:
-        """The token of an integer in a key."""
+        """Returns the integer token that replaces a masked integer in a record's key."""
         self.count()
         self._growth.spend(TOKEN_WORK * _ROUNDS)
         return self.tokens.of_number(number, bits)

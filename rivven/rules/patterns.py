@@ -115,7 +115,9 @@ class Matcher:
         return expression
 
     def may_hold(self, raw: bytes | memoryview) -> bool:
-        """A fast prefilter: returns False only if no unescaped string in `raw` can match."""
+        """A fast prefilter over raw bytes. Returns False only if no pattern can match in any string of `raw`
+        that has no escapes.
+        """
         return self._set.Match(raw) is not None
 
     def find(self, text: bytes) -> list[tuple[int, int, int]]:

@@ -321,7 +321,9 @@ class PayloadRules:
         return self._tally.field(self._part, failure.field)
 
     def _selected(self) -> Selection:
-        """The selection for the schema of the current payload."""
+        """Returns the `Selection`, which tells what fields are masked, for the schema of the current key or
+        value.
+        """
         schema, catalog = self.schema, self._catalog
         relatives = Relatives() if schema is None or not self._masks else schema.relatives
         selection = self._selections.get(relatives)

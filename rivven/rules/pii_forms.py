@@ -9,11 +9,11 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 Check = Callable[[bytes, int, int], int]
-"""Verifies a regex match, given the text and the match's start and end. Returns the end of the finding, or 0
-for a false positive.
+"""Verifies a regex match, given the text and the match's start and end. Returns the end of the personal data,
+or 0 for a false positive.
 
-The finding may end before the match does, because a regex cannot tell a number's last group from the next
-number. A check reads a bounded part of the text, so that the time stays linear.
+The personal data may end before the match does, because a regex cannot tell a number's last group from the
+next number. A check reads a bounded part of the text, so that the time stays linear.
 """
 
 
@@ -25,7 +25,7 @@ class Spelling(NamedTuple):
     regex: str
     check: Check
     hint: str = ""
-    """A simpler regex that matches inside every finding, for the prefilter over raw bytes.
+    """A simpler regex that matches inside every match of the full regex, for the prefilter over raw bytes.
 
     The prefilter runs all patterns as one automaton. With the full regexes its states outgrow RE2's cache,
     and it becomes a hundred times slower.
@@ -60,7 +60,7 @@ def digits_of(text: bytes) -> bytes:
 
 
 def group_ends(text: bytes, start: int, end: int) -> list[int]:
-    """Where each run of letters and digits ends, the last one first."""
+    """Returns the end position of each run of letters and digits in `text[start:end]`, the last one first."""
     return [group.end() for group in _GROUP.finditer(text, start, end)][::-1]
 
 

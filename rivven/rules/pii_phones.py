@@ -1,4 +1,6 @@
-"""The built-in pattern for telephone numbers. It goes by spelling and labels, not by numbering plans."""
+"""The built-in pattern for telephone numbers. It recognizes them by their format and labels, not by numbering
+plans.
+"""
 
 from __future__ import annotations
 

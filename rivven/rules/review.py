@@ -23,7 +23,9 @@ Limit (Data rules): headers of a stored record in a dry run. Refusal: the record
 
 
 def first_unusable(sets: bytes) -> tuple[int, str] | None:
-    """The index of the first set of patterns that RE2 refuses, and why."""
+    """Compile each set of regex patterns. Returns the index of the first set that RE2 refuses, and the
+    reason.
+    """
     for index, patterns in enumerate(msgpack.decode(sets, type=list[list[TextPattern]])):
         try:
             Matcher([(each.name, each.regex, each.check != "none") for each in patterns])

@@ -106,7 +106,9 @@ class RulePlan(Struct, frozen=True):
     subjects: dict[str, tuple[int, ...]] = {}
     """The schema ids of all versions of TOPIC-value, TOPIC-key and the rules' subjects, where they exist."""
     seal_key: bytes = b""
-    """The key that seals the namespace's dead letters. Without it, masks drop their headers."""
+    """The key with which the broker authenticates the headers of the namespace's dead letters. Without it,
+    masks drop those headers.
+    """
 
     def __repr__(self) -> str:
         return f"RulePlan({self.topic!r}, {[rule.name for rule in self.rules]})"

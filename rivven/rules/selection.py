@@ -77,7 +77,7 @@ class _Effect(NamedTuple):
     kind: int
     pattern: str | None
     entry: str
-    """The field or tag as the rule spells it."""
+    """The field or tag as it is written in the rule."""
     weak: bool
 
 
@@ -88,10 +88,13 @@ class _Cover(NamedTuple):
     rest: bool
     """Whether the rule masks all fields but those in `except`, and this field is not among them."""
     pattern: str
-    """The mask pattern that the effects which are not weak have chosen."""
+    """The mask pattern chosen by the rule's entries that select the field by name, JSON pointer or schema
+    tag. Weak entries, such as dotted paths, are ignored.
+    """
     weakly_selected: bool
     weak_pattern: str
-    """The mask pattern that all effects have chosen. It applies only where the field is selected just weakly.
+    """The mask pattern chosen by all of the rule's entries. It applies only if the field is selected by
+    nothing but weak entries, such as dotted paths.
     """
 
 
@@ -119,9 +122,11 @@ class _Step:
         self.next: dict[bytes, _Step] = {}
         self.effects: list[_Effect] = []
         self.selecting: _Step | None = None
-        """The cached copy of this step without `except` effects."""
+        """A cached copy of this node of the path tree, without the effects of the rules' `except` entries."""
         self.weak: _Step | None = None
-        """Like `selecting`, with all effects made weak."""
+        """A cached copy of this node without `except` effects, whose mask patterns apply only to fields that
+        nothing else masks.
+        """
 
 
 class Spot:
@@ -134,14 +139,18 @@ class Spot:
         self.steps = steps
         self._selection = selection
         self.pointed = {name for step in steps for name in step.next}
-        """The names of the children with which a pointer or a dotted path goes on."""
+        """The names of the child fields in which a mask's JSON pointer or dotted path continues from this
+        position.
+        """
         self._bits: i64 = selection.name_bits
         """A Bloom filter of the member names that any rule mentions here. See `_name_bit`."""
         for name in self.pointed:
             self._bits |= _name_bit(name, 0, len(name))
         self._members: dict[bytes, Spot] = {}
         self._other: Spot | None = None
-        """The spot that all members share whose names no rule mentions, so invented names take no memory."""
+        """The one `Spot` that is shared by all object members whose names no rule mentions, so that invented
+        names take no memory.
+        """
         self._item: Spot | None = None
 
     def field(self, names: tuple[str, ...], identities: tuple[str, ...]) -> Spot:
@@ -221,11 +230,13 @@ class Selection:
         self._weak_names = weak_names or {}
         self._searches = any(selector.config.patterns for selector in selectors)
         self.reached: set[tuple[int, bool, str]] = set()
-        """The fields and tags that have matched, each as (selector index, whether it is in `except`, its
-        spelling).
+        """The fields and tags that have matched, each as (selector index, whether it is in `except`, its text
+        in the rule).
         """
         self.overruled: set[int] = set()
-        """The selectors whose weak mask pattern was overridden for some field."""
+        """The indexes of the mask rules for which some field did not get the pattern that a weak entry, such
+        as a dotted path, asks for.
+        """
         self._selectors = selectors
         self._token_key = token_key
         self._growth = growth or Growth()
@@ -297,8 +308,9 @@ class Selection:
         step.effects.append(effect)
 
     def below(self, spot: Spot, names: list[bytes], identities: tuple[str, ...], item: bool) -> Spot:
-        """Return the spot of a child of `spot`: an array's item if `item`, or else the field with these
-        `names` and `identities`. A field that no rule mentions needs neither.
+        """Return the next state of the field selection when a walker descends from `spot` to a child: an
+        array's item if `item`, or else the field with these `names` and `identities`. A field that no rule
+        mentions needs neither.
         """
         effects = [effect for identity in identities for effect in self._by_identity.get(identity, [])]
         # Consumers resolve a renamed field, so each of its names in any version selects it. Only its names in

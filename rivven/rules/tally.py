@@ -1,4 +1,4 @@
-"""Collects the refusals, warnings and findings of one call of the engine, up to fixed limits."""
+"""Collects the refusals, warnings and PII matches of one call of the engine, up to fixed limits."""
 
 from __future__ import annotations
 
@@ -8,7 +8,9 @@ from rivven.records.limits import RECORD_ERRORS_MAX
 from rivven.rules.outcomes import Finding, RecordRefusal
 
 FINDINGS_MAX: Final = 256
-"""The most distinct findings of one call. Further findings are counted under the field `*`."""
+"""The most distinct PII matches (by rule, field and pattern) that one call of the engine reports. Further
+ones are counted under the field `*`.
+"""
 
 
 class RecordRefused(Exception):
@@ -43,7 +45,9 @@ class Tally:
         self.findings = {}
 
     def field(self, part: str, field: str) -> str:
-        """How reports name a field of the `key`, the `value` or a `header`."""
+        """Format a field's name for reports. A field of the `key` or of a `header` gets that word in front; a
+        field of the `value` does not.
+        """
         if not field:
             return part
         return field if part == "value" else f"{part} {field}"
@@ -62,7 +66,9 @@ class Tally:
             self.warnings.append(RecordRefusal(self.record, rule, field, problem))
 
     def take(self, found: dict[Finding, int], part: str) -> None:
-        """Count the findings of one key, value or header. Raises RecordRefused if one of them rejects."""
+        """Count the PII matches in one key, value or header, and clear `found`. Raises RecordRefused if a
+        match's rule rejects the record.
+        """
         refused: RecordRefused | None = None
         for (rule, field, pattern, severity, action), count in found.items():
             finding = Finding(rule, self.field(part, field), pattern, severity, action)

@@ -192,7 +192,9 @@ class JsonTexts:
     """
 
     def __init__(self, growth: Growth, selects: bool = False, patterns: TextHook | None = None) -> None:
-        """`selects` says whether any mask selects fields. `patterns` is a hook without detection."""
+        """`selects` says whether any mask selects fields. `patterns` is a hook that applies pattern masks,
+        but does no PII detection.
+        """
         self.growth = growth
         self.level: i64 = 0
         self._selects = selects

@@ -68,7 +68,7 @@ def _varint(number: int) -> bytes:
 
 
 def _number(data: bytes, start: i64, end: i64) -> int:
-    """The value of a whole varint, of which parsers keep 64 bits."""
+    """Decode the varint `data[start:end]`. Like Protobuf's parsers, it keeps only the low 64 bits."""
     number = 0
     for byte in data[start:end][::-1]:
         number = number << 7 | byte & 127
@@ -427,7 +427,7 @@ def _packed(slot: _ProtoField, data: bytes, at: i64, end: i64) -> bytes | None:
 
 
 def _key_text(slot: _ProtoField, data: bytes, start: i64, end: i64) -> bytes:
-    """Returns a non-string map key in the spelling of Protobuf's JSON mapping."""
+    """Format a non-string map key as Protobuf's JSON mapping does."""
     number = _integer(slot, data, start, end)
     if slot.row.type == "bool":
         return b"true" if number else b"false"

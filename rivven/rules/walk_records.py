@@ -344,7 +344,9 @@ class RecordWalker:
         return b"" if inspect and self._inspected(_NOT_BEFORE, value)[1] != value else value
 
     def _is_sealed(self, headers: list[tuple[bytes, bytes | None]]) -> bool:
-        """Whether the broker has written all these headers, for a dead letter."""
+        """Whether the last header is a valid HMAC of the others, which proves that the broker wrote these
+        headers for a dead letter.
+        """
         if not self._seal_key or not headers or headers[-1][0] != _SEAL:
             return False
         return hmac.compare_digest(headers[-1][1] or b"", seal_of(self._seal_key, headers[:-1]))

@@ -37,7 +37,9 @@ Answer = tuple[int, Any]
 
 
 def parse_schema(source: Plain, normalize: bool) -> Answer:
-    """Parse a schema to (text, identity, flaw). A schema with a flaw may be registered only by an import."""
+    """Parse a schema, and return its text, its canonical form and its flaw, if any. A flaw is a fault that
+    other registries accept; only an import may register such a schema.
+    """
 
     def parse(functions: SchemaFormat) -> tuple[str, str, str]:
         try:
@@ -64,7 +66,7 @@ def format_schema(source: Plain, name: str) -> Answer:
 
 
 def resolves_to(source: Plain, text: str, normalize: bool) -> Answer:
-    """Whether a schema becomes this text when its references are written out."""
+    """Whether the schema `source` equals `text` once its references are inlined."""
 
     def compare(functions: SchemaFormat) -> bool:
         try:

@@ -20,10 +20,15 @@ class Shape(NamedTuple):
     """The nodes, in the form that the walker of this type reads."""
     tagged: tuple[TaggedField, ...] = ()
     renamed: tuple[tuple[str, ...], ...] = ()
-    """The identities of each field that has several, through Avro's aliases or Protobuf's numbers.
+    """For each field that has several identities (keys across schema versions), those identities. A field
+    gets several through Avro's aliases or Protobuf's numbers.
 
-    They share their tags and their masks. An identity that holds a name ends with a point and that name."""
+    The identities share their tags and their masks. An identity that holds a name ends with a point and that
+    name.
+    """
     namespaces: tuple[tuple[str, str], ...] = ()
     """Each Avro record or Protobuf message as identities name it, with its namespace or package."""
     tag_paths: tuple[tuple[str, tuple[str, ...]], ...] = ()
-    """The paths of `metadata.tags` with their tags. In JSON Schema they are spelled as in a rule."""
+    """The paths of `metadata.tags` with their tags. For JSON Schema, the paths are in the notation of a data
+    rule's fields.
+    """

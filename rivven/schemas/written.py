@@ -1,4 +1,4 @@
-"""Encodes the JSON that a person has written by a schema, for `rivven produce` and the console."""
+"""Encodes JSON that a user has typed as a payload of a schema, for `rivven produce` and the console."""
 
 from __future__ import annotations
 
@@ -16,7 +16,9 @@ def payload_of(source: SchemaSource, text: str) -> bytes:
 
 
 def sample_text(source: SchemaSource) -> str:
-    """Returns a sample value as JSON text that `payload_of` has accepted. Raises as that does."""
+    """Returns a sample value of a schema as JSON text, checked by encoding it with `payload_of`. Raises the
+    errors of `payload_of`.
+    """
     text = json.dumps(format_of(source.type).sample(source), indent=2, ensure_ascii=False)
     if len(text.encode()) > SCHEMA_BYTES_MAX:
         raise InvalidValue("the schema's values are too large")

@@ -54,7 +54,9 @@ def certificates_in(pem: str, most: int = CHAIN_MAX) -> list[bytes]:
 
 
 def validity(der: bytes) -> tuple[datetime, datetime]:
-    """(not before, not after), in UTC. Raises MalformedCertificate."""
+    """Returns a certificate's validity period as (not before, not after), in UTC. Raises
+    MalformedCertificate.
+    """
     tbs = _content(_content(der, 0, _SEQUENCE), 0, _SEQUENCE)
     position = 0
     if tbs[:1] == bytes([_EXPLICIT_0]):
@@ -77,7 +79,9 @@ def key_algorithm(der: bytes) -> bytes:
 
 
 def _field(data: bytes, position: int) -> tuple[int, int, int]:
-    """(tag, start, end) of the field at `position`."""
+    """Parse the DER element at `position`, and return its tag and the start and end of its content. Raises
+    MalformedCertificate.
+    """
     try:
         tag, length = data[position], data[position + 1]
     except IndexError:

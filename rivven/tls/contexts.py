@@ -54,7 +54,9 @@ def peer_context(pair: KeyPair, authorities: tuple[bytes, ...], *, server_side: 
 
 
 def for_name(by_name: Mapping[str, Named], name: str) -> Named | None:
-    """The entry of `sni` for the host name that a client asks for, with either engine."""
+    """Look up the host name that a client sent by SNI, first exactly and then as a wildcard such as
+    `*.example.com`. Both TLS engines use this.
+    """
     wanted = name.lower()
     return by_name.get(wanted) or by_name.get("*." + wanted.partition(".")[2])
 

@@ -71,7 +71,9 @@ class Crl:
         return self.authorities if basic.ca else self.users
 
     def may_be_of(self, authority: x509.Certificate) -> bool:
-        """Whether names and key ids say that the list is this authority's; the signature is not looked at."""
+        """Whether the revocation list's issuer name and key id match this CA. The signature is not
+        checked.
+        """
         if comparable(authority.subject) != self.name:
             return False
         own = key_id_of(authority)
@@ -150,7 +152,7 @@ def may_sign(authority: x509.Certificate) -> bool:
 
 
 def key_id_of(authority: x509.Certificate) -> bytes | None:
-    """The authority's own key identifier, None when it does not say one."""
+    """Returns the subject key identifier of a CA's certificate, or None if it has none."""
     try:
         return authority.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value.digest
     except (x509.ExtensionNotFound, x509.DuplicateExtension, ValueError):

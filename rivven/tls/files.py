@@ -57,7 +57,9 @@ class KeyPair:
 
 @dataclass(frozen=True, slots=True)
 class TlsFiles:
-    """Everything a section's files hold. `authorities` are DER; `crls` is the file as it is."""
+    """The content of all files of one TLS configuration section. `authorities` are the CA certificates (DER),
+    and `crls` is the unparsed CRL file.
+    """
 
     pairs: tuple[KeyPair, ...]
     sni: Mapping[str, KeyPair]
@@ -78,7 +80,9 @@ def read_files(tls: TlsConfig, where: str) -> TlsFiles:
 
 
 def pairs_of(tls: TlsConfig, where: str) -> list[tuple[str, CertificatePair]]:
-    """The listener's own pairs with their configuration keys."""
+    """Returns a listener's default certificate and key pairs, without those under `sni`, each with its
+    configuration key.
+    """
     more = [(f"{where}.certificates[{number}]", pair) for number, pair in enumerate(tls.certificates)]
     return [(where, tls), *more]
 

@@ -1,4 +1,5 @@
-"""Holds the current material of one TLS section, and replaces it when its files change.
+"""Holds the current *material* (certificates, keys, CAs and revocation lists) of one `tls` section of the
+configuration, and replaces it when the files change.
 
 Each pair, the authorities and the revocation lists keep their last valid content separately, so a broken
 certificate does not delay a revocation. A change builds a new context, because a failed load would break the
@@ -38,7 +39,9 @@ Part = TypeVar("Part")
 
 @dataclass(frozen=True, slots=True)
 class InForce:
-    """The material for new connections. `trust` is None if clients present no certificates."""
+    """The TLS certificates and settings that new connections use. `trust` verifies client certificates, and
+    is None if clients present none.
+    """
 
     files: TlsFiles
     context: ssl.SSLContext = field(repr=False)
@@ -130,7 +133,9 @@ class TlsSection:
             return InForce(files, context, trust, why_ssl=str(error))
 
     def _trust_after(self, reading: _SectionReading, before: InForce, now_ms: int) -> ClientTrust | None:
-        """The trust after a reload. Unusable changes are dropped: first the lists, then the authorities."""
+        """Returns the verifier of client certificates after a reload. If the new files are unusable, it falls
+        back first to the previous revocation lists, and then to the previous CAs too.
+        """
         while reading.trust_changed:
             try:
                 return self._trust_of(reading.files, now_ms, before.trust)
@@ -177,7 +182,9 @@ class _SectionReading:
         return any(key in self.changed for key in (f"{self._where}.ca_path", f"{self._where}.crl_path"))
 
     def give_up_trust(self, error: TlsConfigError) -> None:
-        """Revert the lists because of `error`. If they have not changed, revert the authorities."""
+        """Record `error`, and go back to the previous revocation lists. If those have not changed, go back to
+        the previous CA certificates instead.
+        """
         self.problems.append(str(error))
         crl = f"{self._where}.crl_path"
         if crl in self.changed:

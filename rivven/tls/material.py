@@ -197,7 +197,7 @@ def sections_in_use(config: Config) -> dict[str, TlsSection]:
 
 
 def first_load(section: TlsSection, clock: Clock) -> None:
-    """Read the files of a section. Raises StartFailed."""
+    """Read the certificate and key files of a TLS section when the broker starts. Raises StartFailed."""
     try:
         section.load(clock.now_ms())
     except TlsConfigError as error:

@@ -95,8 +95,9 @@ def make_key(kind: str = KEY_KINDS[0]) -> PrivateKey:
 
 
 def subject_name(common_name: str, organization: str = "") -> x509.Name:
-    """A subject. Raises PkiError for a name that X.509 cannot hold (64 characters, RFC 5280 A.1), or that is
-    more than 64 bytes in UTF-8, which is the library's limit."""
+    """Build the X.509 subject name of a certificate. Raises PkiError for a name that X.509 cannot hold (64
+    characters, RFC 5280 A.1), or that is more than 64 bytes in UTF-8, which is the library's limit.
+    """
     attributes = [(NameOID.ORGANIZATION_NAME, organization)] if organization else []
     attributes.append((NameOID.COMMON_NAME, common_name))
     for _, text in attributes:
@@ -223,7 +224,9 @@ def revocation_list(
 def revoked_entry(
     certificate: x509.Certificate, reason: x509.ReasonFlags | None, now: datetime
 ) -> x509.RevokedCertificate:
-    """One entry of a list. The reason `unspecified` is omitted (RFC 5280 5.3.1)."""
+    """Build the entry of a revocation list for one certificate. The reason `unspecified` is omitted (RFC 5280
+    5.3.1).
+    """
     builder = x509.RevokedCertificateBuilder().serial_number(certificate.serial_number).revocation_date(now)
     if reason is not None:
         builder = builder.add_extension(x509.CRLReason(reason), critical=False)

@@ -65,7 +65,9 @@ class _Certificate:
 
 
 class _Signatures:
-    """Finds issuers by name and signature, for one chain. Each of `proven` was signed by the next."""
+    """Finds the issuers of one chain's certificates, with a limited number of signature checks. `proven` is a
+    path of fingerprints that was verified earlier, and needs no new checks.
+    """
 
     def __init__(self, proven: tuple[bytes, ...] = ()) -> None:
         self._proven = frozenset(pairwise(proven))
@@ -165,7 +167,9 @@ class ClientTrust:
         return self._revocation(path, now_ms)
 
     def _authority_problem(self, certificate: _Certificate, below: int) -> str | None:
-        """Why this authority may issue nothing, with `below` authorities below it (RFC 5280 6.1.4)."""
+        """Why a CA certificate may not issue certificates in a path that has `below` further CAs under it, or
+        None if it may (RFC 5280 6.1.4).
+        """
         found = certificate.parsed.extensions
         anchor = certificate.fingerprint in self._anchors
         basic = _value(found, x509.BasicConstraints)

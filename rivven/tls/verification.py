@@ -51,7 +51,9 @@ OK, WARNING, PROBLEM = "ok", "warning", "problem"
 
 @dataclass(frozen=True, slots=True)
 class TlsFinding:
-    """One fact about one file: `key` is the configuration key, `verdict` one of OK, WARNING, PROBLEM."""
+    """The result of one check of a certificate, key or CRL file. `key` is the configuration key, and
+    `verdict` is OK, WARNING or PROBLEM.
+    """
 
     key: str
     path: Path
@@ -71,7 +73,7 @@ class _Section:
 
 
 def verify_config(config: Config, now: datetime, within: timedelta, trust: Path | None) -> list[TlsFinding]:
-    """All findings about the certificates of a configuration, in its order.
+    """Check all certificates of a configuration, and return the results in the configuration's order.
 
     `within` is the expiry warning period. With `trust`, a bundle of authorities, the chain of each listener
     without problems is also verified as a strict client that trusts these would. Raises CertificateFileError
@@ -153,7 +155,9 @@ def _judge_pair(
     pairs: list[KeyPair],
     leaves: list[CertificateFacts],
 ) -> Iterator[TlsFinding]:
-    """Findings about one pair; what can be used is added to `pairs` and `leaves`."""
+    """Check one certificate and its key, and yield the results. If they are usable, they are added to `pairs`
+    and `leaves`.
+    """
     key, path = f"{where}.cert_path", settings.cert_path
     try:
         pair = read_pair(settings, where)

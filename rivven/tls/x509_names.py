@@ -20,7 +20,9 @@ _KEYWORDS = {
     NameOID.USER_ID: "UID",
 }
 _ESCAPED = frozenset(',=+<>#;"\\')
-"""The characters that Java escapes, including = and #. Kafka's rules and ACLs expect that spelling."""
+"""The characters that Java escapes in a distinguished name, including = and #. Kafka's mapping rules and ACLs
+expect that format.
+"""
 
 
 def distinguished_name(name: x509.Name) -> str:

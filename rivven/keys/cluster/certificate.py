@@ -34,7 +34,9 @@ STATEMENT = (
 
 
 class ClusterErasure(NamedTuple):
-    """A snapshot of a cluster's erasure, which may be handed to a thread."""
+    """The progress of a shredding in a cluster: the nodes' signed certificates so far, and the nodes that
+    have none yet. It is a snapshot, so a thread may read it.
+    """
 
     cluster_id: str
     order: KeyOrder

@@ -37,7 +37,7 @@ _log = logging.getLogger("rivven.keys")
 
 
 def part_id(order: KeyOrder, member: int) -> str:
-    """The id of a member's first certificate for an order."""
+    """Returns the id of the first erasure certificate that a node issues for a cluster's shredding order."""
     return hashlib.sha256(f"{order.id} {member}".encode()).hexdigest()[:32]
 
 

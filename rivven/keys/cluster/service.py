@@ -7,9 +7,8 @@ destroys one that another needs. An *order* names an operation that every node m
 `keys.cluster.worker` does that.
 
 Once an order is committed, it no longer depends on the request or on the node that took it. A node that is
-away does its part when it returns. Each question between nodes, and each answer, carries the sender's
-metadata index, and the receiver catches up to it first. So neither side acts on older metadata than the other
-has.
+away does its part when it returns. Each request between nodes, and each answer, carries the sender's metadata
+index, and the receiver catches up to it first. So neither side acts on older metadata than the other has.
 """
 
 from __future__ import annotations
@@ -205,7 +204,9 @@ class ClusterKeys:
         return self._entropy(16).hex()
 
     async def _order(self, order: KeyOrder, kind: type[T]) -> tuple[list[T], str]:
-        """Submits a key order. Returns the nodes' results, this node's first, and a note on who took part."""
+        """Submit an operation on keys that every node must carry out. Returns the nodes' results, this node's
+        first, and a sentence that says which nodes took part.
+        """
         await self._metadata.submit(GiveOrder(order))
         try:
             found = await self._ask("result", kind, order.id)

@@ -30,7 +30,9 @@ def total_inventory(answers: Mapping[int, KeyInventory], image: MetadataImage) -
 
 
 def _total_use(by_node: Mapping[int, TopicKeyUse], image: MetadataImage) -> TopicKeyUse:
-    """Sums a topic's key use over nodes. Every node's newest key is counted under one node's key id."""
+    """Add up the nodes' reports of how much of a topic is encrypted under each key. Every node has its own
+    newest key; these are counted together under one key id.
+    """
     uses = list(by_node.values())
     first = next((use for use in uses if use.newest), uses[0])
     # Each node has its own topic keys. Without a common id, the data of other nodes would seem to need

@@ -107,7 +107,7 @@ class OrderWorker:
             delay = min(2 * delay, LOOK_SECONDS) if self.problems else RETRY_SECONDS_MIN
 
     async def work(self) -> None:
-        """Try each pending order once."""
+        """Try once to carry out each of the cluster's key operations that this node has not finished yet."""
         async with self._alone:
             problems, rotation = {}, ""
             for order in self._orders.due(self._claims.member):

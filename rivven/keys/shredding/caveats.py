@@ -1,4 +1,6 @@
-"""Collects from the metadata what a topic's certificate must say beyond its segments and keys. No I/O."""
+"""Collects from the metadata the caveats of a topic's erasure certificate: what destroying the topic's keys
+does not cover. No I/O.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +16,9 @@ from rivven.protocol.namespaces import local, prefix_of
 
 
 def check_history(image: MetadataImage, topic: Topic) -> None:
-    """Raises PlaintextHistory unless the topic is known to have had no plaintext before a restore."""
+    """Raises PlaintextHistory if the topic was, or may have been, stored unencrypted before it was restored
+    from the bucket.
+    """
     history = before_restore(image, topic.topic_id)
     if history in ("plain", "unknown"):
         raise PlaintextHistory(

@@ -180,7 +180,9 @@ class Erasure:
 
 
 class ErasurePlan(NamedTuple):
-    """A node's part of an erasure, before the KEKs of the key `names` were looked up at the provider."""
+    """A node's stored plan for shredding a topic. `names` are the key names whose KEKs must be destroyed;
+    those KEKs are looked up at the provider later.
+    """
 
     erasure: Erasure
     names: tuple[str, ...]

@@ -363,7 +363,9 @@ class TopicShredding:
         )
 
     async def _old_keks(self, stored: StoredTopic, configured: str) -> tuple[OldKek, ...]:
-        """Every KEK under which a copy of the key store may hold the topic's keys."""
+        """Returns the KEKs that shredding must destroy: every KEK that may wrap the topic's keys in any copy
+        of the key store.
+        """
         names = list(dict.fromkeys((stored.key_name, configured, *stored.former_names)))
         return await self._keks_of(names, [OldKek(stored.key_name, stored.wrapped.key_id)])
 

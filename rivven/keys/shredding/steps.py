@@ -193,7 +193,9 @@ class Shredder:
         await self._forget(erasure)
 
     async def renew(self, erasure: Erasure) -> None:
-        """Make sure that none of the old KEKs is current. This destroys nothing."""
+        """Rotate each key name whose current KEK is to be destroyed, so that a new KEK wraps keys from now
+        on. This destroys nothing.
+        """
         for name in erasure.names:
             try:
                 current = await asyncio.to_thread(self._provider.current_id, name)

@@ -57,7 +57,9 @@ def planned(
 
 
 def realm_erased(name: str) -> str:
-    """Returns the realm of an erasure's name: the tenant, or the topic's namespace; "" for the root."""
+    """Returns the tenant or namespace that an erasure concerns, given the name of the erased topic or
+    ``tenant:NAME``. It is "" for a topic outside any tenant.
+    """
     return name.removeprefix(_TENANT) if name.startswith(_TENANT) else realm_of(name)
 
 
@@ -66,6 +68,6 @@ def resource_of(name: str) -> str:
 
 
 def about_erased(event: AuditEvent, name: str) -> AuditEvent:
-    """Attributes an erasure's audit event to the affected realm, unless that is the root."""
+    """Attributes an erasure's audit event to the affected tenant or namespace, if there is one."""
     realm = realm_erased(name)
     return by_operator(event, realm) if realm else event

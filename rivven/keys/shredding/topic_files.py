@@ -102,8 +102,11 @@ class TopicErasure:
         return False
 
     async def begin_segments(self, topic: Topic, known: Collection[bytes], now_ms: int) -> int:
-        """Start a new segment where the newest cannot be appended to because its topic key is not `known`.
-        Returns the number of partitions affected. Raises RivvenError."""
+        """Start a new segment in each partition whose newest segment is encrypted with a lost key, which is
+        one that is not in `known`.
+
+        Returns the number of partitions affected. Raises RivvenError.
+        """
         begun = 0
         async for partition in self._in_turns(topic):
             held = (

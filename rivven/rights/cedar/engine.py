@@ -164,7 +164,7 @@ class _Memory:
         self.on_some = lru_cache(ANSWERS_MAX)(self._on_some)
 
     def exactly(self, key: tuple[Any, ...], question: int, name: str) -> Decision:
-        """The decision about one name, remembered unless the name is very long."""
+        """Returns the Cedar decision about one named resource, and caches it unless the name is very long."""
         return (self._kept if len(name) <= NAME_CHARACTERS_KEPT else self._exactly)(key, question, name)
 
     def _exactly(self, key: tuple[Any, ...], question: int, name: str) -> Decision:
@@ -199,7 +199,7 @@ class _Memory:
             return Decision.deny("the policy engine cannot take these names", engine=ENGINE)
 
     def asker(self, key: tuple[Any, ...]) -> Asker:
-        """Build the `Asker` from a subject's `key`."""
+        """Build the `Asker` (Cedar's principal and request context) from a subject's cache key."""
         _kind, user, groups, scope, *values = key
         told = dict(zip(self._mentioned, values, strict=True))
         context = context_of({**told, **time_of(self.hour)})
@@ -207,7 +207,9 @@ class _Memory:
 
 
 def context_of(known: Mapping[str, Any]) -> Json:
-    """The known attributes as a context in Cedar's JSON. An invalid address is omitted."""
+    """Convert the known attributes of a request to a request context in Cedar's JSON. An invalid address is
+    omitted.
+    """
     context = dict(known)
     if "address" in context:
         address = context.pop("address")
@@ -225,7 +227,9 @@ class CedarAuthorizer:
     """Authorizes by the Cedar policies that `source` currently returns. It runs on the event loop."""
 
     settled = True
-    """The chain may cache decisions, if its stamp covers the hour (`PolicyStore.stamp`)."""
+    """Tells `AuthorizerChain` that it may cache this engine's decisions per session. Its cache must then
+    expire with `PolicyStore.stamp`, because policies may depend on the hour.
+    """
 
     grants_erase = True
 

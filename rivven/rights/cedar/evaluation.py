@@ -46,7 +46,9 @@ class Asker:
 
     @property
     def tenants(self) -> tuple[Uid, ...]:
-        """The tenant that the user and every resource but the cluster are in. The root has none."""
+        """The Cedar entity of the user's tenant, which is the parent of the user and of every resource but
+        the cluster. Empty for a user outside any tenant.
+        """
         return ((TENANT, self.tenant),) if self.tenant else ()
 
     @property
@@ -80,7 +82,7 @@ class Compiled:
 
 _PLAIN = frozenset(ACTIONS.values())
 _File = dict[tuple[str, str], Compiled]
-"""Compiled policies by (action, resource type), for one principal and resource constraint."""
+"""The compiled policies that share one principal and resource constraint, by (action, resource type)."""
 
 
 def _compile_file(policies: Mapping[str, Json]) -> _File:

@@ -52,7 +52,7 @@ class Mentions(Struct, frozen=True):
 
 
 def constraint_of(scope: Json) -> Constraint:
-    """The principal or resource part of a scope."""
+    """Parse the principal or resource part of a Cedar policy's scope into a `Constraint`."""
     op = scope["op"]
     if op == "All":
         return Constraint()
@@ -74,7 +74,9 @@ def actions_of(scope: Json) -> tuple[Uid, ...] | None:
 
 
 def mentions_of(policy: Json) -> Mentions:
-    """What the conditions mention, entities of the scope included."""
+    """Returns the attributes and entities that a Cedar policy's conditions refer to, and the entities of its
+    scope.
+    """
     context: set[str] = set()
     probed: set[str] = set()
     entities: set[Uid] = set()

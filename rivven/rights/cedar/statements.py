@@ -48,7 +48,7 @@ def split_statements(text: str) -> list[Statement]:
 
 
 def line_of(text: str, at: int) -> int:
-    """The line (from 1) of a place in a text."""
+    """Returns the number of the line, counted from 1, that contains an offset in a text."""
     return len(_LINE_END.findall(text, 0, at)) + 1
 
 

@@ -64,7 +64,9 @@ class PoliciesRefused(Exception):
 
 @dataclass(frozen=True)
 class Policy:
-    """One policy. `json` is Cedar's JSON form of it, `file` its path as the operator knows it."""
+    """One parsed Cedar policy. `json` is its JSON form, and `file` is the path of its file as shown to the
+    operator.
+    """
 
     id: str
     file: str

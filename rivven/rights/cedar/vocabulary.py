@@ -25,13 +25,13 @@ RESOURCES: Mapping[ResourceType, str] = {
     ResourceType.USER: USER,
     ResourceType.RULE: "Rule",
 }
-"""Entity type of each resource type. The cluster's only id is ``kafka-cluster``."""
+"""The Cedar entity type of each Kafka resource type. The cluster's only id is ``kafka-cluster``."""
 
 ACTIONS: Mapping[Operation, str] = {
     operation: "".join(word.capitalize() for word in operation.name.split("_"))
     for operation in (*KAFKA_OPERATIONS, Operation.UNMASK, Operation.ERASE)
 }
-"""Action name of each operation."""
+"""The Cedar action name of each Kafka operation."""
 
 CONTEXT: Mapping[str, str] = {
     "address": "ipaddr",
@@ -42,7 +42,7 @@ CONTEXT: Mapping[str, str] = {
     "hour": "Long",
     "weekday": "Long",
 }
-"""What is known about a request beside principal, action and resource, with its Cedar type.
+"""The attributes of a Cedar request's context, each with its Cedar type.
 
 `hour` is 0-23 and `weekday` 1 (Monday) to 7, both UTC; `client_id` is whatever the client calls itself.
 """
@@ -75,7 +75,7 @@ entity Cluster;
 
 
 def schema_text() -> str:
-    """The shipped schema in Cedar's syntax."""
+    """Returns Rivven's built-in Cedar schema, in Cedar's schema syntax."""
     context = ",\n".join(f"  {name}: {kind}" for name, kind in CONTEXT.items())
     lines = [_TYPES, f"type Request = {{\n{context},\n}};\n"]
     for operation, action in ACTIONS.items():

@@ -56,7 +56,9 @@ class _TypePair:
     """The pairs that this one depends on, each with its path step and field name."""
     needed_by: list[_TypePair] = field(default_factory=list)
     chances: int = 1
-    """How many more dependencies must fail before this pair does: one per branch of a reader's union."""
+    """How many more of the pairs in `needs` must be incompatible before this pair of reader's and writer's
+    type is. A reader's union starts with one for each branch.
+    """
 
 
 def problems(reader: AvroType, writer: AvroType) -> list[str]:
@@ -186,7 +188,9 @@ def _own_faults(reader: AvroType, writer: AvroType) -> list[_AvroFault]:
 
 
 def _messages(root: _TypePair) -> list[str]:
-    """One message for each fault, with the first path that leads to it."""
+    """Returns a message for each incompatibility between the two Avro schemas, with the first field path that
+    leads to it.
+    """
     messages: list[str] = []
     seen = set()
     waiting = [(root, "", "")]

@@ -15,7 +15,9 @@ _PLAIN: Final = {"null": None, "boolean": True, "int": 1, "long": 1, "float": 1.
 
 
 def sample_of(root: AvroType) -> Any:
-    """Decoding drops the names of union branches where the value needs none."""
+    """Returns a sample value of an Avro type. It is encoded and decoded again, which drops the names of union
+    branches where the value needs none.
+    """
     return decoded(root, encoded(root, _value(root, "text", (), SampleBudget())))
 
 

@@ -65,7 +65,9 @@ class _AvroTable:
         return index
 
     def _identify(self, of: AvroType, records: dict[str, None], field: AvroField) -> tuple[str, ...]:
-        """Every name under which another version may know the field. Each gets the field's tags."""
+        """Returns each ``record.field`` name, including aliases, under which another schema version may know
+        the field. The field's tags are recorded for each of them.
+        """
         tags = _tags(field.declared) | self._own_tags(of) | self._inner_tags(field.type)
         identities = []
         for record in records:

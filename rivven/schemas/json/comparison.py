@@ -60,7 +60,9 @@ def _symbols(schema: dict[str, Any]) -> set[object]:
 
 
 def _bound(schema: dict[str, Any], keyword: str) -> Any:
-    """A bound, where draft 4's flag beside `maximum` reads as the later drafts' `exclusiveMaximum`."""
+    """Returns the value of a bound such as `maximum` in a JSON Schema, or None. Draft 4's boolean
+    `exclusiveMaximum` and `exclusiveMinimum` are converted to the numeric form of later drafts.
+    """
     if keyword in ("maximum", "minimum") and schema.get(f"exclusive{keyword.title()}") is True:
         return None
     bound = schema.get(keyword)

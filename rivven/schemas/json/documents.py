@@ -111,7 +111,9 @@ def _nothing(address: str) -> NoReturn:
 
 
 def _joined(base: str, reference: str) -> tuple[str, str]:
-    """The address and the fragment that `reference` means in a document at `base`."""
+    """Resolve the `$ref` value `reference` against the URI `base`, and return the resulting address and
+    fragment.
+    """
     try:
         address, fragment = urldefrag(reference)
         return urljoin(base, address) if address else base, unquote(fragment)
@@ -159,7 +161,9 @@ class SchemaDocuments:
         return self._targets.get(id(schema), [])
 
     def registered(self, address: str) -> Subschema:
-        """The reference that an address means. Its name may be relative to the referring `$id`."""
+        """Returns the referenced schema that a `$ref` address points to. The reference's registered name may
+        be relative to the referring `$id`. Raises InvalidSchema if there is none.
+        """
         if address in self._by_address:
             return self._by_address[address]
         for name in sorted(self.references, key=len, reverse=True):

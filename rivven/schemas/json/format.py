@@ -26,7 +26,9 @@ _validator: Final = lru_cache(maxsize=8)(PayloadValidator)
 
 
 def parse(source: SchemaSource, normalize: bool) -> Parsed:
-    """The text without spaces between its parts. Normalising also sorts the members of each object."""
+    """Validate a JSON Schema, and return it as compact JSON. With `normalize`, the members of each object are
+    sorted.
+    """
     _validator(source)
     encoder = msgspec.json.Encoder(decimal_format="number", order="sorted" if normalize else None)
     text = encoder.encode(_DECODER.decode(source.text)).decode()
@@ -44,7 +46,9 @@ def incompatibilities(reader: SchemaSource, writer: SchemaSource, lenient: bool)
 
 
 def _sides(why: str) -> str:
-    """Spell out "the reader's schema" and "the writer's schema", which the registry renames new or old."""
+    """Replace "the reader" and "the writer" in a message by "the reader's schema" and "the writer's schema".
+    The registry then turns those into the new or the old schema.
+    """
     return re.sub(r"the (reader|writer)('s)?", lambda side: f"the {side[1]}'s schema{side[2] or ''}", why)
 
 
@@ -59,7 +63,9 @@ def field_names(source: SchemaSource) -> list[str]:
 
 
 def decode(source: SchemaSource, payload: bytes) -> Any:
-    """JSON is read without its schema, so that people also see a payload that a mask has made invalid."""
+    """Parse a JSON payload without checking it against its schema, so that a payload that a mask has made
+    invalid can still be displayed.
+    """
     return read_payload(payload)
 
 
@@ -79,5 +85,7 @@ def sample(source: SchemaSource) -> Any:
 
 
 def shape(source: SchemaSource) -> Shape:
-    """Returns the shape. JSON is walked without a schema, so its table is just the texts for `Validate`."""
+    """Returns the `Shape` that data rules need for a JSON Schema. JSON is masked without its schema, so the
+    shape has only the tagged fields and the schema texts for validation.
+    """
     return Shape(source.type, (source.text, source.references), tagged_fields(SchemaDocuments(source)))

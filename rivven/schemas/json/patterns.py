@@ -83,7 +83,9 @@ def _class(text: str) -> str:
 
 
 def _code(text: str) -> int | None:
-    """The code point of a character or of its escape. A class and an unknown letter have none."""
+    """Returns the code point that a character or an escape in a regex stands for. None for the escape of a
+    character class, or of an unknown letter.
+    """
     if len(text) == 1:
         return ord(text)
     kind, rest = text[1], text[2:]
@@ -99,7 +101,9 @@ def _code(text: str) -> int | None:
 
 
 def _range(first: int, last: int, *, alone: bool = False) -> str:
-    """Returns a code point range for a class, or with `alone` as an atom. Surrogates are left out."""
+    """Format a range of code points for use inside a regex character class, or with `alone` outside one.
+    Surrogates are left out.
+    """
     if first <= last:
         first, last = (
             0xE000 if 0xD800 <= first < 0xE000 else first,

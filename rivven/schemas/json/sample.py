@@ -53,14 +53,18 @@ def sample_of(validator: PayloadValidator) -> Any:
 
 
 def _all(parts: _Parts, keyword: str, *kinds: type) -> list[Any]:
-    """Returns a keyword's values. A draft that does not know a keyword lets it have any type."""
+    """Returns the values that a keyword has in these subschemas. If `kinds` are given, values of other types
+    are skipped, because a draft that does not know a keyword allows any value for it.
+    """
     return [
         each[keyword] for each in parts if keyword in each and (not kinds or type(each[keyword]) in kinds)
     ]
 
 
 class _ValueGuesser:
-    """`branch` is the alternative that is tried first. A `generous` guess includes optional parts."""
+    """Generates values that may satisfy a JSON Schema. `branch` is the index of the alternative that is tried
+    first. If `generous`, the values include optional parts.
+    """
 
     def __init__(self, documents: SchemaDocuments, branch: int, generous: bool) -> None:
         self._documents, self._branch, self._generous = documents, branch, generous

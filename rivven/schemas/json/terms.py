@@ -1,4 +1,6 @@
-"""A schema as terms of one kind each, as registries compare them: `type` beside `enum` is an `allOf`."""
+"""Splits a JSON Schema into *terms*, constraints of one kind each, because registries compare schemas that
+way. For example, `type` beside `enum` becomes an `allOf` of two terms.
+"""
 
 from __future__ import annotations
 
@@ -48,7 +50,9 @@ class SchemaTerms:
         return self._made[id(schema)]
 
     def _together(self, parts: list[SchemaTerm]) -> list[SchemaTerm]:
-        """The parts of an `allOf`, where the `type` of one holds for the others too."""
+        """Returns the parts of an `allOf`, with a `type` that one part declares applied to the other parts
+        too.
+        """
         for kind in {part.kind for part in parts if part.kind in _IMPLYING and not part.implied}:
             parts = [self._with_type(part, kind) for part in parts]
         return parts

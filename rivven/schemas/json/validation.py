@@ -74,7 +74,7 @@ _DECODER: Final = json.JSONDecoder(object_pairs_hook=_object, parse_constant=_no
 
 
 def read_payload(payload: bytes) -> Any:
-    """Strict JSON in UTF-8. Raises InvalidValue."""
+    """Parse a payload as strict JSON in UTF-8, with a limit on its nesting. Raises InvalidValue."""
     too_deep = f"the payload is nested more than {NESTING_MAX} levels deep"
     try:
         value = _DECODER.decode(payload.decode())
@@ -96,7 +96,9 @@ class BadPattern(InvalidSchema):
 def pattern_engine(
     count: int = 1, *, backtracking: bool = False
 ) -> jsonschema_rs.RegexOptions | jsonschema_rs.FancyRegexOptions:
-    """An engine with the memory that each of `count` patterns may take. Lookaround needs backtracking."""
+    """Returns the validator's regex options for a schema with `count` patterns, which share a memory limit.
+    Patterns with lookaround need `backtracking`.
+    """
     size = min(_PATTERN_BYTES_MAX, _PATTERNS_BYTES_MAX // max(count, 1))
     if backtracking:
         return jsonschema_rs.FancyRegexOptions(BACKTRACKS_MAX, size_limit=size, dfa_size_limit=size // 16)
@@ -104,7 +106,9 @@ def pattern_engine(
 
 
 def _deepest(error: jsonschema_rs.ValidationError) -> jsonschema_rs.ValidationError:
-    """The fault in the alternative that got furthest into the value, such as an object beside null."""
+    """Returns the most specific error within a failed `anyOf` or `oneOf`: that of the only alternative whose
+    type fits the value, such as an object beside null. Otherwise returns `error`.
+    """
     kinds = jsonschema_rs.ValidationErrorKind
     while isinstance(kind := error.kind, kinds.AnyOf | kinds.OneOfNotValid):
         near = [
@@ -158,14 +162,14 @@ def broken_keywords(schema: dict[str, Any], draft: int, value: Any) -> list[str]
 
 
 class Misfit(NamedTuple):
-    """Why a payload does not fit. It holds nothing of the value."""
+    """Why a payload violates its JSON Schema. It quotes no part of the value."""
 
     problem: str
     field: str = ""
 
 
 class PayloadValidator:
-    """A compiled schema. Raises InvalidSchema."""
+    """Validates payloads against a compiled JSON Schema. The constructor raises InvalidSchema."""
 
     def __init__(self, source: SchemaSource) -> None:
         self.documents = SchemaDocuments(source)

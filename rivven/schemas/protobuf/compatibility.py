@@ -58,7 +58,9 @@ class _Declared(NamedTuple):
         return self.message.oneof_decl[field.oneof_index].name if real else None
 
     def label_of(self, field: FieldDescriptorProto) -> str | None:
-        """The label that proto2 would spell out. A oneof's member and a field without presence have none."""
+        """Returns the label that the field would have in proto2: `optional`, `required` or `repeated`. None
+        for a member of a oneof, and for a field without presence.
+        """
         optional = self.resolved.fields_by_number[field.number].has_presence and self.oneof_of(field) is None
         if optional or field.label != _Field.LABEL_OPTIONAL:
             return _Field.Label.Name(field.label).removeprefix("LABEL_").lower()
@@ -183,7 +185,7 @@ class _ProtoComparison:
 
     @staticmethod
     def _oneofs(new: _Declared, old: _Declared) -> Iterator[str]:
-        """Fields that the writer may set together must not exclude each other for the reader."""
+        """Yields an incompatibility for each oneof of the reader whose fields the writer may set together."""
         before = {field.number: field for field in old.message.field}
         # For each oneof of the reader, one member from each oneof or lone field of the writer.
         origins: dict[str, dict[str | int, str]] = {}

@@ -131,7 +131,7 @@ def _make_map_entry(message: DescriptorProto) -> None:
 
 
 def messages_in(messages: MutableSequence[DescriptorProto]) -> Iterator[DescriptorProto]:
-    """These messages and all that are nested in them."""
+    """Yields these Protobuf message descriptors and, recursively, all that are nested in them."""
     for message in messages:
         yield message
         yield from messages_in(message.nested_type)

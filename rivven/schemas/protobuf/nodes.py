@@ -1,4 +1,6 @@
-"""Turns a compiled schema into the walker's table, and collects its tags."""
+"""Turns a compiled Protobuf schema into the table with which data rules walk its messages, and collects the
+fields' tags.
+"""
 
 from __future__ import annotations
 

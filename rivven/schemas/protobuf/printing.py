@@ -47,7 +47,7 @@ def json_name_of(name: str) -> str:
 
 
 def type_word(field: FieldDescriptorProto) -> str:
-    """The type of a field as a text spells it."""
+    """Returns a field's type as it is written in a .proto file."""
     return _word(field.type_name or _Field.Type.Name(field.type).removeprefix("TYPE_").lower())
 
 
@@ -141,7 +141,9 @@ class _ProtoPrinter:
         )
 
     def _before(self, fields: list[FieldDescriptorProto], scope: _ProtoScope) -> list[str]:
-        """The messages that must be declared ahead of a map or a group to keep their indexes."""
+        """Print the nested messages that must be declared before the map and group fields in `fields`. Those
+        fields declare a message too, and every message must keep its index.
+        """
         due = [message for field in fields if scope.entry_of(field) for message in scope.until_next_entry()]
         return self._messages(due, scope)
 
@@ -247,7 +249,9 @@ class _ProtoPrinter:
 
 
 def with_extensions(options: Message, pool: DescriptorPool) -> Message:
-    """The options as this pool reads them: with the custom ones that its files declare."""
+    """Parse Protobuf options again with the descriptor pool `pool`, so that the custom options that its files
+    declare become readable.
+    """
     try:
         kind = pool.FindMessageTypeByName(options.DESCRIPTOR.full_name)
     except KeyError:

@@ -1,4 +1,6 @@
-"""The walker's table of a schema. It needs no library, and crosses a pipe as plain tuples."""
+"""The table of a Protobuf schema's messages and fields, with which data rules walk a payload. It needs no
+Protobuf library, and is sent between processes as plain tuples.
+"""
 
 from __future__ import annotations
 

@@ -100,7 +100,9 @@ def indexed_messages(files: ProtoFiles) -> Iterator[tuple[tuple[int, ...], str]]
 
 
 def _indexes(payload: bytes) -> tuple[tuple[int, ...], int]:
-    """The message indexes, and where they end. A count comes first, and a count of 0 means [0]."""
+    """Parse the message indexes that begin a Protobuf payload and select its message type. Returns them and
+    the position after them. Their count comes first, and a count of 0 means [0].
+    """
     numbers: list[int] = []
     number = shift = 0
     for at, byte in enumerate(payload[: 5 * NESTING_MAX]):
