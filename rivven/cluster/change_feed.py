@@ -25,11 +25,13 @@ items. Kept in: cluster.change_feed.
 """
 
 _HISTORY = 1 << 40
-"""The jump of the feed's index at each metadata recovery, which separates the histories before and after."""
+"""The amount by which the feed's index jumps at each metadata recovery, so that no index is used twice."""
 
 
 class MetadataChange(NamedTuple):
-    """The events of one command. `topics` has the names of their topics, which may be deleted by now."""
+    """The metadata events of one committed command. `topics` has the names of the topics that the events
+    concern, which may be deleted by now.
+    """
 
     at: int
     events: tuple[Any, ...]
@@ -50,12 +52,17 @@ class ChangeFeed:
 
     @property
     def index(self) -> int:
-        """The feed index of the current image. It jumps at a recovery, which reuses lost Raft indexes."""
+        """The position of the current metadata in the change feed. It jumps at a cluster recovery, because
+        the recovery reuses the Raft indexes of lost entries.
+        """
         recoveries = self._metadata.image.nodes.counter // RECOVERY_LEAP
         return self._base + recoveries * _HISTORY + self._metadata.index
 
     def since(self, index: int) -> list[MetadataChange] | None:
-        """Returns the changes after `index`, or None if some are gone. `index` may be from a node ahead."""
+        """Returns the metadata changes after `index`, or None if the feed has already dropped some of them.
+
+        `index` may come from another node that is ahead of this one.
+        """
         if not self._oldest <= index <= self.index + (0 if self._base else _HISTORY // 2):
             return None
         return list(takewhile(lambda change: change.at > index, reversed(self._changes)))[::-1]

@@ -81,7 +81,7 @@ class Peer(Struct, frozen=True):
     fingerprint: str
     cluster_id: str
     hello: bytes
-    """The bytes that the peer's `Roster.hello` gave at the login."""
+    """The identity that the peer sent at its login, as encoded by its `Roster.hello`."""
     host: str
 
 
@@ -104,7 +104,9 @@ class Roster(Protocol):
     def address_of(self, node_id: int) -> str | None: ...
 
     def refusal(self, peer: Peer) -> str | None:
-        """Why the peer is not a member, or None if it is. Both ends ask this after a login."""
+        """Returns why the peer is not a cluster member, or None if it is. Both ends of a connection ask this
+        after the login.
+        """
         ...
 
 
@@ -163,7 +165,9 @@ class QuorumMember(Struct, frozen=True):
     """The time since the node's last heartbeat, or -1 if there was none."""
     secret_ids: tuple[str, ...]
     clock_offset_ms: int
-    """How far the node's clock is ahead of the majority's, or with two machines of the controller's."""
+    """The node's clock skew in ms: how far its clock is ahead of the time on which a majority of the nodes
+    agree. In a cluster of two machines, the reference is the controller's clock.
+    """
     disk_full: bool = False
     sync_delay: SyncDelay | None = None
     clock: ClockState | None = None
@@ -180,7 +184,7 @@ class Quorum(Struct, frozen=True):
     members: tuple[QuorumMember, ...]
     balance: BalanceState = BalanceState()
     voters_max: int = 3
-    """The controller's `cluster.voters`. An older controller does not tell."""
+    """The controller's setting `cluster.voters`. A controller of an older version does not report it."""
 
 
 class Membership(Protocol):
@@ -188,7 +192,9 @@ class Membership(Protocol):
 
     node_id: int
     epoch: int
-    """The epoch of this node's newest registration, set once the image has it. 0 before the first."""
+    """The node epoch of this node's newest registration, set once the metadata image has that registration.
+    It is 0 before the first.
+    """
     on_registered: list[Callable[[], None]]
     isolated: bool
     """Whether this node has had no lease for so long that `cluster.isolated` applies."""
@@ -200,7 +206,9 @@ class Membership(Protocol):
 
     @property
     def informed_at(self) -> float:
-        """This node's image has every change that was committed before this monotonic time."""
+        """A monotonic time before which all committed metadata changes are known to be in this node's
+        image.
+        """
         ...
 
     @property
@@ -223,7 +231,9 @@ class Membership(Protocol):
         ...
 
     def sync_delay(self, node_id: int) -> SyncDelay | None:
-        """Returns what a node's heartbeats say of its disk. None if this node gets none: only voters do."""
+        """Returns the delay of disk syncs that a node reports in its heartbeats, or None if this node has no
+        such report. Only voters receive heartbeats.
+        """
         ...
 
     async def disks(self) -> Disks:
@@ -231,5 +241,7 @@ class Membership(Protocol):
         ...
 
     async def unheard(self) -> list[int]:
-        """Returns the nodes that do not confirm in time that they have this node's metadata changes."""
+        """Returns the nodes that do not confirm in time that they have applied the metadata changes which
+        this node has applied.
+        """
         ...

@@ -186,7 +186,9 @@ class Partition:
         """
 
     def elected(self, node_id: int) -> bool:
-        """Whether this replica is the leader, or is elected and still `waits_for_head`."""
+        """Whether this replica is the leader, or is elected but must first compare its log with the bucket
+        (`waits_for_head`).
+        """
         return True
 
     @property
@@ -209,7 +211,8 @@ class Partition:
     # -- deleting --------------------------------------------------------------------------------------------
 
     async def delete_records(self, offset: int) -> int:
-        """On the leader, moves the log start offset up to a committed `offset`, and returns the new one.
+        """On the leader, moves the log start offset up to a committed `offset`, and returns the new log start
+        offset.
 
         Raises OFFSET_OUT_OF_RANGE, and KAFKA_STORAGE_ERROR if the disk or the bucket refuses.
         """
@@ -314,7 +317,9 @@ class Partition:
         self._commit_waiters.add(last_offset, callback)
 
     def settle_when_committed(self, wait: RequestWait, position: int, appended: Appended) -> None:
-        """Like `when_committed`, for the batch at a `position` of a request, usually without a callback."""
+        """Gives the batch at `position` of a Produce request its outcome once the batch is committed. Unlike
+        `when_committed`, it usually needs no callback.
+        """
         last_offset, waiters = appended.last_offset, self._commit_waiters
         ended = self.deleted or not self.leads or self.log.offline_reason is not None
         if ended or waiters is None or last_offset < self.high_watermark:
@@ -348,7 +353,9 @@ class Partition:
         self._wake_fetches()
 
     def _own_tail(self) -> None:
-        """Charge the log's cache to this topic. No record of a deleted or kept topic stays in memory."""
+        """Charges the log's cache of recent records to this topic. No record of a deleted or soft-deleted
+        topic stays in memory.
+        """
         self.log.drop_tail()
         self.log.tail_owner = None if self.kept or self.deleted else self.topic_name
 
@@ -386,7 +393,9 @@ class Partition:
                 self._wake_fetches()
 
     _progressed = _advance
-    """The listener of the log's progress. It runs for each batch, so a single node spares it a call."""
+    """The callback for the progress of the log. It runs for each batch, so on a single node it is `_advance`
+    itself, which saves a call.
+    """
 
     def _taken_back(self, _log: LogStore, from_offset: int, error: RivvenError) -> None:
         """Fails the waiters from `from_offset` on: their write failed, and the offsets will be reused."""

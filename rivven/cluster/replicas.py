@@ -158,7 +158,9 @@ class Replicas:
         self.has_bucket = self.backs_up = False
         """Whether `storage.remote` has a bucket, and backs up all topics but the transaction log to it."""
         self.era_of: Callable[[UUID], int] = lambda _topic_id: 0
-        """Returns a topic's era, which changes whenever its data in the bucket is deleted."""
+        """Returns the version (era) of a topic's folder in the bucket, which changes whenever the topic's
+        data there is deleted.
+        """
         self.with_remote: dict[Partition, None] = {}
         """The partitions whose `remote` is set."""
         self._kind = Partition
@@ -175,7 +177,9 @@ class Replicas:
         return None if hosted is None else hosted.by_index.get(index)
 
     async def wait_to_open(self, topic: str, index: int) -> None:
-        """Wait for the turn of a partition's log to be opened (`log/first_use`). It seldom yields."""
+        """Waits until it is this partition's turn to have its log opened (`log/first_use`). It seldom has to
+        wait.
+        """
         if (partition := self.partition(topic, index)) is not None:
             await partition.log.wait_to_open()
 

@@ -17,7 +17,9 @@ from rivven.log.writer import Appended
 Committed = Callable[[RivvenError | None], None]
 
 TIMED_OUT = RivvenError("", ErrorCode.REQUEST_TIMED_OUT)
-"""The outcome of a batch that is neither committed nor refused yet. It is shared, so it is never raised."""
+"""The outcome of a produced batch that is neither committed nor refused yet. All requests share this error
+object, so it is never raised.
+"""
 
 
 class RequestWait:
@@ -33,7 +35,9 @@ class RequestWait:
     def settle(
         self, position: int, outcome: Appended | RivvenError, error: RivvenError | None = None
     ) -> None:
-        """Give a batch its outcome. An `error` replaces it, so that this can serve as a `Committed`."""
+        """Sets the outcome of one batch of the request. An `error` replaces the given outcome, so that this
+        method can serve as a `Committed` callback.
+        """
         self.outcomes[position] = outcome if error is None else error
         self.outstanding -= 1
         if not self.outstanding:
@@ -108,9 +112,11 @@ class Wakeable(Protocol):
 
 
 class FetchWaiter:
-    """One parked fetch. Registered with its partitions BEFORE they are read, so no progress is missed.
+    """A fetch request that waits for records. It must be registered with its partitions before they are read,
+    so that it misses no progress.
 
-    `moved` collects the partitions that progressed since it was last taken. Only those are read again.
+    `moved` collects the partitions that have progressed since the last `take_moved`. Only those are read
+    again.
     """
 
     __slots__ = ("_future", "_loop", "_moved")
@@ -134,6 +140,6 @@ class FetchWaiter:
         return self._future
 
     def take_moved(self) -> set[object]:
-        """The partitions that moved since the last call."""
+        """Returns the partitions that have progressed or changed since the last call."""
         moved, self._moved = self._moved, set()
         return moved

@@ -116,7 +116,9 @@ class PeerCaller:
 
 
 class Answerer:
-    """Dispatches a peer's requests to handlers. With `greeting`, it serves only a single GREET."""
+    """The answering end of a peer connection, which dispatches the peer's requests to handlers. With
+    `greeting`, it serves only a single cluster handshake (GREET).
+    """
 
     def __init__(
         self, wire: Wire, peer: Peer, handlers: Mapping[int, Handler], tasks: Tasks, *, greeting: bool

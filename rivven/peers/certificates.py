@@ -33,7 +33,9 @@ _NODE_NAME = re.compile("node-[0-9]+" + re.escape(NODE_DOMAIN))
 
 
 class Certificates(Struct, frozen=True):
-    """What a node presents, and the authorities (DER) that it trusts."""
+    """The certificate and key that a node presents to its peers, and the certificate authorities (DER) that
+    it trusts.
+    """
 
     pair: KeyPair
     authorities: tuple[bytes, ...]
@@ -85,7 +87,9 @@ def node_key(data_dir: Path) -> EllipticCurvePrivateKey:
 def derived_certificates(
     accepted: Iterable[Secret], node_id: int, key: EllipticCurvePrivateKey
 ) -> Certificates:
-    """A certificate from the authority of the first secret, and the authorities of all."""
+    """Returns a node's certificate, issued by the CA that is derived from the first cluster secret, with the
+    CAs of all accepted secrets as the trusted ones.
+    """
     authorities = [_Authority(secret) for secret in accepted]
     name = node_name(node_id)
     own = authorities[0].issue(
@@ -99,10 +103,11 @@ def derived_certificates(
 
 
 class _Authority:
-    """This authority's certificates are valid at all times, so a wrong clock cannot break TLS.
+    """The certificate authority that is derived from one cluster secret.
 
-    An end date would protect nothing, because whoever has the secret can make a new certificate. They end
-    with the secret.
+    Its certificates are valid at all times, so a wrong clock cannot break TLS. An end date would protect
+    nothing, because whoever has the secret can make a new certificate. They stop being accepted when the
+    secret does.
     """
 
     def __init__(self, secret: Secret) -> None:
@@ -128,7 +133,7 @@ class _Authority:
 
 
 def read_certificates(tls: PeerTlsConfig, node_id: int, now_ms: int) -> Certificates:
-    """Read the operator's files, and check them as another node would. Raises ValueError."""
+    """Reads the operator's certificate files, and checks them as another node would. Raises ValueError."""
     try:
         pair = read_pair(tls, "cluster.tls")
         check_pair(pair)
@@ -149,7 +154,9 @@ def _problem(found: Certificates, node_id: int, now_ms: int) -> str | None:
 
 
 def trust_problem(chain: Sequence[bytes], authorities: Sequence[bytes], now_ms: int) -> str | None:
-    """Why these authorities do not vouch for a chain as that of a node. All certificates are DER."""
+    """Returns why a certificate chain is not valid for a node under these certificate authorities, or None if
+    it is. All certificates are DER.
+    """
     verdict = ClientTrust(authorities).judge(chain, now_ms)
     if isinstance(verdict, Distrusted):
         return verdict.reason

@@ -38,7 +38,9 @@ _Part = TypeVar("_Part")
 
 
 class PeerCredentials:
-    """The credentials at one moment. `given` are the operator's certificates, if there are any."""
+    """A node's credentials for peer logins at one moment. `given` are the operator's certificates, if there
+    are any.
+    """
 
     def __init__(
         self,
@@ -63,7 +65,9 @@ class PeerCredentials:
 
 
 def read_section(config_path: Path) -> ClusterConfig:
-    """The section `cluster` as the file has it now. Raises ValueError and ConfigError."""
+    """Reads the section `cluster` from the configuration file as it is now. Raises ValueError and
+    ConfigError.
+    """
     data = {"cluster": read_yaml(config_path).get("cluster")}
     overrides_from({k: v for k, v in os.environ.items() if k.startswith("RIVVEN_CLUSTER__")}, data)
     try:
@@ -115,12 +119,12 @@ class LiveCredentials:
         self._warn_if_shared()
 
     async def follow(self) -> None:
-        """Follow the files until cancelled."""
+        """Watches the secret and certificate files, and reloads them when they change, until cancelled."""
         if self._paths():
             await self._watched.run()
 
     async def warn_of_expiry(self) -> None:
-        """Warn once a day while a certificate of the operator is about to end."""
+        """Logs a warning once a day while one of the operator's certificates is about to expire."""
         while self._given is not None:
             end_ms = chain_end_ms(self._given.pair.chain + self._given.authorities)
             days = (end_ms - self._clock.now_ms()) / DAY_MS

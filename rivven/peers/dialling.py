@@ -96,9 +96,10 @@ class Lane:
 
 
 async def connect(address: str) -> tuple[socket.socket, str]:
-    """A connected socket and the host at its other end.
+    """Opens a TCP connection to a node, and returns the socket and the host at its other end. Raises OSError
+    or ValueError.
 
-    Raises OSError or ValueError. ConnectionRefusedError means that every address of the name refused.
+    ConnectionRefusedError means that every address of the name refused.
     """
     loop = asyncio.get_running_loop()
     host, port = parse_address(address)

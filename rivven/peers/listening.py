@@ -50,7 +50,9 @@ class Stranger:
         self.wire.close(reason)
 
     def logged_in(self, *, greeting: bool) -> None:
-        """Release a member's slot. A GREET-only connection keeps its slot, with a longer deadline."""
+        """Stops counting the connection against the limit for non-members, once a member has logged in. A
+        connection that is only for the cluster handshake (GREET) still counts, and gets a longer deadline.
+        """
         self.authenticated = True
         if greeting:
             self._deadline.cancel()

@@ -50,7 +50,9 @@ class LoginHello(Struct, array_like=True):
     incompatible: str | None = None
     refusal: str | None = None
     other_times: tuple[int, ...] = ()
-    """`AgreedClock.other_times`. An older node sends none, and its own clock as `now_ms`."""
+    """The times that may be right if `now_ms` is wrong (`AgreedClock.other_times`). An older node sends none,
+    and sends its own clock as `now_ms`.
+    """
 
     @property
     def times(self) -> tuple[int, ...]:
@@ -73,7 +75,9 @@ class Transcript:
         return message
 
     def check(self, role: bytes, message: bytes, own: PeerCredentials) -> tuple[LoginHello, Secret]:
-        """Verify a proof, HMAC before parsing, and return its hello and secret. Raises Incompatible."""
+        """Verifies the other node's login proof, and returns its `LoginHello` and the secret that it used.
+        The HMAC is checked before anything is parsed. Raises Incompatible.
+        """
         mac, signed = message[:MAC_BYTES], message[MAC_BYTES:]
         for secret in own.secrets.values():
             if hmac.compare_digest(mac, self._mac(secret, role, signed)):
@@ -106,7 +110,7 @@ class PeerLogin:
         self.peer: Peer | None = None
         """The other node, once it has proved who it is."""
         self.greeting = False
-        """Whether the connection is only for GREET, which needs no membership."""
+        """Whether the connection is only for the cluster handshake (GREET), which needs no membership."""
         self.relies_on: set[str | bytes] = {own.secret.id, *own.given_authorities}
         """The secret ids and CAs used. The connection ends if one leaves `PeerCredentials.trusted`."""
         self._wire = wire

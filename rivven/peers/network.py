@@ -38,7 +38,9 @@ from rivven.peers.wire import (
 from rivven.server.listener import bind_sockets
 
 _LANES: Final = {Call.STEP: 1, Call.HEARTBEAT: 1, Call.FETCH: 2, Call.SNAPSHOT: 3}
-"""Raft steps and heartbeats get their own connection, to avoid large frames. Unlisted calls use lane 0."""
+"""The connection (lane) to a node that each kind of call uses. Unlisted calls use lane 0. Raft messages and
+heartbeats get their own, so that they do not wait behind large frames.
+"""
 
 _log = logging.getLogger("rivven.peers")
 

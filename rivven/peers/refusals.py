@@ -12,7 +12,9 @@ from rivven.cluster.links import Peer
 
 PERIOD_S: Final = 60.0
 REPORTS_MAX: Final = 20
-"""The most distinct refusals reported per period. Nodes get their own limit, safe from outsiders."""
+"""The most distinct login refusals reported per period. Nodes have a separate limit, which outsiders cannot
+use up.
+"""
 
 _log = logging.getLogger("rivven.peers")
 
@@ -28,12 +30,14 @@ class Refusals:
         self._left_out = 0
 
     def incoming(self, host: str, peer: Peer | None, reason: str) -> None:
-        """This node refused a connection. `peer` is None unless it has proved who it is."""
+        """Reports that this node has refused an incoming peer connection. `peer` is None unless the other end
+        has proved who it is.
+        """
         who = f"node {peer.node_id} at {host}" if peer else host
         self._report("login", f"the cluster listener refused {who}", host, peer, reason)
 
     def outgoing(self, address: str, host: str, peer: Peer | None, reason: str) -> None:
-        """A login of this node was refused by either end."""
+        """Reports that this node's login at another node was refused, by either end."""
         self._report("connect", f"cannot log in at {address}", host, peer, reason)
 
     def _report(self, action: str, what: str, host: str, peer: Peer | None, reason: str) -> None:

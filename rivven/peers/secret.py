@@ -12,7 +12,9 @@ from rivven.config.cluster import ClusterConfig
 from rivven.config.secrets import SecretReference
 
 SECRET_BYTES = 32
-"""The minimum secret size. Anyone who reaches the port gets a certificate, and can guess offline."""
+"""The minimum size of a cluster secret. Anyone who reaches the peer port gets a certificate, against which
+guesses of the secret can be tested offline.
+"""
 
 DISTINCT_BYTES_MIN = 16
 """The fewest distinct bytes in a secret, to catch placeholders. Random bytes fail with p < 10^-12."""
@@ -37,7 +39,9 @@ class Secret:
         self.id = self.key(b"rivven secret id 1")[:8].hex()
 
     def key(self, purpose: bytes) -> bytes:
-        """A key of 32 bytes that reveals nothing about the keys for other purposes."""
+        """Derives a key of 32 bytes for one purpose from the secret. It reveals nothing about the keys for
+        other purposes.
+        """
         return HKDF(SHA256(), 32, salt=None, info=purpose).derive(self._bytes)
 
 

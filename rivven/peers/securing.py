@@ -22,7 +22,9 @@ than with the chunk size of client connections."""
 
 
 def why_ssl(config: Config) -> str | None:
-    """Why this node talks to the others through `ssl`. None if it uses rustls."""
+    """Returns why this node uses Python's `ssl` module for connections to other nodes, or None if it uses
+    rustls.
+    """
     if config.server.tls_engine == "ssl":
         return "server.tls_engine says so"
     if config.cluster is not None and config.cluster.tls is not None:

@@ -44,7 +44,9 @@ FRAME_BYTES_MAX: Final = 1 << 30
 """Limit (Between nodes): frame of a member, in bytes. Refusal: the connection is closed."""
 
 TICK_S: Final = 0.25
-"""Silence is counted in ticks, so that a stall of this node's own loop is not blamed on the others."""
+"""The interval of the timer by which a connection counts its peer's silence. Counting ticks keeps a stall of
+this node's own event loop from being blamed on the peer.
+"""
 
 ALIVE_TICKS: Final = 3
 SILENT_TICKS: Final = 12
@@ -105,7 +107,7 @@ class Wire:
         raise self.ended
 
     async def receive(self) -> bytes:
-        """The next message of the login. Nothing behind it is read. Raises OSError."""
+        """Returns the next message of the login, without reading anything that follows it. Raises OSError."""
         messages = []
 
         def take(kind: int, code: int, call_id: int, body: memoryview) -> None:
@@ -130,7 +132,9 @@ class Wire:
         self._read_for(receiver)
 
     def send(self, kind: int, code: int = 0, call_id: int = 0, body: Buffers = ()) -> bool:
-        """Queue a frame, whose buffers must stay unchanged. False if it is too large or after a close."""
+        """Queues a frame, whose buffers must stay unchanged. Returns False if the frame is too large or the
+        connection is closed.
+        """
         size = sum(map(len, body))
         if size > self.frame_bytes_max or self.ended is not None:
             return False

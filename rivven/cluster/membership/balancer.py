@@ -24,7 +24,9 @@ from rivven.telemetry import Metrics
 _log = logging.getLogger("rivven.cluster")
 
 REST_PER_WORK = 10
-"""The pause after a round, as a multiple of its planning time, so that planning takes at most a tenth."""
+"""The balancer's pause after a round, as a multiple of the round's planning time, so that planning takes at
+most a tenth of the time.
+"""
 
 _NEW = BalanceState("waiting", "the controller is new")
 

@@ -22,7 +22,10 @@ REPORT_SECONDS = 5.0
 
 
 class DiskSurvey:
-    """Makes and answers the call DISK. `usage` returns the used and the usable bytes of this node's disk."""
+    """Collects the nodes' disk reports, and answers their requests for this node's (the peer call DISK).
+
+    `usage` returns the used and the usable bytes of this node's disk.
+    """
 
     def __init__(
         self,

@@ -75,7 +75,7 @@ _HINTS = {
 """Advice for the operator, by error code, for the refusals that a retry cannot cure."""
 
 _VERDICTS = (Standing.MEMBER, Standing.OUTDATED, Standing.REPLACED, Standing.REMOVED)
-"""The standings that peers may report for this node, in order of rising severity."""
+"""The membership statuses (`Standing`) that peers may report for this node, in order of rising severity."""
 
 
 class HandshakeRequest(Struct, frozen=True):
@@ -91,10 +91,10 @@ class HandshakeRequest(Struct, frozen=True):
 
 
 class HandshakeResponse(Struct, frozen=True):
-    """The response of GREET: the caller's standing. Only a member gets `nodes` and `moved`.
+    """The response to a handshake (GREET), with the caller's membership status.
 
-    `moved` has, by node id, the addresses from which nodes have logged in but which they have not yet
-    registered.
+    Only a member gets `nodes` and `moved`. `moved` has, by node id, the addresses from which nodes have
+    logged in but which they have not yet registered.
     """
 
     standing: Standing
@@ -153,7 +153,9 @@ class Handshaker:
         """By node id: an address that a peer has reported, and that may be newer than the registered one."""
         self._round = node_id  # Nodes begin at different places, so that they do not all ask the same one.
         self.verdict = Standing.MEMBER
-        """The most severe `Standing` that this node has learnt of itself from handshakes."""
+        """The most severe membership status (`Standing`) that peers have reported for this node in
+        handshakes.
+        """
         self.problems: dict[str, RivvenError] = {}
         """The error of the last failed handshake, by address."""
 
@@ -166,7 +168,9 @@ class Handshaker:
     async def _handshake(
         self, address: str, handshake: HandshakeRequest, seconds: float
     ) -> tuple[Peer, HandshakeResponse] | None:
-        """Returns the peer and its response, or None after noting the error in `problems`."""
+        """Handshakes with the node at an address, and returns that peer and its response. After a failure it
+        records the error in `problems` and returns None.
+        """
         try:
             peer, answer = await self._links.handshake(address, [msgpack.encode(handshake)], seconds)
             self.problems.pop(address, None)
@@ -226,7 +230,9 @@ class Handshaker:
             )
 
     async def ask_standing(self) -> Standing:
-        """Handshakes with all nodes, and returns this node's standing: MEMBER unless a member objects."""
+        """Handshakes with all nodes, and returns this node's membership status: MEMBER unless a member
+        objects.
+        """
         return await self._ask(self._addresses())
 
     async def ask_some(self, voters: Collection[int], *, starting: bool) -> Standing:
@@ -248,7 +254,9 @@ class Handshaker:
         return await self._ask(addresses)
 
     async def _ask(self, addresses: Iterable[str]) -> Standing:
-        """Handshakes with all these addresses at once, and returns the verdict."""
+        """Handshakes with all these addresses at once, and returns the most severe membership status that
+        peers have reported for this node.
+        """
         if self._roster.state.outdated:
             self._judge(Standing.OUTDATED)
         await asyncio.gather(*map(self._compare, addresses))
@@ -257,8 +265,12 @@ class Handshaker:
         return self.verdict
 
     async def remind(self, silent: Iterable[int]) -> None:
-        """Handshakes with silent or suspect nodes, which may never check their own standing. Examples are a
-        restored backup, and a node that was recovered alone."""
+        """Handshakes with nodes that are silent or were refused as outdated, to tell them their membership
+        status.
+
+        Such a node may never ask by itself. Examples are a restored backup, and a node that was recovered
+        alone.
+        """
         roster = self._roster
         due = roster.suspects.union(silent) - {self._node_id}
         roster.suspects = set()
@@ -270,7 +282,9 @@ class Handshaker:
         return node.address if node and not node.fingerprint else self._roster.address_of(node_id)
 
     async def _compare(self, address: str) -> None:
-        """Handshakes with one node: sends that node's last known counter, and learns this node's standing."""
+        """Handshakes with one node: sends the highest member file counter seen from that node, and learns
+        this node's membership status from the response.
+        """
         roster = self._roster
         seen = {
             member: seen
@@ -294,7 +308,9 @@ class Handshaker:
         self._moved |= response.moved
 
     def _judge(self, standing: Standing) -> None:
-        """Raises `verdict` to `standing`, if that is a verdict and more severe."""
+        """Records a membership status that a peer has reported for this node, if it is one of `_VERDICTS` and
+        more severe than the present `verdict`.
+        """
         if standing in _VERDICTS:
             self.verdict = max(self.verdict, standing, key=_VERDICTS.index)
 

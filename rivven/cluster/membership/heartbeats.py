@@ -49,7 +49,9 @@ LEASE_SECONDS = 1.0
 DEAF_BEATS = 10
 """After this many confirmed heartbeats without a Raft message, this node counts as unreachable."""
 DELAY_KNOWN_SECONDS = 2.0
-"""How long a heartbeat's report on the disk holds. A node that has fallen silent since has another fault."""
+"""How long the disk sync delay that a heartbeat reports stays valid. If the node has fallen silent since
+then, its fault is not a slow disk.
+"""
 
 
 class NodeHeartbeat(Struct, frozen=True):
@@ -63,18 +65,21 @@ class NodeHeartbeat(Struct, frozen=True):
     counter: int
     applied: int
     now_ms: int
-    """The machine's own clock."""
+    """The wall-clock time of the sender's own machine."""
     secret_ids: tuple[str, ...]
     proof: str = ""
     leaving: bool = False
     """Asks the controller to fence the sender, which is shutting down and could not submit `FenceNode`."""
     disk_full: bool = False
     sync_delay: SyncDelay | None = None
-    """None from an older node."""
+    """The delay of disk syncs on the sender. None from a node of an older version."""
     clock: ClockState = ClockState()
     shards_settled: int | None = None
-    """The partitions of the coordinators' topics that the sender has finished loading; None from an older
-    node. It does not count those that it is loading, because it may not have heard of them yet."""
+    """How many partitions of the coordinators' topics the sender has finished loading; None from an older
+    node.
+
+    The sender does not count the partitions still to load instead, because it may not know of them yet.
+    """
 
 
 class HeartbeatAnswer(Struct, frozen=True):
@@ -123,14 +128,18 @@ class Heartbeats:
         self._clock = clock
         self._tasks = tasks
         self.heard: dict[int, ReceivedHeartbeat] = {}
-        """By node id: the newest heartbeat. The supervisor judges sessions by it."""
+        """By node id: the newest heartbeat received from the node. The supervisor uses it to expire
+        sessions.
+        """
         self._sync_delays: dict[int, tuple[float, SyncDelay | None]] = {}
         self.fencing: dict[int, int] = {}
         """By node id: the node epoch that this controller is in the process of fencing."""
         self._lease = _Sent()
-        """When the heartbeat was sent from which the lease counts."""
+        """The send time of the heartbeat from which this node's lease counts."""
         self.informed_at = -math.inf
-        """See `Membership.informed_at`."""
+        """A monotonic time before which all committed metadata changes are known to be in this node's
+        image.
+        """
         self.highest_counter = 0
         """The highest member file counter of this node that any voter has reported."""
         self._answered: dict[int, tuple[_Sent, int]] = {}
@@ -156,7 +165,7 @@ class Heartbeats:
         return clock.monotonic() < at + LEASE_SECONDS and clock.now_ms() <= now_ms + LEASE_SECONDS * 1000
 
     def sync_delay(self, node_id: int) -> SyncDelay | None:
-        """Returns what a node has just reported of its disk, even if it is fenced, or None."""
+        """Returns the disk sync delay from a node's recent heartbeat, even if the node is fenced, or None."""
         at, delay = self._sync_delays.get(node_id, (-math.inf, None))
         return delay if self._clock.monotonic() - at < DELAY_KNOWN_SECONDS else None
 

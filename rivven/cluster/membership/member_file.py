@@ -32,7 +32,7 @@ class Seen(NamedTuple):
 
 
 class NodeList(Struct, frozen=True):
-    """The nodes at one index of the metadata log. `counter` is that of `Nodes`."""
+    """The cluster's nodes at one index of the metadata log. `counter` is `Nodes.counter` at that index."""
 
     counter: int = 0
     index: int = 0
@@ -52,11 +52,16 @@ class MemberState(Struct):
     nodes: NodeList | None = None
     """The nodes that a new member trusts and contacts, until its own metadata log lists them."""
     applied: int = 0
-    """An index that this node has applied, and so had stored. A shorter metadata log is an older copy."""
+    """A Raft index that this node has applied, and so had stored. If the metadata log on disk ends before
+    this index, that log is an outdated copy.
+    """
 
 
 class MemberFile:
-    """The file `member`. The constructor blocks to read it. Raises OSError, or StorageFailed if damaged."""
+    """The file `member`, which holds the data directory's member id and counter.
+
+    The constructor blocks to read the file. It raises OSError, or StorageFailed if the file is damaged.
+    """
 
     def __init__(self, directory: LogDirectory) -> None:
         self._directory = directory

@@ -118,7 +118,10 @@ class _Waiting:
 
 
 class MetadataLog:
-    """Implements `metadata.service.MetadataRunner`. `failed` gets the reason if the log has stopped."""
+    """Runs the metadata state machine of a cluster on Raft. Implements `metadata.service.MetadataRunner`.
+
+    `failed` is called with the reason if the log has stopped.
+    """
 
     def __init__(
         self,
@@ -156,7 +159,9 @@ class MetadataLog:
         self._retiring: dict[int, float] = {}
         """By member id: the monotonic time until which the member is kept from being a voter."""
         self._progress = 0.0
-        """When a controller last decided a batch of this node. Patience counts from then."""
+        """When a controller last decided a batch of this node's commands. The timeout `patience` counts from
+        then.
+        """
         self._taking_part = self._closed = False
 
     @property
@@ -379,7 +384,9 @@ class MetadataLog:
         return await asyncio.gather(*futures, return_exceptions=True)
 
     def retiring(self) -> set[int]:
-        """Returns the members with a pending removal or replacement. The supervisor ends their votes."""
+        """Returns the members with a pending removal or replacement. The supervisor demotes them from voters
+        to learners.
+        """
         now = self._clock.monotonic()
         self._retiring = {member: end for member, end in self._retiring.items() if now < end}
         return set(self._retiring)

@@ -30,7 +30,9 @@ class ChangePropagation:
         links.serve(Call.CONFIRM, self._confirm)
 
     async def unheard(self) -> list[int]:
-        """See `Membership.unheard`."""
+        """Returns the nodes that do not confirm in time that they have applied this node's metadata
+        changes.
+        """
         index, nodes = self._log.applied_index, self._log.committed.image.nodes
         others = {key for key, node in nodes.by_id.items() if node.member and node.software} - {self._node_id}
         missing = others & nodes.alive

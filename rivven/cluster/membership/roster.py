@@ -18,7 +18,9 @@ from rivven.cluster.membership.member_file import MemberState, NodeList, Seen
 
 
 class Hello(Struct, frozen=True):
-    """A node's identity, sent at each peer login. `counter` is its member file's when `process` started."""
+    """A node's identity, sent at each peer login. `counter` is the value that the counter in the node's
+    member file had when its current `process` started.
+    """
 
     member: int = 0
     address: str = ""
@@ -45,7 +47,9 @@ def hello_of(peer: Peer) -> Hello:
 
 
 class NodeRoster:
-    """Implements `links.Roster`."""
+    """Decides which peers are cluster members, from this node's newest list of nodes. Implements
+    `links.Roster`.
+    """
 
     def __init__(self, address: str, process: str) -> None:
         self.cluster_id = ""

@@ -61,7 +61,10 @@ LEAVE_SECONDS = 3.0
 
 
 class NodeMembership:
-    """Implements `links.Membership`. `failed` gets the reason when the process has to end."""
+    """Registers this node with the cluster, and keeps its lease. Implements `links.Membership`.
+
+    `failed` is called with the reason when the process has to end.
+    """
 
     def __init__(
         self,
@@ -82,10 +85,12 @@ class NodeMembership:
         """Whether this node has had no lease for ISOLATED_SECONDS, so that it may have missed revocations."""
         self.on_isolated: list[Callable[[], object]] = []
         self.survey: DiskSurvey | None = None
-        """None until the partitions are open."""
+        """Collects the nodes' disk reports. None until the partitions are open."""
         self.balancer: Balancer | None = None
         self.shards_settled: Callable[[], int | None] = lambda: 0
-        """See `NodeHeartbeat.shards_settled`. It is set once the coordinators have started."""
+        """Counts the coordinator partitions that this node has finished loading, for its heartbeats. It is
+        set once the coordinators have started.
+        """
         self._file = file
         self._roster = roster
         self._handshaker = handshaker

@@ -12,7 +12,9 @@ REMEMBERED = 1024
 
 
 class Stalls:
-    """The recent stalls. Every query reads the clock first, as any timer may run first after a stall."""
+    """The recent stalls of this process. Every query first reads the clock to detect a new stall, because
+    after a stall any timer may be the first to run.
+    """
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock

@@ -90,8 +90,11 @@ ROOM_SECONDS = 10.0
 """How long a voter must have had free disk space before a controller with a full disk hands over to it. The
 wait is needed because retention frees a little space on a full disk again and again."""
 FENCES_AT_ONCE = 3
-"""Each fence passes over all partitions. A controller that fenced a whole restarted cluster in one step would
-be silent long enough to be deposed, and so would each successor."""
+"""The most nodes that the controller fences in one step, because each fencing passes over all partitions.
+
+A controller that fenced a whole restarted cluster in one step would be silent long enough to be deposed, and
+so would each successor.
+"""
 MOVES_AT_ONCE = 16
 """The most partitions that move off drained nodes at the same time."""
 ELECTIONS_AT_ONCE = 500
@@ -145,7 +148,9 @@ class Supervisor:
         )
 
     def quorum(self) -> Quorum:
-        """Returns the state of Raft's members, with their last heartbeats. Only the controller can."""
+        """Returns the state of Raft's members, with their last heartbeats. Only the controller has this
+        state.
+        """
         if not self._log.runner.leads:
             raise NotLeading("the metadata has no leader now")
         status = self._log.member.status()

@@ -1,4 +1,4 @@
-"""The metadata family of ACLs, and the matching of ACL filters (KIP-11, KIP-290).
+"""Stores ACLs in the metadata, and matches them against filters (KIP-11, KIP-290).
 
 An ACL that could never apply, such as one for a wildcard of groups, is refused, because it would only look
 like protection. Where Kafka accepts such an ACL it is stored, and `doubt_about` explains the problem.
@@ -65,7 +65,7 @@ class AclsRemoved(Struct, frozen=True):
 
 
 class Acls:
-    """The metadata family of ACLs, in the order of their creation."""
+    """The part of the metadata that holds the ACLs, in the order of their creation."""
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (
         EventCodec(

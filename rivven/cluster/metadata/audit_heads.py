@@ -1,8 +1,9 @@
-"""The metadata family that keeps a second copy of the audit trail's head: its last line's number and hash.
+"""Keeps a second copy of the number and hash of the audit trail's last line (its *head*) in the metadata.
 
 To hide a truncation of the audit log, an attacker must also cut the metadata journal, which loses other data
-too. The next start compares the two. The module is pure and does not know the format of audit lines. The
-family also has the public keys with which tenants verify their trails.
+too. The next start compares the two copies. The module is pure and does not know the format of audit lines.
+
+The same part of the metadata also has the public keys with which tenants verify their audit trails.
 """
 
 from __future__ import annotations
@@ -21,7 +22,9 @@ _HASH = re.compile(r"[0-9a-f]{64}", re.ASCII)
 
 
 class KeepAuditHead(Struct, frozen=True):
-    """Command: the line `sequence` with this hash (hex) is on stable storage. No reply."""
+    """Command: record that the audit line number `sequence`, with this hash (hex), is on stable storage. No
+    reply.
+    """
 
     sequence: int
     hash: str
@@ -52,7 +55,9 @@ class KeepAuditKey(Struct, frozen=True):
 
 
 class AuditHeads:
-    """The newest audit head of each node. The hash chain makes it vouch for all earlier lines."""
+    """The number and hash of each node's newest durable audit line. Through the hash chain, that hash vouches
+    for all earlier lines.
+    """
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (
         struct_codec(AuditHeadKept, "audit-head", "sequence"),

@@ -36,7 +36,7 @@ class AutoBalance:
         self._since: dict[tuple[int, int, bool], float] = {}
         """When each node was first seen in its present state."""
         self.others_moved = False
-        """Whether a manual move was seen since the last round."""
+        """Whether a manually started replica move was seen since the balancer's last round."""
 
     def observe(self, nodes: Nodes, now: float) -> None:
         """Notes since when each node is up or down. The timers restart while half the machines are missing,
@@ -83,7 +83,9 @@ class AutoBalance:
         return Round([], BalanceState("waiting", wait) if wait else BalanceState("resting"))
 
     def _restart(self, members: list[Node], lost: frozenset[int], now: float) -> str:
-        """Returns why to postpone levelling (a node is down or just started), or an empty string."""
+        """Returns why evening out the load must be postponed (a node is down or has just started), or an
+        empty string.
+        """
         steady = min(STEADY_SECONDS, self._down_seconds)
         if down := [node.node_id for node in members if not node.alive and node.node_id not in lost]:
             return f"{_named(down)} may come back within {self._down_seconds:g} s"

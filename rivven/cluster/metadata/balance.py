@@ -69,7 +69,7 @@ class Move(NamedTuple):
     after: Replicas
     size: int = 0
     cause: tuple[str, int] = ("", 0)
-    """A key of REASONS, and the node that it is about."""
+    """Why the partition moves: a key of REASONS, and the node that this reason is about."""
 
     @property
     def reason(self) -> str:
@@ -153,7 +153,9 @@ class _Planner:
         self._machine = {key: node.machine for key, node in nodes.by_id.items()}
         self._rack = {key: node.rack for key, node in nodes.by_id.items()}
         self._hosts = {node.node_id for node in nodes.hosts if node.alive} - disks.silent
-        """The nodes that can take a replica now: alive, not draining, and not silent about their disk."""
+        """The nodes that can take a replica now: alive, not draining, and not among those that failed to
+        report their disk usage.
+        """
         self._processes: dict[int, list[int]] = defaultdict(list)
         for node in sorted(self._hosts):
             self._processes[self._machine[node]].append(node)
@@ -265,7 +267,9 @@ class _Planner:
         return [self._machine[node] for node in others], [self._rack[node] for node in others]
 
     def _load(self, part: _Planned, machine: int, less: int = 0) -> tuple[int, int]:
-        """Returns a machine's replicas (of the partition's topic, of all topics), each reduced by `less`."""
+        """Returns a machine's replica counts, for the partition's topic and for all topics, each reduced by
+        `less`.
+        """
         return part.counts.machines.get(machine, 0) - less, self._total.machines.get(machine, 0) - less
 
     def _process_load(self, part: _Planned, node: int, less: int = 0) -> tuple[int, int]:

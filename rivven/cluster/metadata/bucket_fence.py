@@ -1,4 +1,5 @@
-"""The metadata family of the cluster's fencing token. `tiered_storage/fence.py` copies it to the bucket.
+"""Keeps the cluster's fencing token for the bucket in the metadata. `tiered_storage/fence.py` copies it to
+the bucket.
 
 A new token is committed here before it is written to the bucket, and only after the bucket has the previous
 one. So the bucket always has `token` or `previous`, unless a clone of this cluster has advanced it.
@@ -33,7 +34,9 @@ class FenceAdvanced(Struct, frozen=True):
 
 
 class BucketFence:
-    """The metadata family of the bucket's fencing token. It is empty without `storage.remote`."""
+    """The part of the metadata that holds the bucket's fencing token. It is empty without
+    `storage.remote`.
+    """
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (struct_codec(FenceAdvanced, "bucket-fence", "number"),)
     commands: ClassVar[tuple[type, ...]] = (AdvanceFence,)

@@ -1,4 +1,6 @@
-"""The family of subscriptions, which say what metrics clients push and how often (KIP-714)."""
+"""The metadata of client metrics subscriptions, which say what metrics clients push and how often
+(KIP-714).
+"""
 
 from __future__ import annotations
 

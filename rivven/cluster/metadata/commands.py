@@ -51,7 +51,9 @@ class DeleteTopic(Struct, frozen=True):
     grace_ms: int = 0
     """How long the topic can be restored. With 0 it is purged at once, even if it is soft-deleted already."""
     readers: bytes = b""
-    """Becomes `KeptTopic.readers`. Empty below `PAST_READERS_LEVEL`."""
+    """Who could read the topic at its deletion, to be stored as `KeptTopic.readers`. Empty below the cluster
+    level `PAST_READERS_LEVEL`.
+    """
 
 
 class RestoreTopic(Struct, frozen=True):

@@ -71,7 +71,9 @@ def parsed_topic_value(name: str, text: str) -> str:
 
 
 def checked_topic_configs(own: dict[str, str], defaults: Mapping[str, str]) -> dict[str, str]:
-    """Return `own` if it is consistent with these defaults, or raise InvalidConfig."""
+    """Returns a topic's config overrides, `own`, if they are consistent with the defaults. Raises
+    InvalidConfig otherwise.
+    """
     try:
         check_tiered(running_config(own, defaults))
     except SettingError as error:

@@ -58,7 +58,9 @@ class BrokerLayers(Struct, frozen=True):
     cluster: Mapping[str, str]
     static: Mapping[str, SettingValue]
     explicit: Collection[str]
-    """Names of `static` that the configuration file set; the rest of it are defaults."""
+    """The names of the settings in `static` that the configuration file has set. The others have their
+    defaults.
+    """
 
     @classmethod
     def of(
@@ -68,7 +70,9 @@ class BrokerLayers(Struct, frozen=True):
         static: Mapping[str, SettingValue],
         explicit: Collection[str],
     ) -> BrokerLayers:
-        """The layers of an image's `broker_configs` over the static settings."""
+        """Builds the sources of broker settings from the metadata's dynamic `broker_configs` and the static
+        settings.
+        """
         return cls(dynamic.get(str(node_id), {}), dynamic.get(CLUSTER_SCOPE, {}), static, explicit)
 
     def places(self, name: str) -> Iterator[Synonym]:

@@ -1,4 +1,6 @@
-"""The metadata state machine. It dispatches each command to the family that decides it."""
+"""The metadata state machine. It dispatches each command to the *family* that decides it: the class that
+holds one kind of metadata, such as topics or ACLs.
+"""
 
 from __future__ import annotations
 
@@ -23,13 +25,15 @@ _FAMILY_OF_COMMAND = {command: family for family in FAMILIES for command in fami
 
 
 class MetadataMachine:
-    """Implements `machine.state_machine.StateMachine`."""
+    """Decides metadata commands and applies their events. Implements `machine.state_machine.StateMachine`."""
 
     def __init__(self, broker: BrokerValues, topic_names: TopicNameRule = ANY_NAME) -> None:
         self.image = MetadataImage(broker, topic_names)
 
     def decide(self, command: Any, ticket: int | None, now_ms: int) -> Outcome:
-        """Returns a command's events and reply. The events include what follows from it in other families."""
+        """Returns a command's events and reply. The events include the command's consequences for other kinds
+        of metadata.
+        """
         if isinstance(command, Wake):
             return Outcome()
         assert ticket is not None

@@ -1,4 +1,5 @@
-"""The metadata family of data rules: the newest revisions of the root's or one namespace's rule set. Pure.
+"""The part of the metadata that holds data rules: the newest revisions of the root's or one namespace's rule
+set. Pure.
 
 A change replaces the whole set. The node that received it has compiled it, so only limits are checked here.
 """

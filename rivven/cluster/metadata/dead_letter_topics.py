@@ -17,15 +17,16 @@ from rivven.cluster.metadata.transforms import Transforms
 from rivven.protocol.namespaces import local, prefix_of, realm_of
 
 DEAD_LETTER_TOPICS_NAMED: Final = 100
-"""The most dead-letter topics that a certificate names."""
+"""The most dead-letter topics that an erasure certificate names."""
 
 Sees = Callable[[str], bool]
 """Whether the caller may learn of the topic with this stored name."""
 
 
 class DeadLetterTopics:
-    """The dead-letter topics, soft-deleted ones too, that a caller `sees` in the namespace with this
-    `prefix`."""
+    """Finds the dead-letter topics, soft-deleted ones too, of the namespace whose stored names begin with
+    `prefix`. It includes only the topics that the caller may know of, according to `sees`.
+    """
 
     def __init__(self, image: MetadataImage, prefix: str, sees: Sees) -> None:
         named = {

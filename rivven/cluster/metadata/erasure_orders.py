@@ -1,4 +1,5 @@
-"""The metadata family of orders to erase single records (ADR 0035). It holds offsets, never identifiers.
+"""The part of the metadata that holds orders to erase single records (ADR 0035). It holds offsets, never
+identifiers.
 
 This module has the state and the messages. `erasure_rules` decides the commands, and `features/erasure` does
 the work on each node.
@@ -33,7 +34,9 @@ from msgspec import Struct
 from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
 
 NOTHING, DISKS, BUCKET = 0, 1, 2
-"""What a node reports as clean: nothing yet, its disk, and also the objects of the partitions it leads."""
+"""The stages of an erasure that a node reports: nothing is erased yet; its disk is clean; and the bucket's
+objects of the partitions that it leads are clean too.
+"""
 
 BucketScope = Literal["none", "checked", "unreached"]
 
@@ -82,7 +85,9 @@ class ErasureOrder(Struct, frozen=True):
     prefix: str
     principal: str
     holder: str
-    """The principal with its realm, whose share of the pool the order uses."""
+    """The requesting principal with its tenant or namespace. The order counts against this principal's share
+    of `OPEN_RECORDS_MAX`.
+    """
     topics: tuple[ErasedTopic, ...]
     wait_ms: int
     digest: str = ""
@@ -105,7 +110,7 @@ class ErasureStatus(Struct, frozen=True, omit_defaults=True):
     finished_ms: int = 0
     failure: str = ""
     nodes: tuple[tuple[int, int], ...] = ()
-    """The id and the node epoch of each node that has confirmed a complete order."""
+    """The id and the node epoch of each node that has confirmed the erasure, once the order is complete."""
     former_nodes: tuple[int, ...] = ()
     """The nodes that once held a topic, and were removed or replaced before they could confirm."""
     bucket: BucketScope = "none"
@@ -116,7 +121,9 @@ class ErasureStatus(Struct, frozen=True, omit_defaults=True):
 
 
 class ErasureReport(Struct, frozen=True, omit_defaults=True):
-    """A node's work on an order. Its texts name only the order's own topics, since tenants read them."""
+    """A node's report of its progress on an erasure order. Its texts name only the order's own topics, since
+    tenants read them.
+    """
 
     key: str
     node_id: int
@@ -130,13 +137,17 @@ class ErasureReport(Struct, frozen=True, omit_defaults=True):
 
 
 class ErasureDropped(Struct, frozen=True):
-    """Event: an ended order leaves the metadata. The nodes keep its certificate."""
+    """Event: a completed, failed or cancelled erasure order is removed from the metadata. The nodes keep its
+    certificate.
+    """
 
     key: str
 
 
 class OrderErasure(Struct, frozen=True):
-    """Command: begin an order's wait. Repeating it changes nothing. Reply: the `ErasureOrder`."""
+    """Command: create an erasure order, which first waits and can be cancelled. Repeating the command changes
+    nothing. Reply: the `ErasureOrder`.
+    """
 
     order: ErasureOrder
 
@@ -175,7 +186,9 @@ class ReportErasure(Struct, frozen=True):
 
 
 class ErasureOrders:
-    """The orders by key, oldest first. `reports` has those of open orders, by node id."""
+    """The erasure orders in the metadata, by key and oldest first. `reports` has the nodes' progress reports
+    on the waiting and running orders, by node id.
+    """
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (
         struct_codec(ErasureOrder, "erasure-order", "key"),

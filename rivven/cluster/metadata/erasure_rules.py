@@ -54,7 +54,9 @@ of a compacted topic as 3. Refusal: 422. Share: nine tenths. Kept in: cluster.me
 """
 
 ENDED_RECORDS = 1_000_000
-"""Ended orders stay up to this weight, so that a node with an old disk can erase their records again."""
+"""How many records of ended erasure orders (as counted by `weight_of`) stay in the metadata, so that a node
+which returns with an old disk can erase those records again.
+"""
 
 STORING_MS = 600_000
 """A complete order stays at least this long, in which the nodes store its certificate."""
@@ -95,7 +97,9 @@ def nodes_of(order: ErasureOrder, image: MetadataImage) -> list[int]:
 
 
 def layout_of(order: ErasureOrder, image: MetadataImage) -> str:
-    """A digest that changes whenever a replica may have got an erased record again, or the order grew."""
+    """Returns a digest of the epochs of an erasure order's partitions and nodes. It changes whenever a
+    replica may have copied an erased record again, or the order has grown.
+    """
     nodes = [image.nodes.by_id[node_id] for node_id in nodes_of(order, image)]
     facts = (
         image.of(Identifiers).generation,
@@ -108,7 +112,9 @@ def layout_of(order: ErasureOrder, image: MetadataImage) -> str:
 
 
 def out_of_sync(order: ErasureOrder, image: MetadataImage) -> set[int]:
-    """The nodes with a replica that is not in sync. It may still fetch an erased record, or keep one."""
+    """Returns the nodes with an out-of-sync replica of an erasure order's partitions. Such a replica may
+    still fetch an erased record, or keep one.
+    """
     rows, alive = _rows(order, image), image.nodes.alive
     return {node for row in rows for node in set(row.hosts).difference(row.in_sync(alive))}
 
@@ -213,9 +219,8 @@ def weight_of(order: ErasureOrder) -> int:
 
 
 def _dropped(family: ErasureOrders, now_ms: int) -> Iterator[ErasureDropped]:
-    """Yields the events that drop ended orders beyond ENDED_RECORDS: the oldest of the tenant with most.
-
-    Cancelled and failed orders go before complete ones.
+    """Yields the events that drop ended erasure orders beyond ENDED_RECORDS, beginning with the oldest orders
+    of the tenant that has the most. Cancelled and failed orders go before complete ones.
     """
     ended = [(order, weight_of(order)) for order in family.in_state("cancelled", "failed")]
     ended += [
@@ -253,7 +258,7 @@ def _start(key: str, image: MetadataImage, now_ms: int) -> Iterator[Any]:
 
 
 def _as_a_trim(order: ErasureOrder, image: MetadataImage, now_ms: int) -> Iterator[Any]:
-    """Yields the events that count an erasure as a trim of the order's topics.
+    """Yields the events that mark an erasure order's topics as having had records deleted on request.
 
     Otherwise a redrive would take an erased record for an expired one, and send its dead letter's copy back.
     """

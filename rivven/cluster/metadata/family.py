@@ -57,7 +57,7 @@ class Family(Protocol):
         ...
 
     def apply(self, event: Any, version: int) -> None:
-        """Applies one of the family's events to its state."""
+        """Applies one event to the state of this kind of metadata."""
         ...
 
     def events(self) -> Iterator[Any]:
@@ -69,7 +69,9 @@ F = TypeVar("F", bound=Family)
 
 
 class Image:
-    """All that a decision may read: the state of every family, and the configuration of this node."""
+    """The metadata image as a command's decision may read it: the state of every kind of metadata, and the
+    configuration of this node.
+    """
 
     def __init__(
         self, families: Iterable[type[Family]], broker: BrokerValues, topic_names: TopicNameRule
@@ -84,7 +86,7 @@ class Image:
         }
 
     def of(self, family: type[F]) -> F:
-        """Returns this image's instance of a family."""
+        """Returns this image's instance of a `Family`, the class that holds one kind of metadata."""
         part = self._families[family]
         assert isinstance(part, family)
         return part

@@ -1,4 +1,4 @@
-"""The metadata family of per-group configs. As in Kafka, the group need not exist."""
+"""The part of the metadata that holds per-group configs. As in Kafka, the group need not exist."""
 
 from __future__ import annotations
 
@@ -171,7 +171,9 @@ def check_level(nodes: Nodes, level: int = CONSUMER_GROUPS_LEVEL) -> None:
 
 
 class GroupConfigs:
-    """The metadata family of the settings of single groups, which override the broker's defaults."""
+    """The part of the metadata that holds the settings of single groups, which override the broker's
+    defaults.
+    """
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (
         struct_codec(GroupConfigsChanged, "group-configs", "group_id"),
@@ -182,8 +184,9 @@ class GroupConfigs:
         self.version = 0
         self.by_group: dict[str, dict[str, str]] = {}
         self.writers: dict[str, DeadLetterWriter] = {}
-        """By group id: the login with whose rights dead letters are written. Only groups with a dead-letter
-        topic have one."""
+        """By group id: the login with whose rights the group's dead letters are written. Only groups with a
+        dead-letter topic have an entry.
+        """
 
     def value(self, group_id: str, name: str, broker: Mapping[str, Any]) -> int:
         return _value(self.by_group.get(group_id, {}), name, broker)

@@ -22,8 +22,11 @@ KEY_SETTING = "encryption.key"
 
 
 class TopicHolders(Struct, frozen=True, gc=False):
-    """The members that ever had a replica of a topic. `plain` had it while it was unencrypted. `key_names`
-    are all past values of `encryption.key`, or None if an older snapshot lacks them."""
+    """The cluster members that ever had a replica of a topic. Those in `plain` had one while the topic was
+    unencrypted.
+
+    `key_names` are all past values of `encryption.key`, or None if an older snapshot lacks them.
+    """
 
     topic_id: UUID
     members: tuple[int, ...] = ()
@@ -43,7 +46,9 @@ class Holders:
         self._seen: dict[int, tuple[int, bool]] = {}
 
     def watch(self, event: Any, topics: Topics, nodes: Nodes) -> None:
-        """Updates the holders from another family's event, which has already been applied."""
+        """Updates which members have held each topic, from an already applied event of another kind of
+        metadata.
+        """
         match event:
             case Placed(topic_id, rows) if topics.replicas_version == topics.version:
                 self._note(topics.by_id[topic_id], (row for _, row in rows), nodes)

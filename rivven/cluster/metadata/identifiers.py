@@ -1,4 +1,4 @@
-"""The family of identifiers: the id of the cluster, and the producer ids that are taken."""
+"""The identifiers in the metadata: the id of the cluster, and the producer ids that are taken."""
 
 from __future__ import annotations
 
@@ -31,7 +31,9 @@ class ProducerIdsReserved(Struct, frozen=True):
 
 
 class Identifiers:
-    """The metadata family of the cluster id, which is set once, and of the next free producer id."""
+    """The part of the metadata that holds the cluster id, which is set once, and the next free producer
+    id.
+    """
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (
         struct_codec(ClusterInitialised, "cluster", "cluster_id"),

@@ -1,6 +1,9 @@
-"""The metadata image: all families together, with shortcuts to what requests read most often.
+"""The metadata image: the current state of all kinds of metadata (*families*), with shortcuts to what
+requests read most often.
 
 The values that it returns are immutable and carry versions, which caches can use as keys.
+
+A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
 """
 
 from __future__ import annotations
@@ -184,7 +187,9 @@ class MetadataImage(Image):
 
     @property
     def lasting_objects(self) -> int:
-        """An estimate of the long-lived Python objects of users, ACLs, tokens, schemas and realms."""
+        """An estimate of the number of long-lived Python objects for users, ACLs, tokens, schemas, tenants
+        and namespaces.
+        """
         of_realms = 20 * len(self.realms.images) + 2 * self.realms.entries
         of_schemas = (self.of(Subjects).size + self.realms.schema_bytes) // 128
         of_logins = 4 * self.of(ScramCredentials).user_count + 8 * len(self.of(Tokens))

@@ -20,7 +20,9 @@ from rivven.cluster.metadata.partition_state import PartitionRow
 from rivven.cluster.metadata.topics import MINIMUM, Topic, TopicConfigsChanged, TopicSized, rules_of
 
 WIDE_REPLICAS, WIDE_MINIMUM = 5, 3
-"""With this minimum, two losses neither stop writes to five replicas nor take all copies of a record."""
+"""The replica count and `min.insync.replicas` of internal topics in a large cluster. With these values, the
+loss of two of the five replicas neither stops writes nor destroys all copies of a record.
+"""
 
 
 def voter_count(nodes: Nodes, voters_max: int) -> int:

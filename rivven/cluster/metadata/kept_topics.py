@@ -6,6 +6,8 @@ mean, so a late purge cannot hit a topic that was restored and deleted again.
 
 Masks belong to topic names, and may be removed while a topic is kept. So the deletion notes the masks that
 covered the topic, and a restore is refused unless they apply again.
+
+A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
 """
 
 from __future__ import annotations
@@ -53,7 +55,9 @@ FORMER_NAMES_MAX = 8
 """How many former names a topic remembers. Each soft delete adds one."""
 
 KEPT_PER_QUOTA = 10
-"""A realm's soft-deleted topics may total this many times its partition quota, or else its topic quota."""
+"""The soft-deleted topics of a tenant or namespace may total this many times its partition quota, or else its
+topic quota.
+"""
 
 CROWDED = 0.9
 """Above this fraction of a partition limit, soft-deleted topics are purged early to make room."""

@@ -1,8 +1,8 @@
-"""The metadata family that coordinates key operations across the nodes. It holds no secret.
+"""Coordinates operations on encryption keys across the nodes, through the metadata. It holds no secret.
 
-Each member *claims* its KEKs, so that no two share one. An *order* is an operation that each listed member
-runs on its own keys, even after a long downtime. The members' reports of an erasure are kept as its
-certificate.
+Each member *claims* its key encryption keys (KEKs), so that no two members share one. An *order* is an
+operation that each listed member runs on its own keys, even after a long downtime. The members' reports of an
+erasure are kept as its certificate.
 """
 
 from __future__ import annotations
@@ -35,7 +35,9 @@ FINISHED_BYTES_MAX = 4 << 20
 """The size limit of finished erasures in the metadata: about a thousand. Key stores keep older ones."""
 
 CAVEATS_LEVEL = 9
-"""From this level on, every node understands an order with `caveats`."""
+"""From this cluster level on, every node understands a key operation with `caveats`, the limitations that its
+erasure certificate states.
+"""
 
 KeyOperation = Literal["rotate", "rewrap", "reencrypt", "rotate-signing", "shred"]
 
@@ -59,7 +61,9 @@ class Caveats(Struct, frozen=True, omit_defaults=True):
     before_restore: History = ""
     dead_letter_topics: tuple[str, ...] = ()
     shredded_with: tuple[str, ...] = ()
-    """The certificates of the kept topics of the same name, which the same request has shredded before."""
+    """The erasure certificates of the soft-deleted topics of the same name, which the same request has
+    shredded before.
+    """
 
 
 class KeyOrder(Struct, frozen=True):
@@ -99,7 +103,9 @@ class TenantOrder(KeyOrder, frozen=True):
 
 
 class OrderPart(Struct, frozen=True):
-    """A member's report on an order. For an erasure it has the compressed certificate, and may be pending."""
+    """One member's report on a cluster-wide key operation. For an erasure it has the compressed certificate,
+    and may be pending.
+    """
 
     order_id: str
     member: int
@@ -127,13 +133,13 @@ class GiveOrder(Struct, frozen=True):
 
 
 class ReportPart(Struct, frozen=True):
-    """Command: record a member's progress on an order. Reply: None."""
+    """Command: record a member's progress on a cluster-wide key operation. Reply: None."""
 
     part: OrderPart
 
 
 class KeyOrders:
-    """The cluster's orders for operations on keys. It is empty on a single node."""
+    """The cluster's orders for operations on encryption keys. It is empty on a single node."""
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (
         struct_codec(MemberKeys, "member-keys", "member"),

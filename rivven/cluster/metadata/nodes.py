@@ -1,6 +1,7 @@
-"""The family of nodes: who belongs to the cluster, under which key, and who is alive.
+"""The metadata of nodes: who belongs to the cluster, under which key, and who is alive.
 
-It is empty on a single node. Commands that also change partitions are in `placement`.
+It is empty on a single node. Commands that also change partitions are in `placement`. The cluster *level*
+(Kafka's metadata version) says which features all nodes understand.
 """
 
 from __future__ import annotations
@@ -22,52 +23,58 @@ add to it.
 """
 
 TRANSACTIONS_LEVEL = 2
-"""From this level on, every node understands transactional batches and markers."""
+"""From this cluster level on, every node understands transactional batches and markers."""
 
 CONSUMER_GROUPS_LEVEL = 2
-"""From this level on, every node can coordinate groups of type `consumer`."""
+"""From this cluster level on, every node can coordinate groups of type `consumer`."""
 
 STREAMS_GROUPS_LEVEL = 3
-"""From this level on, every node can coordinate groups of type `streams`."""
+"""From this cluster level on, every node can coordinate groups of type `streams`."""
 
 CLIENT_METRICS_LEVEL = 3
-"""From this level on, every node understands subscriptions to the metrics of clients."""
+"""From this cluster level on, every node understands subscriptions to the metrics of clients."""
 
 PROCESSES_LEVEL = 3
-"""From this level on, every node treats the processes of a machine as one failure domain."""
+"""From this cluster level on, every node treats the processes of a machine as one failure domain."""
 
 TENANTS_LEVEL = 4
-"""From this level on, every node understands tenants and namespaces."""
+"""From this cluster level on, every node understands tenants and namespaces."""
 
 DATA_RULES_LEVEL = 4
-"""From this level on, every node applies data rules, and knows the permission to unmask."""
+"""From this cluster level on, every node applies data rules, and knows the permission to unmask."""
 
 THROTTLE_LEVEL = 5
-"""From this level on, every node understands and enforces replication throttles."""
+"""From this cluster level on, every node understands and enforces replication throttles."""
 
 TIERS_LEVEL = 6
-"""From this level on, every node understands tiered storage."""
+"""From this cluster level on, every node understands tiered storage."""
 
 KEPT_TOPICS_LEVEL = 7
-"""From this level on, every node keeps a deleted topic during its grace period."""
+"""From this cluster level on, every node keeps a deleted topic during its grace period."""
 
 DEAD_LETTERS_LEVEL = 8
-"""From this level on, every node writes dead letters, and knows the other settings of Kafka 4.4."""
+"""From this cluster level on, every node writes dead letters, and knows the other settings of Kafka 4.4."""
 
 PURGED_REPLICAS_LEVEL = 9
-"""From this level on, every node understands that a replica of a kept topic can be purged alone."""
+"""From this cluster level on, every node understands that one replica of a soft-deleted topic can be purged
+alone.
+"""
 
 INTERNAL_REPLICAS_LEVEL = 9
-"""From this level on, every node knows who has chosen the number of an internal topic's replicas."""
+"""From this cluster level on, every node knows who has chosen the number of an internal topic's replicas."""
 
 PAST_READERS_LEVEL = 9
-"""From this level on, every node keeps the note of who could read a topic at its deletion."""
+"""From this cluster level on, every node stores who could read a topic at its deletion."""
 
 TRIM_WATCH_LEVEL = 9
-"""From this level on, every node notes a trim of a topic whose records dead letters have copied."""
+"""From this cluster level on, every node records when records are deleted on request from a topic that dead
+letters have copied from.
+"""
 
 DOUBTS_LEVEL = 10
-"""From this level on, every node knows which replicas are in doubt after a crash, and compares their logs."""
+"""From this cluster level on, every node knows which replicas are in doubt after a crash, and compares their
+logs.
+"""
 
 LEVELS = (1, 10)
 """The lowest and the highest cluster level (Kafka's metadata version) that this release supports. A new kind
@@ -185,7 +192,9 @@ class UpgradeCluster(Struct, frozen=True):
 
 
 class Nodes:
-    """The metadata family of nodes. `by_id` and the sets are copy-on-write, so readers may await."""
+    """The part of the metadata that holds nodes. `by_id` and the sets are copy-on-write, so readers may
+    await.
+    """
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (
         EventCodec(
@@ -271,7 +280,9 @@ class Nodes:
         return node is not None and node.member == member
 
     def check_encryption(self, node_id: int, encrypts: bool) -> None:
-        """Refuses an unencrypted node in an encrypting cluster, unless it still awaits its own switch."""
+        """Raises an error for a node without encryption at rest in a cluster that encrypts, unless that node
+        has yet to be switched to encryption.
+        """
         old = self.by_id.get(node_id)
         if encrypts or (old is not None and old.software and not old.encrypts):
             return

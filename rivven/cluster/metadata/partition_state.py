@@ -52,11 +52,15 @@ class PartitionRow(Struct, frozen=True, gc=False):
     automatic: bool = False
     """Whether the balancer began this move, and so may change it. It is not in the packed form either."""
     purged: tuple[int, ...] = ()
-    """Replicas of a kept topic whose nodes have given up their files for disk space, and fetch nothing."""
+    """Replicas of a soft-deleted topic whose nodes have deleted their files to free disk space, and fetch
+    nothing.
+    """
     refilling: tuple[int, ...] = ()
     """Replicas that were purged when the topic was restored, and have not caught up since."""
     doubted: tuple[int, ...] = ()
-    """Members of `synced` whose nodes have crashed, and whose logs nobody has compared since."""
+    """Members of the ISR (`synced`) whose nodes have crashed, and whose logs have not been compared with
+    other replicas since. They may lack committed records.
+    """
 
     @property
     def hosts(self) -> tuple[int, ...]:
@@ -193,7 +197,9 @@ def first_row(replicas: tuple[int, ...], rules: PartitionRules) -> PartitionRow:
 
 
 def settled(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
-    """Completes a finished reassignment, drops dead ISR members down to the minimum, and elects a leader."""
+    """Returns the partition state with all due changes made: completes a finished reassignment, drops dead
+    ISR members down to the minimum, and elects a leader.
+    """
     if row.moving:
         row = _ended_if_complete(row, rules)
     serving = row.in_sync(rules.alive)
@@ -313,8 +319,11 @@ def failed(row: PartitionRow, node: int, rules: PartitionRules) -> PartitionRow:
 
 
 def purged(row: PartitionRow, node: int, rules: PartitionRules) -> PartitionRow:
-    """Returns the state in which a node may delete its replica of a kept topic, if that can be spared. The
-    new leader epoch makes the leader forget that replica's log end offset."""
+    """Returns the partition state in which a node may delete its replica of a soft-deleted topic, if that
+    replica can be spared.
+
+    The new leader epoch makes the leader forget that replica's log end offset.
+    """
     if not row.may_purge(node, rules.alive):
         return row
     others = {name: without(getattr(row, name), (node,)) for name in ("synced", "failed", "refilling")}
@@ -322,7 +331,9 @@ def purged(row: PartitionRow, node: int, rules: PartitionRules) -> PartitionRow:
 
 
 def restored(row: PartitionRow) -> PartitionRow:
-    """Returns the state after a kept topic was restored: its purged replicas fetch again."""
+    """Returns the partition state after a soft-deleted topic was restored: its purged replicas fetch
+    again.
+    """
     return changed(row, purged=(), refilling=row.refilling + row.purged) if row.purged else row
 
 

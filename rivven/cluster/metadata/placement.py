@@ -120,7 +120,9 @@ class AlterSynced(Struct, frozen=True):
 
 
 class ComparedLogs(Struct, frozen=True):
-    """The ends of a partition's replicas, while it had no leader in `leader_epoch`."""
+    """The log ends of a partition's replicas, collected while the partition had no leader in
+    `leader_epoch`.
+    """
 
     partition: PartitionId
     leader_epoch: int
@@ -128,7 +130,9 @@ class ComparedLogs(Struct, frozen=True):
 
 
 class ElectLongestLogs(Struct, frozen=True):
-    """Command: let the longest log lead where all live ISR members are in doubt. Reply: None."""
+    """Command: elect the replica with the longest log, in partitions whose live ISR members have all crashed
+    and may lack records. Reply: None.
+    """
 
     partitions: tuple[ComparedLogs, ...]
 
@@ -142,8 +146,9 @@ class FailReplicas(Struct, frozen=True):
 
 
 class PurgeReplicas(Struct, frozen=True):
-    """Command: a node that lacks disk space gives up those of its replicas of a kept topic that can be
-    spared. Reply: the indexes of their partitions."""
+    """Command: a node that lacks disk space gives up those of its replicas of a soft-deleted topic that can
+    be spared. Reply: the indexes of their partitions.
+    """
 
     topic_id: UUID
     deleted_ms: int
@@ -198,7 +203,9 @@ class SettleRows(Struct, frozen=True):
 
 
 class Placement:
-    """A stateless metadata family: its commands produce events of `Nodes` and `Topics`."""
+    """Decides the commands that change leaders, ISRs and replicas. It has no state: the resulting events
+    belong to `Nodes` and `Topics`.
+    """
 
     codecs: ClassVar[tuple[EventCodec, ...]] = ()
     commands: ClassVar[tuple[type, ...]] = (

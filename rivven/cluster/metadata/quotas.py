@@ -70,7 +70,7 @@ class AlterQuotas(Struct, frozen=True):
 
 
 class QuotaFamily:
-    """The metadata family of client quotas. Implements `metadata.family.Family`."""
+    """The part of the metadata that holds client quotas. Implements `metadata.family.Family`."""
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (
         EventCodec(

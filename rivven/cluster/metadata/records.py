@@ -17,7 +17,9 @@ from rivven.machine.state_machine import JournalRecord
 
 FIRST_VERSION = 1
 FORMAT_VERSION = 2
-"""Marks records that version 1 brokers would misread: super users, and topic settings unknown to them."""
+"""The version byte of the metadata records that version 1 brokers would misread: those with super users, or
+with topic settings unknown to such brokers.
+"""
 
 
 _ENCODER = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False)

@@ -27,5 +27,7 @@ def wrong_group_type(group_id: str, wanted: str) -> RivvenError:
 
 
 def shown_name(name: str) -> str:
-    """The name as its client knows it, cut so that the message fits into every version of a response."""
+    """Returns a topic or group name as its client knows it, truncated so that the error message fits into
+    every version of a response.
+    """
     return local(name)[:NAME_CHARACTERS_MAX]

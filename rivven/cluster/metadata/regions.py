@@ -17,7 +17,7 @@ from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.text import REGIONS_MAX, checked_region
 
 REGIONS_LEVEL = 6
-"""From this level on, every node knows the regions of tenants and the consents to bridges."""
+"""From this cluster level on, every node knows the regions of tenants and the consents to bridges."""
 
 _KEYS = {"region": "cluster.region", "former": "cluster.former_region", "bucket": "storage.remote.region"}
 
@@ -42,7 +42,9 @@ NOWHERE = Location()
 
 
 class KeptLocation:
-    """The metadata family that stores a single node's `Location`. Implements `metadata.family.Family`."""
+    """The part of the metadata that stores the regions (`Location`) of a single node. Implements
+    `metadata.family.Family`.
+    """
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (struct_codec(Location, "location", "region"),)
     commands: ClassVar[tuple[type, ...]] = (Location,)

@@ -1,4 +1,5 @@
-"""The metadata family of the topics' folders in the bucket: those in use, and those awaiting deletion.
+"""The part of the metadata that holds the topics' folders in the bucket: those in use, and those awaiting
+deletion.
 
 A leader registers a folder before it writes there. Only a folder that was released here is ever swept
 (deleted).
@@ -19,7 +20,7 @@ from rivven.cluster.metadata.topics import TopicConfigsChanged, TopicDeleted, To
 from rivven.errors import UnknownTopicOrPartition
 
 FOLDERS_LEVEL = 6
-"""From this level on, every node understands folders in a bucket."""
+"""From this cluster level on, every node understands folders in a bucket."""
 
 SECOND_SWEEP_MS = 3600 * 1000
 """A write of a former leader may arrive after the first sweep, so a second one follows this much later."""
@@ -27,20 +28,26 @@ SKEW_MS = 60_000
 
 
 class UseFolder(Struct, frozen=True):
-    """Command: register a topic's folder in the bucket before writing to it. Reply: the topic's era."""
+    """Command: register a topic's folder in the bucket before writing to it. Reply: the folder's version
+    (`FolderUsed.era`).
+    """
 
     topic_id: UUID
 
 
 class NoteSweep(Struct, frozen=True):
-    """Command: report that a sweep has emptied a released folder. Reply: None."""
+    """Command: report that all objects in a topic's released bucket folder were deleted (a *sweep*). Reply:
+    None.
+    """
 
     topic_id: UUID
     era: int
 
 
 class FolderUsed(Struct, frozen=True):
-    """Event: a topic uses a folder. `era` is 0 at first, then the time when tiering was last turned off."""
+    """Event: a topic uses a folder in the bucket. `era` is the folder's version: 0 at first, then the time
+    when tiering was last turned off.
+    """
 
     topic_id: UUID
     era: int
@@ -67,7 +74,9 @@ class FolderGone(Struct, frozen=True):
 
 
 class RemoteFolders:
-    """The metadata family of the topics' folders in the bucket. It is empty without `storage.remote`."""
+    """The part of the metadata that holds the topics' folders in the bucket. It is empty without
+    `storage.remote`.
+    """
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (
         struct_codec(FolderUsed, "remote-folder", "topic_id"),

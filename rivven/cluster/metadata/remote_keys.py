@@ -44,11 +44,15 @@ class RemoteKeyState(Struct, frozen=True, omit_defaults=True):
     """By key id, oldest first: the members that have the key in their key stores."""
     round: int = 0
     oldest_round: int = 0
-    """Keys of earlier rounds are retired. A re-encryption is under way while this is below `round`."""
+    """The oldest re-encryption round whose keys are not retired. A re-encryption is under way while this is
+    below `round`.
+    """
     resealed: tuple[int, ...] = ()
     """The partitions that have finished the re-encryption: no object is plaintext or under an older key."""
     plain: bool = False
-    """Whether the topic may have plaintext objects in the bucket. Only then is a plaintext head trusted."""
+    """Whether the topic may have plaintext objects in the bucket. Only then is an unsigned partition manifest
+    trusted.
+    """
     was_plain: bool = False
 
     @property
@@ -83,7 +87,9 @@ class RemoteKeyState(Struct, frozen=True, omit_defaults=True):
         return all(self.held_by(key_id, nodes, node) for node in replicas)
 
     def within_reach(self, nodes: Nodes) -> list[str]:
-        """Returns the keys of the current round that a live node holds, and so can send to others."""
+        """Returns the remote keys of the current re-encryption round that a live node holds, and so can send
+        to others.
+        """
         alive = {nodes.by_id[node].member for node in nodes.alive} if nodes.by_id else {0}
         return [key for key, held in self.holders.items() if round_of(key) == self.round and alive & {*held}]
 
@@ -137,7 +143,9 @@ class RenewRemoteKey(Struct, frozen=True):
 
 
 class PartitionResealed(Struct, frozen=True):
-    """Command: a leader has re-encrypted a partition's pieces and head with this round's key. Reply: None."""
+    """Command: a leader has re-encrypted a partition's uploaded data and manifest with the key of the current
+    re-encryption round. Reply: None.
+    """
 
     topic_id: UUID
     partition: int
@@ -146,7 +154,9 @@ class PartitionResealed(Struct, frozen=True):
 
 
 class RemoteKeys:
-    """The metadata family of remote keys. It has a topic from its first upload until its deletion."""
+    """The part of the metadata that holds remote keys. It has a topic from its first upload until its
+    deletion.
+    """
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (
         struct_codec(RemoteKeyState, "remote-keys", "topic_id"),
@@ -211,7 +221,9 @@ class RemoteKeys:
 
 
 def before_restore(image: Image, topic_id: UUID) -> History:
-    """Returns a topic's history. A topic that is younger than the restore counts as encrypted before it."""
+    """Returns how a topic was stored before the last restore from the bucket, such as encrypted or plain. A
+    topic that was created after the restore counts as encrypted.
+    """
     if not image.of(Identifiers).generation:
         return ""
     histories = image.of(RemoteKeys).histories

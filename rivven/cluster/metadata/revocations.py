@@ -1,4 +1,5 @@
-"""The family of revocations: credentials that others issued and that are no longer accepted here.
+"""The part of the metadata that holds revocations: credentials that others issued and that are no longer
+accepted here.
 
 Pure. A certificate is named by its serial number (of one issuer or of any) or its SHA-256 fingerprint, a JWT
 by its ``jti`` (of one issuer or of any) or by issuer, subject and a time before which it was issued. Our own
@@ -56,11 +57,13 @@ _STORED_AS = {
 
 
 class Revocation(Struct, frozen=True, rename=_STORED_AS):
-    """One entry. `value` is the fingerprint, the serial number (both hex in lower case), the ``jti`` or the
-    subject; an empty `issuer` means any, except for a subject. `issued_before_ms` belongs to subjects.
+    """The revocation of one certificate or JWT, or of a subject's JWTs.
+
+    `value` is the fingerprint, the serial number (both hex in lower case), the ``jti`` or the subject. An
+    empty `issuer` means any, except for a subject. `issued_before_ms` is used only for subjects.
 
     `forget_after_ms` (wall clock) is when the credential expires, so that the entry may be removed; None
-    keeps it permanently. The entry applies until it is removed.
+    keeps the entry permanently. The entry applies until it is removed.
     """
 
     kind: str
@@ -212,7 +215,9 @@ class Revocations:
         return (*dropped, RevocationsStored(entry)), entry
 
     def _past(self, tokens: Tokens, now_ms: int, kept: _Key) -> tuple[str, ...]:
-        """Entries whose credential has expired and was not used to make a still valid API token."""
+        """Returns the ids of the revocations that may be removed: their credential has expired, and no API
+        token that is still valid was issued under it.
+        """
         ended = (
             self.by_id[revocation_id] for revocation_id in self._ends.due(now_ms, len(self._entries) + 1)[0]
         )
@@ -237,7 +242,9 @@ class Revocations:
 
 
 def _keys_of_origins(tokens: Tokens, now_ms: int) -> frozenset[_Key]:
-    """The keys of all entries that could match the origin of a valid token."""
+    """Returns the keys of all revocations that could match a JWT or certificate under which a valid API token
+    was issued.
+    """
     keys: set[_Key] = set()
     for token in tokens:
         origin = token.origin

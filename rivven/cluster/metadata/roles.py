@@ -1,4 +1,4 @@
-"""The metadata family of dynamic roles and role bindings. Pure.
+"""The part of the metadata that holds dynamic roles and role bindings. Pure.
 
 Built-in roles and those of the roles file are not stored here, but a binding may name a role wherever it is
 defined. Deleting a role removes its bindings, so that reusing its name grants nobody a permission.
@@ -26,7 +26,7 @@ from rivven.core.actions import (
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 
 ERASE_RIGHT_LEVEL = 9
-"""From this level on, every node knows the permission to erase."""
+"""From this cluster level on, every node knows the permission to erase."""
 
 ROLES_MAX = 10_000
 """The limit on dynamic roles. They live in memory, and a change reindexes all.

@@ -41,7 +41,7 @@ PRODUCER_IDS_PER_BLOCK = 1_000
 """Ids reserved at a time, as Kafka: one journal write per thousand producers."""
 
 EXPIRY_LEVEL = 9
-"""From this level on, every node understands the field `expiry_ms` of commands."""
+"""From this cluster level on, every node understands the field `expiry_ms` of commands."""
 
 NULL_UUID = uuid.UUID(int=0)
 
@@ -95,7 +95,9 @@ class MetadataService:
         self.disk_is_full: Callable[[], bool] = lambda: False
         """Whether the disk is full, so that nothing may be created that needs more room."""
         self.realm_views: dict[str, list[Any]] | None = None
-        """By realm: the `RealmMetadata` views that have commit listeners."""
+        """By tenant or namespace: its view of this service (`RealmMetadata`), if that view has commit
+        listeners.
+        """
         self._ids = range(0)
         self._reserving = asyncio.Lock()
 

@@ -1,4 +1,6 @@
-"""The metadata family of secrets that all nodes of a cluster use. It stores them only encrypted."""
+"""The part of the metadata that holds secrets that all nodes of a cluster use. It stores them only
+encrypted.
+"""
 
 from __future__ import annotations
 

@@ -243,4 +243,4 @@ TOKEN_CODECS = (
         lambda document: TokensForgotten(tuple(document["ids"])),
     ),
 )
-"""Codecs of the three events; `metadata.tokens` is the family that has them."""
+"""The journal codecs of the three token events, which `metadata.tokens` applies."""

@@ -173,7 +173,7 @@ class RecordTokenUses(Struct, frozen=True):
 
 
 class Tokens:
-    """The metadata family of API tokens. Implements `Family`."""
+    """The part of the metadata that holds the API tokens. Implements `Family`."""
 
     codecs: ClassVar[tuple[EventCodec, ...]] = TOKEN_CODECS
     commands: ClassVar[tuple[type, ...]] = (
@@ -297,7 +297,9 @@ class Tokens:
         return events, token
 
     def _forgettable(self, now_ms: int) -> tuple[str, ...]:
-        """Tokens whose listing period is over. At the token limit, recently invalid ones count too."""
+        """Finds the expired or revoked tokens that may be removed, because they have been listed for long
+        enough. At the token limit, recently invalidated ones count too.
+        """
         grace_ms = LISTED_AFTER_END_MS if len(self._tokens) < TOKENS_MAX else 0
         return tuple(self._ends.due(now_ms - grace_ms, FORGOTTEN_AT_ONCE_MAX)[0])
 
@@ -400,7 +402,9 @@ def _check_active(token: Token, now_ms: int) -> None:
 
 
 def _check_issue(command: IssueToken) -> None:
-    """Check the bounds. The meaning of scopes and address ranges is checked elsewhere."""
+    """Checks a request to issue a token against the size limits. The meaning of scopes and address ranges is
+    checked elsewhere.
+    """
     if not 0 < command.lifetime_ms <= LIFETIME_MAX_MS or command.validity_ms <= 0:
         raise InvalidRequest("a token lives at least a millisecond and at most ten years")
     if len(command.label) > LABEL_CHARACTERS_MAX or not command.label.isprintable():
@@ -420,7 +424,9 @@ def _check_issue(command: IssueToken) -> None:
 
 
 def _check_origin(origin: TokenOrigin | None) -> None:
-    """Refuses an origin whose names are too long for a revocation, so its tokens could not be revoked."""
+    """Refuses a token's origin (the JWT or certificate that it is issued under) whose names are too long for
+    a revocation, because such a token could not be revoked.
+    """
     if origin is None:
         return
     names = (origin.id, origin.issuer, origin.subject, origin.serial)

@@ -183,7 +183,7 @@ def _never_cleaned(config: TopicConfig) -> TopicConfig:
 
 
 def newer_than_first(configs: Mapping[str, str]) -> bool:
-    """Whether brokers that know only the first version of metadata records would misread these settings."""
+    """Whether brokers that know only version 1 of the metadata records would misread these topic settings."""
     return (
         configs.get(CLEANUP_POLICY) == ""
         or configs.get("unclean.leader.election.enable") == "true"

@@ -1,4 +1,4 @@
-"""The families of topics and of the broker settings that give topics their defaults.
+"""The parts of the metadata that hold topics, and the broker settings that give topics their defaults.
 
 They share a module because each checks its changes against the other. A refusal carries Kafka's error code,
 and its text names nothing that the client did not send.
@@ -112,7 +112,7 @@ Kept in: api.partition_shares, cluster.metadata.tenants.topics.
 """
 
 NO_CONFIGS: Mapping[str, str] = MappingProxyType({})
-"""Shared by every topic without settings of its own."""
+"""The empty config overrides, shared by every topic without settings of its own."""
 
 MINIMUM = "min.insync.replicas"
 
@@ -225,10 +225,10 @@ class TopicConfigsChanged(Struct, frozen=True):
 
 
 class WatchTrims(Struct, frozen=True):
-    """Command: start watching a topic for trims, by setting its `untrimmed_since_ms` if that is 0. Reply:
-    None.
+    """Command: start tracking whether records are deleted from a topic on request (a *trim*), by setting its
+    `untrimmed_since_ms` if that is 0. Reply: None.
 
-    With `trimmed` it reports a trim instead, which resets that field to 0.
+    With `trimmed` the command reports a trim instead, which resets that field to 0.
     """
 
     topic_id: UUID
@@ -280,7 +280,7 @@ def _placed_of(document: Mapping[str, Any]) -> Placed:
 
 
 class Topics:
-    """The metadata family of topics, with their partitions and their config overrides.
+    """The part of the metadata that holds topics, with their partitions and their config overrides.
 
     `by_name` has the topics that clients see. `by_id` and the counts also include the soft-deleted ones.
     """
@@ -480,7 +480,7 @@ class Topics:
                 self._put(replace(self.by_id[topic_id], sizing=sizing, version=version))
 
     def _count(self, rows: Iterable[PartitionRow], step: int) -> None:
-        """Adds rows to the counts by node, or subtracts them with `step` -1."""
+        """Adds partition states to the replica counts by node, or subtracts them with `step` -1."""
         for row in rows:
             self.first_counts[row.replicas[0]] += step
             for node in row.replicas:
@@ -518,7 +518,9 @@ class Topics:
 
 
 class BrokerConfigs:
-    """The family of dynamic broker settings. A scope is "" for the cluster, or a node id as text."""
+    """The part of the metadata that holds dynamic broker settings. A scope is "" for the cluster, or a node
+    id as text.
+    """
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (
         EventCodec(
@@ -578,7 +580,9 @@ def creation(topic: Topic) -> tuple[Any, ...]:
 
 
 def _placed(topic: Topic, first: int) -> tuple[Placed, ...]:
-    """Returns the event with the topic's rows from partition `first` on, or none on a single node."""
+    """Returns the event with the states of the topic's partitions from index `first` on, or none on a single
+    node.
+    """
     return (Placed(topic.topic_id, tuple(enumerate(topic.rows[first:], first))),) if topic.rows else ()
 
 
@@ -628,7 +632,9 @@ def _create_topic(
 def _new_rows(
     image: Image, configs: Mapping[str, str], count: int, factor: int, assigned: Sequence[tuple[int, ...]]
 ) -> tuple[PartitionRow, ...]:
-    """Returns the rows of `count` new partitions, on the `assigned` nodes or else on chosen ones."""
+    """Returns the states of `count` new partitions, with replicas on the `assigned` nodes or else on chosen
+    ones.
+    """
     nodes, topics = image.of(Nodes), image.of(Topics)
     if not nodes.by_id:
         return ()

@@ -1,4 +1,5 @@
-"""The metadata family of transforms: the root's or one namespace's deployments, and their status. Pure.
+"""The part of the metadata that holds transforms: the root's or one namespace's deployments, and their
+status. Pure.
 
 The state machine decides rollbacks, so that all runners agree. No text in this family comes from a record.
 """
@@ -64,7 +65,9 @@ class Deployed(Struct, frozen=True, omit_defaults=True):
     made_token: bool
     """Whether the token was issued for this deployment, and so is revoked with it."""
     masked: tuple[str, ...] = ()
-    """Digests of the masks that the deployer could not lift at any time since the deployment."""
+    """Digests of the input topic's masks that have applied to the deployer at all times since the
+    deployment.
+    """
     committed: bool = False
     restores: int = 0
     """After a rollback, the serial number of the deployment that was restored."""
@@ -93,7 +96,9 @@ class TransformDropped(Struct, frozen=True, omit_defaults=True):
     name: str
     last_serial: int
     crc32: bool = False
-    """Whether a later transform of this name keeps the crc32 partitioner, as it keeps the group's offsets."""
+    """Whether a later transform of this name keeps the crc32 partitioner, just as it inherits the consumer
+    group's offsets.
+    """
 
 
 class DeployTransform(Struct, frozen=True):
@@ -123,7 +128,9 @@ class ReportTransform(Struct, frozen=True):
 
 
 class NarrowMasked(Struct, frozen=True):
-    """Command: reduce `Deployed.masked` to these masks, as the deployer can now lift others. Reply: None."""
+    """Command: reduce `Deployed.masked` to these masks, because the deployer may now read the topic without
+    the others. Reply: None.
+    """
 
     name: str
     serial: int

@@ -1,4 +1,4 @@
-"""The two families that describe users: their credentials, and their settings (enabled, groups).
+"""The metadata of users, in two parts: their credentials, and their settings (enabled, groups).
 
 A user exists while it has a credential. Its settings, tokens and role memberships end with the last
 credential, so that a later user of that name does not inherit them. ACLs stay, as in Kafka.
@@ -105,7 +105,7 @@ class AlterUser(Struct, frozen=True):
 
 
 class UserSettingsFamily:
-    """The metadata family of user settings. Implements `metadata.family.Family`."""
+    """The part of the metadata that holds user settings. Implements `metadata.family.Family`."""
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (
         EventCodec(
@@ -209,7 +209,7 @@ class ScramDeleted(Struct, frozen=True):
 
 
 class ScramCredentials:
-    """The family of SCRAM credentials (KIP-554). It never sees a password."""
+    """The part of the metadata that holds SCRAM credentials (KIP-554). It never sees a password."""
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (
         EventCodec(
@@ -310,8 +310,11 @@ def _verifier(document: dict[str, Any]) -> ScramVerifier:
 
 
 def alter_scram(image: Image, command: AlterScram, now_ms: int) -> tuple[tuple[Any, ...], Result]:
-    """See `AlterScram`. A deleted user's tokens and roles end in the same step, so that even after a crash
-    a later user of that name cannot inherit them."""
+    """Decides `AlterScram`, which sets and deletes SCRAM credentials.
+
+    A deleted user's tokens and roles end in the same step, so that even after a crash a later user of that
+    name cannot inherit them.
+    """
     changes: list[ScramDeletion | ScramUpsertion] = [*command.deletions, *command.upsertions]
     mentions = Counter((change.user, change.mechanism) for change in changes)
     results: Result = {}

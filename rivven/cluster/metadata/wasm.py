@@ -1,4 +1,5 @@
-"""The metadata family of Wasm modules: trusted vendors, the modules with their code, and revocations. Pure.
+"""The part of the metadata that holds Wasm modules: trusted vendors, the modules with their code, and
+revocations. Pure.
 
 Signatures are verified before a command is sent. A module's manifest comes first and reserves its space. Its
 code follows in chunks (`WasmPiece`), so that no commit is large. The root also keeps the signing key's

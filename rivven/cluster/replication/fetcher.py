@@ -83,8 +83,10 @@ class _FollowedReplica:
     def __init__(self, replica: Replica) -> None:
         self.replica = replica
         self.epoch = self.newest_shared = replica.leader_epoch
-        """`epoch` is the leader epoch that is followed. `newest_shared` caps the epoch that a position names:
-        after a truncation it is the newest that the leader may share, until batches are appended again."""
+        """`epoch` is the leader epoch that the replica follows. `newest_shared` caps the epoch that the
+        replica reports in its fetches: after a truncation it is the newest epoch that the leader's log may
+        share, until batches are appended again.
+        """
         self.end = 0
         """The expected log end offset after the last append. A lower one means that the write failed."""
         self.refusals = 0
@@ -150,7 +152,9 @@ class Fetcher:
         self._end_storing(replica.key)
 
     def progressed(self, replica: Replica) -> None:
-        """Reports the position that waited for the disk, if the replica's log is now stored up to its end."""
+        """Reports a replica's end offset to the leader, if that report was waiting for the disk and the log
+        is now stored up to its end.
+        """
         if replica.key in self._storing and follower_state.may_report(replica.log):
             self._end_storing(replica.key)
             self._appended(self._followed[replica.key], True)

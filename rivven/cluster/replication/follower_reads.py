@@ -98,7 +98,9 @@ class SharedReads:
 
 
 class FollowerCursor:
-    """The leader's fetch state for one follower and partition: the position, and the offsets last sent."""
+    """The leader's fetch state for one follower and partition: the follower's reported end offset (its
+    position), and the offsets last sent to it.
+    """
 
     __slots__ = (
         "_cold",
@@ -132,9 +134,13 @@ class FollowerCursor:
         self.told = position.high_watermark, position.log_start, position.remote_end
         self.rates: Sequence[ByteRate] = ()
         self.allowance = 0
-        """The bytes that `rates` have granted for this position. It is 0 without a throttle."""
+        """The bytes that the replication throttles (`rates`) have granted for the next response. It is 0
+        without a throttle.
+        """
         self._cold: tuple[tuple[int, int], ReadResult] | None = None
-        """A disk read, with its offset and the `tombstones_end` for which it is valid."""
+        """Batches that were read from the disk for the follower, with their offset and the `tombstones_end`
+        for which they are valid.
+        """
         self._skip: Restart | None = None
 
     @property

@@ -28,7 +28,9 @@ def may_report(log: LogView) -> bool:
 
 
 def learnt_high_watermark(log: LogView, told: int) -> int:
-    """Returns the follower's high watermark, given that of a leader that found no log divergence."""
+    """Returns the follower's high watermark: the one that the leader has `told` it, capped at what the
+    follower has stored. The leader must have found no log divergence.
+    """
     return min(told, log.acknowledgeable_end)
 
 
@@ -43,7 +45,9 @@ def may_lose_committed(log: LogView, high_watermark: int, row: PartitionRow) -> 
 
 
 def failure_is_forgotten(row: PartitionRow, node_id: int) -> bool:
-    """Whether a damaged replica must be reported again, having been reassigned away and back unnoticed."""
+    """Whether the metadata no longer lists a damaged replica as failed, so that it must be reported again.
+    That happens if the replica was reassigned away and back unnoticed.
+    """
     return node_id in row.replicas and node_id not in row.failed
 
 

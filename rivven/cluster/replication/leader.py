@@ -61,7 +61,9 @@ TICK_SECONDS = 0.1
 TICKS_PER_CHECK = 5
 """Followers are checked for lag once in this many ticks."""
 PARK_SECONDS = 2.0
-"""A parked fetch is answered after this long even without news, so that the follower is heard again."""
+"""A follower's waiting fetch is answered after this long even without news, so that the follower fetches
+again and shows that it is alive.
+"""
 SILENT_SECONDS = 2 * PARK_SECONDS
 """A follower that has not fetched for this long counts as unable to reach this node."""
 SESSION_SECONDS = 60.0
@@ -90,15 +92,19 @@ class _Session:
         one."""
         self.sequence = -1
         self.heard_at = 0.0
-        """The time of the last fetch, on the leader's clock of ticks."""
+        """The time of the follower's last fetch, measured in the leader's timer ticks."""
         self.answered_at = self.followed_at = self.wanted_at = -math.inf
-        """Monotonic times. `answered_at`: the last response. `followed_at`: the follower is known to have
-        followed all `cursors` after it. `wanted_at`: a waiting read needs `followed_at` to pass it."""
+        """Three monotonic times. `answered_at` is that of the last response. The follower is known to have
+        followed this leader in all `cursors` after `followed_at`. A waiting read needs `followed_at` to pass
+        `wanted_at`.
+        """
         self.positions: dict[bytes, Position] = {}
         """Positions that are not accepted yet, because this node may not know of their leader epoch yet."""
         self.cursors: dict[bytes, FollowerCursor] = {}
         self.due: dict[FollowerCursor, None] = {}
-        """The cursors that need a response, in arrival order. A served one rejoins at the end."""
+        """The follower's partitions (cursors) that need a response, in arrival order. A served one rejoins at
+        the end.
+        """
         self.stale: dict[FollowerCursor, None] = {}
         self.cold: dict[FollowerCursor, None] = {}
         self.reading: set[FollowerCursor] = set()
@@ -116,7 +122,9 @@ class _Session:
         self.wake()
 
     def offer(self, cursor: FollowerCursor) -> None:
-        """Queues a cursor for the next response, unless a newer position has replaced it."""
+        """Queues one partition's cursor for the next fetch response, unless the follower has since reported a
+        newer offset.
+        """
         if self.cursors.get(cursor.position.partition) is cursor:
             cursor.awaits_batches = True
             self.due[cursor] = None
@@ -216,7 +224,9 @@ class Leader:
         )
 
     def ask_followers(self, nodes: Collection[int], since: float) -> asyncio.Future[None]:
-        """Answers the parked fetches of `nodes` so they fetch again. The future resolves at a fetch."""
+        """Answers the waiting fetches of the followers `nodes`, so that they fetch again. The returned future
+        resolves at the next fetch.
+        """
         for node in nodes:
             if (session := self._sessions.get(node)) is not None and session.followed_at <= since:
                 session.wanted_at = max(session.wanted_at, since)
@@ -313,8 +323,9 @@ class Leader:
         return self._answer(session)
 
     def _take_position(self, session: _Session, position: Position) -> None:
-        """Turns a follower's position into a cursor, or keeps it in `session.positions` to try again
-        later."""
+        """Accepts the end offset that a follower has reported for a partition, by creating a cursor for it.
+        An offset that cannot be accepted yet stays in `session.positions`.
+        """
         key, node, node_epoch = position.partition, session.node, session.name[0]
         replica = self.replicas.get(key)
         leadership = None if replica is None else replica.leadership
@@ -386,7 +397,9 @@ class Leader:
         return [encode_parts(parts), *buffers]
 
     def _collect(self, session: _Session, parts: list[Part], buffers: list[Buffer], room: int) -> int:
-        """Adds the parts of the cursors that are due, in up to `room` bytes. Returns the room left."""
+        """Adds the partitions that need a response to a follower's fetch response, in up to `room` bytes.
+        Returns the room left.
+        """
         for _ in range(READS_PER_SLICE):
             if not session.due or room <= 0:
                 break
@@ -434,7 +447,9 @@ class Leader:
         return bool(cursor.allowance or not cursor.rates)
 
     def _release(self, cursor: FollowerCursor) -> None:
-        """Queues a throttled cursor again if its rate allows, or forgets it if it is outdated."""
+        """Queues a throttled follower's partition for a response again if the rate allows, or forgets it if
+        its cursor is outdated.
+        """
         if (session := self._held.get(cursor)) is None:
             return
         current = (

@@ -38,7 +38,9 @@ class FollowerProgress(Struct, gc=False):
     """Whether `end` has changed since the last `check`, which then sets `moved_at`."""
     moved_at: float = -1e9
     awaited: bool = False
-    """Whether the high watermark waits for this follower although it is outside the ISR. See `sent_all`."""
+    """Whether the high watermark waits for this follower although it is outside the ISR, so that it can catch
+    up and join. See `Leadership.sent_all`.
+    """
     await_from: float = 0.0
     """The earliest time at which the follower may be awaited again."""
 
@@ -115,8 +117,11 @@ class Leadership:
         )
 
     def heard(self, node: int, node_epoch: int, log: LogView, position: Position) -> Diverged | None:
-        """Records a follower's position, and returns its divergence, if any. The end offset of a follower
-        that must truncate or reset its log does not count."""
+        """Records the end offset that a follower has reported, and returns where its log diverges from the
+        leader's, if it does.
+
+        The end offset of a follower that must truncate or reset its log does not count.
+        """
         diverged = divergence(log, position)
         follower = self.followers[node]
         end = -1 if diverged or self.must_restart(node, log, position) else position.end

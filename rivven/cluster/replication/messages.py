@@ -92,7 +92,9 @@ class Part(Struct, array_like=True, gc=False):
     diverged: Diverged | None = None
     restart: Restart | None = None
     remote_end: int = 0
-    """The bucket has all records from `log_start` to this offset in `era`. Followers keep later ones."""
+    """The bucket has all records from `log_start` to this offset, in version `era` of the topic's folder.
+    Followers keep all later records on their disks.
+    """
     era: int = 0
 
 

@@ -128,7 +128,7 @@ class Replication:
         self._fetchers: dict[int, Fetcher] = {}
         self._following: dict[Replica, Fetcher] = {}
         self._lines: defaultdict[tuple[int, str], list[Replica]] = defaultdict(list)
-        """By log level and text: the replicas that the next log line names."""
+        """The pending log messages, by log level and text, each with the replicas that it will name."""
 
     def start(self) -> None:
         self._replicas.review = self.review

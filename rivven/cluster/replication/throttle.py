@@ -104,7 +104,9 @@ class ReplicationRates:
 
 
 def _rates(image: MetadataImage, topic: Topic, index: int, follower: int, side: str) -> Iterator[ByteRate]:
-    """The rates at which the leader may send, or the follower may receive."""
+    """Yields the throttle rates that limit one `side` of a partition's replication: the leader's sending, or
+    the follower's receiving.
+    """
     row = topic.rows[index]
     node = row.leader if side == "leader" else follower
     if row.throttle and follower in row.adding:

@@ -40,8 +40,9 @@ class TieredPartition(Protocol):
 
 
 class RemotePart:
-    """A replica's tiered storage state, on the event loop. It lasts one era: until the topic's remote data is
-    deleted."""
+    """A replica's tiered storage state, used on the event loop. It lasts until the topic's data in the bucket
+    is deleted (one *era*).
+    """
 
     __slots__ = (
         "_lock",
@@ -62,9 +63,13 @@ class RemotePart:
         self.era = era
         self.has_bucket = has_bucket
         self.log: RemoteLog | None = None
-        """The remote log, set while this node leads, has read the head, and its local log continues it."""
+        """The partition's log in the bucket. It is set while this node leads, has read the partition's
+        manifest, and has a local log that continues the remote one.
+        """
         self.writer: RemoteLog | None = None
-        """The remote log, set even before the head is read, so that DeleteRecords can clear a lost head."""
+        """The partition's log in the bucket, set even before its manifest is read, so that DeleteRecords can
+        clear a lost manifest.
+        """
         self.checked_epoch = -1
         """The last leader epoch in which `log` was set."""
         self.retention_due = False
@@ -107,8 +112,12 @@ class RemotePart:
 
     @property
     def trusted_end(self) -> int:
-        """The offset up to which local segments may be deleted. It stops at a lost piece in the bucket. It is
-        0 while the head is missing or belongs to another log, because a segment may then be the last copy."""
+        """The offset up to which local segments may be deleted, because the bucket has their records. It
+        stops at the first lost object in the bucket.
+
+        It is 0 while the partition's manifest is missing or belongs to another log, because a segment may
+        then be the last copy.
+        """
         if self.writer is not None and self.writer.store.faults.open:
             lost = self.writer.first_lost(self._partition.log.log_start_offset)
             return self.end if lost is None else min(lost, self.end)
@@ -154,10 +163,10 @@ class RemotePart:
         return self.log is None or self.log.reader.ready(offset, self._partition.downloaded)
 
     def must_check(self, unclean_epoch: int) -> bool:
-        """Whether an uncleanly elected leader may lack uploaded records, and must read the head before
-        serving.
+        """Whether an uncleanly elected leader may lack uploaded records, and so must read the partition's
+        manifest in the bucket before serving.
 
-        A batch of that election's epoch or a later one was written by a leader that has read it.
+        A batch of that election's epoch or a later one was written by a leader that has read the manifest.
         """
         log = self._partition.log
         unchecked = unclean_epoch > max(self.checked_epoch, log.leader_epoch)

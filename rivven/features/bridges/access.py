@@ -1,4 +1,4 @@
-"""Reads the ACLs and quotas of a source, as the entries of a file for `rivven apply`."""
+"""Reads the ACLs and quotas of a bridge's source cluster, as the entries of a file for `rivven apply`."""
 
 from __future__ import annotations
 

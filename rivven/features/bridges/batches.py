@@ -44,8 +44,10 @@ GAP_MAX = 2**31 - 1
 MARKER_BYTES_MAX = 256
 
 KeyEvent = tuple[int, int, bytes | None, bool]
-"""(offset, transactional producer id or -1, key digest, whether the record has a value). For a transaction
-marker the digest is None, and the last field is True for a commit.
+"""One record or transaction marker, reduced to what a comparison of keys needs: (offset, transactional
+producer id or -1, key digest, whether the record has a value).
+
+For a transaction marker the digest is None, and the last field is True for a commit.
 """
 
 _LENGTH_AT, _LENGTH_END, _MAGIC_AT = 8, 12, 16
@@ -108,7 +110,9 @@ def end_of_unreadable(records: memoryview, offset: int, source_end: int) -> tupl
 
 
 def mirrored_id(producer_id: int) -> int:
-    """Adds a fixed step to a producer id, so mirrored ids stay distinct and never equal a local id."""
+    """Returns the producer id under which a source's batch is stored in the mirror. It adds a fixed step, so
+    that mirrored ids stay distinct and never equal a local id.
+    """
     return producer_id if producer_id < 0 else producer_id + LOCAL_PRODUCER_IDS
 
 

@@ -54,7 +54,8 @@ class KeyComparison:
         self._newest: BatchHeader | None = None
         """The source's last batch below `end` that has records."""
         self.unmatched: dict[bytes, int] = {}
-        """Offsets by key of the records that only one side has. The source must have a later record of each.
+        """By key: the offsets of the records that only the mirror or only the source has. The source must
+        have a later record for each of these keys.
         """
 
     async def take(self, records: memoryview) -> bool:
@@ -124,7 +125,9 @@ class KeyComparison:
 
 
 def _live_keys(events: list[KeyEvent], without: set[bytes | None]) -> dict[bytes, int]:
-    """Returns offsets by key of the records that compaction keeps: the last committed, unless a tombstone."""
+    """Returns, by key, the offsets of the records that compaction keeps: the last committed record of each
+    key, unless it is a tombstone.
+    """
     held: dict[int, list[KeyEvent]] = {}
     committed: list[KeyEvent] = []
     for event in events:

@@ -78,7 +78,9 @@ _PATIENCE_SECONDS: Final = 5.0
 """How long a promotion waits for a failing source before it gives up."""
 
 _PASSING: Final = (ErrorCode.REQUEST_TIMED_OUT, ErrorCode.NOT_CONTROLLER, ErrorCode.BROKER_NOT_AVAILABLE)
-"""The errors of a metadata command that say nothing about the topic that it concerns."""
+"""The errors of a metadata command that are temporary, and say nothing about the topic that the command
+concerns.
+"""
 
 
 @dataclass(frozen=True)
@@ -93,7 +95,9 @@ class BridgeParts:
     audit: CopyAudit
     source_of: Callable[[Bridge], Awaitable[SourceCluster]]
     agree: Callable[[SourceCluster, Bridge, Mapping[str, str]], Awaitable[Mapping[str, str]]]
-    """Checks consent and regions, and syncs data rules and schemas. Returns why each blocked mirror waits."""
+    """A callback that checks the bridge's consent and regions, and syncs data rules and schemas from the
+    source. It returns why each blocked mirror topic waits.
+    """
 
 
 @dataclass
@@ -108,10 +112,14 @@ class _Round:
 
 
 class BridgeFollower:
-    """Runs on the controller's event loop for one state of one bridge, until it is cancelled."""
+    """Syncs one bridge's topics and group offsets, or promotes it. Runs on the controller's event loop until
+    it is cancelled, which happens whenever the bridge changes.
+    """
 
     def __init__(self, bridge: Bridge, parts: BridgeParts, told: set[str]) -> None:
-        """`told` holds the problems already logged, and is shared with the bridge's next follower."""
+        """Sets up the task for one bridge. `told` holds the problems already logged, and is shared with the
+        bridge's next `BridgeFollower`.
+        """
         self.bridge, self._parts, self._metadata, self._told = bridge, parts, parts.metadata, told
         before = parts.nodes.findings.get(bridge.name, BridgeFindings())
         self._found = parts.nodes.findings[bridge.name] = replace(before, waiting="")
@@ -244,7 +252,9 @@ class BridgeFollower:
         return {position: report.end for position, (_, report) in reports.items()}
 
     async def _store_offsets(self, seen: _Round, *, renew: bool) -> None:
-        """Stores group offsets, except where the source may be truncated: groups would skip records."""
+        """Stores the source's group offsets in this cluster, except for partitions where the source may have
+        been truncated: there the groups would skip records.
+        """
         offsets, stopped, ends = seen.groups.offsets, self._stopped() | self._stopped(ended=True), {}
         for (name, index), end in seen.copied.items():
             stop = stopped.get(f"{name}-{index}", "")
@@ -357,7 +367,9 @@ class BridgeFollower:
         }
 
     def _warnings(self, seen: _Round) -> str:
-        """Returns the promotion's note on the groups and topics that were not copied."""
+        """Returns the text that tells the operator, after a promotion, which groups and topics were not
+        copied.
+        """
         taken = {name for name, text in self._found.topics.items() if text == NAME_TAKEN}
         members = [name for name, text in self._found.groups.items() if text == HAS_MEMBERS]
         kinds = {
@@ -394,7 +406,9 @@ class BridgeFollower:
             await asyncio.sleep(_STEP_SECONDS / 5)
 
     async def _losses(self, reports: Mapping[str, MirrorReport]) -> str:
-        """Returns the promotion's note on what the mirrors may lack: aborted transactions, gaps, stops."""
+        """Returns the text that tells the operator, after a promotion, what the mirrors may lack: aborted
+        transactions, offset gaps, and stopped partitions.
+        """
         places: dict[int, list[str]] = {}
         for place, report in reports.items():
             for producer_id in report.aborted:
@@ -432,7 +446,9 @@ class BridgeFollower:
         return found
 
     async def _move(self, state: BridgeState, note: str) -> None:
-        """Changes the bridge's state; callers retry. Shielded, because success cancels this follower."""
+        """Changes the bridge's state; callers retry after a failure. The command is shielded from
+        cancellation, because its success cancels this task.
+        """
         bridge = self.bridge
 
         async def move() -> None:

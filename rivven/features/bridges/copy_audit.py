@@ -34,7 +34,7 @@ class CopyAudit:
         self._metrics.copied(bridge.name, size)
 
     def changed(self, bridge: Bridge, action: str, result: str = SUCCESS, reason: str = "") -> None:
-        """Audits a change of a bridge. Every action but `problem` goes back to an operator's request."""
+        """Audits a change of a bridge. Every action except `problem` results from an operator's request."""
         facts: dict[str, Fact] = {"operator": True} if bridge.realm and action != "problem" else {}
         self._write(bridge, "bridge_change", action, facts, result, reason)
 

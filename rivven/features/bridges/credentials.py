@@ -22,7 +22,9 @@ _NONCE_BYTES = 12
 def sealed_properties(
     properties: Mapping[str, str], bridge_id: UUID, keys: Iterable[bytes], entropy: Entropy
 ) -> dict[str, bytes]:
-    """Returns `Bridge.sealed`: one ciphertext for each key, by key digest, bound to `bridge_id`."""
+    """Encrypts a source's connection properties for `Bridge.sealed`. Returns one ciphertext for each key, by
+    key digest, bound to `bridge_id`.
+    """
     plain, sealed = json.dumps(dict(properties)).encode(), {}
     for secret in keys:
         nonce = entropy(_NONCE_BYTES)
@@ -43,7 +45,9 @@ def opened_properties(bridge: Bridge, secret: bytes) -> dict[str, str]:
 
 
 async def seal_again(metadata: MetadataService, old: bytes, new: bytes, entropy: Entropy) -> None:
-    """Encrypts all bridges' credentials under both secrets before a rotation, so a crash loses none."""
+    """Encrypts all bridges' credentials under both the old and the new secret before a rotation, so that a
+    crash loses none.
+    """
     for name in list(metadata.image.of(Bridges).by_name):
         bridge = metadata.image.of(Bridges).by_name.get(name)
         if bridge is not None and bridge.state != "closing" and secret_digest(old) in bridge.sealed:

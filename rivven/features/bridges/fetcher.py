@@ -51,7 +51,9 @@ THROTTLE_SECONDS_MAX = 30.0
 IDLE_SECONDS = 0.05
 """The minimum interval between two fetches that return no records."""
 SECONDS_PER_PARTITION = 0.0002
-"""The pause per partition after a small response. Each fetch lists all partitions, which costs loop time."""
+"""The pause after a small Fetch response, per mirrored partition. Each fetch lists all partitions, which
+costs time on the event loop.
+"""
 COMMIT_SECONDS = 1.0
 """How long to wait for replication. A slower partition is left out of fetches, so that it blocks no other."""
 LAST_VERSION_BY_NAME = 12

@@ -36,7 +36,9 @@ from rivven.features.bridges.source import SourceCluster
 from rivven.workers.pool import WorkerPool
 
 REVIEW_SECONDS = 0.25
-"""The review interval per thousand partitions. A review notices new partitions, leaders and log starts."""
+"""The interval, per thousand partitions, at which this node checks its mirror partitions for new partitions,
+leaders and log start offsets.
+"""
 CHECKPOINTS_AT_ONCE = 8
 """The most checkpoints that one review submits to the metadata. The longest-waiting partitions go first."""
 
@@ -155,7 +157,9 @@ class Mirroring:
                 self._once(copy, "checkpoint", partial(self._save, copy.partition, checkpoint))
 
     async def _save(self, partition: Partition, checkpoint: MirrorCheckpoint) -> None:
-        """Submits a checkpoint once its offsets are committed, since the next leader may lack all others."""
+        """Stores a mirror partition's checkpoint in the metadata once its offsets are committed, since the
+        next leader may lack uncommitted ones.
+        """
         await partition.wait_committed(checkpoint.end - 1)
         await self._context.metadata.submit(checkpoint)
 
@@ -183,7 +187,9 @@ class Mirroring:
         self._look_at(copy)
 
     async def _record_stop(self, copy: PartitionCopy) -> None:
-        """Submits a stop or an accepted gap. A gap is stored before it is skipped, so no crash hides it."""
+        """Stores in the metadata that a mirror partition has stopped, or skips an accepted offset gap. A gap
+        is stored before it is skipped, so no crash hides it.
+        """
         partition, bridge, gap = copy.partition, copy.bridge, copy.gap_due
         await self._context.metadata.submit(
             gap or StopMirror(partition.topic_id, partition.index, copy.stopped)

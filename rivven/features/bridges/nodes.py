@@ -78,7 +78,9 @@ class BridgeNodes:
         self.findings: dict[str, BridgeFindings] = {}
 
     async def gather(self, bridge: Bridge) -> tuple[dict[Position, tuple[int, MirrorReport]], BridgeFindings]:
-        """Collects each partition's leader and report, ignoring stale leaders, and the bridge's findings."""
+        """Collects from all nodes each mirror partition's leader and report, ignoring stale leaders, and the
+        problems and progress that the controller has found for the bridge.
+        """
         own = self._metadata.node_id
         nodes = [own, *(node for node in self._metadata.image.nodes.alive if node != own)]
         answers = await asyncio.gather(

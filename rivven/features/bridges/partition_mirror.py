@@ -83,7 +83,9 @@ LEAP_MAX = 2**42
 Limit (Settings of bridges): an offset gap that a mirror skips. Refusal: copying of the partition stops.
 """
 LEAPS_PER_ANSWER = 16
-"""The most empty batches that are written for one Fetch response. A longer leap takes several fetches."""
+"""The most empty batches that are written for one Fetch response to fill an offset gap. A larger gap takes
+several fetches.
+"""
 SKEW_MS = 60_000
 """How far the clocks of two leaders of a mirror may differ."""
 TRAILING_MS = 60_000
@@ -143,7 +145,8 @@ class _RuleWait(NamedTuple):
 def _lasting_crc(header: BatchHeader) -> int:
     """Returns a batch's CRC if all replicas of the source must agree on it, or else -1.
 
-    A batch that has lost records may still have them on another replica.
+    They need not agree if records were removed from the batch, because another replica may still have those
+    records.
     """
     return header.crc if batches.is_whole(header) else -1
 
@@ -185,9 +188,13 @@ class PartitionCopy:
         self._level_ms = 0
         """The latest time at which the mirror is known to have been caught up with the source."""
         self._goal = 0, 0
-        """(source end offset, time): reaching that offset advances `_level_ms` to that time."""
+        """A pair of the source's end offset and the time at which it was seen. Once the mirror reaches that
+        offset, it counts as having been caught up at that time (`_level_ms`).
+        """
         self._interrupted = True
-        """Whether the mirror has yet to be level since its start or its last `doubt`."""
+        """Whether the mirror has not yet caught up with the source since it started or was last interrupted
+        (`doubt`).
+        """
         self._closed_in = -1
         """The leader epoch in which `close` has finished, or -1."""
         self._wait: _RuleWait | None = None
@@ -538,7 +545,7 @@ class PartitionCopy:
 
     @property
     def _saved_level_ms(self) -> int:
-        """The time at which the mirror was last level, according to the metadata."""
+        """The time at which the mirror was last caught up with the source, according to the metadata."""
         mirror, found = self.mirror, self._checkpoint
         return self._latest(mirror.created_ms if mirror else 0, found.caught_up_ms if found else 0)
 
@@ -578,8 +585,11 @@ class PartitionCopy:
             )
 
     def _note_level(self, source_end: int) -> None:
-        """Advances `_level_ms`. A busy mirror may never reach the source's present end, so it also counts as
-        level at the time at which it saw an end that it has since reached."""
+        """Advances the time at which the mirror was last caught up (`_level_ms`).
+
+        A busy mirror may never reach the source's present end offset. So it also counts as caught up at the
+        time at which it saw an end offset that it has since reached.
+        """
         reached_ms, end = self._context.clock.expiry_ms(), self.partition.log_end_offset
         if end >= source_end:
             self._level_ms = self._latest(self._level_ms, reached_ms)
@@ -628,7 +638,9 @@ class PartitionCopy:
         await self._append(asked, memoryview(filler), counted=False)
 
     async def _append(self, asked: CopyPosition, copies: memoryview, *, counted: bool = True) -> None:
-        """Appends batches with their own offsets. `counted` is False for the filler of a leap."""
+        """Appends batches with their own offsets. `counted` is False for the batches that only fill an offset
+        gap.
+        """
         context, partition, bridge = self._context, self.partition, self.bridge
         assert bridge is not None
         log = partition.log

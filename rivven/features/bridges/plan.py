@@ -66,8 +66,9 @@ class MirrorPlan:
     commands: list[tuple[str, ForMirror | StopMirror]] = field(default_factory=list)
     problems: dict[str, str] = field(default_factory=dict)
     missing: dict[str, StopMirror] = field(default_factory=dict)
-    """The stops of mirrors whose source topics seem to be gone. They are submitted only if the next round
-    finds the same, since a source broker's metadata may be stale."""
+    """The commands that stop mirrors whose source topics seem to be gone. They are submitted only if the next
+    sync round finds the same, since a source broker's metadata may be stale.
+    """
 
 
 def mirrored_topics(bridge: Bridge, image: MetadataImage) -> dict[str, Topic]:

@@ -6,6 +6,8 @@ its stamps in each Fetch, so that a Rivven source can withhold records from a ta
 
 Applying a policy takes several metadata commands, and the stamp is stored by the last. After a crash in
 between, the target still lacks the new stamp, and the next round applies the policy again.
+
+A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
 """
 
 from __future__ import annotations
@@ -44,7 +46,9 @@ _Asked = m.DescribeConfigsRequest.DescribeConfigsResource
 _Answer = m.DescribeConfigsResponse.DescribeConfigsResult
 
 _OF_EVERY_RIVVEN: Final = "encryption.enabled"
-"""Only a Rivven too old for bridges returns this setting. It would serve masked records as the real ones."""
+"""A setting by which an old Rivven source is recognised: only a Rivven too old for bridges returns it. Such a
+source would serve masked records as the real ones.
+"""
 
 _UNKNOWN_RULES: Final = "the source has rules that this version does not know: upgrade this cluster"
 _KEPT: Final = "under protect_masks it stays here as an ordinary rule, until `rivven rules delete` lifts it"
@@ -60,7 +64,9 @@ _IDS_AT_ONCE: Final = 1_000
 
 
 class UnwelcomeSource(RivvenError):
-    """The target refuses the source, and must pause the bridge: the source would keep serving fetches."""
+    """The target cluster refuses a bridge's source. It must pause the bridge, because the source would keep
+    serving fetches.
+    """
 
 
 class SourceLifts(NamedTuple):

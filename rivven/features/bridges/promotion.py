@@ -9,7 +9,8 @@ QUIET_SECONDS: Final = 3.0
 """How long the source's end offsets must stay unchanged before a promotion closes the mirrors."""
 
 LEFT_BEHIND: Final = "left behind at the source"
-"""Starts the last part of a promotion's note, which may name other tenants' topics and groups at the source.
+"""The text that begins the last part of the operator's notice after a promotion. That part may name other
+tenants' topics and groups at the source.
 """
 
 _NAMED: Final = 10
@@ -56,7 +57,9 @@ def promotion_step(
 
 
 def all_closed(partitions: Iterable[Position], closed: Collection[Position]) -> PromotionStep:
-    """Waits until every leader has closed its mirror: only then may producers write to the topics."""
+    """Returns the next step of a promotion: "wait" until every partition leader has closed its mirror, and
+    then "close". Only then may producers write to the topics.
+    """
     if left := [each for each in partitions if each not in closed]:
         return PromotionStep("wait", f"waiting for the leaders of {_named(left)} to end their copies")
     return PromotionStep("close")

@@ -28,7 +28,7 @@ class RuleVerdict(NamedTuple):
     passed: int
     """The number of leading batches that may be stored."""
     outcomes: Sequence[Written] = ()
-    """The data rules' findings in the batches that passed."""
+    """What the data rules have matched or warned of in the batches that passed."""
     problem: str = ""
     """The reason why the next batch may not be stored, or ""."""
     refused: Written | None = None

@@ -1,6 +1,8 @@
 """The index from cache keys to offsets. A partition's leader builds it from the log at the first lookup.
 
 An index returns only offsets. The record itself is fetched as the caller, like any other record.
+
+A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
 """
 
 from __future__ import annotations
@@ -34,7 +36,9 @@ RETRY_SECONDS = 60
 """The age after which an index that evicted keys is rebuilt on a miss, because memory may be free by then."""
 
 LEAP_MS = 1000
-"""An index is built anew once the clock has been set by this much, because it lacks what seemed expired."""
+"""A cache index is rebuilt once the clock has been changed by this much, because the index lacks the entries
+that seemed expired.
+"""
 
 
 def ttl_of(config: TopicConfig) -> int | None:
@@ -71,7 +75,9 @@ class _Slot:
 
 
 class CacheIndexes:
-    """This node's cache indexes, on the event loop. Each tenant or root cache has a share of the memory."""
+    """This node's cache indexes, used on the event loop. Each tenant, and each cache outside of tenants, has
+    a share of the memory.
+    """
 
     def __init__(
         self, handles: TopicHandles, metadata: MetadataService, clock: Clock, bytes_max: int
@@ -192,8 +198,8 @@ class CacheIndexes:
 
 
 class CacheQuotas:
-    """Divides the quota `cache_memory` evenly among the partitions of a realm's caches, so that the nodes
-    together stay below it without coordination.
+    """Divides the quota `cache_memory` of a tenant or namespace evenly among the partitions of its caches, so
+    that the nodes together stay below the quota without coordination.
     """
 
     def __init__(self, metadata: MetadataService) -> None:

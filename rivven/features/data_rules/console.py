@@ -29,8 +29,10 @@ from rivven.types import Operation, ResourceType
 
 
 class RulePages:
-    """Supplies the console's pages about a topic's data rules; it implements
-    `http.console.data_rules.ConsoleRules`. `explainer` evaluates permissions in the root realm.
+    """Supplies the console's pages about a topic's data rules. Implements
+    `http.console.data_rules.ConsoleRules`.
+
+    `explainer` evaluates permissions outside of tenants.
     """
 
     def __init__(

@@ -102,7 +102,9 @@ class _Prepared:
         self.shape_bytes = 0
         """The size of the schema shapes that were offered to `runner` so far."""
         self.tried = not plan.light
-        """True if no `runner` is to be built any more: that was begun already, or the plan is too heavy."""
+        """True if no engine for the event loop (`runner`) is to be built any more: building one has already
+        begun, or the plan is too costly.
+        """
 
 
 class Enforcer:
@@ -163,7 +165,9 @@ class Enforcer:
         )
 
     async def seal_key(self, topic: str, rules: tuple[DataRule, ...]) -> bytes:
-        """The key with which dead letters keep their headers under `rules`, or b"" if they need none."""
+        """Returns the key that authenticates the headers of a topic's dead letters, so that the masks in
+        `rules` keep those headers. It is b"" if no key is needed.
+        """
         if not needs_seals(self._metadata.image, topic, rules):
             return b""
         return seal_key(await self._secret.get(), owner_of(self._metadata.image, topic))
@@ -249,7 +253,9 @@ class Enforcer:
     async def _supplies(
         self, topic: str, plan: TopicPlan, lacking: list[int | bytes], unknown: list[Supply], deadline: float
     ) -> list[Supply]:
-        """Returns the schema shapes for the next attempt, and adds nonexistent schemas to `unknown`."""
+        """Returns the compiled schemas that the engine lacks, for its next attempt at a job. Adds the schemas
+        that do not exist to `unknown`.
+        """
         supplies: list[Supply] = []
         size, turn = 0, this_turn()
         for asked in lacking:
@@ -273,7 +279,9 @@ class Enforcer:
         return supplies
 
     def _keep(self, key: str, shape: bytes) -> None:
-        """Cache a shape as the most recently used, and evict the oldest beyond `SHAPES_BYTES_MAX`."""
+        """Caches a compiled schema as the most recently used, and evicts the oldest ones beyond
+        `SHAPES_BYTES_MAX`.
+        """
         self._shapes_bytes += len(shape) - len(self._shapes.pop(key, b""))
         self._shapes[key] = shape
         while self._shapes_bytes > SHAPES_BYTES_MAX:

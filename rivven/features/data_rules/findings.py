@@ -1,4 +1,6 @@
-"""This node's recent PII findings, for the console. The audit trail has the whole history."""
+"""The personal data (PII) that data rules have recently detected on this node, for the console. The audit
+trail has the whole history.
+"""
 
 from __future__ import annotations
 
@@ -47,7 +49,9 @@ class RecentFindings:
             self._by_writer[writer] = own
 
     def of(self, prefix: str) -> list[dict[str, object]]:
-        """Returns the findings in the namespace with this prefix, or in the root, with stored topic names."""
+        """Returns the recent detections of personal data in the namespace with this prefix, or outside of
+        tenants. Topics have their stored names.
+        """
         self._sweep(self._clock.monotonic())
         return [
             dict(

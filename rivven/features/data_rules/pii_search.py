@@ -36,7 +36,9 @@ _COMPRESSED_BATCH_WEIGHT = 32
 
 @lru_cache(maxsize=16)
 def _scanning_rule(own: tuple[TextPattern, ...]) -> DataRule:
-    """Returns a rule with a topic's and all built-in patterns. Cached: plans go by a rule's identity."""
+    """Returns a data rule that detects a topic's own and all built-in PII patterns. The result is cached,
+    because the engine caches its plans by the identity of the rule object.
+    """
     patterns = {pattern.name: pattern for pattern in own}
     for builtin in PiiDetectionConfig().in_force():
         patterns.setdefault(builtin.name, TextPattern(builtin.name, severity=builtin.severity))

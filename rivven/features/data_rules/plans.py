@@ -45,14 +45,18 @@ def needs_tokens(rule: DataRule) -> bool:
 
 
 def needs_seals(image: MetadataImage, topic: str, rules: tuple[DataRule, ...]) -> bool:
-    """Whether a mask among `rules` would drop the headers of dead letters."""
+    """Whether a topic takes dead letters and has a mask among `rules`. The mask would drop the dead letters'
+    headers unless they are authenticated (sealed).
+    """
     found = image.topics.get(topic)
     takes_letters = found is not None and found.configs.get(TAKES_DEAD_LETTERS) == "true"
     return takes_letters and any(isinstance(rule.config, MaskField) for rule in rules)
 
 
 class TopicPlan:
-    """A topic's encoded plan, which workers cache by `number`. `stamp` tells whether it is outdated."""
+    """All that the data rule engine needs for one topic, encoded. Workers cache it by `number`, and `stamp`
+    tells whether it is outdated.
+    """
 
     def __init__(
         self, number: int, image: MetadataImage, topic: str, rules: tuple[DataRule, ...], secret: bytes
@@ -76,7 +80,9 @@ class TopicPlan:
         """Whether the plan may run on the event loop, for small batches."""
 
     def schema(self, registry: Subjects, asked: int | bytes) -> StoredSchema | None:
-        """Resolves a record's schema id or GUID. An id has no context, so the plan's subjects decide it."""
+        """Returns the schema with a record's schema id or GUID. An id does not name its schema context, so
+        the plan's subjects decide which context is meant.
+        """
         if isinstance(asked, bytes):
             found = registry.with_guid(asked)
             meant = [schema for schema in found if self.schema(registry, schema.id) is schema]
@@ -112,7 +118,9 @@ class TopicPlan:
 
 
 def _keeping_expiry(rule: DataRule) -> DataRule:
-    """Makes an on-write mask keep the expiry header, or a cache entry would outlive its TTL."""
+    """Makes an on-write mask keep a record's expiry header, without which a cache entry would outlive its
+    TTL.
+    """
     config = rule.config
     if not isinstance(config, MaskField) or config.when != "write":
         return rule

@@ -101,7 +101,10 @@ class Reports:
             self.count(_event(subject, topic, "detect", SUCCESS, **details), count)
 
     def unmasked(self, subject: Subject, topic: str, rule: str) -> None:
-        """Audits a read without a mask. Decisions about `unmask` name no topic, and exports need none."""
+        """Audits that a reader has read a topic with a mask lifted. A separate event is needed, because an
+        authorization decision about `unmask` names no topic, and an export lifts masks without such a
+        decision.
+        """
         read = subject.principal, topic, rule
         if (counter := self._unmasked.get(read)) is not None:
             counter[0] += 1
@@ -144,7 +147,9 @@ class Reports:
 
 
 def _event(subject: Subject, topic: str, action: str, result: str, **details: Fact) -> AuditEvent:
-    """Builds an event for the trail of the topic's owner, who sees only an importer's namespace."""
+    """Builds an audit event about a data rule, for the audit trail of the topic's owner. For a reader that
+    has imported the topic, the owner sees only the reader's namespace.
+    """
     owner, realm = realm_of(topic), subject.principal.realm
     event = AuditEvent(DATA_RULE, action, f"topic:{topic}", result, f"namespace:{realm}", details=details)
     if not realm or f"{owner}/".startswith(f"{realm}/"):

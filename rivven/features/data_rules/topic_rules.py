@@ -60,7 +60,9 @@ class TopicRules:
         return memoryview(bytearray(batch))
 
     async def seal_key(self) -> bytes:
-        """The key that seals dead letters for this topic, or b"" if it has no mask. Raises RivvenError."""
+        """Returns the key that authenticates the headers of this topic's dead letters, so that masks keep
+        those headers. It is b"" if no key is needed. Raises RivvenError.
+        """
         return await self._enforcer.seal_key(self._topic, self.masks + self.on_write)
 
     def report(self, subject: Subject, written: Written) -> None:

@@ -16,7 +16,9 @@ from rivven.groups.share.group import terms_of
 async def jobs_of(
     s: Services, group_id: str, places: list[Place], problems: Mapping[Place, str]
 ) -> list[PartitionJobs | None]:
-    """Has None for each partition in which the group has no position. Raises RivvenError."""
+    """Returns the counts of a share group's jobs in each of the partitions `places`, or None for a partition
+    in which the group has no position. Raises RivvenError.
+    """
     try:
         group = await Relay(s.config.node.id, s.groups, s.replicas, None).ask_here(group_id, Describe())
     except RivvenError as error:

@@ -13,13 +13,17 @@ from rivven.records.search import STEP_BYTES
 from rivven.records.unreadable import RecordsUnreadable
 
 OMITTED = "rivven.dlq.omitted"
-"""The header that says why a letter lacks the copy that its group asks for."""
+"""The header that says why a dead letter lacks the copy of the failed record that its group asks for."""
 
 ERROR, CAUSE = "rivven.dlq.error", "rivven.dlq.cause"
-"""The class and the text of a job's failure. The text may quote the record, so only a copy has it."""
+"""The dead-letter headers with the class and the text of a job's failure. The text may quote the record, so
+only a dead letter with a copy of the record has it.
+"""
 
 GONE_ERROR, LAST_OFFSET = "RecordGone", "rivven.dlq.last.offset"
-"""One letter stands for neighbouring jobs whose records are gone, and this header names the last."""
+"""One dead letter stands for neighbouring jobs whose records are gone. It has the error GONE_ERROR, and the
+header LAST_OFFSET names the last of those jobs.
+"""
 
 _HEADERS = [
     f"__dlq.errors.{name}" for name in ["topic", "partition", "offset", "group", "delivery.count", "message"]
@@ -32,8 +36,10 @@ _MESSAGES = {
 _BATCH_HEADER_BYTES = 61
 
 Failed = tuple[int, int, bool | None, str, str, int]
-"""A record's offset, its delivery count, whether it was rejected or else given up (None for neither), the
-class and text of its failure, and the offset after those that the letter stands for."""
+"""What one dead letter reports: the record's offset, its delivery count, whether it was rejected (True) or
+given up (False; None for neither), the class and the text of its failure, and the offset after the last
+record that the dead letter stands for.
+"""
 
 
 def dead_letters(
@@ -84,7 +90,9 @@ def dead_letters(
 
 
 def _records(data: bytes, offsets: list[int]) -> Iterator[Record | None]:
-    """Yield the record at each offset, or None if it is gone, as far as `data` and a step's work reach."""
+    """Yields the record at each of `offsets`, or None for one that is gone or unreadable. It stops at the end
+    of `data`, or once STEP_BYTES are decoded.
+    """
     done = inflated = 0
     for position, header in iterate_batches(data):
         if wanted := offsets[done : bisect_left(offsets, header.last_offset + 1)]:

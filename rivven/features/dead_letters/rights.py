@@ -1,4 +1,7 @@
-"""Decides whose rights dead letters take, which topics may get them, and which records may be copied."""
+"""Decides whose rights dead letters take, which topics may get them, and which records may be copied.
+
+A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +37,11 @@ CLIENT_ID = "rivven-dead-letters"
 
 
 def with_writer(s: Services, context: RequestContext, command: AlterGroupConfigs) -> AlterGroupConfigs:
-    """Makes the caller the group's writer. Raises RivvenError if it may not write to the topic."""
+    """Returns a command that changes a group's configs, with the caller as the login whose rights the group's
+    dead letters are written with.
+
+    Raises RivvenError if the caller may not write to the dead-letter topic.
+    """
     current = s.metadata.image.of(GroupConfigs).by_group.get(command.group_id, {})
     after = changed_configs(GROUP_SETTINGS, "group", current, command.changes, command.replace, {})
     if (name := after.get(DEAD_LETTER_TOPIC)) and not name.startswith("__"):  # The metadata refuses those.
@@ -57,7 +64,9 @@ def with_writer(s: Services, context: RequestContext, command: AlterGroupConfigs
 
 
 def access_of(s: Services, group_id: str, writer: DeadLetterWriter) -> Access:
-    """The writer's present rights in the group's namespace. Raises RivvenError if it has none at all."""
+    """Returns the present rights, in the group's namespace, of the login that writes a group's dead letters.
+    Raises RivvenError if that login has none at all.
+    """
     plain, groups = Principal.parse(writer.principal), writer.groups
     principal = Principal(plain.kind, plain.name, realm_of(group_id))
     realm = s.realms.of(principal.realm)
@@ -95,7 +104,8 @@ def config_of(s: Services, topic: Topic) -> TopicConfig:
 
 
 def protection(s: Services, source: Topic, target: Topic) -> str:
-    """Names the protection that a record would lose in a copy, or returns "".
+    """Returns the protection ("masked" or "encrypted") that a record would lose if it were copied to the
+    dead-letter topic, or "".
 
     A mask belongs to its topic and that topic's schemas, so even the writer's `unmask` allows no copy.
     """

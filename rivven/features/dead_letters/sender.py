@@ -53,7 +53,9 @@ class LetterSender:
         self._origin, self._now_ms = (name, index, local(group_id)), s.clock.now_ms()
 
     async def send(self, failed: list[Failed]) -> int:
-        """Commit letters for the first of these records, and return their number."""
+        """Writes dead letters for the first of these failed records, waits for the commit, and returns how
+        many it wrote.
+        """
         s, target = self._s, await self._topic()
         data, omitted = b"", ""
         if self._copies and not (omitted := rights.protection(s, self._source, target)):
@@ -80,10 +82,11 @@ class LetterSender:
         return await self._produce(target, failed, b"", omitted)
 
     async def _watch_trims(self) -> None:
-        """Has the metadata watch the source topic for trims, and chooses the letters' timestamp.
+        """Has the metadata track whether records are deleted from the source topic on request, and chooses
+        the dead letters' timestamp.
 
         That lets a redrive tell whether a copied record has expired or was deleted on purpose. A mirror
-        cannot tell those apart, so it is not watched.
+        cannot tell those apart, so it is not tracked.
         """
         metadata, source = self._s.metadata, self._source
         nodes, is_mirror = metadata.image.nodes, source.topic_id in metadata.image.mirrors

@@ -43,7 +43,9 @@ from rivven.shards.service import CoordinatorUnavailable
 _log = logging.getLogger("rivven.coordinator")
 
 LOOK_SECONDS = 0.25
-"""Locks expire without an event, so the service looks at the groups periodically."""
+"""The interval at which the service checks the share groups for failed records. It must poll, because
+acquisition locks expire without an event.
+"""
 
 SENDING_MAX = 32
 """Pool (Connections and requests): share groups that write dead letters at once on a broker. Refusal: the
@@ -61,7 +63,9 @@ _DELAY_ERRORS = {INVALID_DELAY: "InvalidDelay", TOO_LATE: "BeyondRetention"}
 
 @dataclass
 class _LetterBacklog:
-    """The retry state of a group with archiving records. Its next turn may begin at `due_at`."""
+    """The retry state of a share group with records that wait for their dead letters. Its next attempt may
+    begin at `due_at`.
+    """
 
     due_at: float
     pause_s: float = 0.0
@@ -105,7 +109,7 @@ class DeadLetterService:
                     self._tasks.spawn(self._turn(group_id, list(waiting[group_id]), backlog), "dead letters")
 
     async def _waiting(self) -> dict[str, dict[Place, int]]:
-        """The number of archiving records, by group and partition."""
+        """The number of failed records that wait for their dead letters, by group and partition."""
         s, found = self._s, dict[str, dict[Place, int]]()
         turn, writers = self._turns.begin(), s.metadata.image.of(GroupConfigs).writers
         shares = s.groups.share_groups()
@@ -168,8 +172,9 @@ class DeadLetterService:
 
 
 def _failed(run: Run, causes: dict[int, FailureCause]) -> Iterator[Failed]:
-    """Yields what the letters for a run of archiving records say. A run's `until_ms` holds why they
-    failed."""
+    """Yields what the dead letters report for a range of failed records. In such a range, the field
+    `until_ms` holds the code of why the records failed.
+    """
     if run.until_ms == GONE:
         yield run.first, run.deliveries, None, GONE_ERROR, "", run.end
         return

@@ -1,7 +1,7 @@
-"""The signed certificate of a complete order, and the node's files that keep it.
+"""Builds the signed certificate of a complete erasure order, and keeps it in the node's files.
 
 All nodes share the signing key, and a certificate follows from the metadata alone, so each node has the same
-bytes. `keys.shredding.certificate` has the signature's form, and verifies it.
+bytes. `keys.shredding.certificate` defines the signature's form, and verifies it.
 """
 
 from __future__ import annotations
@@ -108,9 +108,9 @@ def _topic_fields(topic: ErasedTopic) -> dict[str, Any]:
 
 
 class CertificateShelf:
-    """Signs and keeps certificates, on the event loop. Its methods raise RivvenError and OSError.
+    """Signs and stores erasure certificates, on the event loop. Its methods raise RivvenError and OSError.
 
-    A stored certificate also says that this disk has none of the order's records.
+    A stored certificate also says that this disk has none of the erased records.
     """
 
     def __init__(

@@ -83,8 +83,10 @@ if TYPE_CHECKING:
     from rivven.remote.store import RemoteStore
 
 TURN_SECONDS = 5
-"""The length of a tenant's turn, measured in bytes: this many seconds at the erasure's rate. The turn ends
-after the segment or piece that uses them up.
+"""How much erasure work a node does for one tenant before it turns to the next: as many bytes as this many
+seconds allow at the erasure's rate.
+
+The tenant's turn ends after the segment or bucket object that uses those bytes up.
 """
 PAUSE_SECONDS = 0.2
 PAUSE_SECONDS_LONGEST = 10.0
@@ -94,7 +96,9 @@ FAILURE_SECONDS_LONGEST = 300.0
 """A partition's backoff after an error doubles up to this, as each attempt may copy a segment in vain."""
 SETTLE_SECONDS_LEAST = 2.0
 SETTLE_SECONDS = 600.0
-"""How long replaced objects stay in the bucket: as long as the order has waited, within these bounds."""
+"""The upper bound of how long the objects that an erasure has replaced stay in the bucket. Between
+`SETTLE_SECONDS_LEAST` and this, they stay for as long as the erasure order has waited.
+"""
 TOGETHER_MS = 600_000
 """Orders on a compacted topic are worked on together only if they started in the same period of this length.
 Otherwise a stream of orders would make each wait for the tombstones of the next.
@@ -122,11 +126,13 @@ class _StepResult(NamedTuple):
 
     clean: bool
     problem: str = ""
-    """What the work waits for. It is empty if the work is done, or only the turn is over."""
+    """What the erasure waits for. It is empty if the work is done, or has only used up the tenant's time in
+    this round.
+    """
 
 
 Reports = dict[str, ErasureReport]
-"""The reports that a turn is building, by the key of their order."""
+"""This node's progress reports on one tenant's erasure orders while they are being built, by order key."""
 _WorkKey = tuple[PartitionKey, int]
 """Identifies work that orders share: the partition, and for a compacted topic the period of `TOGETHER_MS` in
 which they started, otherwise -1.
@@ -208,7 +214,9 @@ class Eraser:
         return bool(by_tenant)
 
     async def _due(self) -> list[ErasureOrder]:
-        """The running orders that this node must confirm, and the complete ones that it has not."""
+        """Returns the erasure orders that this node must work on: the running ones that it must confirm, and
+        the complete ones whose records it has not yet found gone from its disk.
+        """
         due = []
         async for order in pausing(self._family.in_state("running", "complete"), ORDERS_PER_PAUSE):
             image = self._metadata.image
@@ -222,7 +230,9 @@ class Eraser:
         return due
 
     async def _refuse_formerly_compacted(self) -> None:
-        """Fails each waiting order on a topic that `was_compacted`, before any record is removed."""
+        """Fails each waiting erasure order on a topic that was formerly compacted (see `was_compacted`),
+        before any record is removed.
+        """
         waiting = self._family.in_state("waiting")
         for order in [order for order in waiting if order.key not in self._surveyed]:
             async for key, part in pausing(self._parts(order, ErasureStatus(order.key))):
@@ -315,7 +325,9 @@ class Eraser:
     # -- the disk --------------------------------------------------------------------------------------------
 
     async def _clean_disk(self, parts: _Parts, reports: Reports, has_time: Callable[[], bool]) -> None:
-        """Erases from this node's replicas, and lowers the reports of the orders that have records left."""
+        """Erases the orders' records from this node's replicas. An order that has records left is reported as
+        not clean.
+        """
         hosted = set()
         async for (key, period), own in pausing(parts.items()):
             if not self._row_says(key):
@@ -368,7 +380,9 @@ class Eraser:
     # -- the bucket ------------------------------------------------------------------------------------------
 
     async def _clean_bucket(self, parts: _Parts, reports: Reports, has_time: Callable[[], bool]) -> None:
-        """Erases from the objects of the partitions that this node leads, for orders that left all disks."""
+        """Erases records from the bucket's objects of the partitions that this node leads, for the orders
+        whose records are gone from all disks.
+        """
         async for report in pausing(list(reports.values())):
             if report.clean and self._disks_are_clean(report):
                 reports[report.key] = replace(report, clean=BUCKET)
@@ -454,7 +468,8 @@ class Eraser:
         return work.objects
 
     def _await_former_folders(self, topic_id: UUID, own: list[OrderedRange], reports: Reports) -> None:
-        """Keeps the reports below BUCKET until the sweeper has emptied the topic's former folders.
+        """Keeps the erasure reports from declaring the bucket clean until the sweeper has emptied the topic's
+        former bucket folders.
 
         A deleted topic, or one whose tiering was turned off, has a folder that the sweeper empties twice. An
         order whose wait is shorter than the time between both sweeps relies on the first.
@@ -495,7 +510,9 @@ def _note(
 
 
 def _note_failures(reports: Reports, parts: list[OrderedRange], replica: ReplicaErasure) -> None:
-    """Adds to each order's report why this replica keeps the order from ever being certified, if it does."""
+    """Adds to each erasure order's report the reason, if there is one, why this replica keeps the order from
+    ever being certified.
+    """
     for part in parts:
         if not part.certifies or reports[part.key].failure:
             continue
@@ -509,7 +526,9 @@ def _note_failures(reports: Reports, parts: list[OrderedRange], replica: Replica
 
 
 def _note_bucket(reports: Reports, parts: list[OrderedRange], *, reached: bool) -> None:
-    """Notes whether the bucket could be checked. One partition that could not decides for the whole order."""
+    """Records in an erasure order's report whether the bucket could be checked. If it could not for one
+    partition, that holds for the whole order.
+    """
     for part in parts:
         if reports[part.key].bucket != "unreached":
             reports[part.key] = replace(reports[part.key], bucket="checked" if reached else "unreached")

@@ -89,7 +89,7 @@ class OrderedTopic(BaseModel):
 
 
 class OrderInfo(BaseModel):
-    """Times are milliseconds since 1970."""
+    """An erasure order with its state. Times are milliseconds since 1970."""
 
     id: str
     state: State

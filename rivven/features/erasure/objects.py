@@ -39,9 +39,11 @@ class Replaced(NamedTuple):
 
 
 class ObjectErasure:
-    """The work on one partition's objects during one leadership, on the event loop.
+    """Erases records from one partition's objects in the bucket, during one leadership. Runs on the event
+    loop.
 
-    `settle_seconds` is the time that reads of replaced objects, and a former leader's uploads, get to end.
+    `settle_seconds` is the time allowed for reads of replaced objects, and for a former leader's uploads, to
+    end.
     """
 
     def __init__(
@@ -68,7 +70,9 @@ class ObjectErasure:
         self._throttle = throttle
         self._clock: Clock = remote.store.clock
         self._offset = 0
-        """The pieces below this offset were read, and hold nothing that must go."""
+        """The partition's objects in the bucket below this offset were read, and hold no record that must be
+        erased.
+        """
         self._replaced: Replaced | None = None
         self._done = False
         self.done_bytes = 0
@@ -79,7 +83,9 @@ class ObjectErasure:
         return sum([piece.size async for piece in self.remote.pieces(self._offset) if self._wanted(piece)])
 
     async def erase(self, has_time: Callable[[], bool]) -> bool:
-        """Returns True if the bucket is clean, and False if the turn is over. Raises RivvenError."""
+        """Erases the records from the bucket. Returns True once the bucket is clean, and False if the
+        tenant's time in this round is used up first. Raises RivvenError.
+        """
         while self._replaced is None:
             if not has_time():
                 return False
@@ -173,10 +179,10 @@ class ObjectErasure:
         self._done = True
 
     def _of_the_search(self, keys: set[str]) -> set[str]:
-        """Those of these objects that may hold searched offsets.
+        """Returns those of these bucket objects that may hold offsets which the erasure has searched.
 
-        Later pieces are left out, because a busy topic keeps replacing them, and so are pages, which hold no
-        records.
+        Objects of later offsets are left out, because a busy topic keeps replacing them. So are the
+        manifest's pages, which hold no records.
         """
         pieces = (key for key in keys if not key.endswith(".page"))
         bases = {key: key.removeprefix(self.remote.folder)[:_NAME_DIGITS] for key in pieces}

@@ -95,13 +95,17 @@ class _ForcedPass(NamedTuple):
     """The last compaction pass that an erasure has forced."""
 
     state: object
-    """What the pass was to change. If that is the same afterwards, the pass has achieved nothing."""
+    """What the forced compaction pass was meant to change. If this value is the same afterwards, the pass has
+    achieved nothing.
+    """
     retry_at: float
     pause_seconds: float
 
 
 def lists_of(parts: Sequence[OrderedRange]) -> tuple[bytes, ...]:
-    """The packed lists (`log.erasure.listed`) of all records and tombstones that these parts name."""
+    """Returns the packed lists (`log.erasure.listed`) of all records and tombstones that these erasure orders
+    name in a partition.
+    """
     return tuple(each for part in parts for each in (part.range.records, part.range.tombstones) if each)
 
 
@@ -118,7 +122,9 @@ def was_compacted(partition: Partition) -> bool:
 
 
 class ReplicaErasure:
-    """The work of some orders on one replica, on the event loop. It remembers what it has read."""
+    """Erases the records of some erasure orders from one replica, on the event loop. It remembers which
+    segments it has read.
+    """
 
     def __init__(self, partition: Partition, parts: Sequence[OrderedRange], tools: Tools) -> None:
         self.partition = partition
@@ -137,10 +143,10 @@ class ReplicaErasure:
         self._last_pass = _ForcedPass(state=None, retry_at=0.0, pause_seconds=0.0)
 
     def follows(self, parts: Sequence[OrderedRange]) -> bool:
-        """Continues with the current state of these parts, and returns True.
+        """Adopts the current state of the erasure orders for this partition (`parts`), and returns True.
 
-        Returns False if a part is new or has grown. The caller must then start over, because the segments
-        that were read were not searched for its records.
+        Returns False if an order is new or has grown. The caller must then start over, because the segments
+        that were read were not searched for that order's records.
         """
         known = {part.key: part.range for part in self._parts}
         if any(known.get(part.key) != part.range for part in parts):
@@ -225,7 +231,9 @@ class ReplicaErasure:
         return True
 
     def _lack(self, part: OrderedRange) -> str:
-        """Why this replica cannot vouch for all offsets of a part, or "" if it can."""
+        """Returns why this replica cannot vouch for all offsets that an erasure order covers in the
+        partition, or "" if it can.
+        """
         partition = self.partition
         log = partition.log
         if log.stable_end(log.committed_end) < part.end:
@@ -244,7 +252,9 @@ class ReplicaErasure:
         return ""
 
     async def _remove(self, log: PartitionLog, has_time: Callable[[], bool]) -> bool:
-        """Rewrites the segments that have listed records. Returns False if the turn ends first."""
+        """Rewrites the segments that have records to erase. Returns False if the tenant's time in this round
+        is used up first.
+        """
         has_other_copies = log.context.replicated or self.partition.remote
         for segment in list(self._search.unread(log)):
             if not self._may_remove_by_offset(log):

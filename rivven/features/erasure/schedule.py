@@ -1,4 +1,6 @@
-"""Starts each order when its wait is over, and tells the log and the audit trail what becomes of it."""
+"""Starts each erasure order when its wait is over, and reports its changes of state in the log and the audit
+trail.
+"""
 
 from __future__ import annotations
 

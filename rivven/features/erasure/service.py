@@ -241,7 +241,9 @@ def _key_of(call: AdminRequest, order_id: str) -> str:
 
 
 def _topics_of(call: AdminRequest) -> tuple[ErasedTopic, ...]:
-    """The body's topics under the namespace's own names. An imported topic is not among those."""
+    """Returns the topics of an erasure request, under their stored names. The request can name only topics
+    that the namespace owns, and no imported ones.
+    """
 
     def packed(each: SearchedPartition) -> ErasedRange:
         records = listed.packed(zip(each.offsets, each.timestamps, strict=True))

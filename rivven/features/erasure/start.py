@@ -28,7 +28,9 @@ class ErasureFeature:
 
     @cached_property
     def secret(self) -> AgreedSecret:
-        """The key that signs certificates. After a rotation, those in the metadata are signed anew."""
+        """The key that signs erasure certificates. After a rotation, the certificates of the orders that are
+        still in the metadata are signed anew.
+        """
         return self._s.agreed_secret(RECORD_ERASURE, "sign the certificates of erasures")
 
     @cached_property

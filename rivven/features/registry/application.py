@@ -148,7 +148,9 @@ def _for_the_gate(row: RegistryRoute) -> Route:
 
 
 def _target(row: RegistryRoute, request: RegistryRequest) -> str:
-    """Returns the subject to authorize: the alias itself for config and mode, otherwise its target."""
+    """Returns the subject that a request is authorized on. If it names an alias, that is the alias itself on
+    the config and mode routes, and otherwise the alias's target.
+    """
     return request.named if row.path.startswith(("/config", "/mode")) else request.subject
 
 

@@ -157,7 +157,9 @@ async def _version(root: MetadataService, call: AdminRequest) -> Raw:
 
 
 class RegistryPages:
-    """Implements `http.console.schemas.ConsoleSchemas`."""
+    """Supplies the console's pages about the schema registry. Implements
+    `http.console.schemas.ConsoleSchemas`.
+    """
 
     def __init__(self, root: MetadataService, backend: Callable[[], RegistryBackend]) -> None:
         self._root, self._backend = root, backend

@@ -140,7 +140,9 @@ class CandidateSchema:
     def having(
         self, index: SubjectIndex, versions: Sequence[SubjectVersion], form: StoredSchema
     ) -> list[SubjectVersion]:
-        """Returns the versions equal to `form`, newest first, or else those equal but for their number."""
+        """Returns the subject's versions that equal the schema `form`, newest first. If there are none,
+        returns those that differ only in their version number property.
+        """
         stored = [(version, index.schema_of(version)) for version in reversed(versions)]
         if same := [version for version, schema in stored if schema.digest == form.digest]:
             return same
@@ -171,7 +173,9 @@ class CandidateSchema:
         return []
 
     async def _references(self, index: SubjectIndex, subject: str) -> tuple[SchemaReference, ...]:
-        """Resolves the request's references. An unreadable one counts as missing, or its text would leak."""
+        """Resolves the schema references of the request. A reference that the caller may not read counts as
+        missing, or its text would leak.
+        """
         offered, context, found = self.offered.references or [], split_subject(subject)[0], []
         if len(offered) > REFERENCES_MAX:
             raise RegistryRefusal(42209, f"A schema has at most {REFERENCES_MAX} references")
@@ -238,7 +242,9 @@ class CandidateSchema:
     async def _against_reserved(
         self, index: SubjectIndex, schema: StoredSchema, versions: Sequence[SubjectVersion]
     ) -> list[str]:
-        """Returns the violations of reserved names: one was unreserved, or a top-level field uses one."""
+        """Returns the schema's violations of reserved field names: a name that is no longer reserved, or a
+        top-level field that uses one.
+        """
         reserved = reserved_fields(schema.metadata)
         before = reserved_fields(index.schema_of(versions[-1]).metadata) if versions else set()
         fields = await self._once(self.source, "field_names", tuple(self.source)) if reserved else ()

@@ -92,7 +92,7 @@ class RegistryView:
         return self.call.stored(topic_of_subject(subject))
 
     def require(self, operation: Operation, subject: str) -> None:
-        """Raises the 403 problem unless the caller may do this to the subject's topic."""
+        """Raises a 403 unless the caller may perform this operation on the subject's topic."""
         self.call.require(operation, ResourceType.TOPIC, self._topic(subject))
 
     def sees(self, subject: str, operation: Operation = Operation.DESCRIBE) -> bool:

@@ -131,7 +131,7 @@ class HeldRights:
         )
         self._ceiling = None if subject.scope is None else _Grants(self.grants(self._scope(subject.scope)))
         self.administers = self.holds(_ADMINISTER)
-        """Whether the subject has Alter on the realm, and so manages all its roles and ACLs."""
+        """Whether the subject has Alter on the tenant or namespace, and so manages all its roles and ACLs."""
 
     def grants(self, permits: Iterable[Permit]) -> Iterator[Grant]:
         """Yields the grants that these role permissions amount to in this namespace or tenant."""

@@ -11,6 +11,8 @@ each node, one task for each deletion repeats `_advance` until the `Ending` is g
 
 The realm accepts no change from the beginning, every step can be repeated, and the metadata shows what is
 left. So several nodes may work at once, and a node that restarts simply begins again.
+
+A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
 """
 
 from __future__ import annotations
@@ -50,13 +52,15 @@ RETRY_SECONDS_MAX = 5.0
 
 
 class RealmDeleter:
-    """Carries out realm deletions, on the event loop. Calls `began` once for each tenant being deleted."""
+    """Carries out the deletions of tenants and namespaces, on the event loop. Calls `began` once for each
+    tenant being deleted.
+    """
 
     def __init__(self, s: Services, began: Callable[[], None]) -> None:
         self._s = s
         self._began = began
         self._problems: dict[int, str] = {}
-        """By realm number: what each deletion in progress on this node is waiting for."""
+        """By the number of the tenant or namespace: what its deletion is waiting for on this node."""
         s.metadata.on_commit(self._committed)
         self._committed(())
 
@@ -67,7 +71,8 @@ class RealmDeleter:
     async def end(
         self, realm: str, number: int, principal: str, *, erase: bool, dry_run: bool = False
     ) -> bytes | None:
-        """Deletes a realm, or waits for its running deletion. With `erase`, returns the certificate.
+        """Deletes a tenant or namespace, or waits for its running deletion. With `erase`, returns the erasure
+        certificate.
 
         Raises RivvenError. A deletion that has begun continues in the background even then.
         """
@@ -136,7 +141,9 @@ class RealmDeleter:
         return self._deletions.shards_left(ending.number, topic, self._s.metadata.image)
 
     async def _clear(self, ending: Ending, topic: str) -> str:
-        """Clears the realm from this node's shards of a coordinator topic. Returns what is still awaited."""
+        """Removes a deleted tenant's or namespace's state from the partitions of a coordinator topic that
+        this node leads. Returns what is still awaited.
+        """
         s, cleared = self._s, []
         for index in self._shards_left(ending, topic):
             with suppress(RivvenError):  # Another node leads the shard, or it is loading. Retried later.

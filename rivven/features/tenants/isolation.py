@@ -1,6 +1,8 @@
-"""Tenant isolation: a check that runs before a realm's authorizers once any tenant exists (ADR 0024).
+"""Tenant isolation: a check that runs before the authorizers once any tenant exists (ADR 0024).
 
-It denies other realms' names and principals, even to super users. The authorizers see only local names.
+A *realm* is a tenant, a namespace, or the *root*, which is everything outside of tenants. The check denies
+other realms' names and principals, even to super users. The authorizers see only local names, which are names
+without the namespace's prefix.
 """
 
 from __future__ import annotations
@@ -25,11 +27,13 @@ _REACH_USERS = Action(Operation.DESCRIBE_TOKENS, ResourceType.USER, WILDCARD)
 
 
 class TenantIsolation:
-    """Implements `chain.Barrier` for one realm. Only namespaces and the root own names; a tenant has none.
+    """Denies a login the resources outside its own tenant or namespace. Implements `chain.Barrier`.
 
-    An `internal` topic needs Alter on the cluster in `owner_chain`, the root's or the tenant's: in the root
-    for reading, and in a namespace for everything, so that no listing shows it. `imported` returns the alias
-    of another namespace's topic while both sides consent, and None otherwise.
+    Only namespaces and the root (everything outside of tenants) own resource names; a tenant has none.
+
+    An `internal` topic needs Alter on the cluster in `owner_chain`, the root's or the tenant's authorizers:
+    in the root for reading, and in a namespace for everything, so that no listing shows the topic. `imported`
+    returns the alias of another namespace's topic while both sides consent, and None otherwise.
     """
 
     def __init__(
@@ -47,7 +51,9 @@ class TenantIsolation:
         self._translation, self._prefix = translation, translation.prefix
         self._owner_chain = owner_chain
         self.closed = False
-        """True while the realm is suspended or deleted, so that requests still in flight are denied."""
+        """True while the tenant or namespace is suspended or deleted, so that requests still in flight are
+        denied.
+        """
 
     def refusal(self, subject: Subject) -> Decision | None:
         realm = subject.principal.realm
@@ -77,14 +83,18 @@ class TenantIsolation:
         return tuple.__new__(Action, (operation, kind, name))
 
     def _administers(self, subject: Subject) -> bool:
-        """Whether the subject may use internal topics. A token's scope names no realm, so its Alter may be
-        only the namespace's; a right on users, which belong to the tenant, proves more.
+        """Whether the subject may use internal topics, as an administrator of the tenant or the cluster.
+
+        A token's scope does not say which namespace it is for, so its Alter may be only a namespace's. A
+        right on users proves more, because users belong to the tenant.
         """
         needed = (_ALTER_CLUSTER, _REACH_USERS) if self._realm and subject.scope else (_ALTER_CLUSTER,)
         return all(self._owner_chain.decide(subject, action).allowed for action in needed)
 
     def _foreign(self, action: Action) -> Action | Decision:
-        """Denies an action on another realm's name, except reading or describing an imported topic."""
+        """Denies an action on a resource outside the caller's own namespace, except reading or describing an
+        imported topic.
+        """
         operation, kind, name = action
         if kind is not _TOPIC or not self._has_names:
             return FOREIGN
@@ -95,7 +105,8 @@ class TenantIsolation:
 
 
 class IsolationObserver:
-    """Hides other realms' names from the audit trail, and isolation denials from `inner`'s shadow policy.
+    """Keeps the resource names of other namespaces out of the audit trail, and the denials of tenant
+    isolation out of the shadow policy of the observer `inner`.
 
     `translation` returns a namespace's name translation, so that its trail shows imported topics by alias.
     """

@@ -2,6 +2,8 @@
 
 A provider's JWT is verified by the tenant that the login selects, because tenants may share an issuer. An
 exchanged token names its tenant, whose key must have signed it, and is valid only while its origin is.
+
+A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
 """
 
 from __future__ import annotations
@@ -168,7 +170,9 @@ class TenantJwts:
         )
 
     def _version(self, tenant: Realm, origin: Credential) -> int:
-        """Returns the origin's cluster-wide version; `Credential.version` is a per-process counter."""
+        """Returns the version of the credential that a token was exchanged for, in a form that is the same on
+        all nodes. `Credential.version` is only a per-process counter for a password.
+        """
         image = tenant.metadata.image
         if origin.kind == "jwt":
             issuer = image.of(IdpIssuers).by_name.get(origin.issuer)
@@ -193,7 +197,9 @@ class TenantJwts:
         return self._derive(self._secret.value, owner, now.current, now.oldest)
 
     def sign(self, realm: Realm, identity: Authenticated, now_ms: int) -> tuple[str, str]:
-        """Returns a new token for `realm` and its id. `identity` gives its scope, expiry and origin."""
+        """Returns a new signed token for the tenant or namespace `realm`, and the token's id. `identity`
+        gives the token's scope and expiry, and the credential that it is exchanged for.
+        """
         tenant, origin = realm.tenant, identity.credential
         credential = Credential(
             kind=EXCHANGED,

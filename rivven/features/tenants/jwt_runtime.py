@@ -10,7 +10,9 @@ from rivven.features.tenants.jwt import TenantJwts
 
 
 def start_tenant_jwts(s: Services) -> TenantJwts:
-    """Sets up JWT logins for tenants. Must be called before the first realm is built."""
+    """Sets up JWT logins for tenants. Must be called before the first tenant's logins and authorizers are
+    built.
+    """
     guard = IssuerGuard(s.config.tenants.issuer_networks)
     s.on_stop(Stage.WORK, guard.close)
     jwts = TenantJwts(

@@ -48,19 +48,25 @@ _in_networks = lru_cache(4_096)(in_ranges)
 
 
 def split_login(name: str) -> tuple[str, str]:
-    """Splits `alice@acme/prod` into user and realm. For any other form of name, the realm is ""."""
+    """Splits a login name like `alice@acme/prod` into the user and the tenant or namespace. For any other
+    form of name, the second part is "".
+    """
     user, _, realm = name.rpartition("@")
     return (user, realm) if user and _REALM.fullmatch(realm) else (name, "")
 
 
 def joined(one: str, other: str) -> str | None:
-    """Returns the narrower of two realm selections, or None if they conflict. "" selects nothing."""
+    """Returns the narrower of two selections of a tenant or namespace, or None if they conflict. "" selects
+    nothing.
+    """
     wide, narrow = sorted((one, other), key=len)
     return narrow if wide in ("", narrow, tenant_of(narrow)) else None
 
 
 def realm_problem(realms: Realms, realm: str, host: str) -> str | None:
-    """Returns why no login from `host` to the realm is allowed now, or None. For the operator only."""
+    """Returns why no login from `host` to this tenant or namespace is allowed now, or None. The reason is
+    only for the operator.
+    """
     state = realms.state_of(realm)
     if state != "active":
         return f"there is no {realm!r}" if state is None else f"{realm} is {state}"
@@ -70,7 +76,7 @@ def realm_problem(realms: Realms, realm: str, host: str) -> str | None:
 
 
 def placed(identity: Authenticated, realm: str) -> Authenticated:
-    """Returns the identity with its principal in `realm`."""
+    """Returns the identity with its principal assigned to the tenant or namespace `realm`."""
     return replace(identity, principal=replace(identity.principal, realm=realm))
 
 
@@ -90,7 +96,7 @@ class RealmCredentials:
         return self._metadata.image.realms
 
     def users(self, realm: str) -> Users:
-        """Returns the users of a realm's tenant, which are empty for an unknown tenant."""
+        """Returns the users of a tenant, or of a namespace's tenant. An unknown tenant has none."""
         tenant = tenant_of(realm)
         number = self.number(tenant)
 
@@ -112,7 +118,9 @@ class RealmCredentials:
         return 0 if found is None else found.number
 
     def tokens(self, token_id: str) -> TokenAuthentication:
-        """Returns the token service of the realm that has this token id, or the root's if none has."""
+        """Returns the token service of the tenant that has this token id, or the one outside of tenants if no
+        tenant has.
+        """
         tokens = self.root.services.tokens
         assert tokens is not None
         if not is_token_id(token_id) or tokens.lookup(token_id) is not None:
@@ -130,7 +138,9 @@ class RealmCredentials:
 
 
 class RealmLogins(AuthenticationServices):
-    """Authenticates one login in any realm. For a Kafka client, a tenant means its `default` namespace."""
+    """Authenticates one login, to a tenant, to a namespace or outside of tenants. For a Kafka client, a
+    tenant means its `default` namespace.
+    """
 
     def __init__(self, known: RealmCredentials, selected: str, *, kafka: bool) -> None:
         root = known.root.services
@@ -142,13 +152,17 @@ class RealmLogins(AuthenticationServices):
         self.certificates = root.certificates and _Certificates(self, root.certificates)
 
     def meant_for(self, realm: str) -> None:
-        """Records which realm's audit trail gets a failed login. If the selections conflict, only the
-        operator's does, because the reason would tell one tenant about the users of another.
+        """Records the tenant or namespace whose audit trail gets the event if this login fails.
+
+        If the login's selections conflict, only the operator's trail gets it, because the reason would tell
+        one tenant about the users of another.
         """
         self.claimed = (realm and joined(realm, self.selected)) or ""
 
     def claim(self, name: str) -> tuple[Users, str, str]:
-        """Resolves a login name to (the users to search, the name among them, the realm)."""
+        """Resolves a login name to (the users to search, the name among them, the tenant or namespace to log
+        in to).
+        """
         users = self.known.users(self.selected) if self.selected else self.users
         user, realm = split_login(name)
         if not realm or users.find(name) is not None:
@@ -164,7 +178,9 @@ class RealmLogins(AuthenticationServices):
         return users.scram_verifier(name, mechanism)
 
     def decoy_verifier(self, user: str, mechanism: ScramMechanism) -> ScramVerifier:
-        """Returns a decoy verifier which, like a real user, has one salt in all of a tenant's namespaces."""
+        """Returns a decoy SCRAM verifier for an unknown user. Like a real user's, it has the same salt in all
+        of a tenant's namespaces.
+        """
         users, name, realm = self.claim(user)
         if not realm:
             return super().decoy_verifier(user, mechanism)
@@ -186,7 +202,7 @@ class RealmLogins(AuthenticationServices):
         return shown_name(name, digest, exists=users.find(name) is not None)
 
     def problem(self, realm: str, host: str) -> str | None:
-        """Returns why this login may not enter the realm, or None."""
+        """Returns why this login may not enter the tenant or namespace, or None."""
         if self.selected and joined(realm, self.selected) != realm:
             return f"the login is for {realm or 'the root'}, but the connection is for {self.selected}"
         if not realm:
@@ -196,7 +212,9 @@ class RealmLogins(AuthenticationServices):
         return realm_problem(self.known.realms, realm, host)
 
     def admit(self, identity: Authenticated, host: str) -> Authenticated | Rejected:
-        """The last check of a login whose credential is valid: whether it may enter its realm from `host`."""
+        """The last check of a login whose credential is valid: whether it may enter its tenant or namespace
+        from `host`.
+        """
         realm = identity.principal.realm
         self.meant_for(realm)
         problem = self.problem(realm, host)
@@ -209,7 +227,9 @@ class RealmLogins(AuthenticationServices):
 
 
 class _Passwords:
-    """Implements `identity.services.Passwords`."""
+    """Checks passwords against the users of the tenant that a login selects. Implements
+    `identity.services.Passwords`.
+    """
 
     def __init__(self, logins: RealmLogins) -> None:
         self._logins = logins
@@ -246,7 +266,9 @@ class _Passwords:
 
 
 class _Tokens(TokenAuthentication):
-    """Delegates each token check to the realm that owns the token."""
+    """Delegates each check of an API token to the token service of the tenant that owns the token, or to the
+    one outside of tenants.
+    """
 
     def __init__(self, logins: RealmLogins) -> None:
         self._logins = logins
@@ -276,7 +298,9 @@ class _Tokens(TokenAuthentication):
 
 
 class _Bearer(BearerAuthentication):
-    """Checks admission before `finish`, so a suspended tenant's SASL exchange looks like a wrong token's."""
+    """A bearer token login that checks whether the tenant admits it before `finish`, so that a suspended
+    tenant's SASL exchange looks like that of a wrong token.
+    """
 
     def __init__(self, logins: RealmLogins) -> None:
         super().__init__(logins.tokens, logins.known.root.services.bearer.jwts)
@@ -304,7 +328,9 @@ class _Bearer(BearerAuthentication):
 
 
 class _Certificates(CertificateAuthentication):
-    """Certificate logins. Only `alice@acme/prod` selects a realm, since `svc@prod` may be a root user."""
+    """Certificate logins. Only a name of the form `alice@acme/prod` selects a tenant's namespace, since
+    `svc@prod` may be a user outside of tenants.
+    """
 
     def __init__(self, logins: RealmLogins, root: CertificateAuthentication) -> None:
         self._logins = logins

@@ -1,6 +1,9 @@
 """The RBAC policies and groupings of a tenant, as one subject may see and change them. No I/O.
 
 A requested change becomes metadata commands, with the version of the permissions that were checked.
+
+A *policy* is one permission of a role, and a *grouping* is one member of a role. A *realm* is a tenant or a
+namespace. A *delegate* is a subject that may manage only part of the roles.
 """
 
 from __future__ import annotations
@@ -28,10 +31,12 @@ class NotDelegated(Exception):
 
 
 class TenantRules:
-    """A subject's RBAC view of one metadata state. `within` is the tenant or namespace that it may touch.
+    """A tenant's roles and their members, as one subject may see and change them in one state of the
+    metadata.
 
-    `administers` says whether a realm's chain grants Alter, and `in_policy` whether an operator's policy
-    names a role. `from_issuers` are the (role, member) pairs of the tenant's identity providers.
+    `within` is the tenant or namespace that the subject may touch. `administers` says whether the authorizers
+    of a tenant or namespace grant Alter, and `in_policy` whether an operator's policy names a role.
+    `from_issuers` are the (role, member) pairs of the tenant's identity providers.
     """
 
     def __init__(
@@ -55,7 +60,9 @@ class TenantRules:
     # -- reading ---------------------------------------------------------------------------------------------
 
     def policies(self) -> Iterator[tuple[str, str, Permit]]:
-        """Yields each (realm, role, permission) that the subject may view. Raises NotDelegated."""
+        """Yields each (tenant or namespace, role, permission) that the subject may view. Raises
+        NotDelegated.
+        """
         for realm in self._viewed():
             places = [self._standing(each) for each in self._places(realm)[:2]]
             for role in self._roles(realm).roles.values():
@@ -66,7 +73,9 @@ class TenantRules:
                         yield realm, role.name, permit
 
     def groupings(self) -> Iterator[tuple[str, str, str]]:
-        """Yields each (realm, role, member) of the roles whose every permission the subject may view."""
+        """Yields each (tenant or namespace, role, member) of the roles whose every permission the subject may
+        view.
+        """
 
         @cache
         def shown(realm: str, role: str) -> bool:
@@ -119,7 +128,9 @@ class TenantRules:
         return self._change(realm, dict.fromkeys(chosen, GrantRole(role, (member,))))
 
     def unassign(self, realm: str, role: str, member: str) -> ChangeRules:
-        """Returns the command that revokes a role from `member` (``User:bob``) in a realm and below."""
+        """Returns the command that revokes a role from `member` (``User:bob``) in a namespace, or in a tenant
+        and its namespaces.
+        """
         self._require_within(realm)
         bound = [each for each in self._with_rules(realm) if member in self._roles(each).members_of(role)]
         for each in bound or [realm]:
@@ -162,12 +173,16 @@ class TenantRules:
         return knows_role(self._realms.images[realm], role)
 
     def _with_rules(self, realm: str) -> list[str]:
-        """Returns the realm, and those of its namespaces whose own metadata has ever changed."""
+        """Returns a tenant or namespace, followed by those of its namespaces whose own metadata has ever
+        changed. Only these can have roles or ACLs.
+        """
         below = (each.name for each in self._realms.namespaces_of(realm))
         return [realm, *(each for each in below if self._realms.images[each].has_changed)]
 
     def _places(self, realm: str) -> list[str]:
-        """Returns the places in which a realm's roles apply: itself, and for a tenant its namespaces."""
+        """Returns where the roles of a tenant or namespace apply: in itself, and for a tenant in its
+        namespaces.
+        """
         return [realm] if realm != self._tenant else [_ANY_NAMESPACE, *self._with_rules(realm)]
 
     def _bound_in(self, realm: str) -> set[str]:

@@ -71,11 +71,15 @@ from rivven.rights.rbac import RbacAuthorizer, ScopeCeiling
 from rivven.rights.roles import RoleDirectory
 
 _OF_THE_ROOTS_RIGHTS = frozenset(codec.event for codec in (*Acls.codecs, *UserSettingsFamily.codecs))
-"""The events that invalidate the root's cached decisions. Its roles, users and policies have own versions."""
+"""The events that invalidate the cached authorization decisions outside of tenants. Roles, users and policies
+are not listed, because they have versions of their own.
+"""
 
 
 def _set_active(realm: Realm, active: bool) -> None:
-    """Activates or suspends a realm. Isolation denies in-flight requests at once, before sessions end."""
+    """Activates or suspends a tenant or namespace. Tenant isolation denies in-flight requests at once, before
+    their sessions end.
+    """
     realm.active, realm.parts[TenantIsolation].closed = active, not active
 
 
@@ -106,7 +110,9 @@ class _Remembered:
 
 
 class RealmBuilder:
-    """Builds and drops realms, on the event loop. Implements `api.realms.RealmSource`."""
+    """Builds and drops the logins and authorizers of tenants and namespaces, on the event loop. Implements
+    `api.realms.RealmSource`.
+    """
 
     def __init__(self, s: Services, policies: PolicyStore | None) -> None:
         self._s = s
@@ -145,8 +151,9 @@ class RealmBuilder:
     # -- building --------------------------------------------------------------------------------------------
 
     def build(self, name: str) -> Realm:
-        """Builds a realm that exists in the metadata, with its own handlers for ACLs, quotas and
-        credentials."""
+        """Builds the `Realm` of a tenant or namespace that exists in the metadata, with its own handlers for
+        ACLs, quotas and credentials.
+        """
         s, metadata = self._s, RealmMetadata(self._s.metadata, name)
         realm = self._namespace(metadata) if "/" in name else self._tenant(metadata)
         self._secure(realm)
@@ -220,7 +227,9 @@ class RealmBuilder:
         return realm
 
     def _secure(self, realm: Realm) -> None:
-        """Builds a realm's authorizer chain, and its gate: the same engines behind tenant isolation."""
+        """Builds the authorizer chain of a tenant or namespace, and its gate: the same authorizers behind the
+        tenant isolation check.
+        """
         s, tenant, policies = self._s, realm.tenant, self._policies
         engines: dict[str, Authorizer] = {"rbac": RbacAuthorizer(realm.roles)}
         if realm is not tenant:
@@ -258,7 +267,7 @@ class RealmBuilder:
     # -- sessions --------------------------------------------------------------------------------------------
 
     def _session_problem(self, subject: Subject, credential: Credential) -> str | None:
-        """Returns why a session in a realm must end, or None."""
+        """Returns why a session in a tenant or namespace must end, or None."""
         name = subject.principal.realm
         if problem := realm_problem(self._s.metadata.image.realms, name, subject.host):
             return problem
@@ -267,7 +276,9 @@ class RealmBuilder:
         return next(filter(None, (check(subject, credential) for check in realm.validators)), None)
 
     def _token_realm(self, tenant: str, token: StoredToken) -> str | None:
-        """Returns the realm that a tenant's token is for, or None if its namespace was deleted since."""
+        """Returns the tenant or namespace that a tenant's token is for, or None if its namespace was deleted
+        since.
+        """
         if not token.namespace:
             return tenant
         found = self._s.metadata.image.realms.namespaces.get(token.namespace)
@@ -292,7 +303,9 @@ class RealmBuilder:
     # -- following the metadata ------------------------------------------------------------------------------
 
     def committed(self, events: tuple[Any, ...]) -> None:
-        """Applies committed events, and invalidates cached decisions only in the realms they concern."""
+        """Applies committed metadata events, and invalidates cached authorization decisions only in the
+        tenants and namespaces that they concern.
+        """
         live, image = self._live, self._s.metadata.image
         kinds = set(map(type, events))
         if not kinds.isdisjoint((RealmDropped, ImageReplaced)):
@@ -315,7 +328,9 @@ class RealmBuilder:
                 realm.changes += 1
 
     def _realm_of(self, event: Any) -> str | None:
-        """Returns the realm whose cached decisions an event invalidates: "" for the root, None for none."""
+        """Returns the tenant or namespace whose cached authorization decisions an event invalidates. "" means
+        those outside of tenants, and None means none.
+        """
         match event:
             case RealmEvent() | RealmDropped():
                 return event.realm
@@ -329,7 +344,9 @@ class RealmBuilder:
         return "" if type(event) in _OF_THE_ROOTS_RIGHTS else None
 
     def _drop_the_gone(self) -> None:
-        """Drops deleted realms and ends their sessions without an await, so none reaches a recreated one."""
+        """Drops deleted tenants and namespaces, and ends their sessions. It does not await, so no session
+        reaches a recreated one of the same name.
+        """
         s, built = self._s, self._live.built
         gone = {name: realm for name, realm in built.items() if not realm.metadata.exists}
         for name, realm in gone.items():

@@ -38,5 +38,5 @@ class TenantRuntime:
     async def end(
         self, realm: str, number: int, principal: str, *, erase: bool, dry_run: bool = False
     ) -> bytes | None:
-        """Deletes a realm, and waits until it is gone. An erasure returns its certificate."""
+        """Deletes a tenant or namespace, and waits until it is gone. An erasure returns its certificate."""
         return await self._deleter.end(realm, number, principal, erase=erase, dry_run=dry_run)

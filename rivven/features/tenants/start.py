@@ -78,7 +78,7 @@ class TenantsFeature:
         return self.runtime.trails
 
     async def usage(self, realms: Collection[int]) -> ByRealm:
-        """Returns the usage of the realms with these numbers on all nodes. Raises RivvenError."""
+        """Returns what the tenants and namespaces with these numbers use on all nodes. Raises RivvenError."""
         assert self._usage is not None, "a realm exists"
         return await self._usage.figures(realms)
 

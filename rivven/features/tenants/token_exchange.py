@@ -5,6 +5,8 @@ the wishes, the caller's present rights and the scope of the caller's own token 
 limits a token and grants nothing, so one that is wider than the caller's rights does no harm.
 
 `Rights` map each resource pattern to a bit field of operations.
+
+A *realm* is the tenant or the namespace that a token is for.
 """
 
 from __future__ import annotations
@@ -89,7 +91,9 @@ def wishes_of_scope(words: Iterable[str], resources: Sequence[str]) -> list[Wish
 def narrowed(
     live: LiveRealms, subject: Subject, wishes: Sequence[Wish]
 ) -> tuple[Realm, tuple[str, ...]] | None:
-    """Returns the realm and scope that `subject` holds of `wishes`, or None if empty. Raises WordError."""
+    """Returns the tenant or namespace, and the scope, of a token that has those of the requested permissions
+    (`wishes`) which `subject` holds. Returns None if it holds none. Raises WordError.
+    """
     name, asked = _within(subject.principal.realm, wishes)
     realm = live.of(name)
     if realm is None or not realm.active:
@@ -163,7 +167,9 @@ def _oauth_words(realm: str, permit: Permit) -> list[str]:
 
 
 def _within(own: str, wishes: Sequence[Wish]) -> tuple[str, list[tuple[str | None, str]]]:
-    """Returns the one realm within the caller's `own` that the requested pairs name, and its pairs."""
+    """Returns the one tenant or namespace, within the caller's `own`, that the requested (action, object)
+    pairs name, and its pairs.
+    """
     if len(wishes) > WISHES_MAX:
         raise WordError(_TOO_MANY)
     whole = f"{'namespace' if '/' in own else 'tenant'}:{own}"
@@ -181,7 +187,9 @@ def _within(own: str, wishes: Sequence[Wish]) -> tuple[str, list[tuple[str | Non
 
 
 def _places(live: LiveRealms, realm: Realm) -> list[Realm]:
-    """Returns the realms whose permissions apply to a token for `realm`, or [] if they are too many."""
+    """Returns the tenant and namespaces whose permissions apply to a token for `realm`, or [] if they are too
+    many to compare.
+    """
     if realm.tenant is not realm:
         return [realm]
     realms = realm.metadata.image.realms
@@ -194,7 +202,9 @@ def _places(live: LiveRealms, realm: Realm) -> list[Realm]:
 
 
 def _wanted(asked: Iterable[tuple[str | None, str]], managed: str) -> Rights:
-    """Returns the requested rights. A request to manage counts only if the caller manages `managed`."""
+    """Converts the requested (action, object) pairs of a token exchange to rights. An action that manages a
+    tenant or namespace counts only if the caller manages one, which `managed` names.
+    """
     grants: list[Grant] = []
     for action, each in asked:
         if action in _MANAGING and (not managed or (action == "tenant.manage" and "/" in managed)):

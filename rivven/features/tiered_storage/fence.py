@@ -47,7 +47,9 @@ from rivven.remote.pace import GAP_SECONDS
 from rivven.remote.store import FENCE_KEY, OWNER_BYTES_MAX, BucketChange, NotWritable, RemoteStore
 
 POLL_SECONDS: Final = 2.0
-"""The interval at which a running node reads the fence object, to answer a starting node's knock."""
+"""The interval at which a running node reads the bucket's fence object, to notice a starting copy of the
+cluster and answer it with a new token.
+"""
 ANSWER_SECONDS: Final = 10.0
 """How long a starting node waits for a new token before it concludes that no other copy is running."""
 LEASE_SECONDS: Final = ANSWER_SECONDS / 2
@@ -91,8 +93,8 @@ class Fence:
         self._first_number: int | None = None
         """The token number at this process's start. Every higher number was issued afterwards."""
         self._waiting: tuple[FenceMark | None, float] | None = None
-        """The fence object's content after this node's knock (None if the object is missing), and when this
-        node first saw it.
+        """The fence object's content after this node has announced its start there (None if the object is
+        missing), and when this node first saw that content.
         """
         self._confirmed_at = -math.inf
         self._changes = self._covered = 0
@@ -122,7 +124,9 @@ class Fence:
         tasks.spawn(self._cover_changes(), "advance the fence")
 
     async def stop(self) -> None:
-        """Advances the token once more, ahead of the last uploads: a stopping cluster loses its quorum."""
+        """Replaces the fencing token once more at shutdown. That happens ahead of the last uploads, because a
+        stopping cluster loses its quorum.
+        """
         clustered = bool(self._metadata.image.nodes.by_id)
         self._warned = True  # Metadata that does not answer deserves no warning during a stop.
         if clustered:
@@ -168,7 +172,9 @@ class Fence:
             await asyncio.sleep(ADVANCE_SECONDS)
 
     async def _cover(self, changes: int) -> None:
-        """Fences older copies: advances the token unless it is newer than the change number `changes`."""
+        """Fences older copies of the cluster: replaces the fencing token, unless the token is already newer
+        than the bucket change with the number `changes`.
+        """
         if self._covered < changes and self._has_level and not self._leaving:
             async with self._advancing:
                 if self._covered < changes:
@@ -176,8 +182,8 @@ class Fence:
                     await self._advance()
 
     async def _look(self) -> None:
-        """Reads the fence object, and admits this node, knocks or advances the token, as its content
-        requires.
+        """Reads the bucket's fence object. Depending on its content, lets this node write, announces this
+        node's start in the object, or replaces the fencing token.
         """
         began = self._now()
         if self._first_number is None:
@@ -245,7 +251,9 @@ class Fence:
         self._admit(began)
 
     async def _read(self) -> tuple[FenceMark | None, str | None]:
-        """Returns this cluster's mark or None, and the ETag. Raises NotWritable for another copy's mark."""
+        """Returns the content of the bucket's fence object or None, and its ETag. Raises NotWritable if
+        another copy of the cluster has written it.
+        """
         async with self._reading:
             mark, etag = await self._fetch()
             while mark is not None and not self._tokens.knows(mark.token):

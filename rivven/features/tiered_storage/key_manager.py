@@ -223,7 +223,9 @@ class RemoteKeyManager:
         return [node for node in others if key_id in state.holders and state.held_by(key_id, nodes, node)]
 
     async def _fetch(self, topic: Topic, key_id: str) -> bool:
-        """Fetches a key from a peer. Returns False if no live node has it; a node's return retries."""
+        """Fetches a remote key from a peer. Returns False if no live node has the key; the fetch is then
+        retried when a node returns.
+        """
         if not self._sources(topic.topic_id, key_id):
             return False
         await self._store(topic, decode_key(bytes(await self._ask(RemoteKeyRequest(topic.topic_id, key_id)))))

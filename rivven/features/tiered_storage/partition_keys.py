@@ -41,7 +41,8 @@ class PartitionKeys:
         self._used = ""
         """The id of the newest key that this leader has written with. The backup has that key."""
         self._lowest_round = 0
-        """The lowest usable key round. Older keys may be retired once the partition counts as re-encrypted.
+        """The lowest re-encryption round whose key may be used. Keys of older rounds may be retired once the
+        partition counts as re-encrypted.
         """
         self._pauses = iter(PATIENCE)
 
@@ -116,7 +117,9 @@ class PartitionKeys:
         return self._manager.keys.sealer(header)
 
     async def of_this_round(self) -> bytes:
-        """Returns the current round's key id, and rules out older keys from now on. Raises RivvenError."""
+        """Returns the id of the current re-encryption round's key, and rules out older keys from now on.
+        Raises RivvenError.
+        """
         key_id = await self._key_id(self._state.round)
         self._lowest_round = max(self._lowest_round, round_of(key_id.hex()))
         return key_id

@@ -137,7 +137,9 @@ class Resealer:
 
 
 async def reseal(remote: RemoteLog, manager: RemoteKeyManager, number: int) -> AsyncIterator[int]:
-    """Re-encrypts each plaintext or old-round piece, and yields its size. Raises RivvenError."""
+    """Re-encrypts each uploaded object of a partition that is plaintext or under an outdated key, and yields
+    its size. Raises RivvenError.
+    """
     keys = remote.keys
     assert isinstance(keys, PartitionKeys)
 

@@ -56,7 +56,9 @@ def start_remote(
     _give_keys(s, store, tiering)
 
     def sweeps() -> bool:
-        """Whether this node may sweep. A deleted topic's objects stay while the backup may list it."""
+        """Whether this node may delete abandoned bucket folders. A deleted topic's objects stay while the
+        backup may list the topic.
+        """
         backup = backup_writer()
         if s.replicas.backs_up and (backup is None or backup.lists_deleted_topics):
             return False
@@ -123,7 +125,9 @@ def _place_of(directory: Path) -> str:
 
 
 async def _note_backup_off(s: Services, store: RemoteStore) -> None:
-    """Marks the last heartbeat as `turned_off`, or a restore would conclude that this cluster is gone."""
+    """Marks this node's last backup heartbeat as `turned_off`. Otherwise a restore would conclude from the
+    missing heartbeats that this cluster is gone.
+    """
     key = objects.heartbeat_key(_identity(s)[1], s.metadata.node_id)
     with suppress(Missing, Altered):
         beat, _ = await objects.read_label(store.bucket, key, objects.WriterHeartbeat)

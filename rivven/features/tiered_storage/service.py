@@ -59,7 +59,9 @@ KEY_TRIES = 6
 had seconds to get the key.
 """
 KEYS = " (keys)"
-"""Added to a partition's folder, this names the fault of a missing key apart from its other faults."""
+"""A suffix for a partition's folder name. The result identifies the fault of a missing remote key, separately
+from the partition's other faults.
+"""
 FENCED_TRIES = 8
 """The number of failures in a row after which a later leader's manifest is reported as a fault. Before that,
 this node may just be late to learn of its successor.
@@ -104,7 +106,9 @@ class LedPart:
 
 
 class Tiering:
-    """Uploads the led partitions, on the event loop. `use_folder` registers a folder and returns its era."""
+    """Uploads the records of the partitions that this node leads, on the event loop. `use_folder` registers a
+    topic's bucket folder and returns the folder's version (era).
+    """
 
     def __init__(
         self,

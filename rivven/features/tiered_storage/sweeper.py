@@ -26,7 +26,9 @@ _TOPIC_FOLDER = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}(\.[0-9]+)
 
 
 async def use_folder(metadata: MetadataService, topic_id: UUID) -> int:
-    """Registers a topic's folder before a leader's first write, and returns its era. Raises RivvenError."""
+    """Registers a topic's bucket folder before a leader's first write, and returns the folder's version
+    (era). Raises RivvenError.
+    """
     if topic_id not in metadata.image.of(RemoteFolders).eras:
         await metadata.submit(UseFolder(topic_id))
     return metadata.image.of(RemoteFolders).era(topic_id)
@@ -34,15 +36,17 @@ async def use_folder(metadata: MetadataService, topic_id: UUID) -> int:
 
 class Sweeper:
     def __init__(self, store: RemoteStore, metadata: MetadataService, in_charge: Callable[[], bool]) -> None:
-        """`in_charge` says whether this node is the controller. Two sweepers at once do no harm."""
+        """Sets up the deletion of abandoned bucket folders. `in_charge` says whether this node is the
+        controller. Two sweepers at once do no harm.
+        """
         self._store = store
         self._metadata = metadata
         self._in_charge = in_charge
         self._survey_at = 0.0
         self._ages = Ages(store.clock)
         self.needed: Callable[[UUID, int], Awaitable[bool]] | None = None
-        """Set if there is a backup. It returns whether a topic's abandoned folder must be kept, because the
-        new folder does not have its records yet.
+        """A callback that returns whether a topic's abandoned folder must be kept, because the new folder
+        does not have its records yet. It is set only if there is a backup.
         """
 
     async def run(self) -> None:

@@ -123,7 +123,9 @@ async def _file(read: Callable[[], Awaitable[bytes]]) -> bytes:
 def _verified(
     data: bytes, vendors: list[bytes], place: dict[str, str]
 ) -> tuple[signatures.SignedModule, str]:
-    """Verifies the vendor's signature. A countersignature grants nothing; a foreign one is refused."""
+    """Verifies the vendor's signature of a Wasm module. This cluster's own countersignature grants nothing,
+    and another cluster's is refused.
+    """
     try:
         parts = signatures.split(data)
         signed = signatures.verify_vendor(parts, vendors)

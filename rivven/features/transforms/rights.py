@@ -3,6 +3,8 @@
 A runner gets an API token that the deployer owns, so the usual authorizers decide each request. Its scope is
 the deployment's topics, group and transactional ids, as far as the deployer's token has them. Its origin
 names the deployment, and `TransformRights.judge` is asked at each login and each recheck of sessions.
+
+A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
 """
 
 from __future__ import annotations
@@ -123,7 +125,9 @@ class TransformRights(Struct, frozen=True):
         return {_digest(rule): rule.name for rule in masks}
 
     def still_masked(self, deployed: Deployed, runner: Subject) -> tuple[str, ...]:
-        """Returns the digests in `Deployed.masked` whose masks still apply to this runner's host."""
+        """Returns the digests in `Deployed.masked` of the masks that the deployer still may not lift, when
+        connecting from this runner's host.
+        """
         if not deployed.masked or isinstance(token := self.token_of(deployed), str):
             return deployed.masked
         user = self.authentication.users.find(token.owner.name) if token.local_owner else None

@@ -2,6 +2,8 @@
 
 A Wasm module's log output can contain records. Such lines stay in the memory of the node that received them,
 and reach neither the metadata nor the audit trail.
+
+A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
 """
 
 from __future__ import annotations
@@ -281,7 +283,9 @@ class TransformDesk:
         return RunnerAssignments(items=items)
 
     async def _look_after(self, call: AdminRequest, rights: TransformRights, transform: Transform) -> None:
-        """Record why a transform may not run, or renew this runner's token."""
+        """Records why a transform may not run, if it may not. Otherwise renews the token that the calling
+        runner has for it.
+        """
         current, serial = transform.current, transform.current.deployment.serial
         if transform.state == "stopped":
             return

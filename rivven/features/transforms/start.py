@@ -42,7 +42,9 @@ class TransformsFeature:
         return WasmService(self._s.metadata, self.secret)
 
     def judge_token(self, tenant: Realm | None, origin: Credential) -> str | None:
-        """Returns why a transform's token is no longer valid, or None. `tenant` is None in the root."""
+        """Returns why a transform's token is no longer valid, or None. `tenant` is None outside of
+        tenants.
+        """
         from rivven.features.transforms.rights import TransformRights
 
         s = self._s

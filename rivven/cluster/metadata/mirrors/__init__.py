@@ -1,1 +1,3 @@
-"""The metadata families of bridges and their mirror topics. Every node must be able to apply them."""
+"""The parts of the metadata that hold bridges and their mirror topics. Every node must be able to apply
+them.
+"""

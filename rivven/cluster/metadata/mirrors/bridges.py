@@ -1,4 +1,4 @@
-"""The metadata family of bridges and their mirror topics (ADR 0029). Pure.
+"""The part of the metadata that holds bridges and their mirror topics (ADR 0029). Pure.
 
 A *bridge* copies topics from another cluster, the *source*. A *mirror* is one such copy: a topic with the
 source's offsets, which refuses producers. `features/bridges` does the copying.
@@ -43,10 +43,12 @@ from rivven.cluster.metadata.topics import TopicConfigsChanged, TopicDeleted, To
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 
 BRIDGES_LEVEL = 6
-"""From this level on, every node understands bridges, and refuses producers on mirrors."""
+"""From this cluster level on, every node understands bridges, and refuses producers on mirrors."""
 
 GAPS_LEVEL = 7
-"""From this level on, every node understands accepted gaps, checkpoints, and a source's later topic id."""
+"""From this cluster level on, every node understands accepted gaps, checkpoints, and a source's later topic
+id.
+"""
 
 BRIDGES_MAX = 100
 """The limit on bridges. Each has connections on every node, and its own metric series.
@@ -76,7 +78,9 @@ COMPACTED = "the source has compacted"
 PAUSED = "the bridge was paused"
 
 GapKind = Literal["truncated", "deleted", "compacted", "unreadable", "ended"]
-"""The cause of a gap that a stopped partition skips to resume. `ended` skips all further source records."""
+"""The cause of an offset gap that a stopped mirror partition skips in order to resume. With `ended`, the
+partition skips all further source records.
+"""
 
 _GAP_KINDS: dict[str, GapKind] = {
     TRUNCATED: "truncated",
@@ -112,7 +116,9 @@ _NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9._-]{0,62}")
 
 
 class Bridge(Struct, frozen=True, omit_defaults=True):
-    """A bridge that mirrors topics of `source_cluster` into `realm`, whose stored names have `prefix`."""
+    """A bridge that mirrors topics of `source_cluster` into the namespace `realm` (empty for the root), whose
+    stored topic names begin with `prefix`.
+    """
 
     name: str
     bridge_id: UUID
@@ -159,7 +165,9 @@ class MirrorGap(Struct, frozen=True, omit_defaults=True):
     first: int
     end: int
     aborts: bool = False
-    """A marker may lie in the gap, so the transactions that are open before it are aborted."""
+    """Whether the transactions that are open before the gap are aborted, because their markers may lie in the
+    gap.
+    """
 
     @property
     def text(self) -> str:
@@ -197,7 +205,9 @@ class Mirror(Struct, frozen=True, omit_defaults=True):
     """The source's log start offsets when the mirror was created. Partitions added later begin at 0."""
     created_ms: int = 0
     accepted: dict[int, GapKind] = {}
-    """By partition: the kind of gap that the operator has accepted, and that mirroring has not reached."""
+    """By partition: the kind of offset gap that the operator has agreed to skip, and that mirroring has not
+    reached yet.
+    """
     gaps: dict[int, tuple[MirrorGap, ...]] = {}
     checkpoints: dict[int, MirrorCheckpoint] = {}
 
@@ -296,7 +306,7 @@ class ForMirror(Struct, frozen=True):
 
 
 class Bridges:
-    """The metadata family of bridges and mirrors. Implements `metadata.family.Family`."""
+    """The part of the metadata that holds bridges and mirrors. Implements `metadata.family.Family`."""
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (
         struct_codec(Bridge, "bridge", "name"),
@@ -372,7 +382,9 @@ class Bridges:
     def stops_matching(
         self, bridge: Bridge, patterns: tuple[str, ...], image: Image
     ) -> dict[tuple[UUID, int], str]:
-        """Returns the reasons of the stopped partitions that match `patterns`, by topic id and partition."""
+        """Returns why mirroring has stopped, by topic id and partition, in a bridge's topics that match
+        `patterns`.
+        """
         names = {topic.topic_id: name for name, topic in image.of(Topics).by_name.items()} if patterns else {}
         return {
             (mirror.topic_id, partition): reason
@@ -460,7 +472,9 @@ class Bridges:
         return (*events, *self._ended_by(events)) if self.by_name else events
 
     def _ended_by(self, events: tuple[Any, ...]) -> Iterator[Any]:
-        """Yields the events that drop the mirror of a deleted topic, and the bridges of a dropped realm."""
+        """Yields the events that drop the mirror of a deleted topic, and the bridges of a deleted
+        namespace.
+        """
         for event in events:
             if isinstance(event, TopicDeleted) and event.topic_id in self.mirrors:
                 yield MirrorDropped(event.topic_id)
@@ -516,7 +530,9 @@ def _moved(bridge: Bridge, state: BridgeState, now_ms: int) -> Bridge:
 
 
 def _followed_in(command: Any, events: tuple[Any, ...], before: Mapping[str, str]) -> str:
-    """Returns what a user's command would change of the properties that a mirror copies from its source."""
+    """Describes what a user's command would change among the topic properties that a mirror copies from its
+    source.
+    """
     if isinstance(command, CreatePartitions):
         return "partitions"
     after = next((event.configs for event in events if isinstance(event, TopicConfigsChanged)), before)

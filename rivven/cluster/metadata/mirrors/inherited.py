@@ -1,4 +1,5 @@
-"""The metadata family of the data rules and regions that mirrors inherit from their sources (ADR 0029). Pure.
+"""The part of the metadata that holds the data rules and regions that mirrors inherit from their sources (ADR
+0029). Pure.
 
 Only a bridge changes an entry, so no local user can remove a source's mask from its mirror. When the mirror
 becomes an ordinary topic, its inherited data rules become ordinary ones in the same commit.
@@ -44,7 +45,9 @@ class Inherited(Struct, frozen=True, omit_defaults=True):
 
 
 class Inheritances:
-    """The metadata family of inherited policies. Implements `metadata.family.Family`."""
+    """The part of the metadata that holds the data rules and regions which mirror topics inherit from their
+    sources. Implements `metadata.family.Family`.
+    """
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (struct_codec(Inherited, "inherited", "topic_id"),)
     commands: ClassVar[tuple[type, ...]] = (Inherited,)

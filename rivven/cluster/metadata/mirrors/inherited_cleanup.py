@@ -1,4 +1,7 @@
-"""Cleans up the inherited policy of a mirror that is deleted or becomes an ordinary topic. Pure."""
+"""Cleans up the inherited policy of a mirror that is deleted or becomes an ordinary topic. Pure.
+
+A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
+"""
 
 from __future__ import annotations
 

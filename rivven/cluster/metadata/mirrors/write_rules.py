@@ -63,7 +63,9 @@ def checked_rules(own: Sequence[DataRule], inherited: Sequence[DataRule]) -> Ite
 
 
 def mirror_warnings(image: MetadataImage, realm: str, rules: Sequence[DataRule]) -> Iterator[tuple[str, str]]:
-    """Yields (topic, warning) for each mirror of a realm that the new data rules could block or miss."""
+    """Yields (topic, warning) for each mirror topic of a namespace, or of the root, that the new data rules
+    could block or miss.
+    """
     bridges, strict = image.of(Bridges), [rule for rule in rules if can_hold_up(rule)]
     cover, named = TopicCover(strict), {name for rule in strict for name in rule.topics if "*" not in name}
     for bridge in list(bridges.by_name.values()):

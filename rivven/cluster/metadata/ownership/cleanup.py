@@ -4,6 +4,8 @@ An *ownership label* says which set of `rivven apply` has created a resource, so
 later. A label that outlived its resource would let the set prune somebody else's new resource of that name.
 
 The names of ownership labels are a stored format: `rivven_cli/applying` builds them the same way.
+
+A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
 """
 
 from __future__ import annotations
@@ -31,7 +33,9 @@ from rivven.types import AclBinding
 
 
 def dropped_labels(events: tuple[Any, ...], image: MetadataImage) -> Iterator[Any]:
-    """Yields the events that remove ownership labels. They go before `events`, which may drop their realm."""
+    """Yields the events that remove the ownership labels of the resources that `events` delete. They must be
+    applied before `events`, which may drop the tenant or namespace that holds the labels.
+    """
     # First group the events that may delete something by their realm. "" is the root.
     realms, by_realm = image.realms, dict[str, list[Any]]()
     for event in events:
@@ -71,7 +75,9 @@ def dropped_labels(events: tuple[Any, ...], image: MetadataImage) -> Iterator[An
 
 
 def _removed(events: list[Any], image: Image) -> Iterator[tuple[str, str]]:
-    """Yields the kind and the name of each resource that these events of one realm delete."""
+    """Yields the kind and the name of each resource that these events delete in one tenant or namespace, or
+    in the root.
+    """
     yield from (("user", user) for user in deleted_users(image, events))
     # A subject counts as deleted only when its last live version goes.
     going = {

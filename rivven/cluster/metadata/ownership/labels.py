@@ -1,4 +1,5 @@
-"""The metadata family of ownership labels (`Mark` in names): which set of `rivven apply` created what. Pure.
+"""The part of the metadata that holds ownership labels (`Mark` in names): which set of `rivven apply` created
+what. Pure.
 
 A label is named `KIND:REALM:NAME`, and is kept in the realm of the login that applied. It is removed in the
 same commit as its resource (see `cleanup`), so a resource that is created again under that name belongs to no

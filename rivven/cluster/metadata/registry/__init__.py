@@ -1,1 +1,1 @@
-"""The metadata family of the schema registry. Every node must be able to apply it."""
+"""The part of the metadata that holds the schema registry. Every node must be able to apply it."""

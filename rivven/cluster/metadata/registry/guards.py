@@ -1,4 +1,7 @@
-"""Refuses the permanent deletion of schema versions that a data rule depends on. Pure."""
+"""Refuses the permanent deletion of schema versions that a data rule depends on. Pure.
+
+A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
+"""
 
 from __future__ import annotations
 
@@ -62,7 +65,7 @@ def check_no_rule_needs(
 
 
 def _kept_with(subject: str, image: Any) -> str:
-    """Returns the name of a soft-deleted topic whose masks need the subject, or an empty string."""
+    """Returns the name of a soft-deleted topic whose masks need the schema subject, or an empty string."""
     realms, root = image.realms, image.realms.root()
     for prefix, topics in root.of(Topics).kept.items():
         if realms.images.get(realm_of(prefix), root) is image:

@@ -1,4 +1,5 @@
-"""The metadata family of the schema registry (ADR 0025). The root and each namespace have one. Pure.
+"""The part of the metadata that holds the schema registry (ADR 0025). The root and each namespace have one.
+Pure.
 
 It parses no schema: the sender checks compatibility, and names the revision that it checked against. Every
 reply is (0, value) or (registry error code, message), so that a refusal can be forwarded to another node.
@@ -38,7 +39,7 @@ from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.schemas.schema import SCHEMA_BYTES_MAX, SCHEMA_TYPES
 
 SUBJECTS_LEVEL = 4
-"""From this level on, every node understands the schema registry."""
+"""From this cluster level on, every node understands the schema registry."""
 
 REGISTRY_BYTES_MAX = 64 << 20
 """The size limit of all schemas, versions and settings, of the root and all tenants together.
@@ -60,13 +61,15 @@ Limit (Schema registry): a schema id or a version number. Refusal: 42207 or 4220
 """
 
 REVISION_MOVED = 40901
-"""The error code for a subject that changed after its compatibility check. The sender then retries."""
+"""The error code for a subject that changed after its compatibility check. The node that sent the command
+then retries.
+"""
 
 _DIGEST_LENGTH = 64
 
 
 class Subjects(SubjectIndex):
-    """The metadata family of one schema registry. Implements `metadata.family.Family`."""
+    """The part of the metadata that holds one schema registry. Implements `metadata.family.Family`."""
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (
         struct_codec(StoredSchema, "schema", "id"),

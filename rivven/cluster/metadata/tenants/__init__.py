@@ -1,1 +1,1 @@
-"""The metadata families of tenants and namespaces. Every node must be able to apply them."""
+"""The parts of the metadata that hold tenants and namespaces. Every node must be able to apply them."""

@@ -1,4 +1,5 @@
-"""Counts the resources that a realm's events add, and defines the limits for a whole tenant. Pure.
+"""Counts the resources that metadata events add to a tenant or namespace, and defines the limits for a whole
+tenant. Pure.
 
 The quota `rules` omits role memberships, so that a tenant's first administrator uses none of it.
 """
@@ -75,7 +76,9 @@ BOUNDS: Mapping[str, int] = {
     CODE_BYTES: CODE_BYTES_MAX,
     _WASM_ENTRIES: WASM_ENTRIES_MAX,
 }
-"""The root's limits also apply per tenant, or a tenant could exhaust memory by adding namespaces."""
+"""The limit on each kind of resource for a whole tenant. These are the root's limits, which also apply per
+tenant because a tenant could otherwise exhaust memory by adding namespaces.
+"""
 
 
 def added_by(events: Iterable[Any], image: Image) -> Counter[str]:

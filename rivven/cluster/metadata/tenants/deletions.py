@@ -1,8 +1,12 @@
-"""The metadata family of tenant and namespace deletions (`Ending` on the wire), with their progress. Pure.
+"""The part of the metadata that holds tenant and namespace deletions (`Ending` on the wire), with their
+progress. Pure.
 
     begun (`erasing`) -> topics deleted -> keys destroyed (an erasure only) -> coordinators cleared -> dropped
 
 Every command is idempotent, and any node may send it. So a deletion survives crashes and controller changes.
+
+A *realm* is a tenant or a namespace. An *erasure* is a deletion that also destroys the tenant's encryption
+keys. A *shard* is one partition of a coordinator's topic.
 """
 
 from __future__ import annotations
@@ -42,7 +46,9 @@ DELETIONS_AT_ONCE = 200
 
 
 class Ending(Struct, frozen=True):
-    """Event: a realm's deletion has begun. For an erasure, `order` is set and has the certificate's id."""
+    """Event: the deletion of a tenant or namespace has begun. If the deletion also destroys the tenant's keys
+    (an erasure), `order` is set and has the certificate's id.
+    """
 
     realm: str
     number: int
@@ -51,7 +57,9 @@ class Ending(Struct, frozen=True):
 
 
 class ShardsCleared(Struct, frozen=True):
-    """Event: these partitions of a coordinator's topic no longer hold state of the realm with this number."""
+    """Event: these partitions of a coordinator's topic no longer hold state of the tenant or namespace with
+    this number.
+    """
 
     number: int
     topic: str
@@ -63,8 +71,9 @@ class EndingDone(Struct, frozen=True):
 
 
 class BeginEnding(Struct, frozen=True):
-    """Command: begin to delete a realm, or with a `certificate_id` to erase it. Reply: the `Ending`, even if
-    the deletion had begun before."""
+    """Command: begin to delete a tenant or namespace. With a `certificate_id`, the tenant's keys are
+    destroyed too. Reply: the `Ending`, even if the deletion had begun before.
+    """
 
     realm: str
     number: int
@@ -73,26 +82,36 @@ class BeginEnding(Struct, frozen=True):
 
 
 class DeleteSomeTopics(Struct, frozen=True):
-    """Command: delete the next batch of a realm's topics and group configs. After the last batch, it orders a
-    cluster's key erasure. Reply: None."""
+    """Command: delete the next batch of the topics and group configs of a tenant or namespace that is being
+    deleted. Reply: None.
+
+    In a cluster's erasure of a tenant, the last batch is followed by the order to destroy the keys.
+    """
 
     number: int
 
 
 class ReportShards(Struct, frozen=True):
-    """Command: record which coordinator partitions are cleared of a realm's state. Reply: None."""
+    """Command: record which coordinator partitions no longer hold state of a deleted tenant or namespace.
+    Reply: None.
+    """
 
     cleared: ShardsCleared
 
 
 class FinishEnding(Struct, frozen=True):
-    """Command: drop a deleted realm. For an erasure, the sender has seen the certificate. Reply: None."""
+    """Command: finish the deletion of a tenant or namespace by removing it from the metadata. Reply: None.
+
+    For an erasure, it is sent only once the sender has seen the certificate.
+    """
 
     number: int
 
 
 class Endings:
-    """The metadata family of realm deletions (`Ending` on the wire) in progress, by the realm's number."""
+    """The deletions of tenants and namespaces that are in progress, by the number of the tenant or
+    namespace.
+    """
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (
         struct_codec(Ending, "ending", "realm"),

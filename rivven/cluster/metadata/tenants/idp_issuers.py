@@ -1,6 +1,7 @@
-"""The family of a tenant's identity providers, and of the generation of the key that signs its tokens. Pure.
+"""The metadata of a tenant's identity providers, and of the generation of the key that signs its tokens.
+Pure.
 
-It holds no key: `features/tenants/signing_keys` derives them from the generations.
+It holds no key: `features/tenants/signing_keys` derives the keys from the generations.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The family of tenants and their namespaces (ADR 0024). Pure.
+"""The part of the metadata that holds tenants and their namespaces (ADR 0024). Pure.
 
 Terms
 -----
@@ -80,7 +80,7 @@ NESTED: tuple[type[Family], ...] = (
     Marks,
     WasmModules,
 )
-"""The metadata families of which every realm has its own instance, in snapshot order."""
+"""The kinds of metadata of which every tenant and namespace has its own instance, in snapshot order."""
 
 FAMILY_OF_NESTED = {command: family for family in NESTED for command in family.commands}
 
@@ -117,10 +117,10 @@ TRAIL_BYTES_MAX = 64 << 30
 """Limit (Tenants): size up to which a tenant's audit trail is kept, in bytes. Refusal: 422."""
 
 TRAIL_BYTES_MIN = 32 << 20
-"""One segment of the trail's topic."""
+"""The lowest size limit that a tenant's audit trail may have: one segment of the trail's topic."""
 
 TRAIL_LIMITS_LEVEL = 9
-"""From this level on, every node understands a tenant's own limits of its audit trail."""
+"""From this cluster level on, every node understands a tenant's own limits of its audit trail."""
 
 DEFAULT_NAMESPACE = "default"
 
@@ -142,7 +142,9 @@ QUOTAS: Mapping[str, Literal["count", "sum", "rate"]] = {
     "request_percentage": "rate",
     "controller_mutation_rate": "rate",
 }
-"""The quotas of realms, by type. The metadata enforces counts, and the nodes measure sums and rates."""
+"""The quotas of tenants and namespaces, by type. The metadata enforces counts, and the nodes measure sums and
+rates.
+"""
 
 _SHOWN = {"rules": "acls"}
 """Quotas whose name differs from their stored key."""
@@ -170,7 +172,9 @@ class Invitation(Struct, frozen=True):
 
 
 class Tenant(Struct, frozen=True, omit_defaults=True):
-    """A tenant. `number` is never reused for another realm. Empty `networks` allow clients from anywhere."""
+    """A tenant. `number` is never reused for another tenant or namespace. Empty `networks` allow clients from
+    anywhere.
+    """
 
     name: str
     number: int = 0
@@ -208,26 +212,33 @@ class Namespace(Struct, frozen=True, omit_defaults=True):
 
 
 class RealmEvent(Struct, frozen=True):
-    """Wraps a realm's event of a family in `NESTED`. `Tenant` and `Namespace` are events themselves."""
+    """Wraps an event of the metadata that a tenant or namespace keeps for itself (see `NESTED`), such as its
+    ACLs. `Tenant` and `Namespace` are events themselves, and are not wrapped.
+    """
 
     realm: str
     event: Any
 
 
 class RealmDropped(Struct, frozen=True):
-    """Event: a realm and its image are removed. A tenant is removed after its namespaces."""
+    """Event: a tenant or namespace is removed with all its metadata. A tenant is removed after its
+    namespaces.
+    """
 
     realm: str
 
 
 class RealmsCounted(Struct, frozen=True):
-    """Event: the highest realm number given out. Snapshots carry it, because that realm may be deleted."""
+    """Event: the highest number given to a tenant or namespace. Snapshots carry it, because the owner of that
+    number may have been deleted.
+    """
 
     number: int
 
 
 class CreateTenant(Struct, frozen=True):
-    """Create a tenant and its namespace `default`, and run the commands `first` in its realm, atomically.
+    """Create a tenant and its namespace `default`, and run the commands `first` on the tenant's own metadata,
+    atomically.
 
     The state machine assigns the tenant's number. Reply: the `Tenant`.
     """
@@ -237,7 +248,8 @@ class CreateTenant(Struct, frozen=True):
 
 
 class SetUpTenant(Struct, frozen=True):
-    """Run `commands` in a tenant's realm atomically, and use up its invitation. Reply: the `Tenant`.
+    """Run `commands` on a tenant's own metadata atomically, and use up the tenant's invitation. Reply: the
+    `Tenant`.
 
     If `invitation` is given, it must equal the digest of the tenant's invitation.
     """
@@ -295,7 +307,9 @@ class DropRealm(Struct, frozen=True):
 
 
 class InRealm(Struct, frozen=True):
-    """Wraps a realm's command of a family in `NESTED`. `number` guards against a re-created realm."""
+    """Wraps a command for the metadata that a tenant or namespace keeps for itself (see `NESTED`). `number`
+    keeps the command from reaching a re-created one of the same name.
+    """
 
     realm: str
     number: int
@@ -303,7 +317,7 @@ class InRealm(Struct, frozen=True):
 
 
 class ChangeRules(Struct, frozen=True):
-    """Run role commands atomically, each in a different realm. Reply: None.
+    """Run role commands atomically, each in a different tenant or namespace. Reply: None.
 
     `version` is the `Realms.rules_version` of `realm` against which the sender was authorised. If roles or
     ACLs have changed since, the command is refused with CONCURRENT_TRANSACTIONS.
@@ -315,14 +329,20 @@ class ChangeRules(Struct, frozen=True):
 
 
 class RealmImage(Image):
-    """The image of one realm. What is not in `NESTED`, such as topics and nodes, is read from `root`."""
+    """The metadata image of one tenant or namespace. What is not in `NESTED`, such as topics and nodes, is
+    read from the cluster's image, `root`.
+    """
 
     def __init__(self, root: Any) -> None:
         super().__init__(NESTED, root.broker, root.topic_names)
         self.root = weakref.ref(root)
-        """A weak reference: a cycle would leak a replaced image, because the GC skips long-lived objects."""
+        """The cluster's metadata image, by a weak reference. A reference cycle would leak a replaced image,
+        because the GC skips long-lived objects.
+        """
         self.has_changed = False
-        """Whether the realm ever got an event. Most namespaces never do, and a snapshot skips them."""
+        """Whether this tenant or namespace ever got an event. Most namespaces never do, and a snapshot skips
+        them.
+        """
 
     @property
     def _root(self) -> Any:
@@ -337,7 +357,9 @@ class RealmImage(Image):
         return super().of(family) if family in self._families else self._root.of(family)
 
     def apply_at(self, event: Any, version: int) -> None:
-        """Applies an event under the root's `version`, so that a re-created realm repeats no version."""
+        """Applies an event under the `version` of the cluster's image, so that a re-created tenant or
+        namespace repeats no version.
+        """
         self.version, self.has_changed = version, True
         self._family_of_event[type(event)].apply(event, version)
 
@@ -392,7 +414,9 @@ def _wrapped(document: dict[str, Any]) -> RealmEvent:
 
 
 class Realms:
-    """The metadata family of tenants and namespaces. Its `version` changes with each event of any realm."""
+    """The part of the metadata that holds the tenants and namespaces. Its `version` changes with each event
+    in any of them.
+    """
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (
         struct_codec(Tenant, "tenant", "name"),
@@ -411,20 +435,26 @@ class Realms:
         self.layout_version = 0
         """The version at which a `Tenant` or a `Namespace` was last created, changed or removed."""
         self.last_number = 0
-        """The highest realm number given out. It stays above 0 even after all tenants are deleted."""
+        """The highest number given to a tenant or namespace. It stays above 0 even after all tenants are
+        deleted.
+        """
         self.tenants: dict[str, Tenant] = {}
         self.namespaces: dict[str, Namespace] = {}
         self.images: dict[str, RealmImage] = {}
         self.root: Callable[[], Any] = lambda: None
-        """Returns the root image that holds this family. That image sets this attribute."""
+        """Returns the cluster's metadata image, which holds this object and sets this attribute."""
         self.entries = 0
-        """The sum of all resource counts of all realms, without the bytes of schemas and Wasm modules."""
+        """The sum of all resource counts of all tenants and namespaces, without the bytes of schemas and Wasm
+        modules.
+        """
         self.schema_bytes = 0
         self._code_bytes = 0
         self._names_in: dict[str, dict[str, None]] = {}
         """By tenant: the full names of its namespaces, as an ordered set."""
         self._held: Counter[tuple[str, str]] = Counter()
-        """By (realm, name of a count): how many the realm has. A tenant's entry includes its namespaces."""
+        """Resource counts, by (tenant or namespace, name of the count). A tenant's entry includes its
+        namespaces.
+        """
 
     # -- reading ---------------------------------------------------------------------------------------------
 
@@ -449,30 +479,38 @@ class Realms:
         return [self.namespaces[name] for name in self._names_in.get(tenant, ())]
 
     def state_of(self, realm: str) -> State | None:
-        """Returns a realm's state, or None if it does not exist. A namespace inherits its tenant's state."""
+        """Returns the state of a tenant or namespace, or None if it does not exist. A namespace inherits its
+        tenant's state.
+        """
         found = self.find(realm)
         if isinstance(found, Namespace):
             return "erasing" if found.erasing else self.tenants[tenant_of(realm)].state
         return None if found is None else found.state
 
     def held(self, realm: str, quota: str) -> int:
-        """Returns a realm's usage of a count quota. A tenant's usage includes its namespaces."""
+        """Returns how much of a count quota a tenant or namespace uses. A tenant's usage includes its
+        namespaces.
+        """
         return len(self._names_in.get(realm, ())) if quota == "namespaces" else self._held[realm, quota]
 
     def rules_version(self, realm: str) -> str:
-        """Returns a digest that changes with the roles or ACLs of a realm, its tenant, or its namespaces."""
+        """Returns a digest that changes with the roles or ACLs of a tenant or namespace. It also covers a
+        namespace's tenant, and a tenant's namespaces.
+        """
         names = {realm, tenant_of(realm), *self._names_in.get(realm, ())}
         return rules_version(
             (found.number, self.images[name]) for name in names if (found := self.find(name))
         )
 
     def check_open(self, realm: str) -> None:
-        """Raises POLICY_VIOLATION if nothing may be created in this realm any more."""
+        """Raises POLICY_VIOLATION if nothing may be created in this tenant or namespace any more."""
         if self.state_of(realm) == "erasing":
             raise RivvenError(f"{realm} is being erased", ErrorCode.POLICY_VIOLATION)
 
     def check_room(self, realm: str, quota: str, added: int) -> None:
-        """Raises POLICY_VIOLATION if that many more would exceed the quota of the realm or of its tenant."""
+        """Raises POLICY_VIOLATION if that many more resources would exceed the quota of a namespace or of its
+        tenant.
+        """
         for name in dict.fromkeys((realm, tenant_of(realm))):
             if added > 0:
                 _check_quota(self.find(name), quota, self.held(name, quota) + added)
@@ -502,7 +540,9 @@ class Realms:
             raise RivvenError(f"{reason}; remove one first", ErrorCode.POLICY_VIOLATION)
 
     def count_topic(self, topic: Topic, step: int) -> None:
-        """Adds a topic to its realm's counts, or subtracts it with `step` -1, so that quotas need no scan."""
+        """Adds a topic to the counts of its namespace and tenant, or subtracts it with `step` -1, so that
+        quotas need no scan.
+        """
         if not (realm := realm_of(topic.name)):
             return
         if topic.internal:
@@ -549,7 +589,9 @@ class Realms:
         return self.namespace(realm, number) if "/" in realm else self.tenant(realm, number)
 
     def _in_realms(self, commands: Iterable[InRealm], now_ms: int) -> Decided:
-        """Decides commands for distinct realms, and checks quotas on their sum. Returns the last reply."""
+        """Decides commands that are each for a different tenant or namespace, and checks quotas on their sum.
+        Returns all events and the last reply.
+        """
         decided: list[RealmEvent] = []
         added, reply = Counter[tuple[str, str]](), None
         for command in commands:
@@ -580,9 +622,10 @@ class Realms:
         return tuple(decided), reply
 
     def _members_left(self, deleted_in: str, role: str) -> Iterator[RealmEvent]:
-        """Yields the events that revoke a deleted role from its members in the tenant's other realms.
+        """Yields the events that revoke a deleted role from its members elsewhere in the same tenant.
 
-        Members stay where the role still has a meaning, because a realm that applies to them defines it too.
+        Members keep the role where it still has a meaning, because a tenant or namespace that applies to them
+        defines it too.
         """
         tenant = tenant_of(deleted_in)
         others = [name for name in (tenant, *self._names_in[tenant]) if name != deleted_in]
@@ -764,7 +807,9 @@ class Realms:
             del self.namespaces[realm], self._names_in[tenant_of(realm)][realm]
 
     def _add(self, realm: str, quota: str, step: int) -> None:
-        """Changes one count of a realm and of its tenant by `step`, and the total of all realms."""
+        """Changes one resource count of a namespace and its tenant, or of a tenant, by `step`, and updates
+        the total.
+        """
         if quota == SCHEMA_BYTES:
             self.schema_bytes += step
         elif quota == CODE_BYTES:
@@ -793,7 +838,7 @@ def _decide_nested(image: RealmImage, command: Any, now_ms: int) -> Decided:
 
 
 def knows_role(image: Image, role: str) -> bool:
-    """Whether a realm defines a role, or has an ACL about it."""
+    """Whether a tenant or namespace defines a role, or has an ACL about that role."""
     principal = f"Role:{role}"
     return role in image.of(Roles).roles or any(
         rule.principal == principal for rule in image.of(Acls).bindings

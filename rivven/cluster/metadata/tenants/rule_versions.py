@@ -1,7 +1,8 @@
-"""The version of a realm's roles and ACLs, against which a delegated change was authorised. Pure.
+"""The version of a tenant's or namespace's roles and ACLs, against which a delegated change was authorised.
+Pure.
 
-A family's `version` is a per-process counter. This version is a digest of the roles and ACLs, so the node
-that authorises and the controller agree on it.
+The usual `version` of metadata is a per-process counter. This version is a digest of the roles and ACLs, so
+the node that authorises and the controller agree on it.
 """
 
 from __future__ import annotations
@@ -18,7 +19,9 @@ _digests: WeakKeyDictionary[Roles | Acls, tuple[int, bytes]] = WeakKeyDictionary
 
 
 def rules_version(images: Iterable[tuple[int, Image]]) -> str:
-    """Returns a digest of the roles and ACLs in `images`, which are pairs of realm number and image."""
+    """Returns a digest of the roles and ACLs in `images`, which pairs the number of each tenant or namespace
+    with its metadata image.
+    """
     whole = sha256()
     for number, image in sorted(images, key=lambda pair: pair[0]):
         whole.update(b"%d:%s%s" % (number, _digest(image.of(Roles)), _digest(image.of(Acls))))

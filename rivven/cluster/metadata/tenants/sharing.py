@@ -1,7 +1,10 @@
-"""The metadata family of the topics that a namespace exports and imports. Each namespace has one. Pure.
+"""The part of the metadata that holds the topics that a namespace exports and imports. Each namespace has
+one. Pure.
 
 An import gives a topic of another namespace a local name. It can be read only while its owner exports that
 very topic to that very namespace, which `export_behind` asks anew each time.
+
+A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
 """
 
 from __future__ import annotations
@@ -46,7 +49,9 @@ class TopicExport(Struct, frozen=True, omit_defaults=True):
     topic_id: UUID
     to: str
     number: int
-    """The realm number of `to`, or 0 if it did not exist. No response to the exporter may reveal it."""
+    """The number of the importing namespace `to`, or 0 if it did not exist. No response to the exporter may
+    reveal this number.
+    """
     created_ms: int
     unmask: tuple[str, ...] = ()
     """The names of the owner's masks that are lifted for the importing namespace."""
@@ -96,7 +101,9 @@ class WithdrawImport(Struct, frozen=True):
 
 
 class Sharing:
-    """The metadata family of one namespace's exports and imports. Implements `metadata.family.Family`."""
+    """The part of the metadata that holds one namespace's exports and imports. Implements
+    `metadata.family.Family`.
+    """
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (
         struct_codec(TopicExport, "topic-export", "to"),
@@ -111,7 +118,9 @@ class Sharing:
     def __init__(self) -> None:
         self.version = 0
         self.exports: dict[tuple[UUID, str], TopicExport] = {}
-        """By topic id and importer. Exports of deleted topics grant nothing, and go at the next export."""
+        """The namespace's exports, by topic id and importer. The export of a deleted topic grants nothing,
+        and is removed at the next export.
+        """
         self.imports: dict[str, TopicImport] = {}
         self._translation: Translation | None = None
 

@@ -1,4 +1,7 @@
-"""The metadata service as one tenant or namespace sees it."""
+"""The metadata service as one tenant or namespace sees it.
+
+A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
+"""
 
 from __future__ import annotations
 
@@ -33,10 +36,11 @@ _WITH_STORED_NAMES = (CreateTopic, DeleteTopic, CreatePartitions, AlterTopicConf
 
 
 class RealmMetadata(MetadataService):
-    """One realm's view of `MetadataService`, for code written for the root. Raises RESOURCE_NOT_FOUND.
+    """One tenant's or namespace's view of `MetadataService`, for code that was written for the cluster's own
+    metadata. Raises RESOURCE_NOT_FOUND.
 
-    It is bound to the realm's number, and its image is empty once that realm is deleted. Commands about
-    topics and group configs go to the root unchanged, and all others are wrapped in `InRealm`.
+    The view is bound to the number of its tenant or namespace, and its image is empty once that is deleted.
+    Commands about topics and group configs go to the root unchanged, and all others are wrapped in `InRealm`.
     """
 
     def __init__(self, metadata: MetadataService, realm: str) -> None:
@@ -65,9 +69,10 @@ class RealmMetadata(MetadataService):
         return cast(MetadataImage, self._empty)
 
     def on_commit(self, listener: Listener) -> None:
-        """Subscribes to this realm's events, unwrapped, and to changes of its `Tenant` or `Namespace`.
+        """Subscribes to the events of this tenant or namespace, unwrapped, and to changes of its `Tenant` or
+        `Namespace`.
 
-        When the realm is deleted, the listener gets a final `ImageReplaced`.
+        When the tenant or namespace is deleted, the listener gets a final `ImageReplaced`.
         """
         if not self._listeners:
             if self.root.realm_views is None:
@@ -103,7 +108,9 @@ class RealmMetadata(MetadataService):
 
 
 def _tell(root: MetadataService, views: dict[str, list[RealmMetadata]], events: tuple[Any, ...]) -> None:
-    """Dispatches a commit's events to realm listeners, so that a commit costs only the affected realms."""
+    """Dispatches a commit's events to the listeners of tenants and namespaces. Only the affected ones cost
+    any work.
+    """
     news: dict[str, list[Any]] = {}
     for event in events:
         if isinstance(event, RealmEvent):

@@ -52,7 +52,9 @@ class TopicTerms(Struct, frozen=True, omit_defaults=True):
         return any(isinstance(rule.config, MaskField) and rule.config.when == "read" for rule in self.rules)
 
     def stamp(self, source_id: UUID) -> str:
-        """Returns a short digest of the policy and the topic id, or "" for an empty policy."""
+        """Returns the policy's stamp: a short digest of the policy and the topic id, or "" for an empty
+        policy.
+        """
         if self == TopicTerms():
             return ""
         digest = hashlib.sha256(source_id.bytes + json.encode(self, order="deterministic")).digest()
@@ -62,7 +64,9 @@ class TopicTerms(Struct, frozen=True, omit_defaults=True):
 def terms_of(
     name: str, rules: tuple[DataRule, ...], registry: Subjects, regions: tuple[str, ...]
 ) -> TopicTerms:
-    """Builds a topic's policy. `name` is its name within its realm, and `rules` are its data rules."""
+    """Builds the policy that crosses a bridge with a topic: its data rules, schemas and regions. `name` is
+    the topic's name without a namespace prefix, and `rules` are its data rules.
+    """
     named = [f"{name}-key", f"{name}-value"]
     named += [subject for rule in rules for subject in getattr(rule.config, "subjects", ())]
     versions: dict[SubjectVersion, StoredSchema] = {}

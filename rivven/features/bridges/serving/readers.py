@@ -107,7 +107,9 @@ class BridgeReaders:
     def _terms_for(
         self, context: RequestContext, reader: BridgeReader, stored: str
     ) -> tuple[TopicTerms, str]:
-        """Returns a topic's policy and its stamp. Raises RivvenError if the topic may not be mirrored."""
+        """Returns a topic's policy (data rules, schemas and regions) and the policy's digest. Raises
+        RivvenError if the topic may not be mirrored.
+        """
         image = self._metadata.image
         if (topic := image.topics.get(stored)) is None:
             raise UnknownTopicOrPartition
@@ -233,7 +235,9 @@ class BridgeReaders:
             self.flush()
 
     def flush(self) -> None:
-        """Audits the reads. Positions carry over, since only the next Fetch shows where a read ended."""
+        """Writes the audit events for the bridges' reads. The fetch offsets are kept, since only the next
+        Fetch shows where a read ended.
+        """
         ended, self._readings = self._readings, {}
         self._terms.clear()
         for (reader, topic), readings in ended.items():

@@ -1,4 +1,7 @@
-"""The routes with which a source consents to bridges. A consent is an API token of the user who gives it."""
+"""The routes with which a source consents to bridges. A consent is an API token of the user who gives it.
+
+A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
+"""
 
 from __future__ import annotations
 

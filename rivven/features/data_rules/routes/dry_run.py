@@ -1,4 +1,7 @@
-"""The route for a dry run of data rules. `features.data_rules.dry_run` does the work."""
+"""The route for a dry run of data rules. `features.data_rules.dry_run` does the work.
+
+A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
+"""
 
 from __future__ import annotations
 

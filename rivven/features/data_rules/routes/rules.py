@@ -213,7 +213,9 @@ class _Handlers:
         return await self._change(call, before, command, call.body.in_force)
 
     async def _replaced(self, call: AdminRequest, expected: int | None) -> tuple[int, Sequence[DataRule]]:
-        """Returns the current revision and its rules. The controller refuses a change to a stale one."""
+        """Returns the current revision of the data rules, and its rules. The controller refuses a change that
+        is based on a stale revision.
+        """
         if expected is not None and expected > self._family(call).revision:
             with suppress(TimeoutError):
                 await CatchUp(self._root).wait(CATCH_UP_SECONDS)
@@ -288,7 +290,9 @@ def _refusal(lifted: Sequence[LiftedInfo], meant: Collection[str]) -> str:
 
 
 def _facts_of_lifting(lifted: Sequence[LiftedInfo]) -> dict[str, Fact]:
-    """Returns audit details on lifted masks. Only a few are explained, as overlong details are dropped."""
+    """Returns the audit details on the masks that a change lifts. Only a few masks are explained, because
+    overlong details are dropped.
+    """
     if not lifted:
         return {}
     explained = [f"{each.rule}: {each.shows}" for each in lifted[:LIFTINGS_EXPLAINED]]

@@ -50,7 +50,8 @@ _log = logging.getLogger("rivven.audit")
 
 TOPIC_CONFIGS = {"cleanup.policy": "delete", **Tenant("").trail_limits, "segment.bytes": str(32 << 20)}
 """The settings of a new audit topic. The controller replaces the retention by the tenant's own limits, unless
-it runs an older version."""
+the controller runs an older version.
+"""
 
 TENANT_EVENTS_MAX = 5_000
 """Limit (Admin API): events queued for one tenant's audit trail. Refusal: further events are only counted."""
@@ -69,8 +70,11 @@ LINGER_SECONDS = 0.2
 """How long events that nobody waits for are batched, to share one write and one signature."""
 
 OLDEST_LINES_SEARCHED = 20_000
-"""How many of a trail's oldest lines a node searches for its own first one, after retention has removed
-lines. A node that finds none leaves it to the others to state the removal."""
+"""How many of an audit trail's oldest lines a node searches for its own first line, after retention has
+removed lines.
+
+A node that finds none leaves it to the other nodes to record the removal in the trail.
+"""
 
 CHANGE_SECONDS_MAX = 0.5
 STOP_SECONDS_MAX = 2.0
@@ -106,7 +110,9 @@ class TenantTrails:
         self._waiting = 0
         self._decisions = self._new_decisions()
         self._complete_ms = s.clock.now_ms()
-        """When the counts of all tenants were last recorded."""
+        """The time at which the counted authorization decisions of all tenants were last turned into audit
+        events.
+        """
         self._announcing = asyncio.Lock()
         self._recording: set[asyncio.Task[None]] = set()
         s.trail.tenants = self
@@ -237,9 +243,11 @@ class TenantTrails:
     def _record(
         self, counts: Iterator[AuditEvent], coarse: Iterable[tuple[str, Iterator[AuditEvent]]] = ()
     ) -> asyncio.Task[None]:
-        """Audits counts of decisions, to the current tenants and never to recreated ones.
+        """Writes audit events for the counts of authorization decisions. They go to the tenants that were
+        counted, never to recreated ones of the same name.
 
-        `coarse` has the counts of guards by topic. They come last, since they may include the others.
+        `coarse` has the counts of the flood guards, by audit topic. They come last, since they may include
+        the other events.
         """
         image = self._s.metadata.image
         topics = {tenant: audit_topic_of(image, tenant) for tenant in image.realms.tenants}
@@ -259,7 +267,9 @@ class TenantTrails:
         return task
 
     async def catch_up(self, tenant: str) -> tuple[int, dict[str, int]]:
-        """Stores a tenant's events so far. Returns up to when, and who is connected. Raises RivvenError."""
+        """Stores the audit events that a tenant has on this node so far. Returns the time up to which they
+        are complete, and who is connected. Raises RivvenError.
+        """
         present = connected(self._s.sessions, tenant)
         topic = audit_topic_of(self._s.metadata.image, tenant)
         complete_ms = await self._record_early(tenant, topic or "")
@@ -276,7 +286,9 @@ class TenantTrails:
         return complete_ms, present
 
     async def _record_early(self, tenant: str, topic: str) -> int:
-        """Records a tenant's open counts for its report. Returns the time up to which all are recorded."""
+        """Turns a tenant's counts of the current period into audit events early, for an audit report. Returns
+        the time up to which all counts are recorded.
+        """
         outbox = self._outboxes.get(topic)
         complete_ms = self._complete_ms
         if outbox is None or outbox.guard.reports_may_fetch:
@@ -338,7 +350,9 @@ class TenantTrails:
         return lines
 
     async def _measure(self, topic: str, outbox: _Outbox) -> None:
-        """Once a minute, tells the guard the trail's size, and states what retention has removed."""
+        """Once a minute, tells the flood guard the size of a tenant's audit topic, and records in the trail
+        what retention has removed.
+        """
         now_ms = self._s.clock.now_ms()
         if outbox.measured_ms is not None and abs(now_ms - outbox.measured_ms) < MINUTE_MS:
             return

@@ -1,4 +1,7 @@
-"""Routes that make and show a tenant's namespaces, and change their quotas."""
+"""Routes that make and show a tenant's namespaces, and change their quotas.
+
+A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Routes by which a namespace exports a topic to another one, and that one imports it."""
+"""Routes by which a namespace exports a topic to another one, and that one imports it.
+
+A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The operator's routes that create, show, change and suspend tenants, and recover their administrators."""
+"""The operator's routes that create, show, change and suspend tenants, and recover their administrators.
+
+A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
+"""
 
 from __future__ import annotations
 
@@ -234,7 +237,9 @@ class TenantRoutes:
             raise InvalidRequest("a tenant has a key only where storage.encryption is enabled")
 
     async def _check_root_ids(self) -> None:
-        """Raises a 409 if a root group or transactional id would be mistaken for a namespace's."""
+        """Raises a 409 if a group id or transactional id outside of tenants would be mistaken for a
+        namespace's.
+        """
         from rivven.features.tenants.id_conflicts import of_all_nodes
 
         with_settings = self._metadata.image.of(GroupConfigs).by_group

@@ -1,4 +1,7 @@
-"""Routes that show what a tenant and its namespaces use in the whole cluster."""
+"""Routes that show what a tenant and its namespaces use in the whole cluster.
+
+A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,9 @@ from rivven.http.exposition import CONTENT_TYPE, render_families
 from rivven.types import Operation
 
 FiguresOf = Callable[[Collection[int]], Awaitable[Mapping[int, Mapping[int, Mapping[str, float]]]]]
-"""Returns the usage figures of the realms with these numbers, by realm and node."""
+"""A callback that returns the usage figures of the tenants and namespaces with these numbers, for each of
+them and each node.
+"""
 
 
 class NamespaceUsage(BaseModel):

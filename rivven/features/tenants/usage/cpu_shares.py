@@ -25,11 +25,11 @@ K = TypeVar("K", bound=Hashable)
 
 
 def loop_parts(busy: float, used: Mapping[K, float], held: Collection[K], *, root: bool) -> dict[K, float]:
-    """Returns the loop time allowed to each tenant above its fair share. Shares that quiet tenants leave
-    unused go to the others, and a lone tenant is never throttled.
+    """Returns the event loop time allowed to each tenant that is above its fair share.
 
-    `held` are the tenants throttled in the last period. That throttling is why the loop had time left, so
-    they stay throttled while they use half of their share. `root` says whether the root realm is active.
+    Shares that quiet tenants leave unused go to the others, and a lone tenant is never throttled. `held` are
+    the tenants throttled in the last period. That throttling is why the loop had time left, so they stay
+    throttled while they use half of their share. `root` says whether clients outside of tenants are active.
     """
     total = sum(used.values())
     if not total or len(used) + root < 2 or (busy <= BUSY and not held):

@@ -1,6 +1,8 @@
 """Measures what tenants use on this node, and reports it to the controller each second (ADR 0024).
 
 A single node is its own controller. A broker that never had a tenant does not import this module.
+
+A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
 """
 
 from __future__ import annotations
@@ -43,7 +45,9 @@ has no error message for some of them."""
 
 
 class _Question(Struct, frozen=True):
-    """The body of `Call.USAGE`: a node's usage report, or the realms whose figures are requested."""
+    """The body of `Call.USAGE`: a node's usage report, or the tenants and namespaces whose figures are
+    requested.
+    """
 
     report: UsageReport | None = None
     realms: tuple[int, ...] = ()
@@ -80,7 +84,9 @@ class NodeUsage:
             s.links.serve(Call.USAGE, self._serve)
 
     def meter(self, realm: str) -> Meter | None:
-        """Returns the meter of a tenant or namespace, created at first use, or None for an unknown realm."""
+        """Returns the usage meter of a tenant or namespace, created at first use, or None for an unknown
+        one.
+        """
         found = self._s.metadata.image.realms.find(realm)
         if found is None:
             return None
@@ -109,7 +115,9 @@ class NodeUsage:
         return translation.local_topic(topic) if translation.knows(topic) else topic
 
     def follow(self) -> None:
-        """Applies changed quotas, closes deleted realms' meters, and starts the reporting task."""
+        """Applies changed quotas, closes the meters of deleted tenants and namespaces, and starts the
+        reporting task.
+        """
         image, meters = self._s.metadata.image, self.meters
         meters.even_share = 1 / max(len(image.nodes.alive), 1)
         if image.realms.layout_version == self._layout:
@@ -130,7 +138,9 @@ class NodeUsage:
             self._task = self._s.tasks.spawn(self._run(), "usage of tenants")
 
     async def figures(self, realms: Collection[int]) -> ByRealm:
-        """Returns these realms' usage, by realm and node. Raises RivvenError without a controller."""
+        """Returns what these tenants and namespaces use, for each of them and each node. Raises RivvenError
+        without a controller.
+        """
         found: ByRealm = await self._ask(_Question(realms=tuple(realms)), ByRealm)
         for realm in realms:
             if (meter := self.meters.by_number.get(realm)) is not None:

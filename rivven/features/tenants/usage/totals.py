@@ -1,4 +1,7 @@
-"""Updates each namespace's meter with its totals on this node: stored bytes, groups, ids and connections."""
+"""Updates each namespace's meter with its totals on this node: stored bytes, groups, ids and connections.
+
+A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
+"""
 
 from __future__ import annotations
 
@@ -99,7 +102,9 @@ class KeyCounts:
         self._rounds_left = 0
 
     def role_changed(self, partition: Partition) -> None:
-        """Forces a recount when a coordinator shard moves, so that two nodes do not both count it."""
+        """Forces a recount when this node begins or ceases to lead a coordinator's partition, so that two
+        nodes do not both count it.
+        """
         if partition.topic_name in (GROUP_TOPIC, TRANSACTION_TOPIC):
             self._rounds_left = 0
 

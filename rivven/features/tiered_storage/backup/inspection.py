@@ -101,7 +101,9 @@ class RemoteInspection:
         }
 
     async def _owns_backup(self, generation: int | None) -> bool:
-        """Whether this node has passed the fence and writes `generation`. Waits briefly after a start."""
+        """Whether this node may write to the bucket, and writes the backup of the cluster generation
+        `generation`. Waits briefly after a start.
+        """
         store = self._store
         for _ in range(10 * ADMISSION_SECONDS):
             if store.writable or store.faults.open:

@@ -66,8 +66,8 @@ def restored_events(
 
 
 def histories_in(image: MetadataImage) -> dict[UUID, History]:
-    """Returns the topics of a backup that may have had unencrypted records: the backup says so, or does not
-    say.
+    """Returns the topics of a backup that may have had unencrypted records: "plain" where the backup says so,
+    and "unknown" where it does not say.
     """
     found: dict[UUID, History] = {}
     for topic_id in image.topics_by_id:

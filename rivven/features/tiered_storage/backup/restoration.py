@@ -74,7 +74,9 @@ class Restoration:
         self.check = BucketCheck(store.bucket, backup.contents)
         self.keys: dict[UUID, list[TopicKey]] = {}
         self._archives: dict[tuple[UUID, int], list[Archive]] = {}
-        """By partition: the archive in its current folder, and those in former folders that end later."""
+        """By partition: its manifest in the current bucket folder, and the manifests in former folders that
+        end later.
+        """
         self._split: dict[Archive, SplitTransactions] = {}
         self.locked: dict[str, str] = {}
         """By topic name: a description of the KEKs that are missing to decrypt it."""
@@ -86,7 +88,9 @@ class Restoration:
         return self.image.of(RemoteFolders).era(topic.topic_id)
 
     def archive_of(self, topic_id: UUID, index: int) -> Archive | None:
-        """Returns the partition's archive with the highest end offset, or None. Final after `fence`."""
+        """Returns the partition's manifest with the highest end offset among its bucket folders, or None. The
+        result is final after `fence`.
+        """
         return max(self._archives.get((topic_id, index), ()), key=lambda archive: archive.end, default=None)
 
     def start_of(self, topic_id: UUID, index: int) -> int:

@@ -95,7 +95,9 @@ def _clear(config: Config, cluster_id: str, now_ms: int) -> None:
 async def fill_directory(
     config: Config, restoration: Restoration, owner: OwnerMark, etag: str | None, details: dict[str, Fact]
 ) -> None:
-    """Restores the data directory; `etag` is the old owner's. Raises StartFailed, RivvenError, OSError."""
+    """Fills the data directory from the backup. `etag` is that of the bucket's owner object, as the old
+    cluster left it. Raises StartFailed, RivvenError, OSError.
+    """
     details = details | {"system_user": system_user()}
     intent, result = (
         AuditEvent("cluster_change", "restore", "cluster", each, details=details)

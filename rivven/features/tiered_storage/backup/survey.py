@@ -129,7 +129,9 @@ class BucketCheck:
         self._unknown(found, topic, detail)
 
     async def top(self, image: Callable[[], MetadataImage]) -> None:
-        """Finds objects of no known topic. The metadata is read after the listing, to know new topics."""
+        """Finds objects in the bucket that belong to no known topic. The metadata is read after the listing,
+        so that it includes newly created topics.
+        """
         names = await self._names("")
         folders = image().of(RemoteFolders)
         known = [*folders.given_up, *((topic_id, folders.era(topic_id)) for topic_id in image().topics_by_id)]

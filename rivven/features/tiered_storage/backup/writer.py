@@ -175,7 +175,9 @@ class BackupWriter:
                 yield f"offsets {first} to {partition.high_watermark - 1} of {name}"
 
     async def round(self, *, stopped: bool = False) -> None:
-        """Uploads what has changed, then a heartbeat, whose `complete_ms` also reveals a failure."""
+        """Uploads what has changed in the key store and the metadata, and then a heartbeat. After a failure,
+        the heartbeat's `complete_ms` shows that the backup is behind.
+        """
         began_ms, failed = self._now_ms(), False
         try:
             await self._claim()
@@ -228,9 +230,11 @@ class BackupWriter:
         return self._deletions > self._saved_changes
 
     async def upload(self, *, with_metadata: bool, stopping: bool = False) -> None:
-        """Uploads the key store and the metadata. A deleted topic leaves the snapshot before its keys leave
-        the bucket, which ends its shredding. The very first key store goes first, because it opens the
-        snapshot.
+        """Uploads the key store and the metadata.
+
+        A deleted topic is removed from the metadata snapshot before its keys are removed from the bucket,
+        which completes its shredding. The very first key store is uploaded first, because it is needed to
+        decrypt the snapshot.
         """
         secret = await self._secret.get()
         async with self._alone:
@@ -327,7 +331,9 @@ class BackupWriter:
         self._saved_changes, self._saved_ms = changes, label.taken_ms
 
     async def _histories(self) -> list[TopicHolders]:
-        """Says which topics have had plaintext. A single node keeps that only beside its segments."""
+        """Returns, for each topic, whether it has ever had unencrypted records. A single node stores that
+        only beside its segments, and not in the metadata.
+        """
         plain: dict[UUID, bool] = {}
         async for partition in pausing(self._replicas):
             log = partition.log
