@@ -1,6 +1,7 @@
 """The vocabulary of permissions. It maps actions such as produce and consume to Kafka's operations and
 resources to patterns, and it defines the built-in roles. It also reads the policies of tenants, such as
-``stream.subscribe`` on ``stream:acme/prod/orders``, as permissions in a realm.
+``stream.subscribe`` on ``stream:acme/prod/orders``, as permissions in a *realm*: a tenant or one of its
+namespaces, each of which has its own roles.
 
 The roles file, dynamic roles, token scopes and the command line all share this table. The functions are pure.
 Invalid text raises `WordError` with one sentence for its author.
@@ -181,7 +182,8 @@ def operations_for(action: str, resource_type: str) -> tuple[Operation, ...]:
 
 
 def parse_resource(text: str, pattern: str | None = None) -> list[Pattern]:
-    """``topic:orders``, ``topic:orders-*`` (prefix), ``topic:*`` (all), ``cluster`` or ``*`` (everything).
+    """Parses a permission's resource: ``topic:orders``, ``topic:orders-*`` (prefix), ``topic:*`` (all),
+    ``cluster`` or ``*`` (everything).
 
     `pattern` literal takes a trailing * as part of the name, prefixed takes the name as it is for a prefix.
     """
@@ -325,7 +327,9 @@ POLICY_ACTIONS: Mapping[str, tuple[str, tuple[str, ...]]] = {
 
 
 class RuleObject(NamedTuple):
-    """The object of a policy: its kind, the realm that holds its rules, and its resource there."""
+    """The object that a tenant's policy names: its kind, the tenant or namespace (`realm`) that holds its
+    rules, and its resource there.
+    """
 
     kind: str
     realm: str
@@ -340,8 +344,9 @@ class PlacedPermit(NamedTuple):
 
 
 def parse_object(text: str) -> RuleObject:
-    """``tenant:acme``, ``namespace:acme/prod``, ``namespace:acme/*``, or ``stream:acme/prod/orders`` and its
-    siblings, whose name may end in a star."""
+    """Parses the object of a policy: ``tenant:acme``, ``namespace:acme/prod``, ``namespace:acme/*``, or
+    ``stream:acme/prod/orders`` and the like for other kinds, whose name may end in a star.
+    """
     kind, _, path = text.partition(":")
     if kind not in _KINDS:
         raise WordError(f"No such kind of object {cut_short(kind, 40)!r}; there are: {', '.join(_KINDS)}.")
@@ -367,7 +372,7 @@ def parse_object(text: str) -> RuleObject:
 
 
 def parse_policy(action: str, text: str) -> PlacedPermit:
-    """The permission that an action on an object means."""
+    """Translates a tenant's policy, an action on an object, into a permission in a tenant or namespace."""
     word, kinds = _policy_action(action)
     kind, realm, resource = parse_object(text)
     if kind not in kinds:

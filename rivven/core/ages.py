@@ -7,11 +7,13 @@ from collections.abc import Callable, Iterable
 from rivven.clock import Clock
 
 BACK_MS = 10_000
-"""A clock that is further behind the latest time that was reached has been set back."""
+"""The clock counts as set back if it is more than this far behind the latest time that was certainly
+reached."""
 
 
 class Ages:
-    """Watches a changing set of dates. Ask it regularly, and always about all of them.
+    """Computes a lower bound for the age of each of a changing set of stored timestamps. Call `of` regularly,
+    and always with all of them.
 
     A date in the future, or one that was written while the clock was set back or in doubt, ages on the
     monotonic clock from its first sight. No date is corrected, as the present clock may be the wrong one.

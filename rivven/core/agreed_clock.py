@@ -1,4 +1,4 @@
-"""The clock of a running broker, which takes no single machine's word about the time (ADR 0032).
+"""The clock of a running broker, which compares the machines' wall clocks instead of trusting one (ADR 0032).
 
 Followers repeat their leader's deletions. So a leader whose wall clock is days ahead for a moment would empty
 its partitions on all nodes. Stopping such a node would cost availability, and a time kept in the metadata log
@@ -68,7 +68,9 @@ BACKLOG_SECONDS = 2.0
 """For this long after this process was paused, other machines' reports of their time are ignored, because
 they may be as old as the pause."""
 HOLD_SECONDS = 3600.0
-"""How long one or two machines wait, by default, before they believe a leap ahead."""
+"""How long a cluster of one or two machines waits, by default, before it trusts a forward jump of the wall
+clock.
+"""
 
 Doubt = Literal["", "leap", "dispute"]
 
@@ -108,7 +110,7 @@ class AgreedClock:
         self, own: Clock | None = None, *, clustered: bool = False, hold_seconds: float = HOLD_SECONDS
     ) -> None:
         self.own = own or SystemClock()
-        """The machine's clocks, as they are."""
+        """This machine's own clocks, without any correction."""
         self.monotonic = self.own.monotonic
         self.others: Callable[[], Collection[int] | None] = lambda: None if clustered else ()
         """Gives the ids of the cluster's other machines, or None until they are known."""
@@ -120,12 +122,13 @@ class AgreedClock:
         self.doubt: Doubt = ""
         self._elapsed = own.monotonic if own else seconds_with_sleep
         self._last = self._read()
-        """The own clock at the latest `look`."""
+        """The reading of this machine's wall clock at the latest call of `look`."""
         self._lowest = deque([self._last])
-        """A sliding minimum of the own clock's offsets during the hold. It keeps only the readings that no
-        later one undercuts, so the first is the lowest."""
+        """A sliding minimum of this machine's clock offsets over the time for which a forward jump is
+        distrusted. It keeps only the readings that no later one undercuts, so the first is the lowest.
+        """
         self._leap = _NEVER
-        """The newest leap. Its `offset` is the size of the leap."""
+        """The latest jump of this machine's wall clock. Its `offset` is the size of the jump."""
         self._heard: dict[int, _ClockReading] = {}
         """By node id: the latest report of another machine's clock."""
         self._refused: dict[int, _ClockReading] = {}
@@ -135,17 +138,19 @@ class AgreedClock:
         self._deaf_until = -math.inf
         """The elapsed seconds until which reports are ignored, after a pause of this process."""
         self._majority: float | None = None
-        """The offset of a majority that this node hears itself. Only this is passed on, so that no node's
-        report comes back to it as a confirmation."""
+        """The clock offset of the majority of machines, if this node gets their reports directly. Only this
+        is passed on, so that no node's report comes back to it as a confirmation.
+        """
         self._vouched: float | None = None
         """The offset of the time that an operator has vouched for, until the machines agree again."""
         self._agreed: float | None = None
         """The clock offset that replaces this machine's if that is wrong: the majority's newest, or else the
         one that an operator has vouched for."""
         self._limit = self._last.offset
-        """The offset of the time that has certainly been reached."""
+        """The clock offset (wall time minus elapsed time) of the latest date that has certainly been
+        reached."""
         self._stopped_ms: int | None = 0 if clustered else None
-        """Without a majority: the date at which `expiry_ms` stands still."""
+        """The date at which `expiry_ms` stands still while no majority of the machines' clocks agrees."""
         self._earlier: float | None = None
         """In a cluster of two machines: the other machine's clock offset, while its clock is far behind this
         one's."""
@@ -192,7 +197,9 @@ class AgreedClock:
                 self.look()
 
     def release(self, now_ms: int) -> None:
-        """Takes `now_ms` for the right time, on an operator's word, until the machines agree again."""
+        """Accepts the current `now_ms` as correct, at an operator's request, until the machines' clocks agree
+        again.
+        """
         self.look()
         self._vouched = now_ms - self._elapsed() * 1000
         if abs(self._vouched - self._last.offset) <= OFFSET_MS_MAX:
@@ -223,7 +230,7 @@ class AgreedClock:
     # -- what this node says ---------------------------------------------------------------------------------
 
     def majority_ms(self) -> int:
-        """The time of a majority that this node hears itself, or 0."""
+        """The time on which a majority of machines agrees, from their direct reports. 0 without one."""
         return 0 if self._majority is None else round(self._majority + self._elapsed() * 1000)
 
     def other_times(self) -> tuple[int, ...]:
@@ -233,14 +240,18 @@ class AgreedClock:
         return self.own.now_ms(), *reached
 
     def offset_ms(self, node_id: int | None = None) -> int | None:
-        """How far a machine's clock, by default the own, is ahead of the agreed time. None if not heard."""
+        """How far a machine's clock, by default this machine's, is ahead of the agreed time. None if that
+        machine has not reported its time lately.
+        """
         reading = self._last if node_id is None else self._refused.get(node_id) or self._heard.get(node_id)
         if reading is None or self._elapsed() - reading.at > HOLD_SECONDS:
             return None
         return round(reading.offset - (self._last.offset if self._agreed is None else self._agreed))
 
     def state(self) -> ClockState:
-        """What this node reports about its clock: the doubt, the rest of a hold, and the newest leap."""
+        """Returns this node's clock status: why deletion by age is held back, for how much longer, and the
+        latest jump of its clock.
+        """
         offset, now = self._last
         held = [at for lower, at in self._lowest if offset - lower > LEAP_MS] if self.doubt == "leap" else []
         leaped = now - self._leap.at <= HOLD_SECONDS
@@ -294,7 +305,9 @@ class AgreedClock:
             lowest.popleft()
 
     def _follow_majority(self, offsets: list[float], machines: int) -> None:
-        """Sets the time of three or more machines. `offsets` are the own clock and those that are heard."""
+        """Decides the agreed time in a cluster of three or more machines. `offsets` are those of this
+        machine's clock and of the clocks that the others have reported.
+        """
         # Of two middle values the earlier is taken. A silent machine counts as one that disagrees.
         median = sorted(offsets)[(len(offsets) - 1) // 2]
         agreeing = sum(abs(offset - median) <= OFFSET_MS_MAX for offset in offsets)
@@ -316,10 +329,10 @@ class AgreedClock:
         self.doubt = ""
 
     def _hold_leaps(self, heard: list[float], paired: bool) -> None:
-        """Sets the time of one or two machines, which cannot outvote a wrong clock.
+        """Decides the agreed time of one or two machines, which cannot outvote a wrong clock.
 
-        `paired` says whether there is a second machine, and `heard` has its offset if it is heard. Of two
-        clocks the earlier has been reached, whichever is right.
+        `paired` says whether there is a second machine, and `heard` has its clock offset if it has reported
+        one lately. The earlier of two times has been reached, whichever is right.
         """
         own = self._last.offset
         lowest = self._lowest[0].offset

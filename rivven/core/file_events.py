@@ -52,7 +52,7 @@ class FileEvents:
         self._listeners: set[EventListener] = set()
         self._told: frozenset[WatchedDirectory] = frozenset()
         self._changed = threading.Event()
-        """Set when the wanted directories have changed, or when the thread must end."""
+        """Set when the set of directories to watch has changed, or when the thread must end."""
         self._ending = threading.Event()
         self._thread: threading.Thread | None = None
         self._at_exit = False
@@ -195,7 +195,8 @@ class EventListener:
 
     @property
     def told(self) -> bool:
-        """Whether events are working, so that no event means no change."""
+        """Whether file system events work for this listener's directories, so that no event means no
+        change."""
         return self._events.told(self.directories)
 
     async def heard(self, timeout_s: float) -> None:

@@ -27,8 +27,9 @@ LINKS_MAX = 40
 NOTIFYING = frozenset(
     {"bcachefs", "btrfs", "ext2", "ext3", "ext4", "f2fs", "jfs", "overlay", "ramfs", "tmpfs", "xfs", "zfs"}
 )
-"""File systems that answer at once and that only the local kernel changes, so that it reports every change.
-Network and user-space file systems (nfs, cifs, 9p, virtiofs, fuse) do neither."""
+"""The file systems whose change events can be trusted: they answer at once, and only the local kernel changes
+them. Network and user-space file systems (nfs, cifs, 9p, virtiofs, fuse) do neither.
+"""
 
 
 class WatchedDirectory(NamedTuple):

@@ -26,8 +26,10 @@ def room(held: int, used: int, bound: int) -> int:
 
 
 def tenant_room(held: int, of_tenant: int, parties: int, used: int, bound: int) -> int:
-    """As `room`, for a principal whose tenant holds `of_tenant`. Once the pool is half full, the tenant gets
-    at most an equal share among the `parties`: itself, other tenants that hold anything, and the root."""
+    """How much more of a shared pool a tenant's principal may take, if its tenant holds `of_tenant`. Once the
+    pool is half full, the tenant gets at most an equal share among the `parties`: itself, other tenants that
+    hold anything, and the root.
+    """
     equal = max(bound // 2 - used, -(-bound // parties) - of_tenant, 0)
     more = min(room(of_tenant, used, bound), equal)
     return room(held, of_tenant, of_tenant + more)
@@ -43,7 +45,9 @@ def tenant_of_holder(who: Hashable) -> str:
 
 
 def step_back(lines: dict[Hashable, Any], who: Hashable) -> None:
-    """Move the queues of `who`'s tenant behind all others, because being served counts per tenant."""
+    """Moves the queues of all principals of `who`'s tenant to the end of the round-robin order, because a
+    tenant gets one turn for all of them.
+    """
     if len(lines) > 1 and (tenant := tenant_of_holder(who)):
         for each in [each for each in lines if tenant_of_holder(each) == tenant]:
             lines[each] = lines.pop(each)

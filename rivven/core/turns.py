@@ -59,7 +59,9 @@ class Scheduler:
         self._scheduled = False
 
     def begin(self, whose: Hashable = None) -> TimeSlice:
-        """Begin possibly long work for `whose`. From now on `this_turn` returns its first slice."""
+        """Begin possibly long work on behalf of the principal `whose`. From now on `this_turn` returns its
+        first slice.
+        """
         turn = TimeSlice(self, whose)
         _CURRENT.set(turn)
         return turn
@@ -70,7 +72,7 @@ class Scheduler:
         await self.line_up(whose)
 
     def line_up(self, whose: Hashable) -> asyncio.Future[None]:
-        """Returns a future that completes when `whose` gets its next time slice."""
+        """Returns a future that completes when the principal `whose` gets its next time slice."""
         loop = asyncio.get_running_loop()
         future: asyncio.Future[None] = loop.create_future()
         self._waiting.setdefault(whose, deque()).append(future)

@@ -114,7 +114,9 @@ class WatchedFiles:
             _RUNNING.remove(self)
 
     async def reload(self) -> list[str]:
-        """Compare the content now, judge refused files again, and return what stays refused."""
+        """Checks the files for changes now, retries those whose content was refused, and returns a line for
+        each that is still refused.
+        """
         async with self._polling:
             if any(self._refused()):
                 self.forget()

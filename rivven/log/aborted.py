@@ -103,7 +103,9 @@ class AbortedIndex:
 
 
 class AbortedBatches:
-    """Tells whether a batch is aborted. Each producer's transactions must be given in order."""
+    """Tells whether a batch belongs to an aborted transaction. Each producer's aborted transactions must be
+    supplied in offset order.
+    """
 
     def __init__(self, aborted: Iterable[Aborted]) -> None:
         self._by_producer: dict[int, list[Aborted]] = {}

@@ -1,6 +1,8 @@
-"""`<base offset>.txnindex` holds the entries of an `AbortedIndex`. The calls block.
+"""Reads, encodes and rebuilds the files `<base offset>.txnindex`, each of which lists a segment's aborted
+transactions. The calls block.
 
-A file is trusted only if it matches the summary. Otherwise the entries are rebuilt from the batches.
+A file is trusted only if it matches the summary that `AbortedIndex` keeps in memory. Otherwise the entries
+are rebuilt from the batches.
 """
 
 from __future__ import annotations
@@ -51,9 +53,8 @@ def note_saved(producers: Producers, indexes: Sequence[AbortedIndex]) -> None:
 
 
 def read_entries(files: Files, directory: str, index: AbortedIndex) -> bytearray | None:
-    """Read an index's entries, or return None if its file lacks them.
-
-    Entries newer than the summary are ignored.
+    """Reads the entries of an index of aborted transactions, or returns None if its file lacks them. Entries
+    newer than the index's in-memory summary are ignored.
     """
     with suppress(FramedFileDamaged):
         path = aborted_path(directory, index.base_offset)
@@ -66,7 +67,9 @@ def read_entries(files: Files, directory: str, index: AbortedIndex) -> bytearray
 def rebuild_entries(
     cache: FileCache, notes: PartitionNotes, segments: Sequence[Segment], index: AbortedIndex
 ) -> list[Aborted]:
-    """Rebuild an index's entries from the batches. Raises StorageFailed and OSError."""
+    """Rebuild the entries of an index of aborted transactions from the batches. Raises StorageFailed and
+    OSError.
+    """
     start, end = index.first_offset, index.last_marker + 1
     directory = segments[0].data.path.rpartition("/")[0]
     _log.info("%s is rebuilt from the batches", aborted_path(directory, index.base_offset))

@@ -13,8 +13,8 @@ from rivven.records.batch import BatchHeader
 Fault = tuple[int, int, str]
 """Damage in a segment: the segment's base offset, the position in its file, and the reason."""
 Stray = tuple[int, Fault | None]
-"""A leader epoch that only the latest batch has, although the epoch file names another, and the fault to
-report unless the next batch has that epoch too.
+"""A suspect leader epoch: the latest batch has it, but the epoch file names another. It comes with the damage
+to report unless the next batch confirms that epoch.
 """
 
 
@@ -54,7 +54,9 @@ class EpochCheck:
         self.stray = stray
 
     def see(self, base: int, position: int, header: BatchHeader, sealed: bool) -> Fault | None:
-        """Check the next batch's epoch. Returns the previous batch's fault, if this batch confirms it."""
+        """Checks the next batch's leader epoch. Returns the damage of the previous batch if this batch shows
+        that the previous one's epoch was corrupt.
+        """
         before, self.stray = self.stray, None
         found, expected = header.leader_epoch, self._epoch_for(header.last_offset)
         if found != expected:

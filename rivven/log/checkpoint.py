@@ -124,8 +124,8 @@ class CheckpointTable:
         return encode(CHECKPOINT_MAGIC, version, self._image, flags=flags | (CLEAN_FLAG if clean else 0))
 
     def for_member(self) -> CheckpointTable:
-        """Convert a single node's table to version 2. Every record that such a node has synced counts as
-        committed.
+        """Converts a single node's checkpoint to version 2, which cluster members use. Every record that the
+        single node has synced counts as committed.
         """
         table = CheckpointTable(replicated=True)
         for key in self._slots:
@@ -339,7 +339,7 @@ _FREE_END = bytes(END_ENTRY_BYTES)
 class MarkedLog(NamedTuple):
     """The write-ahead log that a start must replay, as `durable-ends` names it.
 
-    The frame numbers expose an older copy of that log, even if it comes with a matching witness file.
+    The frame numbers expose an older copy of that log, even if it comes with a matching `log-witness` file.
     """
 
     log_id: bytes
@@ -350,8 +350,8 @@ class MarkedLog(NamedTuple):
 
 
 class Noted(NamedTuple):
-    """A partition's entry in `durable-ends`. `kept_bytes` is the size of the files that recovery has put
-    aside.
+    """A partition's entry in `durable-ends`. `kept_bytes` is the size of the files in which recovery has
+    saved the bytes that it cut off the log.
     """
 
     durable_end: int
@@ -359,7 +359,8 @@ class Noted(NamedTuple):
 
 
 class DurableEnds:
-    """The file `durable-ends`, in which each partition's entry has a fixed position.
+    """The file `durable-ends`, which records up to which offset each partition is synced. Each partition's
+    entry has a fixed position.
 
     Only the event loop calls the methods. The jobs that they return run on the commit thread.
     """
@@ -374,7 +375,7 @@ class DurableEnds:
         """
         self._free: list[int] = []
         self._freed: set[int] = set()
-        """The positions of removed entries whose removal may not be durable yet."""
+        """The file positions of entries that were removed, but whose removal may not be synced yet."""
         self._changed: tuple[int, int] | None = None
         """The byte range of `_image` that is not yet written to the file."""
         self._refused = False
@@ -411,7 +412,8 @@ class DurableEnds:
         self._touch(0, 0)
 
     def raise_to(self, ends: dict[bytes, int]) -> Job:
-        """Raise the durable ends of these partitions. An end that is higher or unknown stays.
+        """Raise the offsets up to which these partitions are recorded as synced. An end that is higher or
+        unknown stays.
 
         Returns a job for the commit thread that syncs the entries or raises OSError.
         """
@@ -469,7 +471,9 @@ class DurableEnds:
         return self._saving([self._slots[name_of(key)]])
 
     def removals(self) -> Job:
-        """A job for the commit thread that makes all removals durable, or raises OSError."""
+        """A job for the commit thread that makes the removal of deleted partitions' entries durable, or
+        raises OSError.
+        """
         return self._saving(self._freed)
 
     def removals_saved(self) -> None:
@@ -503,7 +507,9 @@ class DurableEnds:
             self._touch(slot, slot)
 
     def take(self) -> Job | None:
-        """Return a job that writes the changes. The commit thread runs it once those ends are durable."""
+        """Returns a job that writes the changed entries of `durable-ends`. The commit thread runs it once the
+        logs are synced up to those offsets.
+        """
         if self._refused:
             self._refused = False
             self._changed = 0, len(self._image)
@@ -517,7 +523,9 @@ class DurableEnds:
         return lambda: self._write(content, start)
 
     def sync(self) -> None:
-        """Make durable what rounds have written so far. Any thread may call. Raises OSError."""
+        """Sync the entries that group commits have written to `durable-ends` so far. Any thread may call.
+        Raises OSError.
+        """
         self._file.sync()
 
     def close(self) -> None:
@@ -589,7 +597,8 @@ def marked_log(files: Files, path: str) -> MarkedLog | None:
 def load_or_begin(
     files: Files, path: str, present: Iterable[PartitionKey], *, logged: bool = False
 ) -> DurableEnds:
-    """Load a directory's durable ends. Blocking. Raises FormatTooNew, FramedFileDamaged and OSError.
+    """Load the file `durable-ends`, which has each partition's synced end offset. Blocking. Raises
+    FormatTooNew, FramedFileDamaged and OSError.
 
     A missing file is created durably, with an unknown end for each partition in `present`. With `logged` it
     asks for the replay of whichever write-ahead log is there.
@@ -605,7 +614,8 @@ def load_or_begin(
 
 
 def read_ends(files: Files, path: str) -> DurableEnds | None:
-    """Load the durable ends only to look at them, which a read-only disk allows. None if the file is missing.
+    """Load the file `durable-ends` without writing anything, so that it works on a read-only disk. None if
+    the file is missing.
 
     Blocking. Raises FormatTooNew, FramedFileDamaged and OSError.
     """

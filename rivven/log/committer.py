@@ -39,13 +39,14 @@ has single slow ones.
 
 
 class Syncing(Protocol):
-    """Anything that a round can sync, usually a `files.File`."""
+    """Anything that a group commit can sync, usually a `files.File`."""
 
     def sync(self) -> None: ...
 
 
 class SyncPlan:
-    """The files, directories and jobs that one round must complete to make its members durable.
+    """The files, directories and jobs that one group commit must sync or run to make its participants' writes
+    durable.
 
     `jobs` run first, in order, on the commit thread, and make their own effects durable (they may raise
     OSError). A job that fails for lack of a file descriptor is retried.
@@ -58,7 +59,9 @@ class SyncPlan:
         self.directories: list[str] = []
         self.jobs: list[Job] = []
         self.ends: dict[bytes, int] = {}
-        """The offsets up to which the round makes logs durable, by `checkpoint.name_of`."""
+        """By partition (`checkpoint.name_of`): the offset up to which this group commit makes its log
+        durable.
+        """
 
 
 class Syncable(Protocol):
@@ -69,11 +72,12 @@ class Syncable(Protocol):
         ...
 
     def synced(self) -> None:
-        """The round succeeded, so all that `begin_sync` covered is durable."""
+        """Called when the group commit has succeeded, so that all that `begin_sync` covered is durable."""
         ...
 
     def sync_failed(self, error: OSError) -> None:
-        """The round failed, so what `begin_sync` covered will never be durable."""
+        """Called when the group commit has failed, so that what `begin_sync` covered will never be
+        durable."""
         ...
 
 
@@ -81,16 +85,20 @@ class RoundNotes(Protocol):
     """Records the end offsets that a group commit made durable (`checkpoint.DurableEnds`)."""
 
     def move(self, ends: dict[bytes, int]) -> None:
-        """Note the round's `SyncPlan.ends`, which is not empty."""
+        """Records the end offsets that the starting group commit will make durable. `SyncPlan.ends` is never
+        empty here.
+        """
         ...
 
     def take(self) -> Job | None:
-        """Return the job to run once the round is durable. Called after every member's `begin_sync`."""
+        """Returns the job that writes the recorded end offsets once the group commit is durable. Called after
+        every participant's `begin_sync`.
+        """
         ...
 
 
 class Committer:
-    """Runs the commit rounds of one directory. It belongs to the event loop."""
+    """Runs the group commits (rounds) of one log directory. It belongs to the event loop."""
 
     def __init__(
         self,
@@ -133,11 +141,13 @@ class Committer:
 
     @property
     def seconds_per_file(self) -> float:
-        """How much longer a round has lately taken for each file that it synced."""
+        """The recent cost of a group commit, in seconds for each file that it synced."""
         return min(self._file_seconds)
 
     def mark_dirty(self, member: Syncable) -> None:
-        """Include the member in the next round. Members marked in one loop iteration share a round."""
+        """Includes an object with unsynced writes in the next group commit. Objects that are marked in one
+        event loop iteration share a group commit.
+        """
         if self.failure is not None:
             self._threads.soon(partial(member.sync_failed, self.failure))
             return
@@ -186,9 +196,10 @@ class Committer:
             self._threads.post(partial(self.fail, error))
 
     def sync_beside(self, file: Syncing) -> None:
-        """Sync a file that a round may be syncing too, on one other thread. Raises OSError.
+        """Syncs a file from another thread while a group commit may be syncing it too. Raises OSError.
 
-        The kernel tells only one of the two about a lost write, so the round waits for this call's outcome.
+        Only one thread besides the commit thread may call. The kernel reports a lost write to only one of the
+        two syncs, so the group commit waits for this call's outcome.
         """
         # Each call has its own lock, so that a round waits for no later call.
         lock = self._beside = threading.Lock()

@@ -195,18 +195,18 @@ class LogContext:
         directory_id: UUID,
     ) -> None:
         self.keys = keys
-        """Without keys, no segment can be sealed or decrypted."""
+        """The source of encryption keys. If it is None, no segment can be encrypted or decrypted."""
         self.hot_memory = HotMemory(limits.hot_tail_bytes, threads)
         self.frames = FrameBuffers()
         self.first_uses = FirstUses()
         self.loads = 0
         """How many logs were opened since the start."""
         self.sealed_ahead_bytes = 0
-        """Sealed bytes that wait for the writer thread."""
+        """The bytes that are encrypted already and wait for the writer thread."""
         self.files = files
         self.cache = cache
         self.reserve = reserve
-        """None if no disk space is reserved."""
+        """The disk space that is reserved for operations that free space, or None if there is no reserve."""
         self.pins_left = limits.open_files
         """How many more dirty files may be kept open (`LoadedLog.dirty`)."""
         self.threads = threads
@@ -221,7 +221,9 @@ class LogContext:
         """Writes, in order, the batches that would block the event loop."""
         self.readers: Worker = threads.worker("log-read", limits.reader_threads)
         self.janitor: Worker = threads.worker("log-files")
-        """Runs the slow changes of files, in order: indexes, snapshots, notes, swaps and deletions."""
+        """The thread that runs slow file changes in order: indexes, snapshots, `partition-notes`, segment
+        swaps and deletions.
+        """
         self.accepting = True
         """Whether clients may append. False below log.dir.reserve.bytes and on a full disk."""
         self.checkpoints = checkpoints
@@ -334,7 +336,9 @@ class LogContext:
         return self.keys is None or self.keys.may_begin_plain(topic_id)
 
     def in_background(self, job: Job) -> None:
-        """Run a job on the janitor thread. After `close` it is skipped, and the next start does the work."""
+        """Run a job on the thread for slow file changes. After `close` it is skipped, and the next start does
+        the work.
+        """
         if not self._closed:
             self.janitor.submit(job)
 
@@ -356,7 +360,7 @@ class LogContext:
         return result
 
     async def settled(self) -> None:
-        """Wait until all running changes have finished."""
+        """Waits until all file changes that were started with `to_its_end` have finished."""
         await self._unstoppable.wait_all()
 
     def close(self) -> None:

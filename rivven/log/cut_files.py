@@ -23,12 +23,12 @@ _NAME = re.compile(r"cut-(\d{6,})-(\d{20})-(\d+)\.bin", re.ASCII)
 
 
 def cut_names(names: list[str]) -> list[str]:
-    """The cut files in a directory listing, oldest first."""
+    """Returns the names of the files with bytes that were cut off the log (`cut-*.bin`), oldest first."""
     return sorted((name for name in names if _NAME.fullmatch(name)), key=_number)
 
 
 def kept_bytes(files: Files, directory: str, names: list[str]) -> int:
-    """The total size of the cut files. Raises OSError."""
+    """The total size of the files that keep bytes which were cut off the log. Raises OSError."""
     return sum(files.size(f"{directory}/{name}") for name in cut_names(names))
 
 
@@ -48,7 +48,9 @@ def remove_below(files: Files, directory: str, first_segment: int) -> int:
 
 
 def keep_segment(files: Files, directory: str, names: list[str], path: str, base: int) -> int:
-    """Rename a segment to a cut file; returns its size. Durable after a directory sync. Raises OSError."""
+    """Takes a whole segment out of the log by renaming it to `cut-*.bin`, and returns its size. Durable after
+    a directory sync. Raises OSError.
+    """
     name = _next_name(names, base, 0)
     size = files.size(path)
     files.rename(path, f"{directory}/{name}")

@@ -57,7 +57,8 @@ class CheckingTotals:
 
 @dataclass(frozen=True, slots=True)
 class _Unloaded:
-    """The segments, notes and leader epochs of a log that is checked without being loaded."""
+    """The segments, `partition-notes` file and leader epochs of a log that is checked without being
+    loaded."""
 
     segments: list[Segment]
     notes: PartitionNotes
@@ -122,7 +123,7 @@ class LogChecker:
             log.take_offline(f"{segment_path(log.path, base)}, position {position}: {reason}")
 
     async def _first_fault(self, log: PartitionLog, state: LoadedLog | _Unloaded) -> Fault | None:
-        """Returns the log's first damage. A finding in a segment that changed meanwhile does not count."""
+        """Returns the log's first damage. Damage in a segment that changed meanwhile does not count."""
         stray: Stray | None = None
         for segment in list(state.segments):
             if log.deleted or not log.online or log.loaded not in (None, state):

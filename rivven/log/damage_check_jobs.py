@@ -12,7 +12,9 @@ from rivven.log.files import Files, OsFiles
 from rivven.log.scanning import BatchDamaged, Hole, scan
 
 Order = tuple[int, int, bytes, bytes]
-"""The offsets at which a segment begins and ends, and the encoded notes and leader epochs of its log."""
+"""What a job needs to check a segment's offsets and epochs: the offsets at which it begins and ends, and its
+log's encoded `partition-notes` and leader epochs.
+"""
 Progress = tuple[int, int, Stray | None]
 """How far the check of a segment has come: the next file position, the offset that is expected there, and a
 leader epoch that the next batch must confirm.

@@ -396,7 +396,8 @@ class LogDirectory:
         self._context.wal.when_forgotten(lap, partial(self._forgotten, (topic_id, partition), lap))
 
     def _forgotten(self, key: PartitionKey, lap: int, failure: StorageFailed | None) -> None:
-        """Called when the write-ahead log has no more copies of a deleted partition, or has failed."""
+        """Called when the write-ahead log no longer holds any record of a deleted partition, or has
+        failed."""
         if failure is None and self._logged.get(key) == lap:
             del self._logged[key]
 
@@ -579,7 +580,8 @@ def _try_recover(context: LogContext, plan: OpenPlan) -> OpenedPartition | Excep
 
 
 def _load_checkpoint(files: Files, path: str, present: Iterable[str]) -> tuple[CheckpointTable, bool]:
-    """Return the table and whether the shutdown was clean. The clean mark is removed before any change.
+    """Returns the checkpoint's entries and whether the last shutdown was clean. The clean-shutdown flag is
+    cleared before any change.
 
     A lost checkpoint is recreated with an unknown state for every partition.
     """
@@ -608,7 +610,7 @@ def _load_checkpoint(files: Files, path: str, present: Iterable[str]) -> tuple[C
 
 
 def _load_ends(files: Files, path: str, present: Iterable[str], *, logged: bool) -> DurableEnds:
-    """Load the durable end of each partition."""
+    """Loads the file `durable-ends`, which has the offset up to which each partition was synced."""
     name = f"{path}/{ENDS_NAME}"
     removal_hint = (
         "remove the file: whatever is whole on the disk then counts as durable, and nothing is lost"

@@ -649,7 +649,8 @@ SyncListener = Callable[[str, OSError], None]
 
 
 class SyncGuardedFiles(WrappedFiles):
-    """Tells `failed` of every failed sync before its caller gets the error, so that no caller can hide one.
+    """Wraps `Files`, and calls the listener `failed` for every failed sync before its caller gets the error,
+    so that no caller can hide one.
 
     The kernel reports a lost write only once, and syncfs reports those of any file. ENOSPC and EDQUOT count
     too: from a sync, they mean that pages were dropped.

@@ -156,7 +156,7 @@ class HotTail:
         self._offsets = [-1]
         """The base offset of each batch, and the offset after the last."""
         self._positions = [0]
-        """The sum of the sizes before each batch, and after the last."""
+        """The running total of bytes at the start of each cached batch, and after the last one."""
         self._sealed = False
         self._sweeps = 0
         self._aged_end = self._read_end = -1

@@ -1,4 +1,5 @@
-"""Lists the segments in a partition's directory in order, together with their notes.
+"""Lists the segments in a partition's directory in order, together with the partition's `partition-notes`
+file.
 
 Opening a partition begins here, after a clean stop and after a crash. Interrupted file operations are
 finished first. The caller decides what damage means. The calls block: use them at start-up or on a thread.
@@ -37,7 +38,9 @@ STALE_SUFFIXES = (".deleted", ".tmp")
 NEVER_SAVED = CheckpointEntry(0, 0, 0, 0, 0, -1)
 """The entry for a new partition, which the checkpoint does not have yet."""
 UNKNOWN = CheckpointEntry(0, -1, 0, 0, 0, -1)
-"""The checkpoint of a partition whose checkpoint was lost. Only its notes say where its log starts."""
+"""The checkpoint entry of a partition whose checkpoint was lost. Only its file `partition-notes` then says
+where the log starts.
+"""
 
 
 class PartitionDamaged(StorageFailed):
@@ -66,10 +69,10 @@ class OpenPlan:
     sealing: bool = False
     """Whether the topic is encrypted. An empty directory then gets the marker file `never-plain`."""
     only_sealed: bool = False
-    """The topic has only sealed segments, so a plain one is refused."""
+    """The topic has only encrypted segments, so an unencrypted one is refused."""
     compacted: bool = False
-    """Whether the topic is compacted, so that gaps in the offsets are expected even if no notes record
-    them.
+    """Whether the topic is compacted, so that gaps in the offsets are expected even if the file
+    `partition-notes` does not record them.
     """
     replicated: bool = False
     """Whether the log belongs to a cluster. The controller then assigns the leader epochs, so recovery raises
@@ -97,7 +100,7 @@ class OpenedPartition:
     cut_bytes: int = 0
     touched: bool = False
     never_plain: bool = False
-    """True if the directory has the mark of `encryption.plain_history`."""
+    """True if the directory has the marker file which says that it never held unencrypted records."""
     noted: bool = True
     """True if the file `partition-notes` exists and is intact."""
 
@@ -121,9 +124,10 @@ def was_thinned(names: Collection[str]) -> bool:
 
 
 def notes_of(files: Files, plan: OpenPlan, names: list[str]) -> tuple[PartitionNotes, bool]:
-    """Return the notes and whether they are on the disk. Missing notes are derived from the checkpoint, and
-    earlier gaps from compaction or erasure are accepted. Raises PartitionDamaged if neither the notes nor
-    the checkpoint have the log start."""
+    """Returns the partition's notes (log start, permitted gaps, lost ranges), and whether their file is on
+    the disk. Missing notes are derived from the checkpoint, and earlier gaps from compaction or erasure are
+    accepted. Raises PartitionDamaged if neither the notes nor the checkpoint have the log start.
+    """
     notes = partition_notes.load(files, plan.directory)
     if notes is not None:
         return notes, True

@@ -58,7 +58,9 @@ class GivenUp:
 class PartitionNotes:
     log_start_offset: int = 0
     gaps_noted_from: int = 0
-    """Gaps below this offset come from compactions that wrote no notes."""
+    """Offset gaps below this offset are accepted without an entry in `reaches`, because they come from
+    compactions that recorded none.
+    """
     reaches: Mapping[int, int] = field(default_factory=dict)
     """Maps the base offset of a compacted segment to the offset after the last one it covers. A segment that
     a follower wrote with gaps maps to its own base offset, which allows no gap after its last batch."""
@@ -77,7 +79,9 @@ class PartitionNotes:
         return dataclasses.replace(self, reaches=reaches)
 
     def starting_at(self, log_start_offset: int, first_segment: int) -> PartitionNotes:
-        """Returns the notes for a new log start. Gaps and holes from `first_segment` on are kept."""
+        """Returns a copy with a new log start offset. The gaps and lost ranges from `first_segment` on are
+        kept.
+        """
         return dataclasses.replace(
             self,
             log_start_offset=log_start_offset,
@@ -115,11 +119,13 @@ class PartitionNotes:
         return offset
 
     def ends_with_loss(self, log_end: int) -> bool:
-        """Whether the last offsets before the log's end were given up."""
+        """Whether the log ends with a range of offsets that a repair has given up as lost."""
         return any(part.next_offset == log_end for part in self.given_up)
 
     def may_skip(self, base_offset: int, expected: int, found: int) -> bool:
-        """Whether a batch of a segment may begin at `found` when `expected` would be next."""
+        """Whether a gap inside a segment is permitted: a batch begins at offset `found` where `expected`
+        would be next.
+        """
         if base_offset in self.reaches or found <= self.gaps_noted_from:
             return True
         return found <= self.past_given_up(expected)
@@ -141,7 +147,9 @@ class PartitionNotes:
 
 
 def check_of(file: File, position: int) -> int:
-    """Compute `GivenUp.check` for the range that begins at this position."""
+    """Computes the checksum that identifies a lost range of a segment's file, from its first bytes at this
+    position.
+    """
     return crc32c(file.read(CHECKED_BYTES, position))
 
 
@@ -154,7 +162,9 @@ def begin(files: Files, directory: str) -> None:
 
 
 def load(files: Files, directory: str) -> PartitionNotes | None:
-    """Read the notes, or return None if the file is missing or damaged. Raises FormatTooNew and OSError."""
+    """Read the file `partition-notes`, or return None if the file is missing or damaged. Raises FormatTooNew
+    and OSError.
+    """
     path = f"{directory}/{NOTES_NAME}"
     if not files.exists(path):
         return None
@@ -169,13 +179,15 @@ def load(files: Files, directory: str) -> PartitionNotes | None:
 
 
 def save(files: Files, directory: str, notes: PartitionNotes) -> None:
-    """Replace the file durably. Raises OSError."""
+    """Durably replaces the file `partition-notes`. Raises OSError."""
     content = framed_file.encode(NOTES_MAGIC, NOTES_VERSION, encode(notes))
     framed_file.replace(files, f"{directory}/{NOTES_NAME}", content)
 
 
 def save_if_possible(files: Files, directory: str, notes: PartitionNotes) -> None:
-    """Save the notes, and only log a failure. It is for partitions that can be opened without them."""
+    """Saves the file `partition-notes`, and only logs a failure. For partitions that can be opened without
+    it.
+    """
     try:
         save(files, directory, notes)
     except OSError as error:

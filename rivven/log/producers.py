@@ -40,7 +40,9 @@ _transaction = Struct(">qqi")
 
 
 class SentBatch(msgspec.Struct, frozen=True, gc=False):
-    """One batch in the window. `timestamp` is what the produce answer said (-1 for CreateTime)."""
+    """One of a producer's last five batches, remembered to detect duplicates. `timestamp` is what the produce
+    answer said (-1 for CreateTime).
+    """
 
     first_sequence: int
     last_sequence: int

@@ -440,7 +440,7 @@ def _reader(
 
 
 def _skipping_holes(holes: Sequence[Hole], find: _Read) -> _Read:
-    """Wrap a segment's reader so that it skips the given-up ranges."""
+    """Wraps a segment's reader so that it skips the damaged byte ranges that a repair has given up."""
 
     def find_between(position: int, end: int, request: ReadRequest, indexed: int) -> SegmentRead | None:
         for start, stop in parts_between(position, end, holes):

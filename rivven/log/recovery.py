@@ -111,7 +111,7 @@ class _Recovery:
         self._risen: LeaderEpochs | None = None
         """The leader epochs after `_raise_epoch`. One recovery raises the epoch at most once."""
         self._names_before = list(self._names)
-        """The directory's files before this recovery made any cut file."""
+        """The directory's file names before this recovery saved any truncated bytes in a new file."""
         self._epoch_seen = False
         """Whether a scanned batch has an epoch above 0, so that a missing epoch file must be rebuilt."""
         self._epoch_runs: list[list[int]] = []
@@ -161,7 +161,9 @@ class _Recovery:
         )
 
     def _finish_truncation(self, kept: list[Segment], log_end: int) -> LeaderEpochs:
-        """Durably drop the notes and leader epochs beyond the log end, and return the epochs."""
+        """Durably drop the entries of `partition-notes` and the leader epochs beyond the log end, and return
+        the epochs.
+        """
         notes = self._notes.ending_at(kept[-1].base_offset, log_end)
         if notes != self._notes and self._noted:
             partition_notes.save(self._files, self._directory, notes)
@@ -255,7 +257,8 @@ class _Recovery:
         return kept, expected
 
     def _follows(self, kept: list[Segment], expected: int, found: int) -> bool:
-        """Whether a segment may begin at `found` when the batches before it end at `expected`."""
+        """Whether a segment may begin at offset `found` when the batches before it end at offset
+        `expected`."""
         if found <= expected:
             return found == expected
         if not kept:
@@ -265,7 +268,7 @@ class _Recovery:
     def _end_of(self, segment: Segment, following: int) -> int:
         """The offset at which a closed segment ends.
 
-        It is the next segment's base if the notes explain the gap.
+        It is the next segment's base if the file `partition-notes` explains the gap.
         """
         if self._notes.explains(segment.base_offset, segment.base_offset, following):
             return following
@@ -307,8 +310,9 @@ class _Recovery:
         return expected, damage is not None
 
     def _learn_kind(self, segment: Segment, size: int) -> BatchDamaged | None:
-        """Find out whether the segment is sealed. A damaged header is treated like a damaged batch. Raises
-        PartitionDamaged for a header that is whole but wrong, which no crash can cause."""
+        """Find out whether the segment is encrypted. A damaged header is treated like a damaged batch. Raises
+        PartitionDamaged for a header that is whole but wrong, which no crash can cause.
+        """
         try:
             sealed = learn(self._cache, segment) if size else None
         except PlainRefused as refused:
@@ -325,7 +329,7 @@ class _Recovery:
         return None
 
     def _not_sealed(self, segment: Segment, size: int, refused: PlainRefused) -> BatchDamaged:
-        """Treat a sealed segment whose first page never reached the disk as damage that can be cut.
+        """Treat an encrypted segment whose first page never reached the disk as damage that can be cut.
 
         Raises PartitionDamaged if a plain batch is there, because no crash leaves one.
         """
@@ -385,7 +389,9 @@ class _Recovery:
         file.sync()
 
     def _put_aside(self, kept: list[Segment], segments: list[Segment], log_end: int) -> None:
-        """Rename the segments at and after a cut to cut files, so that their bytes are kept."""
+        """Takes the segments at and after a truncation point out of the log. They are renamed to `cut-*.bin`,
+        so that their bytes are kept.
+        """
         for segment in segments:
             if self._files.size(segment.data.path):
                 self._raise_epoch(kept, log_end)

@@ -163,7 +163,8 @@ class Ahead:
         self._until = 0
 
     def keep(self, file: File, end: int) -> None:
-        """Keep blocks allocated after the file's new end."""
+        """Preallocates disk blocks beyond the file's new end, so that later appends succeed on a full
+        disk."""
         if self._until - end < AHEAD_BYTES // 2 and file.allocate(end, AHEAD_BYTES):
             self._until = end + AHEAD_BYTES
 

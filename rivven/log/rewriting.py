@@ -45,7 +45,9 @@ POSITION_MAX = 2**31 - 1
 
 @dataclass(frozen=True, slots=True)
 class SourceSegment:
-    """A closed segment to read. Its fields can be sent to a worker. `key` is the data key if it is sealed."""
+    """A closed segment to read. Its fields can be sent to a worker. `key` is the data key if the segment is
+    encrypted.
+    """
 
     base_offset: int
     end_offset: int
@@ -162,7 +164,7 @@ def seal_for(target: Target) -> Seal | None:
 
 
 class SegmentWriter:
-    """Appends batches to one new file at `position`, and seals them if `seal` is given."""
+    """Appends batches to one new file at `position`, and encrypts them if `seal` is given."""
 
     def __init__(self, file: File, seal: Seal | None = None, position: int = 0) -> None:
         self._file = file

@@ -35,7 +35,9 @@ class RewritingKeys(Protocol):
     """What rewriting needs of the keys (`keys.topic_keys.TopicKeys`). Any thread may call."""
 
     def create(self, topic_id: UUID, partition: int) -> tuple[SegmentHeader, Sealer]:
-        """Header and sealer of a new segment, under the topic's newest key. Raises KeyUnavailable."""
+        """Returns the header and cipher for a new encrypted segment, under the topic's newest key. Raises
+        KeyUnavailable.
+        """
         ...
 
     def export(self, header: SegmentHeader) -> bytes:
@@ -43,15 +45,16 @@ class RewritingKeys(Protocol):
         ...
 
     def only_sealed(self, topic_id: UUID) -> bool:
-        """Whether the topic has only sealed segments, so that a plain one is a forgery."""
+        """Whether the topic has only encrypted segments, so that an unencrypted one is a forgery."""
         ...
 
 
 def read_segment_header(
     files: Files, segment: ClosedSegment, topic_id: UUID, partition: int
 ) -> SegmentHeader | None:
-    """The header of a sealed segment, None of a plain one. Raises CorruptMessage (also for a segment of
-    another partition) and OSError."""
+    """Reads a segment's encryption header, or returns None if the segment is not encrypted. Raises
+    CorruptMessage (also for a segment of another partition) and OSError.
+    """
     try:
         header = parse_segment_header(files.open(segment.path, "read").read(SEGMENT_HEADER_BYTES, 0))
     except CorruptBatch as error:
@@ -103,14 +106,14 @@ def fields_of(
 
 
 def sealed_target(keys: RewritingKeys | None, topic_id: UUID, partition: int, path: str) -> TargetFields:
-    """The job arguments for a new sealed file with its own data key. Raises KeyUnavailable."""
+    """The job arguments for a new encrypted segment file with its own data key. Raises KeyUnavailable."""
     keys = _required(keys, path)
     header, _ = keys.create(topic_id, partition)
     return path, header.encode(), keys.export(header)
 
 
 def plain_target(path: str) -> TargetFields:
-    """The job arguments for a new plain file."""
+    """The worker job's arguments for writing a new unencrypted segment file."""
     return path, None, None
 
 

@@ -23,7 +23,9 @@ from rivven.records.control import Marker, read_marker
 from rivven.records.unreadable import RecordsUnreadable
 
 Hole = tuple[int, int]
-"""The start and end position of a given-up range of a file, which readers skip."""
+"""The start and end position of a damaged range in a segment's file, which a repair has given up and readers
+skip.
+"""
 
 CHUNK_BYTES = 1 << 20
 """Bytes per read. This makes the cost of system calls negligible and still bounds the memory."""
@@ -82,7 +84,9 @@ def marker_in(position: int, header: BatchHeader, stored: memoryview, sealed: bo
 
 
 def past_holes(position: int, holes: Sequence[Hole]) -> int:
-    """The first position from this one on that is in no hole; `holes` ascend."""
+    """The first file position from this one on that is in none of the damaged ranges `holes`, which must
+    ascend.
+    """
     for start, end in holes:
         if start <= position < end:
             position = end
@@ -90,7 +94,7 @@ def past_holes(position: int, holes: Sequence[Hole]) -> int:
 
 
 def parts_between(position: int, end: int, holes: Sequence[Hole]) -> Iterator[tuple[int, int]]:
-    """Yield the (start, end) ranges of [position, end) that lie outside the holes."""
+    """Yield the (start, end) ranges of [position, end) that lie outside the damaged ranges `holes`."""
     for start, stop in holes:
         if stop <= position or start >= end:
             continue

@@ -1,4 +1,4 @@
-"""Whether a segment is plain or sealed, read from its first bytes on demand.
+"""Finds out from a segment's first bytes whether it is encrypted (*sealed*) or not (*plain*).
 
 A segment that does not belong in its directory is refused before any of it is used. No keys are needed.
 """
@@ -24,7 +24,7 @@ class SegmentRefused(BatchDamaged):
 
 
 class PlainRefused(SegmentRefused):
-    """The segment does not begin like a sealed one, but its topic has only sealed segments."""
+    """The segment has no encryption header, but its topic allows only encrypted segments."""
 
     def __init__(self, path: str) -> None:
         name = path.rpartition("/")[2]
@@ -44,7 +44,9 @@ def learn(cache: FileCache, segment: Segment) -> SegmentHeader | None:
 
 
 def learn_cached(segment: Segment, content: Buffer | None) -> bool:
-    """Set `segment.sealed` from cached bytes. Returns False if too little of the file's start is cached."""
+    """Reads the segment's encryption header, if it has one, from cached bytes into `segment.sealed`. Returns
+    False if too little of the file's start is cached.
+    """
     if isinstance(segment.sealed, Unread):
         if content is None or len(content) < min(SEGMENT_HEADER_BYTES, segment.written_position):
             return False

@@ -92,7 +92,9 @@ class FullSegment:
         self.end_offset = end_offset
         self.snapshot = snapshot
         self.submitted = False
-        """Whether the janitor thread has the job of saving the segment's indexes and snapshot."""
+        """Whether the job that saves the segment's indexes and producer snapshot was handed to the background
+        thread.
+        """
         self.failed = False
         """Whether saving the indexes and the snapshot has failed. The next roll tries again."""
 
@@ -143,7 +145,9 @@ class LoadedLog:
         self.notes = notes
         """The log start, gaps and given-up ranges, as in the file `partition-notes`."""
         self.notes_saved = True
-        """False while a change of the notes is being saved, or after saving it failed."""
+        """Whether the file `partition-notes` matches `notes`. False while it is being saved, or after that
+        failed.
+        """
         self.directory_dirty = False
         """Whether a file was created or removed, so that the next round must sync the directory."""
         self.finishing: list[FullSegment] = []
@@ -280,7 +284,9 @@ class LogStore:
         self.tombstones_end = saved.tombstones_end
         """Below this offset, compaction has dropped tombstones here or in the leader's log."""
         self.shared_end = 0
-        """Below this offset, unsent responses and sockets may share the files' pages (`file_spans`)."""
+        """Below this offset, responses that are not fully sent may still refer to the segment files' pages
+        (zero copy), so a truncation must not overwrite them.
+        """
         self.copied_end: int | None = None
         """The log end of a follower that is catching up. Compaction stays below it."""
         self.remote_end: Callable[[], int] | None = None
@@ -436,7 +442,7 @@ class LogStore:
 
     @property
     def plaintext_history(self) -> bool:
-        """Whether anything of this partition may ever have been stored unsealed. It reads the disk."""
+        """Whether anything of this partition may ever have been stored unencrypted. It reads the disk."""
         try:
             return plain_history.had_plain(self.context.files.list(self.path), self.log_end_offset)
         except OSError:
@@ -566,7 +572,7 @@ class LogStore:
         self.tell_progress()
 
     def drop_decrypted(self) -> None:
-        """Drop the decrypted data and the keys of sealed segments."""
+        """Drop the decrypted data and the keys of encrypted segments."""
         self.drop_tail()
         if self.loaded is not None:
             for segment in self.loaded.segments:
@@ -621,7 +627,9 @@ class LogStore:
             raise self.refused(error, action) from error
 
     async def change_notes(self, loaded: LoadedLog, notes: PartitionNotes) -> None:
-        """Use these notes at once and wait until they are durable. Raises KAFKA_STORAGE_ERROR."""
+        """Replaces the partition's notes (log start, gaps and lost ranges) in memory at once, and waits until
+        their file is durable. Raises KAFKA_STORAGE_ERROR.
+        """
         loaded.notes, loaded.notes_saved = notes, False
         await self.save_file(partial(partition_notes.save, notes=notes), "write notes")
         # If the notes have changed again meanwhile, only the save of that later change counts.
@@ -662,7 +670,9 @@ class LogStore:
             self.tell_progress()
 
     async def save_start(self) -> None:
-        """Wait until the checkpoint and the notes on disk have the log start. Raises KAFKA_STORAGE_ERROR."""
+        """Wait until the checkpoint and the file `partition-notes` have the log start. Raises
+        KAFKA_STORAGE_ERROR.
+        """
         await self.context.checkpoints.save(self)
         loaded, start = self.usable(), self.log_start_offset
         if not loaded.notes_saved or loaded.notes.log_start_offset < start:
@@ -703,7 +713,7 @@ class LogStore:
             self.context.in_background(partial(_remove_all, self.context.files, paths))
 
     def _remove_cut_files(self, first_segment: int) -> None:
-        """Remove the cut files of deleted segments. It runs on a thread."""
+        """Removes the saved truncated bytes (`cut-*.bin`) of deleted segments. It runs on a thread."""
         try:
             size = cut_files.remove_below(self.context.files, self.path, first_segment)
         except OSError as error:

@@ -88,12 +88,12 @@ class PartitionTransactions:
                 self.indexes.pop()
 
     def indexes_for(self, start: int, end: int) -> list[AbortedIndex]:
-        """The indexes that may have a transaction that overlaps `start..end`."""
+        """The indexes of aborted transactions that may list one that overlaps the offsets `start..end`."""
         later = self.indexes[bisect_left(self.indexes, start, key=_last_marker) :]
         return [index for index in later if index.first_offset < end]
 
     def used(self, index: AbortedIndex) -> None:
-        """Note that an index was read or saved.
+        """Note that an index of aborted transactions was read or saved.
 
         The least recently used one may then be dropped from memory.
         """
@@ -104,7 +104,7 @@ class PartitionTransactions:
                 oldest.entries = None
 
     def forget_below(self, offset: int) -> list[AbortedIndex]:
-        """Drop and return the indexes that end below an offset."""
+        """Drop and return the indexes of aborted transactions that end below an offset."""
         gone = self.indexes[: bisect_left(self.indexes, offset, key=_last_marker)]
         if gone:
             del self.indexes[: len(gone)]

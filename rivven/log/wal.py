@@ -78,43 +78,64 @@ from rivven.log.wal_format import (
 from rivven.workers.threads import Cancellable, Job, Threads, Worker, settle
 
 FILE_BYTES: Final = 64 << 20
-"""At 5 MB/s a lap lasts ten seconds, so that a thousand partitions cost a hundred syncs a second."""
+"""The size of each of the write-ahead log's two files. At 5 MB/s one fills in ten seconds, so that syncing
+the segments of a thousand partitions costs a hundred syncs a second.
+"""
 FRAME_BYTES: Final = 4 << 20
-"""The most that a round copies. One frame is being written while the next grows."""
+"""The most bytes that one group commit copies into the write-ahead log. One such frame is being written while
+the next grows.
+"""
 LOOP_FRAME_BYTES: Final = 256 << 10
 """The event loop writes a frame up to this size itself."""
 LOG_BYTES: Final = 64 << 10
-"""A log that gets more in one round syncs its own file, which is then cheaper than writing it all twice."""
+"""The most bytes of one partition that a group commit copies into the write-ahead log. With more, syncing the
+partition's own file is cheaper than writing them twice.
+"""
 BULK_BYTES, BULK_LOG_BYTES = 32 << 20, 8 << 10
-"""Above so many synced bytes a second, the lower bound holds: copies would take half of a common volume."""
+"""While more than BULK_BYTES a second are synced, a group commit copies at most BULK_LOG_BYTES of a
+partition. More copies would take half of a common volume's throughput.
+"""
 FLOW_SECONDS: Final = 1 / 16
-"""That rate is measured over this time, so that little of a burst is copied."""
+"""The time over which the rate of synced bytes is measured. It is short, so that little of a burst is copied
+into the write-ahead log.
+"""
 
 WANTED_SYNCS, WANTED_SECONDS = 500, 5.0
-"""The files are made once they would have saved so many syncs within this time."""
+"""The write-ahead log is created once it would have saved WANTED_SYNCS syncs within WANTED_SECONDS."""
 FAST_SYNC_SECONDS: Final = 0.002
-"""A slower sync counts as several of this length. Otherwise the slowest disks, which gain the most from the
-log, could never do enough syncs to get it."""
+"""In deciding whether to create the write-ahead log, a slower sync counts as several of this length.
+Otherwise the slowest disks, which gain the most, could never do enough syncs to get one.
+"""
 SYNC_WEIGHT_MAX: Final = 250
-"""However slow a sync is, one alone does not make the files."""
+"""The most syncs that one slow sync counts as, so that it cannot cause the creation of the write-ahead log
+alone.
+"""
 FREE_FACTOR: Final = 4
-"""They are made only if so many times their size is free, above the reserve."""
+"""The write-ahead log is created only if this many times its size is free on the disk, above the reserve."""
 LAP_SECONDS: Final = 30
-"""A lap ends after this time too. The kernel writes the segments' pages back by then anyway."""
+"""The write-ahead log switches to its other file after this time, even if the current one is not full. The
+kernel writes the segments' pages back by then anyway.
+"""
 IDLE_SECONDS: Final = 60
-"""The files are removed after this time without a frame. A failed creation is not repeated any sooner."""
+"""The write-ahead log's files are removed after this time without a write. A failed creation is not repeated
+any sooner.
+"""
 GROUP_FILES: Final = 8
-"""Segments whose write-back starts at once. More would keep the frames waiting for the device."""
+"""How many segments' write-back is started together. More would keep the write-ahead log's writes waiting for
+the device.
+"""
 
 Steps = Generator[None, None, None]
-"""Work that goes on when its job on a thread, or its commit round, has ended."""
+"""A generator that runs the write-ahead log's background work. It yields to wait for a job on a thread, a
+group commit or a wake-up.
+"""
 
 _pack_entry: Final = ENTRY_HEAD.pack
 _log = logging.getLogger("rivven.log")
 
 
 class _State(Enum):
-    """See the table of states above."""
+    """The life cycle of the write-ahead log's files. The module's docstring has the table of states."""
 
     ABSENT = auto()
     MAKING = auto()
@@ -124,7 +145,7 @@ class _State(Enum):
 
 
 class _Wait(Enum):
-    """What the steps wait for."""
+    """What the generator that runs the write-ahead log's background work is waiting for."""
 
     JOB = auto()
     NEXT_ROUND = auto()
@@ -145,7 +166,9 @@ class LoggedWriter(Protocol):
 
 
 Lap = dict[Segment, tuple[LoggedWriter, LoggedFile]]
-"""The segments that have bytes in a lap's frames."""
+"""One period in which the write-ahead log fills one of its files, with the segments whose bytes it has
+copied.
+"""
 
 
 class WalHost(Protocol):
@@ -190,21 +213,23 @@ class WriteAheadLog:
         self.room = 0
         """How many bytes `add` may copy now. It is 0 or less unless the log is LIVE and has room."""
         self.log_bytes = LOG_BYTES
-        """How many bytes of one log a round may copy."""
+        """How many bytes of one partition a group commit may copy into the write-ahead log."""
         self._flow = 0
         self._flow_since = 0.0
 
         # Frames and laps.
         self._frame = bytearray()
-        """The next round's frame. It is empty until something is copied."""
+        """The buffer of copied batches that the next group commit writes. It is empty until something is
+        copied.
+        """
         self._frames = 0
-        """The number of the newest frame that a round has taken."""
+        """The sequence number of the newest frame that a group commit has taken for writing."""
         self._synced_frames = 0
         """The number of the newest frame that is durable."""
         self._marked = MarkedLog(b"")
-        """What `durable-ends` has been told of this log."""
+        """The id and frame numbers of this write-ahead log, as last given to the file `durable-ends`."""
         self._pair: list[WalFile] = []
-        """The file in use, and the other."""
+        """The write-ahead log's two files: the one being written, and the other."""
         self._lap = 1
         self._logged: Lap = {}
         self._refused = False
@@ -220,11 +245,11 @@ class WriteAheadLog:
         self._steps: Steps | None = None
         self._wait = _Wait.JOB
         self._for_round: Callable[[SyncPlan], None] | None = None
-        """What the steps add to the round that they wait for."""
+        """The work that the background steps add to the group commit that they wait for."""
 
         # Who waits.
         self._waiting: dict[int, list[Waiter]] = {}
-        """By lap: the callbacks of `when_forgotten`."""
+        """By lap number: the callbacks to run once that lap's copies are gone from the write-ahead log."""
         self._closed: asyncio.Future[None] | None = None
         self._hurry = False
 
@@ -268,7 +293,9 @@ class WriteAheadLog:
         self._committer.left_dirty += 1
 
     def count(self, size: int) -> None:
-        """Count bytes that a round makes durable, in its frame or in their segments."""
+        """Counts bytes that a group commit makes durable, in the write-ahead log or in their segments, to
+        measure the write rate.
+        """
         self._flow += size
         now = self._host.clock.monotonic()
         if (seconds := now - self._flow_since) >= FLOW_SECONDS:
@@ -276,7 +303,9 @@ class WriteAheadLog:
             self._flow, self._flow_since = 0, now
 
     def missed(self) -> None:
-        """Count a sync that a frame would have saved, and make the files if such syncs cost much time."""
+        """Counts a segment sync that a write-ahead log would have saved, and creates that log if such syncs
+        cost much time.
+        """
         if self._state is not _State.ABSENT:
             return
         now = self._host.clock.monotonic()
@@ -295,7 +324,9 @@ class WriteAheadLog:
             self._resume()
 
     def holds(self, lap: int) -> bool:
-        """Whether the files may have bytes of this lap or an earlier one."""
+        """Whether the write-ahead log may still have bytes that were copied in this lap (period) or an
+        earlier one.
+        """
         return any(each.oldest_lap <= lap for each in self._pair)
 
     def when_forgotten(self, lap: int, then: Waiter) -> None:
@@ -306,8 +337,12 @@ class WriteAheadLog:
         self._wake()
 
     async def forget(self, lap: int, *, hurry: bool = False) -> None:
-        """Wait as `when_forgotten` does. With `hurry` one round syncs all segments, which delays the other
-        logs. Raises KAFKA_STORAGE_ERROR."""
+        """Waits until the bytes copied up to this lap (period) are synced in their segments, and gone from
+        the write-ahead log.
+
+        With `hurry` one group commit syncs all segments, which delays other partitions. Raises
+        KAFKA_STORAGE_ERROR.
+        """
         if self.holds(lap):
             self._hurry |= hurry
             future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -315,7 +350,9 @@ class WriteAheadLog:
             await future
 
     async def close(self) -> None:
-        """Sync the segments and remove the files, unless the directory fails. Later rounds do without."""
+        """Syncs the segments and removes the write-ahead log's files, unless the directory fails. Later group
+        commits sync the segments directly.
+        """
         self._hurry = True
         self._end()
         if self._steps is not None:
@@ -392,7 +429,9 @@ class WriteAheadLog:
             wal_files.sync_segments_of(self._files, self._host.partitions_path, frame)
 
     def _has_room(self, write: Job) -> bool:
-        """A file system that copies on write can be too full to overwrite a file."""
+        """Runs `write`, and returns False if it or an earlier write found the disk full. A file system that
+        copies on write can be too full to overwrite a file.
+        """
         try:
             write()
         except OSError as error:
@@ -406,7 +445,7 @@ class WriteAheadLog:
         self.room = min(left, self._frame_bytes) - FRAME_HEAD.size - ENTRY_HEAD.size
 
     def _is_due(self) -> bool:
-        """Whether the lap has frames, and is old or has filled its file."""
+        """Whether it is time to switch files: the current one has frames, and is old or full."""
         if not self._logged:
             return False
         return self._lap_ticks >= LAP_SECONDS or self._file_bytes - self._pair[0].end < self._frame_bytes
@@ -462,7 +501,9 @@ class WriteAheadLog:
         self._timer = self._host.threads.later(1, partial(self._tick, witness))
 
     def _take_turns(self, witness: WitnessFile) -> Steps:
-        """Change files until they are to be removed. A frame stays with the lap in which it began."""
+        """Alternates between the write-ahead log's two files until they are to be removed. A frame stays with
+        the lap (one file's period) in which it began.
+        """
         while self._frame or self._state is _State.LIVE:
             active, other = self._pair
             wanted = max(self._waiting, default=0)
@@ -482,7 +523,9 @@ class WriteAheadLog:
                 self._end()
 
     def _finish(self, witness: WitnessFile) -> Steps:
-        """Sync the segments of the last lap, and remove the files."""
+        """Syncs the segments whose bytes are still only durable in the write-ahead log, and removes its
+        files.
+        """
         assert not self._frame and self.room <= 0 and self._timer is not None
         yield from self._sync_lap(self._end_lap(), self._frames)
         self._timer.cancel()
@@ -500,7 +543,9 @@ class WriteAheadLog:
         return logged
 
     def _sync_lap(self, logged: Lap, last_frame: int) -> Steps:
-        """Sync the segments of a lap that has ended, so that its frames are needless."""
+        """Syncs the segments that were copied into a file which is no longer written, so that its frames need
+        no replay.
+        """
         writers = {writer: None for writer, _ in logged.values()}
         while logged:
             group = [logged.pop(each) for each in list(islice(logged, None if self._hurry else GROUP_FILES))]
@@ -517,7 +562,9 @@ class WriteAheadLog:
         yield from self._job(self._host.durable_ends.sync)
 
     def _retire(self, full: WalFile, last_frame: int, witness: WitnessFile) -> Steps:
-        """Give a file a new salt. The witness then knows that a copy with the old salt is outdated."""
+        """Invalidates a file's frames by giving it a new checksum salt. `log-witness` records that, so that
+        an old copy of the file is recognised as outdated.
+        """
         assert full is self._pair[1]
         full.header = full.header._replace(salt=self._entropy(SALT_BYTES), retired=last_frame)
         full.end = PAGE_BYTES
@@ -622,6 +669,8 @@ class WriteAheadLog:
 
 
 def _save_if_possible(witness: WitnessFile) -> None:
-    """An older witness is still true. A failed sync has taken the directory offline by itself."""
+    """Saves the file `log-witness`, and tolerates a failure: the older content is still true, and a failed
+    sync has taken the directory offline already.
+    """
     with suppress(OSError):
         witness.save()

@@ -34,7 +34,7 @@ ZEROS_BYTES: Final = 1 << 20
 
 
 class WalFile:
-    """One of the two files. The event loop owns the attributes."""
+    """One of the write-ahead log's two files. The event loop owns the attributes."""
 
     __slots__ = ("end", "file", "header", "oldest_lap", "used")
 
@@ -44,16 +44,20 @@ class WalFile:
         self.end = PAGE_BYTES
         """The position of the next frame."""
         self.used = PAGE_BYTES
-        """The file has only zeros from here on."""
+        """The position from which the file has only zeros."""
         self.oldest_lap = NO_LAP
-        """The first lap whose bytes may still be in the file, retired or not."""
+        """The number of the oldest lap (period of writing) whose bytes may still be in the file, even if they
+        need no replay.
+        """
 
     def save_header(self) -> None:
         write_fully(self.file, encode_header(self.header), 0)
         self.file.sync()
 
     def zero(self, end: int) -> None:
-        """Overwrite all after the header. Merely allocated blocks would cost each sync more writes."""
+        """Overwrites everything after the header with zeros. Blocks that are merely allocated would cost each
+        sync more writes.
+        """
         zeros = memoryview(bytes(ZEROS_BYTES))
         for position in range(PAGE_BYTES, end, ZEROS_BYTES):
             write_fully(self.file, zeros[: end - position], position)
@@ -80,7 +84,7 @@ class WitnessFile:
 
 
 class WalFiles(NamedTuple):
-    """The files of a new log, which is not live yet."""
+    """The files of a newly created write-ahead log, before its first frame."""
 
     pair: list[WalFile]
     witness: WitnessFile
@@ -102,7 +106,9 @@ def create(files: Files, root: str, size: int, headers: Sequence[WalHeader]) -> 
 
 
 def remove(files: Files, root: str) -> None:
-    """Remove the log. Its witness goes last, because only that proves the frames needless."""
+    """Removes the write-ahead log's files. `log-witness` goes last, because only it proves that the frames
+    need no replay.
+    """
     for names in (WAL_NAMES, (WITNESS_NAME,)):
         for name in names:
             with suppress(FileNotFoundError):
@@ -119,7 +125,9 @@ def write_fully(file: File, content: Buffer, position: int) -> None:
 
 
 def sync_segments_of(files: Files, partitions_path: str, frame: bytearray) -> None:
-    """Make the bytes of a frame durable without the frame."""
+    """Syncs the segments that a frame has copies of, for when the frame cannot be written to the write-ahead
+    log.
+    """
     for path in sorted({segment_of(partitions_path, entry) for entry in entries_of(frame)}):
         with suppress(FileNotFoundError):  # Its partition was deleted meanwhile.
             files.open(path, "write").sync()
@@ -136,7 +144,7 @@ class LoggedFile(NamedTuple):
     pinned: File | None
 
     def open(self) -> File | None:
-        """None if the segment was deleted."""
+        """Returns the segment's open file, or None if the segment was deleted."""
         try:
             return self.pinned or with_retries(partial(self.cache.get, self.segment.data))
         except FileNotFoundError:
@@ -150,7 +158,7 @@ class LoggedFile(NamedTuple):
 
 
 def sync_group(committer: Committer, group: Sequence[LoggedFile]) -> None:
-    """Sync segments beside the commit rounds."""
+    """Syncs several segment files on another thread, while group commits go on."""
     start_write_back([each.pinned for each in group])
     for each in group:
         if (file := each.open()) is not None:

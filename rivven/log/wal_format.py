@@ -63,7 +63,9 @@ ENTRY_HEAD: Final = Struct(">20sqqqI")
 
 
 class WalEntry(NamedTuple):
-    """`name` is the partition's `checkpoint.name_of`."""
+    """Bytes of one segment that were copied into the write-ahead log. `name` identifies the partition
+    (`checkpoint.name_of`).
+    """
 
     name: bytes
     base_offset: int
@@ -73,26 +75,32 @@ class WalEntry(NamedTuple):
 
 
 class WalHeader(NamedTuple):
-    """The first page of a file. Version 1 names no directory and no log, so both ids are empty."""
+    """The first page of a write-ahead log file. Version 1 names no directory and no log, so both ids are
+    empty.
+    """
 
     salt: bytes
     directory_id: bytes = b""
     log_id: bytes = b""
-    """Random, and new each time the files are made."""
+    """A random id of the write-ahead log, which is new each time its files are created."""
     retired: int = 0
-    """The frames up to this number are needless, because their segments are synced."""
+    """The frames up to this number need no replay, because their segments are synced."""
 
 
 class Witness(NamedTuple):
-    """What the files of the log must have. It is kept apart, because a lost frame leaves no trace in them."""
+    """The content of `log-witness`: which frames the write-ahead log must contain. It is a separate file,
+    because a lost frame leaves no trace in the log itself.
+    """
 
     log_id: bytes
     live: bool
-    """False before the first frame, and again once the segments of all frames are synced."""
+    """Whether a start must replay the write-ahead log. False before the first frame, and again once the
+    segments of all frames are synced.
+    """
     synced: int
     """At least the frames up to this number were synced, so their records may have been acknowledged."""
     retired: int
-    """A header has said that at least the frames up to this number are retired."""
+    """At least the frames up to this number need no replay, as a file's header has recorded."""
 
 
 def encode_header(header: WalHeader) -> bytes:
@@ -104,7 +112,7 @@ def encode_header(header: WalHeader) -> bytes:
 
 
 def decode_header(path: str, page: bytes) -> WalHeader:
-    """Raises FramedFileDamaged and FormatTooNew."""
+    """Parses the first page of a write-ahead log file. Raises FramedFileDamaged and FormatTooNew."""
     _, salt = framed_file.decode(path, page[:_SALT_END], WAL_MAGIC, WAL_VERSION)
     if int.from_bytes(page[_VERSION_FIELD]) == 1:
         return WalHeader(salt)
@@ -127,7 +135,7 @@ def padded(size: int) -> int:
 
 
 def finish_frame(frame: bytearray, salt: bytes, number: int) -> None:
-    """Fill in the head of a frame that has its entries, and pad it."""
+    """Fills in the header of a write-ahead log frame whose entries are complete, and pads the frame."""
     size = len(frame)
     FRAME_HEAD.pack_into(frame, 0, salt, number, size - FRAME_HEAD.size, 0)
     FRAME_HEAD.pack_into(frame, 0, salt, number, size - FRAME_HEAD.size, _crc(frame))

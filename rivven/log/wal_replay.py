@@ -60,7 +60,9 @@ _log = logging.getLogger("rivven.log")
 
 
 def refuse_if_damaged(found: WalSurvey) -> None:
-    """Raises DirectoryRefused for the first damage, with the way out."""
+    """Raises DirectoryRefused if the write-ahead log is damaged. The error names the first damage, and what
+    the operator can do.
+    """
     if not found.damage:
         return
     # A missing volume comes first: a repair that another hint advises would give up all its records.

@@ -1,4 +1,5 @@
-"""Decides what a write-ahead log that a crash has left is worth. It only reads, and the calls block.
+"""Decides whether a write-ahead log that a crash has left must be replayed, removed or refused. It only
+reads, and the calls block.
 
 After a power failure the log may have the only copy of acknowledged records, and a log from elsewhere would
 overwrite good records. So a start replays only a log that is vouched for, and removes only one that is proved
@@ -67,7 +68,7 @@ SEARCH_BYTES: Final = 1 << 20
 
 
 class WalProblem(Enum):
-    """Why a start refuses a log. The module's table says when each is found."""
+    """Why a start refuses a write-ahead log. The module's table says when each is found."""
 
     LOST_FRAMES = auto()
     LOST_END = auto()
@@ -88,7 +89,7 @@ _NEWEST_MAY_BE_LOST: Final = (
 
 
 class WalDamage(NamedTuple):
-    """`position` is 0 if the file as a whole is affected."""
+    """One problem found in a write-ahead log. `position` is 0 if the file as a whole is affected."""
 
     problem: WalProblem
     path: str
@@ -97,7 +98,9 @@ class WalDamage(NamedTuple):
 
     @property
     def costs_records(self) -> bool:
-        """False if the frames fit the segments, and only the proof of their origin is lacking."""
+        """Whether the damage may have lost records. False if the frames fit the segments, and only the proof
+        that they belong to this directory is lacking.
+        """
         return self.problem not in (WalProblem.NOT_ASKED_FOR, WalProblem.NO_WITNESS)
 
 
@@ -110,13 +113,17 @@ class TornFrame(NamedTuple):
 
 @dataclass(slots=True)
 class WalSurvey:
-    """What a directory's log is worth. A start replays it only if there is no `damage`."""
+    """The result of examining a directory's write-ahead log. A start replays the log only if there is no
+    `damage`.
+    """
 
     frames: list[WalFrame] = field(default_factory=list)
     """The frames that may be replayed, in order. With `damage`, that is for an operator to decide."""
     damage: list[WalDamage] = field(default_factory=list)
     torn: TornFrame | None = None
-    """A bad last frame that is newer than the witness. Most likely the crash interrupted its write."""
+    """A damaged last frame that `log-witness` does not list as synced. Most likely the crash interrupted its
+    write.
+    """
     witness: Witness | None = None
 
     @property
@@ -170,7 +177,7 @@ def survey(files: Files, root: str) -> WalSurvey | None:
 
 
 def is_there_or_asked_for(files: Files, root: str) -> bool:
-    """Whether there is anything to survey. Raises OSError."""
+    """Whether a write-ahead log exists in the directory, or `durable-ends` requires one. Raises OSError."""
     return _is_there(files, root) or _asked_for(files, root) is not None
 
 
@@ -182,7 +189,9 @@ def _is_there(files: Files, root: str) -> bool:
 
 
 def _asked_for(files: Files, root: str) -> MarkedLog | None:
-    """The log that `durable-ends` asks for. If that file is lost, any log that is there counts."""
+    """The write-ahead log that `durable-ends` requires a start to replay. If that file is lost, any log that
+    is there counts.
+    """
     path = f"{root}/{ENDS_NAME}"
     if files.exists(path):
         with suppress(FramedFileDamaged, FormatTooNew):  # Whoever loads the file reports these.
@@ -205,7 +214,9 @@ def _is_of(scanned: _ScannedFile, witness: Witness) -> bool:
 def _with_witness(
     files: Files, root: str, pair: list[_ScannedFile], witness: Witness, asked: MarkedLog | None
 ) -> WalSurvey:
-    """Hold the files against the witness of a live log."""
+    """Checks the write-ahead log's files against `log-witness`, which says that the log was in use and which
+    frames it must have.
+    """
     if foreign := _of_another_directory(files, root, pair):
         return WalSurvey(_frames_of_this_log(pair, witness, foreign), foreign, witness=witness)
     strangers = [each for each in pair if each.header is not None and not _is_of(each, witness)]
@@ -234,7 +245,9 @@ def _with_witness(
 
 
 def _without_witness(files: Files, root: str, pair: list[_ScannedFile], asked: MarkedLog | None) -> WalSurvey:
-    """Judge a log of release 0.5.0, a half-made log, or one whose witness is lost."""
+    """Examines a write-ahead log without a usable `log-witness` file: one of release 0.5.0, a half-created
+    one, or one that has lost the file.
+    """
     found = _joined(pair)
     if asked is None and not found.frames:
         return WalSurvey()  # A crash has interrupted the making of the files.
@@ -355,7 +368,9 @@ def _joined(pair: Sequence[_ScannedFile]) -> WalSurvey:
 
 
 def _check_reach(pair: list[_ScannedFile], witness: Witness, found: WalSurvey) -> None:
-    """The frames must begin right after the retired ones, and reach the last that the witness knows."""
+    """Checks that no frame is missing: they must begin right after those that need no replay, and reach the
+    last one that `log-witness` lists as synced.
+    """
     in_headers = max((each.header.retired for each in pair if each.header is not None), default=0)
     retired = max(in_headers, witness.retired)
     stale = [frame for frame in found.frames if frame.number <= retired]

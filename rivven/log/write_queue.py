@@ -158,8 +158,9 @@ def write_all(context: LogContext, batches: list[Queued]) -> WriteFailed | None:
 
 
 def date_file(context: LogContext, segment: Segment) -> None:
-    """Retention judges a segment without timestamps by its file's time. A write takes that from the machine's
-    own clock, which may be wrong."""
+    """Sets a segment file's modification time from the broker's clock. Retention judges a segment without
+    timestamps by that time, and the machine's own clock, which a write uses, may be wrong.
+    """
     with suppress(OSError):
         context.files.set_modified_ms(segment.data.path, context.clock.now_ms())
 

@@ -15,8 +15,10 @@ is being synced (such a write has stalled for 126 ms). In those cases it waits i
 all batches behind it. A small batch that was written is also copied into the write-ahead log, if there is
 one. The round then syncs that instead of the segment.
 
-An encrypted log whose key is unavailable refuses appends. Batches are encrypted on the event loop right
-before they are written, because encryption holds the GIL and a second thread would only add waiting.
+To *seal* is to encrypt. A segment's `sealed` is its encryption header, its `seal` is the cipher for new
+batches, and `seals` counts the uses of its key. An encrypted log whose key is unavailable refuses appends.
+Batches are encrypted on the event loop right before they are written, because encryption holds the GIL and a
+second thread would only add waiting.
 
 Threads
 -------
@@ -152,7 +154,7 @@ class LogWriter:
         first write.
         """
         self._round_bytes = 0
-        """The bytes that were written since the last round began."""
+        """The bytes that were written since the last group commit began."""
         self._heavy = False
         """Whether this log wrote too much in the last commit round to copy it to the write-ahead log. The
         current round then does not try.
@@ -162,18 +164,20 @@ class LogWriter:
         thread, as they could block.
         """
         self._room: tuple[Segment | None, TopicConfig | None, int, int, int, int] = _NO_ROOM
-        """What `_continues` has found: this plain segment, under this configuration, needs no roll up to this
-        position, up to this offset, and between these times.
+        """The cached limits within which appends need no roll: the unencrypted segment and the configuration
+        that they hold for, the largest position and offset, and a range of times.
         """
         self._flush_timer: Cancellable | None = None
         self._sync_target = 0
-        """The written end when this log's last round began. The round's success makes it `durable_end`."""
+        """The end offset of the written records when this log's last group commit began. If that commit
+        succeeds, it becomes `durable_end`.
+        """
         self._unsynced_records = 0
         """The records written since this log's last commit round began. They are counted only if
         flush.messages is above 1.
         """
         self.syncing = False
-        """Whether the running round syncs this log, which could block a write on the event loop."""
+        """Whether the running group commit syncs this log, which could block a write on the event loop."""
 
     # -- appending -------------------------------------------------------------------------------------------
 
@@ -336,9 +340,10 @@ class LogWriter:
     def _cover(
         self, loaded: LoadedLog, segment: Segment, file: File | None, stored: Buffer, position: int, end: int
     ) -> None:
-        """Let the next round cover bytes that were written: with a copy in its frame, or else with a sync.
+        """Arranges for the next group commit to make written bytes durable: by a copy in the write-ahead log,
+        or else by a sync of the segment.
 
-        Nothing is copied after bytes that wait for a sync, so a replay never writes behind a hole.
+        Nothing is copied after bytes that wait for a sync, so a replay never leaves a gap in a segment.
         """
         wal, size = self._context.wal, len(stored)
         self._round_bytes = total = self._round_bytes + size
@@ -355,7 +360,9 @@ class LogWriter:
             self._note_dirty(loaded, segment, file)
 
     def began_lap(self, lap: int) -> None:
-        """Remember the newest lap of the write-ahead log that has a copy of this log's bytes."""
+        """Records the newest lap (period of writing) of the write-ahead log that has a copy of this log's
+        bytes.
+        """
         self._store.wal_lap = lap
 
     def _note_dirty(self, loaded: LoadedLog, segment: Segment, file: File | None) -> None:
@@ -765,7 +772,7 @@ class LogWriter:
                 self._submit(loaded, full)
 
     def _submit(self, loaded: LoadedLog, full: FullSegment) -> None:
-        """Have the janitor thread save a full segment's indexes and producer snapshot."""
+        """Have a background thread save a full segment's indexes and producer snapshot."""
         index = full.segment.index
         assert index is not None
         full.submitted = True
@@ -794,7 +801,9 @@ class LogWriter:
     def _finished(
         self, loaded: LoadedLog, full: FullSegment, aborted: list[AbortedIndex], error: OSError | None
     ) -> None:
-        """Take the result of `_submit`. After a success, the recovery point may pass the segment."""
+        """Handles the result of saving a full segment's indexes and producer snapshot. After a success, the
+        recovery point may pass the segment.
+        """
         if error is not None:
             if not self._store.deleted:
                 # The recovery point stays below this segment, and the next roll tries again.
@@ -926,7 +935,8 @@ class LogWriter:
             plan.directories.append(store.path)
 
     def note_durable_end(self, plan: SyncPlan) -> None:
-        """Have this round record the log's durable end in `durable-ends`.
+        """Has this group commit record the log's synced end offset in `durable-ends`. Until now, only the
+        write-ahead log may have recorded that offset.
 
         Until now, only frames of the write-ahead log may have recorded that end.
         """

@@ -39,7 +39,8 @@ def check(files: Files, path: str, size: int) -> None:
 
 
 def forget(files: Files, path: str) -> None:
-    """Remove the record durably before the journal changes, as rewrites and torn ends may follow.
+    """Durably removes the file with the journal's recorded end, before the journal changes and makes that
+    outdated. Raises OSError.
 
     Raises OSError.
     """

@@ -30,7 +30,7 @@ PAYLOAD_BYTES_MAX = 16 * 1024 * 1024
 """Largest payload: an append larger than this is refused, a longer length in the file is damage."""
 
 STORED_BYTES_MAX = PAYLOAD_BYTES_MAX + 64
-"""The largest stored payload. Sealing adds a nonce and a tag."""
+"""The largest stored payload. Encryption adds a nonce and a tag."""
 
 SNAPSHOT_SLICE_BYTES = 64 * 1024
 SNAPSHOT_SLICE = 200
@@ -44,17 +44,20 @@ NO_RECORDS = _COUNT.pack(0)
 
 
 class Form(Protocol):
-    """The encoding of a journal file's payloads, plain or sealed. One thread uses it at a time."""
+    """The encoding of a journal file's payloads, plain or encrypted. One thread uses it at a time."""
 
     header: bytes
     """The first bytes of the file."""
 
     def store(self, payload: bytes, position: int, durable_end: int) -> bytes:
-        """A payload as it is stored in the frame at a position."""
+        """Encodes a payload for the frame at this file position, encrypting it if the journal is
+        encrypted."""
         ...
 
     def read(self, stored: bytes, position: int, durable_end: int) -> bytes:
-        """Decode the stored payload of a frame. Raises FrameRefused if it was not sealed for this place."""
+        """Decode the stored payload of a frame. Raises FrameRefused if it was not encrypted for this file and
+        position.
+        """
         ...
 
     @property

@@ -1,4 +1,4 @@
-"""The sealed form of a journal's file (format 2). Pure but for random keys and nonces.
+"""The encrypted (*sealed*) format of a journal's file (format 2). Pure but for random keys and nonces.
 
     header, 88 bytes, big endian
       0 "RVNJ" | 4 format version u8 = 2 | 5 algorithm u8 | 6 zero u16 | 8 incarnation 16 |
@@ -48,11 +48,13 @@ _place = Struct(">QQ")
 
 
 class SealedHeaderRefused(ValueError):
-    """The header of a sealed journal is damaged, unknown or does not open; the text says which."""
+    """The header of an encrypted journal is damaged, of an unknown version, or cannot be decrypted. The
+    message says which.
+    """
 
 
 def is_sealed(files: Files, path: str) -> bool:
-    """Whether there is a sealed journal; blocks. Raises OSError."""
+    """Whether an encrypted journal file exists at the path. It blocks. Raises OSError."""
     if not files.exists(path):
         return False
     head = files.open(path, "read").read(len(MAGIC) + 1, 0)
@@ -69,7 +71,7 @@ class JournalKey:
         self._sealer: Sealer = DataKey(key, 1)
 
     def new_form(self) -> SealedForm:
-        """The form of a new file, with a unique key and incarnation."""
+        """Returns the header and cipher for a new encrypted journal file, with its own key and random id."""
         key, incarnation, nonce = (
             os.urandom(size) for size in (DATA_KEY_BYTES, INCARNATION_BYTES, NONCE_BYTES)
         )
@@ -81,7 +83,9 @@ class JournalKey:
         return SealedForm(body + _crc.pack(crc32c(body)), binding, DataKey(key, self._algorithm))
 
     def form_of(self, content: bytes) -> SealedForm:
-        """The form of a file that begins with `content`. Raises SealedHeaderRefused, FrameRefused."""
+        """Returns the header and cipher of the encrypted journal file that begins with `content`. Raises
+        SealedHeaderRefused and FrameRefused.
+        """
         if len(content) < SEALED_HEADER_BYTES:
             raise SealedHeaderRefused("the encrypted journal's header is cut short")
         _, version, algorithm, _, incarnation, wrapped = _header.unpack_from(content)

@@ -70,11 +70,12 @@ _Append = tuple[Sequence[JournalRecord], asyncio.Future[int]]
 
 
 class LocalJournal(Journal):
-    """Implements `log.committer.Syncable`. Belongs to the event loop.
+    """A state machine's journal in one local file, made durable by group commits. It belongs to the event
+    loop.
 
-    `path` is a file in the directory the committer serves. With a `key` what is written is sealed; with
-    `was_sealed` as well it has to be there and sealed: a plain file in its place, or none, is refused.
-    `compacted` gets the file's size after each compaction, on the commit thread.
+    `path` is a file in the directory that the committer serves. With a `key`, everything written is
+    encrypted. With `was_sealed` as well, the file must exist and be encrypted already. `compacted` gets the
+    file's size after each compaction, on the commit thread.
     """
 
     def __init__(
@@ -105,8 +106,9 @@ class LocalJournal(Journal):
         self._durable = 0
         """The position up to which the file is synced."""
         self._base = 0
-        """The size after the last rewrite. A start does not know how much of the file is history, so it is 0
-        then. Otherwise a node that restarts often would never rewrite."""
+        """The file's size after the last rewrite, from which the next is scheduled. It is 0 after a start, or
+        a node that restarts often would never rewrite.
+        """
         self._pending: list[tuple[bytes, _Append]] = []
         self._pending_bytes = 0
         self._round: list[_Append] = []
@@ -158,7 +160,9 @@ class LocalJournal(Journal):
         self._ahead.keep(self._file, self._end)
 
     def _form_of(self, data: bytes) -> Form:
-        """Whether the file is plain or sealed, by its header. Raises JournalCorrupt if it may not be used."""
+        """Reads from the file's header whether it is encrypted, and returns its encoding. Raises
+        JournalCorrupt if the file may not be used.
+        """
         if data[:4] != MAGIC or len(data) < len(FILE_HEADER):
             raise JournalCorrupt(f"{self._path}: position 0: not a metadata journal")
         version = data[4]
@@ -212,7 +216,9 @@ class LocalJournal(Journal):
             )
 
     def _seal_file(self, payloads: list[bytes]) -> None:
-        """Replace a plain file by a sealed one, and remove all plain bytes that were ever cut off."""
+        """Replaces an unencrypted journal file by an encrypted one, and removes the saved plaintext of torn
+        ends.
+        """
         side = f"{self._path}.cut"
         # Do this first, because once the journal is sealed nothing shows that these bytes are plain.
         if self._files.exists(side):
@@ -237,7 +243,9 @@ class LocalJournal(Journal):
     # -- appending -------------------------------------------------------------------------------------------
 
     def append(self, records: Sequence[JournalRecord]) -> asyncio.Future[int]:
-        """See `Journal.append`. Raises JournalFailed when the directory is offline or cannot keep up."""
+        """Queues an entry for the next group commit, as `Journal.append` describes. Raises JournalFailed when
+        the directory is offline or cannot keep up.
+        """
         if self._failure is not None:
             raise JournalFailed(self._failure.message)
         if self._form.exhausted:
@@ -329,7 +337,9 @@ class LocalJournal(Journal):
         self._ahead.keep(self._file, self._end)
 
     def _write_mark(self) -> None:
-        """Write the durable end as evidence for the next start. This frame need not be durable itself."""
+        """Appends a frame that records how far the file is synced, so that the next start can tell damage
+        from a torn end. This frame need not be durable itself.
+        """
         assert self._file is not None
         mark = _framed(self._form, (NO_RECORDS,), self._end, self._durable)
         try:
@@ -349,7 +359,9 @@ class LocalJournal(Journal):
         return self._form.worn or self._end > max(COMPACTION_BYTES_MIN, 2 * self._base)
 
     async def compact(self, records: Iterable[JournalRecord], index: int) -> None:
-        """See `Journal.compact`. A full disk leaves the old file in place; raises JournalFailed otherwise."""
+        """Rewrites the file from a snapshot, as `Journal.compact` describes. A full disk leaves the old file
+        in place; raises JournalFailed otherwise.
+        """
         if self._round or self._pending or self._since is not None:
             raise RuntimeError("the journal cannot be compacted while appends are in flight")
         if index != self.committed_index:
@@ -387,7 +399,9 @@ class LocalJournal(Journal):
         self._threads.post(partial(self._switched, fatal, done))
 
     def _switched(self, fatal: OSError | None, done: asyncio.Future[None]) -> None:
-        """Back on the event loop after `_switch`: let the waiting appends go on, or fail the directory."""
+        """Finishes a compaction on the event loop: lets the waiting appends go on, or takes the directory
+        offline if replacing the file failed.
+        """
         self._base = self._end
         self._since = None
         self._switching = False

@@ -426,9 +426,10 @@ class RaftMember:
 
 
 async def found(journal: LocalJournal, member_id: int, records: Iterable[JournalRecord]) -> None:
-    """Begin a quorum of one voter whose state is `records`, in a new journal, and close that.
+    """Creates a Raft quorum of one voter, whose initial state is `records`, in a new journal, and closes the
+    journal.
 
-    A crash leaves all of it or an empty log. Raises JournalFailed, JournalCorrupt and OSError.
+    A crash leaves either the whole state or an empty log. Raises JournalFailed, JournalCorrupt and OSError.
     """
     try:
         if await quorum_journal.load(journal):
@@ -440,7 +441,8 @@ async def found(journal: LocalJournal, member_id: int, records: Iterable[Journal
 
 
 async def recover(journal: LocalJournal, member_id: int) -> Recovered:
-    """Make a stopped member the only one, with all its entries, and close its journal. Raises like `found`.
+    """Forces a stopped Raft member to become the only member, keeping all its entries, and closes its
+    journal. Raises JournalFailed, JournalCorrupt and OSError.
 
     The others may have other entries. They must join again as new members, with empty journals.
     """
@@ -456,7 +458,7 @@ async def recover(journal: LocalJournal, member_id: int) -> Recovered:
 
 
 async def _encode(records: Iterable[JournalRecord]) -> bytes:
-    """The data of a snapshot, made over many turns of the loop."""
+    """Encodes a snapshot's records as bytes, over many iterations of the event loop."""
     payloads = []
     for part in slices(records):
         payloads.append(payload_of(part))

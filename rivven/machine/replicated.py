@@ -48,7 +48,7 @@ class NotLeading(RivvenError):
 
 
 class CommitUnknown(RivvenError):
-    """This node cannot find out whether the command has happened."""
+    """This node cannot find out whether the command was committed."""
 
     code = ErrorCode.REQUEST_TIMED_OUT
 
@@ -74,7 +74,9 @@ class _Proposal:
 
 
 class ReplicatedRunner(Generic[M]):
-    """Owns a machine; a `member.RaftMember` connects it to the log. Belongs to the event loop."""
+    """Decides and applies the commands of a state machine that Raft replicates. A `member.RaftMember`
+    connects it to the log. It belongs to the event loop.
+    """
 
     def __init__(self, machine_factory: Callable[[], M], clock: Clock) -> None:
         self._factory = machine_factory
@@ -88,7 +90,9 @@ class ReplicatedRunner(Generic[M]):
         """Called with the old state machine after a snapshot has replaced it, except during the start."""
         self._speculative: M | None = None
         self._copying: tuple[M, Iterator[Any]] | None = None
-        """While `lead` builds the speculative machine: that machine, and the events that it still lacks."""
+        """While a new leader copies the committed state for deciding commands: the incomplete copy, and the
+        events that it still lacks.
+        """
         self._applied_term = 0
         self._decided: list[_Proposal] = []
         self._proposed: deque[_Proposal] = deque()
@@ -155,7 +159,9 @@ class ReplicatedRunner(Generic[M]):
     # -- what the member calls -------------------------------------------------------------------------------
 
     def open(self, wake_member: Callable[[], None]) -> None:
-        """Start notifying listeners after the journal's load. `wake_member` must lead to `propose`."""
+        """Starts notifying listeners, once the journal is loaded. The runner calls `wake_member` when it has
+        new decisions, and the Raft member must then call `propose`.
+        """
         self._wake_member = wake_member
 
     def lead(self, term: int | None, *, woken: bool = True) -> None:
@@ -181,7 +187,9 @@ class ReplicatedRunner(Generic[M]):
                 self._wake_member()
 
     def propose(self, append: Callable[[int, list[bytes]], int | None]) -> None:
-        """Pass on all new decisions. `append(term, entries)` returns the first index, or None to refuse."""
+        """Proposes all newly decided entries to the Raft log. `append(term, entries)` returns the first
+        index, or None to refuse.
+        """
         if not self._decided:
             return
         first = append(self._decided[0].term, [proposal.data for proposal in self._decided])

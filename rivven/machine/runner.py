@@ -188,7 +188,9 @@ class Runner(Generic[M]):
                 self._schedule(steady_ms(self._clock) + RETRY_WAKE_MS)
 
     async def close(self) -> None:
-        """Refuse new commands, wait for those in flight, fail the open tickets and close the journal."""
+        """Refuse new commands, wait for those in flight, fail the requests that still wait for a reply and
+        close the journal.
+        """
         self._running = False
         self._cancel_timer()
         in_flight = [decision.durable for decision in self._decisions if decision.durable is not None]
@@ -201,7 +203,9 @@ class Runner(Generic[M]):
     # -- deciding --------------------------------------------------------------------------------------------
 
     def _decide(self, command: Any, ticket: int | None) -> None:
-        """Let the speculative machine decide a command. `ticket` is None for a `Wake`, which has no reply."""
+        """Decides a command on the state machine's copy that includes uncommitted decisions. `ticket`
+        identifies the waiting request, and is None for a `Wake`, which has no reply.
+        """
         now = moment_of(self._clock) if self._timed else self._clock.now_ms()
         try:
             outcome = self._speculative.decide(command, ticket, now)
@@ -352,7 +356,7 @@ class Runner(Generic[M]):
     # -- failing ---------------------------------------------------------------------------------------------
 
     def _journal_failed(self, error: RivvenError) -> None:
-        """Drop all uncommitted decisions and the tickets that wait for them."""
+        """Drops all uncommitted decisions after a journal failure, and fails the waiting requests."""
         level = logging.INFO if error.code is ErrorCode.NOT_LEADER_OR_FOLLOWER else logging.ERROR
         _log.log(level, "journal failed, %d commands in flight are refused: %s", len(self._decisions), error)
         self._decisions.clear()
@@ -374,7 +378,7 @@ class Runner(Generic[M]):
     # -- time ------------------------------------------------------------------------------------------------
 
     def _schedule(self, wake_at: int) -> None:
-        """Wake the machine at this steady time, unless a timer will do so earlier."""
+        """Sets a timer to wake the state machine at this monotonic time, unless an earlier timer is set."""
         if not self._running or (self._timer is not None and self._timer_at <= wake_at):
             return
         self._cancel_timer()

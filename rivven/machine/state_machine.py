@@ -1,4 +1,4 @@
-"""What a machine is: commands in, events and replies out, no effects.
+"""The interface of a state machine: commands in, events and replies out, no effects.
 
 Pure. A machine holds state and changes it only in `apply`; time, entropy and tickets are parameters. It must
 not await, log, read clocks or touch files.
@@ -26,7 +26,9 @@ class JournalRecord(NamedTuple):
 
 
 class Moment(Struct, frozen=True, gc=False):
-    """The present, for a machine that has deadlines. `rivven.clock` says what each reading is for."""
+    """The current readings of the clocks, passed to a state machine that has deadlines. `rivven.clock` says
+    what each reading is for.
+    """
 
     steady_ms: int
     """The monotonic clock. It means nothing on another node or after a restart, so it is never stored."""

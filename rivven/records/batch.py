@@ -220,7 +220,9 @@ def iterate_batches(buf: BytesLike) -> Iterator[tuple[int, BatchHeader]]:
 def inflated(
     buf: BytesLike, pos: int, header: BatchHeader, inflate_limit: int = INFLATE_BYTES_MAX
 ) -> BytesLike:
-    """Like `batch_body`, for callers that only read. It avoids copying the records where possible."""
+    """Returns a batch's uncompressed records for a caller that only reads them, without a copy where
+    possible.
+    """
     payload = memoryview(buf)[pos + HEADER_BYTES : pos + header.size_bytes]
     return inflate(header.attributes & CODEC_MASK, payload, inflate_limit)
 

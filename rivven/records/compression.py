@@ -104,7 +104,9 @@ def decompress(codec: int, data: Buffer, limit: int = INFLATE_BYTES_MAX) -> byte
 
 
 def inflate(codec: int, data: Buffer, limit: int = INFLATE_BYTES_MAX) -> Buffer:
-    """Like `decompress`, for callers that only read. A copy would cost as much as all record checks."""
+    """Decompresses a batch body for a caller that only reads the result. It avoids the copy that `decompress`
+    makes, which would cost as much as all record checks.
+    """
     if codec == NONE:
         return data
     if codec == GZIP:

@@ -17,7 +17,8 @@ DELAYS_MAX = 512
 
 
 def not_before_ms(value: bytes | None) -> int | None:
-    """The time in the header's value, or None if it is none.
+    """Parses the value of a job's delay header as milliseconds since 1970, or returns None if it is invalid.
+    Only 0 and numbers of 13 digits count, so that seconds or microseconds are not mistaken for milliseconds.
 
     Only 0 and 13 digits count, so that seconds or microseconds are not mistaken for milliseconds.
     """
@@ -33,10 +34,11 @@ def may_have_delays(data: bytes) -> bool:
 def delays_in(
     data: bytes, first: int, wanted: int, now_ms: int, retention_ms: int
 ) -> tuple[list[tuple[int, int, bool]], int | None]:
-    """Returns the delays from offset `first` on, and where the search has ended if that is early.
+    """Finds the delayed jobs in these batches, from offset `first` on. Also returns the offset at which the
+    search stopped, if it stopped early.
 
-    A delay has an offset, a time or -1, and whether retention may come before that time. The search ends
-    once it has seen `wanted` records that are due.
+    Each delay has the record's offset, its due time (-1 if invalid), and whether retention may delete the
+    record before then. The search stops once it has seen `wanted` records that are due.
     """
     delays, inflated = list[tuple[int, int, bool]](), 0
     for position, header in iterate_batches(data):

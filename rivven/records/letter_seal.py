@@ -14,7 +14,7 @@ def seal_key(secret: bytes, namespace: str) -> bytes:
     """Derives the key that signs a namespace's dead letters.
 
     It differs from the key for masking tokens, because a producer can get the token of any text, and could
-    then forge a seal.
+    then forge a signature.
     """
     return hmac.digest(secret, b"rivven letter-seal 1 " + namespace.encode(), "sha256")
 

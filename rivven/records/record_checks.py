@@ -28,7 +28,9 @@ FAST_RECORDS_MAX = 20_000
 """Most records of a batch that the compiled checks handle on the event loop: up to half a millisecond."""
 
 LOOK_CLOSER = -2
-"""Returned instead of a timestamp if a record may be invalid or the C code is not compiled."""
+"""The fast check returns this instead of a timestamp if the slow check in Python must decide: a record may be
+invalid, or the C code is not compiled.
+"""
 
 INT64_MIN, INT64_MAX = -(2**63), 2**63 - 1
 

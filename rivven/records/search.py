@@ -34,7 +34,7 @@ class Wanted(NamedTuple):
     text: bytes
     whole: bool
     field: str = ""
-    """A `FieldCondition` on the value."""
+    """A condition on a field of the message's JSON value (`FieldCondition`)."""
 
 
 class SearchResult(NamedTuple):

@@ -47,7 +47,8 @@ class Archive:
         self.keys = keys
         self.folder = f"{topic_folder(topic_id, era)}{partition}/"
         self.head = ManifestHead(self.folder)
-        """The manifest head as last read or written. Its counter is 0 before the first read."""
+        """The manifest's root object (head) as last read or written. Its counter is 0 before the first
+        read."""
         self._etag: str | None = None
 
     @property
@@ -87,10 +88,14 @@ class Archive:
         return True
 
     def _check(self, found: ManifestHead | None) -> None:
-        """A hook that validates a loaded head. Writers override it to reject a head they must not extend."""
+        """A hook that validates the manifest's root object after loading. Writers override it to reject a
+        manifest that they must not extend.
+        """
 
     async def raise_generation(self, generation: int) -> None:
-        """Fence the writers of all earlier generations. A partition without a head gets an empty one."""
+        """Fences the manifest's writers from before a restore, by raising the cluster generation in its root
+        object. A partition without a manifest gets an empty one.
+        """
         for _ in range(ATTEMPTS_MAX):
             await self.load()
             # The next attempt's read also confirms that our own write has taken effect.
@@ -105,7 +110,9 @@ class Archive:
         raise Conflict(f"{self.folder}{HEAD_NAME} keeps changing")
 
     async def pieces(self, offset: int = 0, timestamp: int | None = None) -> AsyncIterator[Piece]:
-        """Yields the pieces ending after `offset`, in order, except those wholly older than `timestamp`."""
+        """Yields the uploaded objects (pieces) that end after `offset`, in order, except those wholly older
+        than `timestamp`.
+        """
         head = self.head
         for span in from_offset((*head.pages, *head.pieces), offset):
             if timestamp is None or span.max_timestamp >= timestamp:
@@ -114,12 +121,14 @@ class Archive:
                         yield piece
 
     async def piece_at(self, offset: int) -> Piece | None:
-        """The first piece that ends after an offset."""
+        """Returns the manifest entry of the first uploaded object (piece) that ends after an offset."""
         span = self._span_at(offset)
         return None if span is None else from_offset(await self.entries(span), offset)[0]
 
     def listed(self, offset: int) -> Piece | None:
-        """Like `piece_at`, but makes no request: returns None if the manifest page is not cached."""
+        """Returns the first uploaded object (piece) that ends after an offset, without a request to the
+        bucket. None if the manifest page is not cached.
+        """
         span = self._span_at(offset)
         if not isinstance(span, Page):
             return span

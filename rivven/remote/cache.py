@@ -41,7 +41,7 @@ POLL_SECONDS: Final = 0.01
 
 @dataclass(slots=True, eq=False)
 class Room:
-    """The cache memory reserved for one extent."""
+    """The cache memory reserved for one downloaded byte range (extent)."""
 
     holder: Hashable
     size: int
@@ -76,7 +76,7 @@ class ReadCache:
 
     def has_room(self, size: int) -> bool:
         """Frees `size` bytes for a read-ahead, or returns False. Half of the cache is left to waiting
-        readers. Only fully read extents are evicted, or slow readers would evict each other's.
+        readers. Only fully read ranges are evicted, or slow readers would evict each other's data.
         """
         memory, size = self.memory, size + OVERHEAD_BYTES
         if memory.used + size <= self._bytes_max // 2:

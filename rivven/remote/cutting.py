@@ -26,7 +26,9 @@ from rivven.workers.threads import on_worker
 
 
 class PieceCut(NamedTuple):
-    """The content of a piece that is ready for upload. `position` is where `data` lies in its segment."""
+    """A run of batches read from the local log, ready for upload as one object. `position` is where `data`
+    lies in its segment.
+    """
 
     segment: Segment
     end_offset: int

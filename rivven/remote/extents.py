@@ -1,4 +1,7 @@
-"""Downloads and caches the extents of one partition. An extent is the blocks of a piece that one GET reads.
+"""Downloads and caches byte ranges of one partition's uploaded objects.
+
+A *piece* is an uploaded object with a run of batches, divided into checksummed *blocks*. An *extent* is the
+blocks of a piece that one GET reads.
 
 Encrypted frames are cached as ciphertext, so the cache is unreadable once the keys are destroyed.
 """
@@ -74,7 +77,9 @@ class _Failure(NamedTuple):
 
 
 class Extents:
-    """A partition's cached extents. Valid for one leadership, in which an offset's batch never changes."""
+    """The cached byte ranges (extents) of a partition's uploaded data. It is valid for one leadership, in
+    which an offset's batch never changes.
+    """
 
     def __init__(self, archive: Archive) -> None:
         self._archive = archive
@@ -85,7 +90,9 @@ class Extents:
         """The failed downloads, by the offset that was asked for."""
 
     def ready(self, offset: int, wake: Wake) -> bool:
-        """Whether `find` would finish at once. If not, starts a download that calls `wake` when it ends."""
+        """Whether a read at this offset can be answered without waiting for the bucket. If not, starts a
+        download that calls `wake` when it ends.
+        """
         if self._closed or self._at(offset) is not None or self._failure(offset) is not None:
             return True
         if (load := self._begin(offset)) is not None:
@@ -93,7 +100,9 @@ class Extents:
         return False
 
     async def find(self, offset: int, wake: Wake | None) -> Extent | None:
-        """The extent at `offset`. With `wake`, returns None instead of waiting. Raises StorageFailed."""
+        """Returns the cached byte range that has `offset`, and downloads it if needed. With `wake`, returns
+        None instead of waiting. Raises StorageFailed.
+        """
         while (extent := self._at(offset)) is None:
             if self._closed:
                 raise NotLeaderOrFollower

@@ -34,7 +34,9 @@ REASONS: Final = {
 """Every label of `rivven_remote_faults`, with what it means for the operator."""
 
 OF_THE_WHOLE_BUCKET: Final = ("unreachable", "denied", "no_bucket", "wrong_region")
-"""Faults that affect every request of the node. Only their first subject is logged as an error."""
+"""The faults that affect every request of the node. Each is logged as an error only for the first object or
+partition that it hits.
+"""
 
 
 class BucketFaults:
@@ -43,9 +45,10 @@ class BucketFaults:
     def __init__(self, changed: Callable[[str, int], None] = lambda reason, count: None) -> None:
         self._changed = changed
         self.open: dict[str, tuple[str, str]] = {}
-        """The reason and the message for each subject."""
+        """The current faults: the reason and the message for each affected object key, partition or
+        bucket."""
         self.by_folder: dict[str, set[str]] = {}
-        """The subjects of the open faults, split at their last slash: the names in each folder."""
+        """An index of the object keys that have a current fault: for each folder, the names in it."""
 
     def report(self, subject: str, reason: str, message: str) -> None:
         """Records a fault, which raises the alert. A repeat of the same fault is not logged again."""
@@ -62,7 +65,7 @@ class BucketFaults:
                 self._count(before[0])
 
     def clear(self, subject: str) -> None:
-        """Clears a subject's fault, because the subject works again or no longer exists."""
+        """Clears the fault of an object, partition or bucket, because it works again or no longer exists."""
         if (before := self.open.pop(subject, None)) is not None:
             folder, name = _split(subject)
             self.by_folder[folder].remove(name)
@@ -72,7 +75,7 @@ class BucketFaults:
             self._count(before[0])
 
     def clear_below(self, prefix: str) -> None:
-        """Clears the faults of all subjects that start with `prefix`."""
+        """Clears the faults of all objects and partitions whose keys start with `prefix`."""
         for subject in [subject for subject in self.open if subject.startswith(prefix)]:
             self.clear(subject)
 

@@ -67,18 +67,28 @@ class HeadWriter(Archive):
         """True once this writer has put its id into the manifest head, which fences earlier leaders."""
         self.closed = False
         self.doomed: deque[tuple[float, Sequence[str]]] = deque()
-        """Pending deletions, as (due time, object keys). If a crash loses them, the next sweep finds them."""
+        """Pending deletions, as (due time, object keys). If a crash loses them, the next comparison of the
+        bucket with the manifest finds them.
+        """
         self._writer = store.random_bytes(8).hex()
         self._current = False
-        """True if `head` was written by this writer, and no write has failed since."""
+        """True if the cached root of the manifest (`head`) was written by this writer, and no write has
+        failed since.
+        """
         self._refusals = 0
-        """How often in a row the server refused a write of the head although its ETag had not changed."""
+        """How often in a row the server refused a write of the manifest's root object although its ETag had
+        not changed.
+        """
         self._swept = False
-        """True if this writer's last sweep found no object missing, and nothing was written since."""
+        """True if this writer's last comparison of manifest and bucket found no object missing, and nothing
+        was written since.
+        """
         self._lock = asyncio.Lock()
 
     def close(self) -> None:
-        """Call this when the leadership ends, before the log is truncated."""
+        """Stops this writer from changing the manifest. Call it when the leadership ends, before the log is
+        truncated.
+        """
         self.closed = True
         self.store.faults.clear_below(self.folder)
 
@@ -89,13 +99,15 @@ class HeadWriter(Archive):
                 pass
 
     async def rewrite_head(self) -> None:
-        """Write the head again, so that the newest key signs it."""
+        """Writes the manifest's root object again, so that the newest key signs it."""
         async with self._changing():
             await self._write(self.head)
 
     @asynccontextmanager
     async def _changing(self) -> AsyncIterator[None]:
-        """Holds the lock for one change, after making sure that `head` is current and this writer's own."""
+        """Holds the lock for one change of the manifest, after making sure that the cached root object is
+        current and this writer's own.
+        """
         async with self._lock, self.store.changing:
             self._check_open()
             if not self._current:
@@ -109,7 +121,9 @@ class HeadWriter(Archive):
             yield
 
     async def _take(self) -> None:
-        """Reads the head, and writes this writer's id into it unless it is there already."""
+        """Reads the manifest's root object, and writes this writer's id into it unless it is there already.
+        That fences earlier leaders.
+        """
         exists = await self.load()
         if self.head.writer != self._writer:
             await self._write(self.head if exists else replace(self.head, swept_ms=self.store.clock.now_ms()))
@@ -120,7 +134,9 @@ class HeadWriter(Archive):
             raise Fenced("this node does not lead the partition")
 
     def _check(self, found: ManifestHead | None) -> None:
-        """Raises Fenced for a later leader's head. It is not adopted, as that leader's log may differ."""
+        """Raises Fenced if a later leader wrote the manifest. That manifest is not adopted, as that leader's
+        log may differ.
+        """
         self._check_open()
         if found is None:
             return
@@ -137,7 +153,9 @@ class HeadWriter(Archive):
             raise Fenced(f"a leader of epoch {found.epoch} has taken the partition's manifest")
 
     async def _write(self, head: ManifestHead) -> None:
-        """Replaces the head, if the bucket still has the one that was read last."""
+        """Replaces the manifest's root object by a conditional write, which succeeds only if the bucket still
+        has the version that was read last.
+        """
         counter, generation = self.head.counter + 1, self.store.check_writable().generation
         head = replace(head, generation=generation, epoch=self.epoch, writer=self._writer, counter=counter)
         content = await self.keys.sign(encode_head(head))
@@ -219,7 +237,9 @@ class HeadWriter(Archive):
             self.store.faults.clear_below(key)
 
     async def tidy(self) -> None:
-        """Runs the deletions that are due, and a daily sweep. An idle partition makes no requests."""
+        """Deletes the unlisted objects whose delay is over, and compares the bucket with the manifest once a
+        day. An idle partition makes no requests.
+        """
         while self.doomed and self.doomed[0][0] <= self.store.clock.monotonic():
             async with self._lock, self.store.changing:
                 if self.doomed and self.doomed[0][0] <= self.store.clock.monotonic():
@@ -229,10 +249,10 @@ class HeadWriter(Archive):
             await self.sweep()
 
     def day_is_over(self) -> bool:
-        """Whether the daily sweep is due.
+        """Whether the daily comparison of the bucket's objects with the manifest is due.
 
-        The time of the last sweep must outlast a leadership, so it is a date in the head. If a wrong clock
-        makes a sweep come early, that does no harm.
+        The time of the last one must outlast a leadership, so it is a date in the manifest. If a wrong clock
+        makes it come early, that does no harm.
         """
         return not 0 <= self.store.clock.now_ms() - self.head.swept_ms < SWEEP_INTERVAL_MS
 

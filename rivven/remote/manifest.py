@@ -1,7 +1,9 @@
 """The format of a partition's manifest in the bucket: a mutable head and immutable pages. No I/O.
 
-A piece exists only while the manifest lists it. The head holds each page's SHA-256, and a piece's entry holds
-its footer's, so a trusted head verifies every byte. docs/internals/formats.md has the layout.
+A *piece* is an uploaded object with a run of batches. The *head* is the manifest's root object. It lists the
+newest pieces, and the *pages* that list older ones. A piece exists only while the manifest lists it. The head
+holds each page's SHA-256, and a piece's entry holds its footer's, so a trusted head verifies every byte.
+docs/internals/formats.md has the layout.
 
 A head lists at most 128 pieces, because leaders keep their heads in memory. A page that loses a piece is
 rewritten. The head has the time of the last sweep, so sweeps stay daily however often the leader changes.
@@ -30,7 +32,9 @@ HEAD_MAGIC = b"RVRH"
 PAGE_MAGIC = b"RVRP"
 HEAD_NAME = "head"
 MANIFEST_BYTES_MAX = 32 << 20
-"""The most that is read of a head, a page or a footer. A head of this size lists a petabyte."""
+"""The most bytes read of a manifest's root object, one of its pages, or an uploaded object's footer. A root
+of this size lists a petabyte.
+"""
 
 Count = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 Name = Annotated[str, Meta(pattern=r"^[0-9]{20}-[0-9]{1,10}-[0-9a-f]{16}(\.page)?\Z")]
@@ -56,9 +60,11 @@ class Piece(ManifestEntry, frozen=True, array_like=True, gc=False):
 
     footer_size: Annotated[int, Meta(gt=0, le=MANIFEST_BYTES_MAX)]
     position: Count
-    """The piece's byte position in its original segment. A sealed frame decrypts only at its position."""
+    """The piece's byte position in its original segment. An encrypted batch decrypts only at its position."""
     header: Annotated[bytes, Meta(max_length=SEGMENT_HEADER_BYTES)]
-    """The sealed segment's header, with the data key wrapped by the remote key. Empty for plain batches."""
+    """The encryption header of the source segment, with its data key wrapped by the topic's key for remote
+    data. Empty for unencrypted batches.
+    """
 
     @property
     def sealed(self) -> SegmentHeader | None:
@@ -73,10 +79,12 @@ S = TypeVar("S", bound=ManifestEntry)
 
 
 class ManifestHead(Struct, frozen=True, array_like=True):
-    """The manifest's root. Pages, then pieces, cover `start..end` gaplessly; the first may start earlier."""
+    """The root object of a partition's manifest. It lists index pages and then uploaded objects (pieces),
+    which cover the offsets `start..end` without gaps. The first may begin before `start`.
+    """
 
     folder: str
-    """Binds the head to its topic and partition."""
+    """The partition's key prefix in the bucket, which binds the manifest to its topic and partition."""
     generation: Count = 0
     epoch: Count = 0
     counter: Count = 0

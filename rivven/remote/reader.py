@@ -38,7 +38,7 @@ class RemoteBatches(NamedTuple):
 
 
 class RemoteReader:
-    """Reads a partition's remote data. The methods' `end` is the local log's start offset."""
+    """Reads a partition's remote data. In its methods, the argument `end` is the local log's start offset."""
 
     def __init__(self, archive: Archive, opener: BatchOpener) -> None:
         self._archive = archive

@@ -65,8 +65,8 @@ class RemoteLog(HeadWriter):
         self._inherited_end = log.log_end_offset
         """The local log's end when this leadership began."""
         self._fitted = False
-        """Whether the local log was found to fit after the takeover. From then on only this leader
-        uploads.
+        """Whether the local log was found to continue the uploaded data after this leader took the manifest
+        over. From then on only this leader uploads.
         """
         self._differs_at = LONG_MAX
         """An offset at which the bucket's batch differs from the local log's; LONG_MAX if none is known."""
@@ -83,8 +83,8 @@ class RemoteLog(HeadWriter):
         self.reader.close()
 
     def _check(self, found: ManifestHead | None) -> None:
-        """Raises Fenced for a later leader's head, and Missing if records between the head's end and the
-        local log's start would be in neither place.
+        """Validates a loaded manifest. Raises Fenced if a later leader wrote it, and Missing if there is a
+        gap between its end and the local log's start.
         """
         super()._check(found)
         start = max(self._log_start(), self._asked_start, 0 if found is None else found.end)
@@ -97,8 +97,8 @@ class RemoteLog(HeadWriter):
     # -- consistency of the local and the remote log ---------------------------------------------------------
 
     async def load(self) -> bool:
-        """Reads the head. Before the takeover, it also compares the last uploaded batch with the local
-        one.
+        """Reads the manifest's root object. Until this leader has taken the manifest over, it also compares
+        the last uploaded batch with the local one.
         """
         exists = await super().load()
         if not self.taken and (theirs := self.head.last_batch) is not None:
@@ -240,9 +240,10 @@ class RemoteLog(HeadWriter):
         change: Callable[[Piece, memoryview], Awaitable[Resealed | None]],
         offset: int = 0,
     ) -> Piece | None:
-        """Replaces the batches of the first `wanted` piece from `offset` on, unless `change` returns None.
+        """Rewrites one uploaded object (piece): the first from `offset` on for which `wanted` is true.
+        `change` gives its new batches, or None to leave it.
 
-        Returns the piece that is listed there now, or None if no piece is wanted.
+        Returns the piece that the manifest lists there now, or None if no piece is wanted.
         """
         async with self.store.uploading, self._changing():
             async for old in self.pieces(offset):

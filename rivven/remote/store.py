@@ -57,7 +57,9 @@ class ForeignPrefix(BucketError):
 
 
 class NotWritable(BucketError):
-    """The prefix is unclaimed, the probe has not passed, or the fence is closed. Each has its own fault."""
+    """This node may not write to the bucket now: the prefix is unclaimed, the bucket's self-test has not
+    passed, or the guard against stale copies of the cluster refuses. Each cause is reported as its own fault.
+    """
 
 
 class BucketChange(Enum):
@@ -159,7 +161,9 @@ class RemoteStore:
         return self.owner
 
     async def check_owner(self, cluster_id: str, generation: int) -> tuple[OwnerMark | None, str | None]:
-        """Like `read_owner`, but raises ForeignPrefix and stops all writes if another cluster owns it."""
+        """Reads which cluster owns the bucket's prefix. Raises ForeignPrefix, and stops all writes, if it is
+        another one.
+        """
         with self.reporting("reading the mark of ownership", OWNER_KEY):
             try:
                 found, etag = await read_owner(self.bucket)

@@ -1,4 +1,6 @@
-"""Appends an index of live records to a shard's log when one is due. `live_records` has the design.
+"""Appends an index of live records to the log of a shard (a coordinator's partition) when one is due. The
+index lists the offsets of the newest record of each key, so that a load can skip the rest. `live_records` has
+the design.
 
 Nobody waits for an index, and its failure fails no command: the next load only takes longer.
 """
@@ -28,7 +30,9 @@ _log = logging.getLogger("rivven.coordinator")
 
 
 class Indexer:
-    """Follows the batches of one journal, from the end of its load. It belongs to the event loop."""
+    """Tracks which records of one coordinator partition are still current, and periodically appends an index
+    of their offsets. It starts when the partition is loaded, and belongs to the event loop.
+    """
 
     def __init__(
         self, store: PartitionStore, key: bytes, clock: Clock, live: LiveRecords, end: int, tail: int
@@ -90,7 +94,8 @@ class Indexer:
         asyncio.get_running_loop().call_soon(self._encode, steps, self._tail)
 
     def _encode(self, steps: Generator[None, None, bytes], tail_covered: int) -> None:
-        """Take one step in each turn of the loop, and append the index after the last."""
+        """Encodes the index one step per event loop iteration, and appends it to the log after the last
+        step."""
         if self._stopped:
             return
         try:

@@ -44,7 +44,7 @@ RECORD_OVERHEAD_BYTES = 74
 
 
 class _Append:
-    """One call of `append` until its future is settled."""
+    """One call of `append`, kept until its future has a result."""
 
     __slots__ = ("future", "records", "size")
 
@@ -85,7 +85,9 @@ class PartitionJournal(Journal):
         """Writes the indexes of live records. It is None until the load has ended, and without an
         `index_key`."""
         self.records_read = 0
-        """The records that the load has read. `records_loaded` of them were live."""
+        """The number of records that the load has read. `records_loaded` counts those of them that were still
+        current.
+        """
         self.records_loaded = 0
         self._unwritten: list[_Append] = []
         self._written = 0
@@ -93,7 +95,9 @@ class PartitionJournal(Journal):
         self._refused: list[_Append] = []
         """Appends that fail as soon as everything before them is committed."""
         self._refusal: RivvenError | None = None
-        """The log's error, while the journal is refusing."""
+        """The error with which the log refused a write, for as long as the journal fails new appends because
+        of it.
+        """
         self._broken: RivvenError | None = None
         """The error of a batch that was written but not committed."""
 
@@ -105,7 +109,9 @@ class PartitionJournal(Journal):
         """Do nothing, because the log compacts the topic by key."""
 
     async def load(self) -> AsyncIterator[JournalRecord]:
-        """The live records in order. Raises JournalCorrupt, or what reading the log raises."""
+        """Yields the newest record of each key, and those of open transactions, in offset order. Raises
+        JournalCorrupt, or what reading the log raises.
+        """
         store = self._store
         end = store.log_end_offset
         if end > store.log_start_offset:
@@ -119,7 +125,9 @@ class PartitionJournal(Journal):
             self._indexer = Indexer(store, self._index_key, self._clock, live, end, loader.tail)
 
     def append(self, records: Sequence[JournalRecord]) -> asyncio.Future[int]:
-        """See `Journal.append`; raises at once when an earlier batch was lost."""
+        """Proposes an entry, as `Journal.append` describes. Raises at once if an earlier batch was written
+        but not committed.
+        """
         if self._broken is not None:
             raise self._broken
         loop = asyncio.get_running_loop()

@@ -40,22 +40,26 @@ from operator import sub
 from typing import NamedTuple
 
 INDEX_HEADER = "rivven-live-records"
-"""The header that holds the index, because the value must be null. Clients cannot set headers here."""
+"""The record header that holds an index of live records, because that record's value must be null. Clients
+cannot set headers in these topics.
+"""
 
 INDEX_AFTER_MIN = 1_000
 """The least length of log after the last index, as `tail_length` counts it, at which a new index is
 written."""
 
 BYTES_PER_RECORD = 256
-"""Reading this many bytes costs a load at most as much as one more record."""
+"""In estimating how long a load takes, this many bytes of the log count as one more record."""
 
 OFFSETS_PER_STEP = 8_192
 """Offsets that are encoded or decoded without a pause, in a millisecond or two."""
 
 _VERSION = 1
 _HEAD = struct.Struct(">BqI")
-"""The version, `end`, and the number of open records. One zlib stream of int64 follows: for the open and then
-the settled records, each offset minus the one before it."""
+"""The header of an encoded index: its version, its `end` offset, and the number of records in open
+transactions. One zlib stream of int64 follows: for those and then for the other live records, each offset
+minus the one before it.
+"""
 
 
 def tail_length(records: int, size_bytes: int) -> int:
@@ -65,7 +69,9 @@ def tail_length(records: int, size_bytes: int) -> int:
 
 
 class LiveIndex(NamedTuple):
-    """The offsets of the records that were live when the log ended at `end`."""
+    """The offsets of the records that a load needs, as of log end `end`: each key's newest committed value
+    (`settled`), and newer values in transactions that have not ended (`open`).
+    """
 
     end: int
     settled: list[int]
@@ -88,7 +94,7 @@ class LiveRecords:
         marker, even if a later record has replaced its value."""
         self._open_count = 0
         self.on_history: Callable[[int], object] | None = None
-        """Gets the offset of each record that stops being live."""
+        """A callback that gets the offset of each record that is replaced, deleted or aborted."""
 
     def __len__(self) -> int:
         return len(self._settled) + self._open_count
@@ -97,19 +103,19 @@ class LiveRecords:
         return self._settled.get(key) == offset
 
     def put(self, key: bytes, offset: int) -> None:
-        """Note a value outside a transaction."""
+        """Records that a key got a new value at `offset`, outside a transaction."""
         self.remove(key)
         self._settled[key] = offset  # Inserted anew, so that an index is nearly sorted and compresses well.
 
     def remove(self, key: bytes) -> None:
-        """Note a tombstone."""
+        """Records a tombstone: the key's earlier values, even those in open transactions, no longer count."""
         self._drop_settled(key)
         if key in self._open:
             for producer_id in list(self._open[key]):
                 self._retire(self._take_open(key, producer_id))
 
     def stage(self, key: bytes, offset: int, producer_id: int) -> None:
-        """Note a value in a producer's transaction."""
+        """Records that a key got a value at `offset` in a producer's open transaction."""
         if producer_id in self._open.get(key, ()):
             self._retire(self._take_open(key, producer_id))
         self._open.setdefault(key, {})[producer_id] = offset
@@ -158,7 +164,9 @@ class LiveRecords:
 
 
 def encode_index(index: LiveIndex) -> Generator[None, None, bytes]:
-    """The value of `INDEX_HEADER`. The generator yields where other work may run."""
+    """Encodes an index of live records as the value of its record header. The generator yields where other
+    work may run.
+    """
     parts = [_HEAD.pack(_VERSION, index.end, len(index.open))]
     compressor = zlib.compressobj(1)
     offsets = index.open + index.settled

@@ -68,7 +68,9 @@ class NotCoordinator(RivvenError):
 
 
 class Shard(Generic[M]):
-    """One partition's machine, until this node stops leading that partition."""
+    """One partition of a coordinator's internal topic with its state machine, for as long as this node leads
+    it.
+    """
 
     def __init__(self, store: PartitionStore, journal: PartitionJournal, runner: Runner[M]) -> None:
         self.store = store
@@ -84,7 +86,9 @@ class Shard(Generic[M]):
 
     @property
     def is_loading(self) -> bool:
-        """Whether waiting will get the shard served. A restart must not wait for keys or lost followers."""
+        """Whether the shard is loading and will be served soon. False if its load has failed, as for lack of
+        keys, or waits too long for followers: a restart must not wait for those.
+        """
         if self.loaded or self.failed:
             return False
         return not (isinstance(self.store, Term) and self.store.overdue)
@@ -120,11 +124,11 @@ class Coordinator(ABC, Generic[M]):
 
     topic: ClassVar[str]
     contents: ClassVar[str]
-    """What the topic holds, for log lines."""
+    """A phrase for log messages that says what the internal topic stores."""
     index_key: ClassVar[bytes]
     """The key of the topic's indexes of live records. Every reader of the topic must be able to parse it."""
     writers: ClassVar[tuple[type, ...]]
-    """The commands that are refused early while the partition cannot be written."""
+    """The types of commands that write, and so are refused at once while the partition cannot be written."""
     refusals: ClassVar[tuple[type[RivvenError], ...]] = (EntryRefused,)
     """The errors that reach the caller unchanged, instead of as COORDINATOR_NOT_AVAILABLE."""
 
@@ -173,7 +177,8 @@ class Coordinator(ABC, Generic[M]):
 
     @property
     def lasting_objects(self) -> int:
-        """The estimate for `app.process.settle_after_growth`, which acts when it rises.
+        """Estimates how many long-lived objects the shards hold. `app.process.settle_after_growth` acts when
+        it rises.
 
         Shards that were given up still count. Otherwise a shard that leaves and is loaded again between two
         collections would show no growth, although all its objects are new.
@@ -213,7 +218,9 @@ class Coordinator(ABC, Generic[M]):
                 await shard.runner.close()
 
     def follow_role(self, partition: Partition) -> None:
-        """Stop the shard of a term that is over, and load it from the log if this node leads now."""
+        """Reacts to a change of a partition's leadership: stops its old shard, and loads a new one from the
+        log if this node leads now.
+        """
         if self._closed:
             return
         index = partition.index
@@ -315,7 +322,9 @@ class Coordinator(ABC, Generic[M]):
             raise
 
     async def current(self, index: int, since: float) -> M:
-        """A shard's machine with its volatile state, for reading, after `confirm`."""
+        """Returns a shard's state machine including its in-memory-only state, for reading. Call `confirm`
+        first, to be sure that this node still leads.
+        """
         await self.confirm(index, since)
         return self._shard(index).check().deciding
 

@@ -31,7 +31,9 @@ class Term:
         self._in_doubt = in_doubt
         self._began = asyncio.get_running_loop().time()
         self._appended = False
-        """Whether this term has written anything. Until then, only the shard's load waits for commits."""
+        """Whether anything was written in this period of leadership. Until then, only the shard's load waits
+        for commits.
+        """
         self._ended = False
         self._waiting: dict[Committed, asyncio.TimerHandle] = {}
         """The callbacks of appends that are not committed yet, each with the timer that ends the term."""

@@ -28,7 +28,9 @@ class TransactionEnded(Struct, frozen=True):
 
 
 class TransactionalRecord(ChargedRecord):
-    """A record in a producer's transaction, or its marker. All records of one entry have the same `part`."""
+    """A journal record that belongs to a producer's transaction, or that transaction's marker. `part` names
+    the producer or the marker, and is the same in all records of one journal entry.
+    """
 
     part: ProducerEpoch | TransactionEnded
 

@@ -151,7 +151,9 @@ class TransactionCoordinator(Coordinator[TransactionMachine]):
             await wait_for_event(ended, PATIENCE_SECONDS)
 
     async def _resume(self, shard: _Shard) -> None:
-        """Watches a newly loaded shard for results, and finishes those that its last coordinator left."""
+        """Finishes the decided transactions that a newly loaded shard's last coordinator left without
+        markers, and watches the shard for further commits and aborts.
+        """
         shard.runner.on_commit.append(partial(self._committed, shard))
         self._committed(shard, tuple(shard.runner.committed.open.values()))
 

@@ -141,20 +141,24 @@ class NeedsProducerId(TransactionRefused):
 
 
 class _Timed(Struct, frozen=True):
-    """Volatile: an id has changed at this time of the monotonic clock, or its timeout begins."""
+    """Volatile: a transactional id has changed at this monotonic time, or its transaction's timeout begins
+    then.
+    """
 
     transactional_id: str
     steady_ms: int
 
 
 class _Resumed(Struct, frozen=True):
-    """Volatile: the ids that were read from the log have been unchanged at least since this time."""
+    """Volatile: the transactional ids that were read from the log have been unchanged at least since this
+    time.
+    """
 
     steady_ms: int
 
 
 _Decided = tuple[StoredTransaction | None, Any]
-"""The changed transaction, if any, and the reply."""
+"""The result of a command: the changed transaction, if any, and the reply."""
 
 
 class TransactionMachine:
@@ -232,7 +236,8 @@ class TransactionMachine:
         self._expiries.set(key, None if event.open else event.updated_ms + self._settings.expiration_ms)
 
     def _count(self, known: StoredTransaction, step: int) -> None:
-        """Adds the id's memory to its principal's charges, or with a `step` of -1 takes it off."""
+        """Adds a transactional id's memory to its principal's charges, or with a `step` of -1 takes it
+        off."""
         self.id_bytes.add(known.principal, step * _id_bytes(known.transactional_id))
         if known.open:
             self.open_bytes.add(known.principal, step * _partition_bytes(known.partitions))
@@ -393,7 +398,7 @@ def _partition_bytes(partitions: Partitions) -> int:
 
 
 def _init(command: InitProducer, known: StoredTransaction) -> _Decided:
-    """Gives a known id to a new or recovering producer, under a higher epoch.
+    """Gives an existing transactional id to a new or recovering producer, under a higher epoch.
 
     A repeated request gets the epoch that its first attempt got.
     """
@@ -441,7 +446,9 @@ def _add(
 
 
 def _end(command: EndTransaction, known: StoredTransaction, date_ms: int) -> _Decided:
-    """Decides the result of a transaction at its owner's request. The reply is the next owner."""
+    """Commits or aborts a transaction at its producer's request (EndTxn). The reply is the producer id and
+    epoch for the next transaction.
+    """
     _check_owner(command.producer, known)
     state = State.PREPARE_COMMIT if command.commit else State.PREPARE_ABORT
     # Version 1 keeps the epoch, so a repeated request is known only by asking for the same result.

@@ -56,13 +56,17 @@ CLOCK_MARGIN_MS = 300_000
 """How far a coordinator's clock and metadata may be from those of the controller that deleted a topic."""
 
 _DONE = (ErrorCode.NONE, ErrorCode.INVALID_PRODUCER_EPOCH)
-"""The results that finish a marker. A partition with a later producer epoch has ended the transaction."""
+"""The error codes after which a marker need not be sent again. A partition with a later producer epoch has
+already ended the transaction.
+"""
 
 _Target = tuple[str, int, int]
-"""Topic, partition and leader epoch. The epoch is -1 where any will do."""
+"""A partition that gets a transaction marker: topic, partition and leader epoch. The epoch is -1 if any will
+do.
+"""
 
 _Place = tuple[UUID, int]
-"""Topic id and partition index."""
+"""Identifies a partition: its topic id and its index."""
 
 
 class _Request(Struct, frozen=True, omit_defaults=True):
@@ -163,7 +167,7 @@ class Markers:
     async def _send(
         self, node_id: int, ended: TransactionEnded, ids: dict[_Target, UUID], wanted: Callable[[], bool]
     ) -> list[ErrorCode]:
-        """Has one node write markers, and returns an error code for each target in `ids`."""
+        """Has one node write markers, and returns an error code for each partition in `ids`."""
         targets, topic_ids = list(ids), list(ids.values())
         if self._links is None or self._membership is None or node_id == self._metadata.node_id:
             return await self._write_all(ended, targets, topic_ids, wanted)
@@ -178,7 +182,9 @@ class Markers:
             return [error.code] * len(targets)
 
     async def _serve(self, peer: Peer, body: memoryview) -> Buffers:
-        """Handles another node's call MARKERS, unless a later call of that node has overtaken it."""
+        """Writes the transaction markers that another node sends, unless a later call of that node has
+        overtaken this one.
+        """
         request = decoded(body, _Request)
         if request.number <= self._newest.get(peer.node_id, (-1, -1)):
             raise RivvenError(

@@ -59,7 +59,9 @@ class _Verdict(Struct, frozen=True):
 
 
 _Question = tuple[str, ProducerEpoch, bool]
-"""The transactional id, the producer, and whether partitions are only verified instead of added."""
+"""The key by which checks of partitions share one call to the transaction coordinator: the transactional id,
+the producer, and whether partitions are only verified instead of added.
+"""
 
 
 class Transactions:
@@ -88,7 +90,9 @@ class Transactions:
         tenants exist."""
         self._opening: asyncio.Task[RivvenError | None] | None = None
         self._questions: dict[_Question, tuple[set[tuple[str, int]], asyncio.Task[Any]]] = {}
-        """The pending verifications. The partitions of one request share a call to the coordinator."""
+        """The pending checks with the coordinator that partitions belong to a transaction. The partitions of
+        one request share a call.
+        """
 
     # -- life ------------------------------------------------------------------------------------------------
 
@@ -115,7 +119,9 @@ class Transactions:
         return TRANSACTION_TOPIC in self._metadata.image.topics
 
     def shards_loading(self) -> int:
-        """See `Coordinator.shards_loading`. A coordinator that is still being opened counts as one."""
+        """The number of this node's partitions of `__transaction_state` that are still loading. A coordinator
+        that is still being opened counts as one.
+        """
         if self._coordinator is not None:
             return self._coordinator.shards_loading()
         return int(self._opening is not None and not self._opening.done())
@@ -218,7 +224,8 @@ class Transactions:
     async def admit(
         self, transactional_id: str, producer: ProducerEpoch, partition: Partition, *, add: bool
     ) -> None:
-        """Make sure that a marker will follow a batch (KIP-890). The caller appends it without awaiting.
+        """Checks with the coordinator that a transactional batch's partition is in its transaction, so that a
+        marker will follow (KIP-890). The caller must then append the batch without awaiting anything.
 
         Raises TRANSACTION_ABORTABLE if the partition is not in the transaction, `CoordinatorLoading` if the
         producer should try again, and other RivvenErrors.

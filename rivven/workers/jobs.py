@@ -52,7 +52,9 @@ def answer_ready() -> None:
 
 
 def frame(value: Any) -> bytes:
-    """Length prefix and marshalled value. Raises WorkerFailed when the value is too large or not plain."""
+    """Encodes a value for the pipe to or from a worker process: a length prefix, then its marshalled bytes.
+    Raises WorkerFailed if the value is too large or marshal cannot encode it.
+    """
     try:
         body = marshal.dumps(value)
     except ValueError as error:

@@ -47,9 +47,11 @@ node would set it.
 
 @dataclass(frozen=True, slots=True)
 class CleaningRules:
-    """The rules for every batch of a pass. `end_offset` is where the key map ends; later records stay.
+    """The rules that one compaction pass applies to every batch. `end_offset` is where the key map ends;
+    later records stay.
 
-    `now_ms` is a time that has certainly been reached. If it is not `current` too, no horizon is set.
+    `now_ms` is a time that has certainly been reached. `current` says that it is also the present time;
+    otherwise the pass sets no delete horizon for tombstones.
     """
 
     key_map: KeyMap
@@ -127,7 +129,9 @@ def clean_aborted(header: BatchHeader, needed: bool) -> Cleaned:
 
 
 def clean_marker(batch: memoryview, header: BatchHeader, rules: CleaningRules, needed: bool) -> Cleaned:
-    """Compact a transaction marker. Its delete horizon starts in the first pass where it is not `needed`."""
+    """Compacts a transaction marker. The delay until its removal starts in the first pass that no longer has
+    to keep it (`needed`).
+    """
     if needed or not header.is_transactional or header.base_offset >= rules.end_offset:
         return _UNCHANGED
     if not rules.sets_horizon(header):

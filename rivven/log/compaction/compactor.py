@@ -72,8 +72,8 @@ turns. Kept in: log.compaction.compactor.
 """
 
 QUICK_SECONDS_MAX = 3.0
-"""Processor time of a pass in the quick lane. The size on disk cannot tell how long a pass takes, because a
-few kilobytes may inflate to millions of records or headers.
+"""The processor time that a compaction pass may take in the worker for short passes. The size on disk cannot
+tell how long a pass takes, because a few kilobytes may inflate to millions of records or headers.
 
 Pool (Workers): processor time of a compaction pass in the worker for quick passes, in seconds. Refusal: the
 topic moves to the worker for slow passes. Share: stored data has no principal; topics take turns.
@@ -120,7 +120,7 @@ class CleanableLog(Protocol):
         ...
 
     def forget_aborted(self, offset: int) -> None:
-        """Drop the indexes of aborts below this offset, where no aborted record is left."""
+        """Drops the indexes of aborted transactions below this offset, where no aborted record is left."""
         ...
 
     async def replace_segments(self, old: Sequence[int], prepared: PreparedSegment) -> bool:
@@ -231,7 +231,7 @@ class Compactor:
         """Runs a pass whatever the dirty ratio. With `again` it runs even without new records, so that
         expired tombstones are dropped.
 
-        The caller holds the partition's claim. Returns whether a pass ran to its end.
+        The caller must have reserved the partition in `claims`. Returns whether a pass ran to its end.
         """
         first_dirty = await self.compacted_end(log)
         view = None if log in self._uncleanable else self._view(log)
@@ -292,7 +292,9 @@ class Compactor:
         return False
 
     async def _choose(self, lane: _Lane) -> tuple[CleanableLog, CleanableView, CleaningPlan] | None:
-        """Choose and claim the lane's next partition, or return None if no partition needs a pass."""
+        """Chooses the next partition for this compaction worker and reserves it, or returns None if no
+        partition needs compaction.
+        """
         # The long lane only has the slow topics, unless it is the only lane.
         if lane is self._long and self._quick is not None and not self._slow_topics:
             return None
@@ -324,7 +326,9 @@ class Compactor:
     def _claimed(
         self, log: CleanableLog, expiry_ms: int
     ) -> tuple[CleanableLog, CleanableView, CleaningPlan] | None:
-        """Claim the partition and plan again, because its segments may have been replaced meanwhile."""
+        """Reserves the partition against other rewrites, and plans its compaction again, because its segments
+        may have been replaced meanwhile.
+        """
         key = (log.topic_id, log.partition)
         view = None if key in self._claims else self._view(log)
         plan = None if view is None else plan_cleaning(view, self._first_dirty.get(log, 0), expiry_ms)
@@ -384,7 +388,9 @@ class Compactor:
     async def _sweep(
         self, lane: _Lane, tag: str, log: CleanableLog, view: CleanableView, plan: CleaningPlan
     ) -> int | None:
-        """Map the keys, then rewrite in offset order, so that no tombstone goes before its key's values."""
+        """Builds the key map, then rewrites the segments in offset order, so that no tombstone is removed
+        before the values that it deletes.
+        """
         sources = await asyncio.to_thread(
             source_fields, self._files, self._keys, log.topic_id, log.partition, plan.segments
         )
@@ -448,7 +454,9 @@ class Compactor:
         group: tuple[ClosedSegment, ...],
         sources: tuple[SourceFields, ...],
     ) -> bool:
-        """Rewrite one group and put it in place; False if the log changed meanwhile."""
+        """Compacts a group of adjacent segments into one, and swaps that in. Returns False if the log changed
+        meanwhile.
+        """
         first, last = group[0], group[-1]
         path = swap.cleaned_path(view.directory, first.base_offset, tag)
         sealed = _is_sealed(view, sources)
@@ -485,6 +493,7 @@ class Compactor:
 
 
 def _is_sealed(view: CleanableView, sources: Sequence[SourceFields]) -> bool:
-    """Whether the rewritten segment must be sealed. Sealed data never becomes plain, even if the topic is no
-    longer encrypted."""
+    """Whether the rewritten segment must be encrypted. Encrypted data never becomes plaintext, even if the
+    topic's encryption was turned off.
+    """
     return view.config.encryption_enabled or any(fields[4] is not None for fields in sources)

@@ -62,7 +62,9 @@ def compaction_begin(
     settings: tuple[int, int, int, dict[int, int], bytes, bytes],
     seconds_max: float | None = None,
 ) -> tuple[int, int, int]:
-    """Map the dirty keys; returns the fields of `MappedKeys`. Any running pass is abandoned."""
+    """Begins a compaction pass by building the key map of the uncompacted records; returns the fields of
+    `MappedKeys`. Any running pass is abandoned.
+    """
     for abandoned in list(_passes):
         compaction_end(abandoned)
     running = _passes[tag] = _Running(
@@ -76,7 +78,7 @@ def compaction_begin(
 def compaction_clean(
     tag: str, group: tuple[SourceFields, ...], target: TargetFields
 ) -> tuple[bool, int, int, int, int, int]:
-    """Rewrite one group into `target`; returns the fields of `Rewritten`."""
+    """Compacts a group of adjacent segments into the file `target`. Returns the fields of `Rewritten`."""
     running = _passes.get(tag)
     if running is None:
         raise WorkerFailed("the worker that began this compaction is gone")

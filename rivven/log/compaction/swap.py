@@ -66,7 +66,7 @@ def swap_path(directory: str, base_offset: int, end_offset: int) -> str:
 
 
 def discard(files: Files, path: str) -> None:
-    """Remove a copy that is not put in place. Raises OSError."""
+    """Removes a rewritten segment that will not replace the original. Raises OSError."""
     if files.exists(path):  # Deleting the partition removes its whole directory.
         files.remove(path)
 
@@ -99,7 +99,9 @@ def finish(files: Files, directory: str, base_offset: int, end_offset: int) -> N
 
 
 def pending(names: Iterable[str]) -> bool:
-    """Whether a listing of a partition directory holds anything for `recover` to do."""
+    """Whether these file names of a partition's directory show an interrupted segment swap that `recover`
+    must finish or undo.
+    """
     return any(name.endswith((".cleaned", ".swap")) for name in names)
 
 

@@ -1,4 +1,6 @@
-"""Sealed segments: their format, reading them, and re-encryption. The keys come from `rivven.keys`."""
+"""Encrypted ("sealed") segments: their format, reading them, and re-encryption. The keys come from
+`rivven.keys`.
+"""
 
 from rivven.workers.registry import register_jobs
 

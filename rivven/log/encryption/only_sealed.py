@@ -1,4 +1,5 @@
-"""Marks the topics that have only sealed segments. A plain segment in such a topic is then a forgery.
+"""Marks the topics that have only encrypted (*sealed*) segments. An unencrypted (*plain*) segment in such a
+topic is then a forgery.
 
 A topic that is encrypted from its creation is marked with its first keys. This task marks the others: their
 last plain segment was re-encrypted or deleted, or their key store is older than the mark. It runs on the
@@ -37,7 +38,7 @@ class MarkKeys(Protocol):
     """The methods of `keys.topic_keys.TopicKeys` that mark a topic as having only sealed segments."""
 
     def unmarked(self) -> set[UUID]:
-        """Topics whose new segments are all sealed, but which may still have plain ones."""
+        """The topics whose new segments are all encrypted, but which may still have unencrypted ones."""
         ...
 
     def plain_held_back(self, topic_id: UUID) -> AbstractContextManager[None]:
@@ -45,7 +46,9 @@ class MarkKeys(Protocol):
         ...
 
     async def mark_only_sealed(self, topic_id: UUID) -> bool:
-        """Durably mark the topic as only sealed; False if it is no longer encrypted. Raises RivvenError."""
+        """Durably records that the topic has only encrypted segments. Returns False if its encryption was
+        turned off. Raises RivvenError.
+        """
         ...
 
 
@@ -69,7 +72,9 @@ class SealedSurvey:
             await self._pause(LOOK_SECONDS)
 
     async def look(self) -> None:
-        """Mark each encrypted topic that has no plaintext segment left as only sealed."""
+        """Finds the encrypted topics that have no plaintext segment left, and records that they may never
+        have one.
+        """
         unmarked = self._keys.unmarked()
         topics: dict[UUID, list[PartitionLog]] = {}
         for log in self._logs():
@@ -103,7 +108,7 @@ async def mark_if_only_sealed(keys: MarkKeys, topic_id: UUID, logs: Sequence[Par
 
 
 async def _all_sealed(log: PartitionLog) -> bool:
-    """Whether all files and queued writes of the log are certainly sealed."""
+    """Whether all files and queued writes of the log are certainly encrypted."""
     if log.deleted or not log.online or not log.config.encryption_enabled:
         return False
     context = log.context
@@ -137,7 +142,8 @@ def _learn_all(cache: FileCache, segments: Sequence[Segment]) -> bool:
 
 
 def _refuse_plain(log: PartitionLog) -> None:
-    """Refuse plain segments from now on. One that appeared between check and mark is a forgery."""
+    """Refuses unencrypted segments from now on. One that appeared after the topic was checked is a
+    forgery."""
     if log.loaded is None:
         return
     for segment in log.loaded.segments:

@@ -1,4 +1,4 @@
-"""The mark of a partition that never held a plain segment: an empty file, `never-plain`.
+"""The empty marker file `never-plain`, which says that a partition never held an unencrypted (plain) segment.
 
 It is created durably with the directory of an encrypted partition, before the partition is used. It is
 removed in the commit round that makes the first plain segment's name durable, or when recovery finds a plain

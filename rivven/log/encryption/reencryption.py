@@ -140,14 +140,18 @@ class Reencryptor:
         self._pause = pause
         self._asked = asyncio.Event()
         self._asking = asyncio.Lock()
-        """Keeps a new request from being cleared together with the one that is just finishing."""
+        """A lock that keeps a new re-encryption request from being cleared together with one that is just
+        finishing.
+        """
         self._progress: dict[UUID, ReencryptionProgress] = {}
         self._damaged: dict[PartitionKey, str] = {}
         self._paused: dict[PartitionKey, _Pause] = {}
         self.totals = ReencryptionTotals()
 
     def progress(self, topic_id: UUID) -> ReencryptionProgress | None:
-        """The topic's progress, or None unless re-encryption was requested since or before the start."""
+        """The topic's re-encryption progress, or None if no re-encryption was requested in this process or
+        left unfinished by an earlier one.
+        """
         return self._progress.get(topic_id)
 
     async def request(self, topic_id: UUID) -> ReencryptionProgress:
@@ -264,7 +268,8 @@ class Reencryptor:
         _log.info("topic %s is re-encrypted: %d bytes; %d old keys forgotten", topic_id, done, forgotten)
 
     async def _forget_keys(self, topic_id: UUID, progress: ReencryptionProgress) -> int | None:
-        """Return how many keys were forgotten, or None if data under an old key was found after all.
+        """Removes the topic's old keys from the key store. Returns their number, or None if data under an old
+        key was found after all.
 
         The order matters. List the old keys first, as no new segment uses them. Then wait for the writes
         under them, and only then check the files.
@@ -286,7 +291,9 @@ class Reencryptor:
         return len(unused)
 
     async def _mark(self, topic_id: UUID) -> bool:
-        """Mark the topic as only sealed, unless it allows plain segments again. False means retry later."""
+        """Records that the topic has only encrypted segments, unless its encryption was turned off. Returns
+        False if that must be tried again later.
+        """
         logs = self._logs_of(topic_id)
         if not all(log.config.encryption_enabled for log in logs) or self._keys.only_sealed(topic_id):
             return True

@@ -1,4 +1,8 @@
-"""Sealed segments: their header, their frames and the interface to the keys. Pure except for random nonces.
+"""The format of encrypted segments: their header, their frames and the interface to the keys. Pure except for
+random nonces.
+
+To *seal* is to encrypt and authenticate, and to *open* is the reverse. A `Sealer` is a cipher with its key,
+and a `Seal` is a segment's header together with its `Sealer`. A *plain* segment is not encrypted.
 
 A sealed segment is a header and one frame for each batch. What recovery, indexes and retention need stays
 readable without a key; the records and the batch's CRC do not. A frame is written once and never patched.
@@ -87,7 +91,7 @@ class FrameRefused(StorageFailed):
 
 
 class Sealer(Protocol):
-    """One key in memory (AEAD). Safe to use from several threads."""
+    """An authenticated cipher (AEAD) with its key in memory. Safe to use from several threads."""
 
     def seal(self, nonce: bytes, plain: Buffer, associated: bytes, into: memoryview) -> None:
         """Write ciphertext and tag into `into`, which is TAG_BYTES longer than `plain`."""
@@ -99,7 +103,7 @@ class Sealer(Protocol):
 
 
 class SegmentHeader(NamedTuple):
-    """The header at the start of a sealed segment."""
+    """The header at the start of an encrypted segment, with its wrapped data key."""
 
     algorithm: int
     topic_id: UUID
@@ -132,21 +136,23 @@ class SegmentHeader(NamedTuple):
 
 
 class Seal(NamedTuple):
-    """The header and the key with which the frames of one segment are sealed and opened."""
+    """A segment's encryption header, and the cipher that encrypts and decrypts its batches."""
 
     header: SegmentHeader
     sealer: Sealer
 
 
 class SealedMarks(Protocol):
-    """Records, apart from the data, which topics have only sealed segments. Any thread may call."""
+    """Records, apart from the data, which topics have only encrypted segments. Any thread may call."""
 
     def only_sealed(self, topic_id: UUID) -> bool:
-        """Whether the topic has only sealed segments, so that a plain one is a forgery."""
+        """Whether the topic has only encrypted segments, so that an unencrypted one is a forgery."""
         ...
 
     def may_begin_plain(self, topic_id: UUID) -> bool:
-        """Whether the topic may start a plain segment: it is not marked as only sealed, nor about to be."""
+        """Whether the topic may start an unencrypted segment: it is not marked as having only encrypted ones,
+        nor about to be.
+        """
         ...
 
 
@@ -164,7 +170,9 @@ class SegmentKeys(SealedMarks, Protocol):
         ...
 
     def create(self, topic_id: UUID, partition: int) -> tuple[SegmentHeader, Sealer]:
-        """Header and sealer of a new segment, under the topic's newest key. Raises KeyUnavailable."""
+        """Returns the header and cipher for a new encrypted segment, under the topic's newest key. Raises
+        KeyUnavailable.
+        """
         ...
 
     def sealer(self, header: SegmentHeader) -> Sealer:

@@ -1,4 +1,4 @@
-"""Finds which topics have directories and sealed segments on disk. Those reveal a topic whose keys are lost.
+"""Finds which topics have directories and encrypted segments on disk, to detect a topic whose keys are lost.
 
 Reads the first bytes of files. Blocking. It must not ask for keys, nor change anything.
 """

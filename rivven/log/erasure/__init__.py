@@ -1,4 +1,6 @@
-"""Removes listed records from segments and uploaded pieces. It never learns whose they are."""
+"""Erases given records from local segments and from their copies in the bucket. It gets only offsets and
+timestamps, and never learns whose data the records are.
+"""
 
 from rivven.workers.registry import register_jobs
 

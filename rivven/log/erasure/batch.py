@@ -42,7 +42,8 @@ class Erasing:
         self.end = max(floor, self._offsets[-1] + 1 if self._offsets else 0)
         """The offset from which no record has to be erased."""
         self.strangers: list[int] = []
-        """The listed offsets that hold another record than the listed one."""
+        """The offsets that were listed for erasure, but now hold a different record, judged by its
+        timestamp."""
 
     def first_in(self, batch: memoryview, header: BatchHeader) -> Sighting | None:
         """Returns the batch's first record that must go. Raises CorruptMessage if it cannot be parsed."""
@@ -72,7 +73,7 @@ class Erasing:
         return emptied(header) if header.last_offset in self._needed else None
 
     def _concerns(self, header: BatchHeader) -> bool:
-        """Whether the batch may have a record that must go, judged by its header."""
+        """Whether the batch may have a record that must be erased, judged by its header."""
         first = self._listed_from(header.base_offset)
         has_listed = first is not None and first <= header.last_offset
         if header.is_control:
@@ -86,7 +87,9 @@ class Erasing:
         return self._offsets[at] if at < len(self._offsets) else None
 
     def _doomed(self, header: BatchHeader, body: bytes) -> Iterator[RecordSpan]:
-        """Yields the records that must go. A listed record is recognised by its offset and its timestamp."""
+        """Yields the batch's records that must be erased. A listed record is recognised by its offset and
+        timestamp.
+        """
         try:
             for span in batch_spans(header, body):
                 offset = header.base_offset + span.offset_delta

@@ -20,8 +20,11 @@ Wanted = tuple[int, bytes, tuple[int, ...]]
 def find_listed(
     source: SourceFields, position: int, size: int, wanted: Wanted, files: Files | None = None
 ) -> tuple[int, bool, tuple[int, bool, int] | None, list[int]]:
-    """Reads about `size` bytes of a segment from `position`. Returns the position reached, whether the search
-    is over, the first `Sighting`, and the strangers."""
+    """Searches about `size` bytes of a segment, from `position`, for records that must be erased.
+
+    Returns the position reached, whether the search is over, the first such record (`Sighting`), and the
+    listed offsets that now hold a different record.
+    """
     erasing, segment, until = Erasing(*wanted), SourceSegment(*source), position + size
     file = (files or OsFiles()).open(segment.path, "read")
     for batch, header, position in read_batches(file, segment, position):  # noqa: B020
@@ -43,8 +46,10 @@ def erase_part(
     wanted: Wanted,
     files: Files | None = None,
 ) -> tuple[int, int]:
-    """Copies what stays of about `size` bytes from `position` to the target, which has `written` bytes.
-    Returns where the next part begins in both files. The target is durable up to there."""
+    """Copies about `size` bytes of a segment from `position`, without the erased records, to the end of the
+    target file, which has `written` bytes. Returns where the next part begins in both files. The target is
+    durable up to there.
+    """
     files = files or watched(OsFiles())
     erasing, segment, copy, until = Erasing(*wanted), SourceSegment(*source), Target(*target), position + size
     writer = SegmentWriter(files.open(copy.path, "write" if position else "new"), seal_for(copy), written)
@@ -59,8 +64,10 @@ def erase_part(
 def erase_batches(
     data: bytes, source: TargetFields, position: int, target: TargetFields, written: int, wanted: Wanted
 ) -> tuple[bytes, bool, list[int]]:
-    """Returns what stays of whole stored batches, whether anything went, and the strangers. The batches lie
-    at `position` of a segment that is sealed as `source` says, and go to `written` of `target`."""
+    """Erases records from stored batches. Returns the remaining bytes, whether any record was erased, and the
+    listed offsets that now hold a different record. The batches lie at `position` of a segment that is sealed
+    as `source` says, and go to `written` of `target`.
+    """
     erasing, seal, stays, changed = Erasing(*wanted), seal_for(Target(*target)), bytearray(), False
     for batch, header in batches_in(memoryview(data), position, seal_for(Target(*source))):
         kept = erasing.kept_of(batch, header)

@@ -25,7 +25,8 @@ _SPENT = re.compile(r"[0-9]{20}\.(log\.deleted|[0-9a-f]+\.cleaned)")
 
 
 async def remove_leftovers(log: PartitionLog) -> None:
-    """Durably removes cut files, deleted segments and unfinished copies. The caller holds the claim.
+    """Durably removes the files with truncated bytes, deleted segments and unfinished copies. The caller must
+    have reserved the partition against other rewrites.
 
     Raises NotYet for any other file that may hold records, RivvenError and OSError.
     """
@@ -53,9 +54,10 @@ def _remove(files: Files, directory: str, names: Collection[str]) -> None:
 
 
 async def other_directories(context: LogContext, hosted: Collection[str]) -> dict[str, str]:
-    """By the name of a partition's directory: why a directory beside the `hosted` ones still has its records.
+    """Finds directories other than the `hosted` ones that still hold records of a partition. Returns the
+    reason for each, by the name of the partition's directory.
 
-    The directories that it does not name are durably gone. Raises OSError.
+    The removal of all directories that the result does not name is durable. Raises OSError.
     """
 
     def job() -> list[str]:

@@ -1,4 +1,5 @@
-"""A list of records: pairs of offset and timestamp, i64 big endian, ascending by offset. Pure.
+"""The encoding of a list of records to erase: pairs of offset and timestamp, i64 big endian, ascending by
+offset. Pure.
 
 The timestamp tells the listed record from another one that got its offset after an unclean election.
 """
@@ -39,7 +40,7 @@ def merged(one: bytes, other: bytes) -> bytes:
 
 
 def between(records: bytes, start: int, end: int) -> bytes:
-    """The part of a list with the offsets from `start` to before `end`."""
+    """Returns the part of an encoded erasure list with the offsets from `start` to before `end`."""
     places = range(0, len(records), _PAIR.size)
     first, stop = (
         bisect_left(places, offset, key=lambda at: _PAIR.unpack_from(records, at)[0])

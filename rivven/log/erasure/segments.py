@@ -60,7 +60,8 @@ class Throttle:
 
 @dataclass(slots=True)
 class Search:
-    """What must go from one partition, and which of its segments were read without finding any of it."""
+    """The records to erase from one partition, and which of its segments were searched without finding
+    any."""
 
     floor: int
     lists: tuple[bytes, ...]
@@ -71,8 +72,8 @@ class Search:
         return b"".join(listed.between(each, start, end) for each in self.lists)
 
     def unread(self, log: PartitionLog) -> Iterator[Segment]:
-        """The segments that may hold a record that must go, including all with bytes that a repair gave
-        up.
+        """The segments that may still hold a record to erase, including all with damaged ranges that readers
+        skip.
         """
         loaded = log.usable()
         for number, segment in enumerate(loaded.segments):
@@ -107,7 +108,7 @@ class SegmentEraser:
                 raise NotYet("a rewritten segment still has a record that must be erased")
 
     async def find(self, log: PartitionLog, segment: Segment, search: Search) -> Sighting | None:
-        """Returns the segment's first record that must go. If there is none, the segment is not read
+        """Returns the segment's first record that must be erased. If there is none, the segment is not read
         again.
         """
         loaded = log.usable()

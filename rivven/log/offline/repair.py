@@ -174,7 +174,7 @@ def epoch_faults(
 
 
 def whole_segment(files: Files, directory: str, base: int, durable_end: int | None) -> Loss:
-    """The loss from giving up a whole segment. Raises OSError."""
+    """Describes the bytes and offsets that are lost if a whole segment is discarded. Raises OSError."""
     path = segment_path(directory, base)
     file = files.open(path, "read")
     bases = sorted(offset for name in files.list(directory) if (offset := base_offset_of(name)) is not None)
@@ -184,8 +184,9 @@ def whole_segment(files: Files, directory: str, base: int, durable_end: int | No
 
 
 def batch_at(files: Files, directory: str, base: int, position: int) -> Loss:
-    """The loss from giving up one whole batch, for example one with unreadable records. Raises BatchDamaged
-    if no batch begins there, and OSError."""
+    """Describes the bytes and offsets that are lost if one batch is discarded, for example one with
+    unreadable records. Raises BatchDamaged if no batch begins there, and OSError.
+    """
     path = segment_path(directory, base)
     file = files.open(path, "read")
     sealed = header_in(file.read(SEGMENT_HEADER_BYTES, 0), path) is not None
@@ -235,8 +236,12 @@ class Repair:
         self.doubts: list[Doubt] = []
         """The partitions that may have lost their newest records with lost frames of the write-ahead log."""
         self.fenced: dict[str, int] = {}
-        """In a cluster, the replicas that lost frames may have hurt, and their ends. Nothing of them is given
-        up, or they would stay in sync without those records. They start offline, and are copied anew."""
+        """In a cluster: the replicas that may have lost records with damaged frames of the write-ahead log,
+        and their end offsets.
+
+        Their losses are not accepted, because they would then stay in sync without those records. They start
+        offline, and are copied again from another replica.
+        """
         self._lock = lock_directory(files, self._root)
 
     def __enter__(self) -> Repair:
@@ -246,7 +251,7 @@ class Repair:
         self._lock.release()
 
     def name_start(self, log_start: int) -> None:
-        """Set the log start of a single partition that has lost it. Raises ValueError."""
+        """Sets the log start offset of a single partition whose stored one is lost. Raises ValueError."""
         if len(self._partitions) != 1:
             raise ValueError("--log-start applies to one partition: give that partition's directory")
         self._log_start = log_start
@@ -281,7 +286,9 @@ class Repair:
     def _losses_of(
         self, view: ReplayedFiles, wal: WalSurvey, directory: str, notes: PartitionNotes, known: Known
     ) -> list[Loss]:
-        """Search one partition, and note whether the write-ahead log's damage puts it in doubt."""
+        """Searches one partition for lost records, and notes whether damage to the write-ahead log may have
+        cost it more.
+        """
         losses, end = find_losses(view, directory, notes, known)
         name = name_of(_key_of(directory.rpartition("/")[2]))
         doubted = wal.frames_lost and name not in view.exact
@@ -326,7 +333,9 @@ class Repair:
         return identity is None or identity.member
 
     def _notes_in(self, directory: str, known: Known) -> PartitionNotes:
-        """The partition's notes. Lost ones are made anew, which needs the log start. Raises ValueError."""
+        """Loads the partition's `partition-notes`. A lost file is recreated, which needs the log start
+        offset. Raises ValueError.
+        """
         notes = partition_notes.load(self._files, directory)
         if notes is None:
             names = self._files.list(directory)
@@ -348,13 +357,15 @@ class Repair:
 
     @property
     def cut_bytes(self) -> int:
-        """The bytes that recoveries have put aside."""
+        """The size of the files in which recoveries have saved the bytes that they cut off logs."""
         return sum(
             kept_bytes(self._files, directory, self._files.list(directory)) for directory, _, _ in self._found
         )
 
     def give_up(self) -> None:
-        """Durably record the losses as given up, and replay the write-ahead log. Raises OSError."""
+        """Durably record the losses as accepted, so that readers skip them, and replay the write-ahead log.
+        Raises OSError.
+        """
         _ask_for_recovery(self._files, self._root, [path for path, _, losses in self._found if losses])
         for directory, notes, losses in self._found:
             given_up = () if directory in self.fenced else tuple(loss.part for loss in losses)
@@ -365,7 +376,9 @@ class Repair:
             self._replay(self.wal)
 
     def _replay(self, wal: WalSurvey) -> None:
-        """Fence the replicas, begin a new epoch for the other doubts, and then replay the write-ahead log."""
+        """Replays the write-ahead log. Partitions that may have lost records are first taken offline if they
+        are replicas, and otherwise get a new leader epoch.
+        """
         files, partitions = self._files, f"{self._root}/partitions"
         present = (_key_of(name) for name in files.list(partitions) if "." not in name)
         ends = load_or_begin(files, f"{self._root}/{ENDS_NAME}", present, logged=True)
@@ -478,7 +491,9 @@ class _LossSearch:
     def _batches(
         self, file: File, base: int, following: int | None, end: int, holes: tuple[Hole, ...], *, sealed: bool
     ) -> bool:
-        """Search the batches of a segment that should reach the offset `end`. Returns as `segment` does."""
+        """Searches the batches of a segment that should reach the offset `end`. Returns False if the rest of
+        the log was never acknowledged.
+        """
         path, size = segment_path(self._directory, base), file.size()
         position = SEGMENT_HEADER_BYTES if sealed else 0
         bound = following or self._batch_end

@@ -71,8 +71,10 @@ class ReplayedFiles(WrappedFiles):
 
 
 def replayed_around(files: Files, directory: str) -> ReplayedFiles | None:
-    """The view for a partition's directory. It is None for a copied partition, and while a broker runs,
-    whose segments lack nothing. Raises FormatTooNew and OSError."""
+    """Returns a view of the files in which a partition's directory appears as after a replay of the
+    write-ahead log. It is None for a copied partition, and while a broker runs, whose segments lack nothing.
+    Raises FormatTooNew and OSError.
+    """
     root = normpath(f"{directory}/../..")
     if basename(normpath(f"{directory}/..")) != "partitions" or not is_there_or_asked_for(files, root):
         return None
@@ -127,7 +129,7 @@ class _DraftFile(WrappedFile):
         return len(content)
 
     def sync(self) -> None:
-        """Do nothing, because a draft's writes stay in memory."""
+        """Does nothing, because this view of the file keeps its writes in memory."""
 
 
 def _pages_of(position: int, size: int) -> Iterator[tuple[int, slice, slice]]:

@@ -213,7 +213,9 @@ class _Partition:
         self._before = NO_SEGMENT
 
     def take_notes(self, names: list[str]) -> None:
-        """Load the partition's notes on accepted gaps and damage, and report given-up ranges as hints."""
+        """Loads the file `partition-notes`, with its accepted gaps and damage, and reports the ranges that a
+        repair has given up as hints.
+        """
         path = f"{self._directory}/{NOTES_NAME}"
         try:
             found = partition_notes.load(self._files, self._directory)
