@@ -1,8 +1,7 @@
-"""Tells a Kafka client where the Admin API is, as the settings of a name that no topic can have.
+"""Tells a Kafka client the Admin API's address, in a DescribeConfigs answer for a reserved topic name.
 
-Like the addresses in Metadata, this needs a login and no right.
-
-`rivven profile create` asks this way, so that no password is sent to a guessed port.
+Like the addresses in Metadata, this needs a login and no permission. `rivven profile create` asks this
+way, so that no password is sent to a guessed port.
 """
 
 from __future__ import annotations

@@ -48,7 +48,7 @@ class _WithCode(Protocol):
 
 
 class Change(NamedTuple):
-    """One thing a request wants to change."""
+    """One change that a Kafka request asks for, as the audit trail records it."""
 
     resource: str
     details: dict[str, Fact] = {}
@@ -145,8 +145,11 @@ def change_event(
     details: dict[str, Fact],
     realm: str = "",
 ) -> AuditEvent:
-    """The audit event for the intent or the result of a change. `realm` is where the change is made, if
-    neither the caller's login nor the resource says so."""
+    """Returns the audit event for the intent or the result of a change.
+
+    `realm` is the tenant or namespace of the change, if neither the caller's login nor the resource says
+    so.
+    """
     event = AuditEvent(
         event_type,
         action,
@@ -170,7 +173,7 @@ def change_event(
 
 
 def first_mention(name: str, result: str, reason: str = "") -> AuditEvent:
-    """A topic that the running request makes by naming it (``auto.create.topics.enable``)."""
+    """Returns the audit event for a topic that the running request auto-creates by naming it."""
     request = CURRENT.get()
     subject = request.subject if request is not None else None
     details: dict[str, Fact] = {"first_mention": True}
@@ -190,7 +193,7 @@ def _topic(name: str | None, topic_id: UUID | None = None) -> str:
 
 
 def _shown(items: Sequence[_Item], text: Callable[[_Item], str]) -> list[str]:
-    """Texts of as many items as an event has room for."""
+    """Format items for an audit event's list. If there are too many, the last entry counts the rest."""
     if len(items) <= LIST_ITEMS_MAX:
         return [text(item) for item in items]
     shown = [text(item) for item in items[: LIST_ITEMS_MAX - 1]]
@@ -264,7 +267,7 @@ DELETE_RECORDS = Audited[m.DeleteRecordsRequest, m.DeleteRecordsResponse](
 
 
 _CONFIGURED = {2: "topic", 4: "broker", 8: "broker-logger", 16: "client-metrics", 32: "group"}
-"""Wire codes of the config APIs, as in `configs.ConfigResource`."""
+"""The audit trail's name for each resource type code of the config APIs (`configs.ConfigResource`)."""
 
 
 def _configured(kind: int, name: str) -> str:

@@ -113,7 +113,10 @@ class AuthenticationHandlers:
     async def sasl_authenticate(
         self, context: RequestContext, request: m.SaslAuthenticateRequest
     ) -> m.SaslAuthenticateResponse:
-        """Handle one token. The answer has the next token, the session's lifetime, or a uniform refusal."""
+        """Handle one SASL message.
+
+        The answer has the next challenge, the session's lifetime, or a uniform refusal.
+        """
         session = context.session
         exchange = session.exchange
         if exchange is None:
@@ -267,10 +270,11 @@ class CertificateIdentities:
         )
 
     def _owner(self, session: Session, der: bytes, now_ms: int) -> tuple[Authenticated | Rejected, str]:
-        """Returns the certificate's identity or its rejection, and the realm of the login.
+        """Returns the certificate's identity or its rejection, and the tenant or namespace of the login.
 
-        A client chooses its SNI name, so that name must not move a root certificate into a tenant. Only the
-        listener, which the operator has set up, assigns a namespace to an unqualified principal.
+        A client chooses its SNI name, so that name must not move a certificate from outside any tenant
+        into one. Only the listener, which the operator has set up, assigns a namespace to an unqualified
+        principal.
         """
         if self._logins is None:
             return self._certificates.verify(der, now_ms), ""

@@ -1,6 +1,7 @@
-"""The API table: every API this broker offers, its reach, its rules and its handler, on one page.
+"""The API table: one row for each Kafka API that this broker offers, with its permissions and handler.
 
-What is not a row here is not offered, and ApiVersions lists exactly these rows.
+A row also states its reach: whether it concerns data, a namespace, a tenant or the whole installation. An
+API without a row is not offered, and ApiVersions lists exactly these rows.
 """
 
 from __future__ import annotations
@@ -104,7 +105,7 @@ def build_table(handlers: HandlerSet) -> Table:
 
 
 def realm_rows(handlers: HandlerSet) -> list[Row]:
-    """The rows whose reach is a namespace or a tenant. Each realm serves them with handlers of its own."""
+    """Returns the API table's entries that each tenant or namespace serves with handlers of its own."""
     return [*_security_rows(handlers), *_token_rows(handlers)]
 
 

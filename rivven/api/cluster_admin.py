@@ -43,7 +43,7 @@ class DiskView(Protocol):
     def online(self) -> bool: ...
 
     async def space(self) -> tuple[int, int]:
-        """(total bytes, usable bytes) of the volume."""
+        """Returns the total and the usable bytes of the log directory's volume."""
         ...
 
 
@@ -127,7 +127,10 @@ class ClusterHandlers:
     async def alter_replica_log_dirs(
         self, context: RequestContext, request: m.AlterReplicaLogDirsRequest
     ) -> m.AlterReplicaLogDirsResponse:
-        """A node has one log directory, so only a move to the replica's present directory succeeds."""
+        """Handle AlterReplicaLogDirs.
+
+        A node has one log directory, so only a move to that same one succeeds.
+        """
         response, turn = m.AlterReplicaLogDirsResponse(), this_turn()
         for directory in request.dirs:
             for topic in directory.topics:

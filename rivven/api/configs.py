@@ -154,7 +154,7 @@ class ConfigHandlers:
 
     bridges: Callable[[], BridgeAdmission]
     with_writer: Callable[[RequestContext, AlterGroupConfigs], AlterGroupConfigs]
-    """Checks a change of dead-letter settings, and adds the caller to it. Raises RivvenError."""
+    """Checks a change of a group's dead-letter settings, and records the caller in it. Raises RivvenError."""
 
     def __init__(
         self,
@@ -243,7 +243,7 @@ class ConfigHandlers:
     async def _terms(
         self, context: RequestContext, asked: m.DescribeConfigsRequest.DescribeConfigsResource
     ) -> list[tuple[str, str]] | None:
-        """Returns the bridge policy that a bridge asks for, or None for a request for ordinary settings."""
+        """Returns the bridge policy if a DescribeConfigs entry asks for a `rivven.bridge.` key, else None."""
         key = next(iter(asked.configuration_keys or ()), "")
         if asked.resource_type != ConfigResource.TOPIC or not key.startswith("rivven.bridge."):
             return None

@@ -35,7 +35,7 @@ class RequestContext:
     lease: Lease | None = None
     """Response memory held by the answer; the connection releases it once the bytes have left."""
     fetched: dict[str, int] | None = None
-    """The bytes of each topic in the answer to a ShareFetch, which has no names for the quotas."""
+    """The bytes of each topic in a ShareFetch response, for the quotas. The response has only topic ids."""
     idle: PreparedFetch | None = None
     """Set by a Fetch that timed out without records, so that an identical one can skip decoding."""
     masks: dict[object, tuple[DataRule, ...]] | None = None
@@ -56,7 +56,7 @@ class RequestContext:
 
     @property
     def subject(self) -> Subject | None:
-        """The caller."""
+        """The authenticated caller, with the facts that authorisation uses."""
         return self.access.subject
 
     @property

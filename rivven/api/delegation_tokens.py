@@ -25,7 +25,10 @@ EXPIRE_DELEGATION_TOKEN_RULES = (Filter(),)
 DESCRIBE_DELEGATION_TOKEN_RULES = (Filter(),)
 
 PERIOD_MAX_MS = 2**53
-"""Longer periods mean the token's maximum lifetime. This plus the current time still fits an int64."""
+"""The longest token period taken literally: adding the current time still fits an int64.
+
+A longer period means the token's maximum lifetime.
+"""
 
 
 def create_failed(
@@ -82,7 +85,7 @@ class DelegationTokenHandlers:
     async def create_delegation_token(
         self, context: RequestContext, request: m.CreateDelegationTokenRequest
     ) -> m.CreateDelegationTokenResponse:
-        """Make a token; its secret is in this answer only."""
+        """Create a delegation token. Its secret appears only in this response."""
         requester = self._requester(context)
         owner = _owner(request, requester)
         if owner != requester.plain and not context.access.allowed(

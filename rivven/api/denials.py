@@ -1,7 +1,10 @@
-"""The denials of this node: it logs them, and keeps the recent ones in memory for `rivven authz denials`.
+"""Logs this node's access denials, and keeps the recent ones in memory for `rivven authz denials`.
 
-Neither depends on the audit trail's outputs. Clients choose the names and retry for ever, so both are bounded
-for each principal. Only the event loop uses this module.
+Neither depends on the audit trail's outputs. Clients choose the names and retry for ever, so both are
+bounded for each principal. Only the event loop uses this module.
+
+A realm is the root, a tenant or a namespace. A period is the minute in which a repeated denial is logged
+only once.
 """
 
 from __future__ import annotations
@@ -56,16 +59,19 @@ _log = get_logger("rivven.authorization")
 
 
 class Denial(Struct):
-    """One kind of denial. Its names are those of the realm whose rules decided, which is the subject's."""
+    """One denied operation of a principal on a resource, with how often and when it last occurred.
+
+    Its names are those of the tenant or namespace whose rules decided.
+    """
 
     subject: Subject
     operation: Operation
     resource_type: ResourceType
     name: str
     exact: bool
-    """False if `name` was cut or escaped, or had a secret."""
+    """Whether `name` is the resource's exact name: not truncated, escaped or stripped of a secret."""
     sent: bool
-    """Whether the client has certainly sent the name itself."""
+    """Whether the client certainly sent the resource name itself, so that showing it reveals nothing."""
     engine: str
     reason: str
     count: int = 0
@@ -82,7 +88,7 @@ _Line = tuple[Principal, Operation, ResourceType, str]
 
 
 class RecentDenials:
-    """Takes each denial from the audit trail's `decided`."""
+    """Logs and remembers recent access denials. The audit trail's `decided` passes each one in."""
 
     def __init__(self, clock: Clock, has_tenants: Callable[[], bool]) -> None:
         self._clock = clock
@@ -91,12 +97,15 @@ class RecentDenials:
         """The denials of each principal, the oldest first."""
         self._bytes = Ledger()
         self._repeats: dict[_Line, int] = {}
-        """The logged denials of this period, and how often each has come since its line."""
+        """The denials logged in the current minute, and how often each has recurred since its log line."""
         self._lines = Ledger()
         self._unlogged: dict[Principal | None, int] = {}
 
     def denied(self, subject: Asking, action: Asked, decision: Decided, realm: str = "") -> None:
-        """Count a denial. `realm` is given if the rules of the subject's own realm did not decide."""
+        """Record a denial.
+
+        `realm` names the tenant or namespace that decided, if it is not the subject's own.
+        """
         assert isinstance(subject, Subject)
         name, kind = action.resource_name, action.resource_type
         if kind in _PREFIXED and self._has_tenants():
@@ -118,7 +127,7 @@ class RecentDenials:
     # -- memory ----------------------------------------------------------------------------------------------
 
     def newest(self, realms: list[str], principal: str, seconds: float, limit: int) -> list[Denial]:
-        """The denials in these realms, of everybody or of a `principal` such as ``User:alice``."""
+        """Returns the recent denials in these tenants or namespaces, of everybody or of one `principal`."""
         since, wanted = self._clock.monotonic() - seconds, set(realms)
         found = (
             kept
@@ -130,7 +139,9 @@ class RecentDenials:
         return [kept.denial for kept in heapq.nlargest(limit, found, key=lambda kept: kept.at)]
 
     def forget(self, realm: str) -> None:
-        """Drop a deleted realm's denials, which a later realm of its name must not see."""
+        """Drop the denials of a deleted tenant or namespace, so that a later one of its name cannot see
+        them.
+        """
         for who in [who for who in self._kept if who.realm == realm]:
             for key in list(self._kept[who]):
                 self._take(who, key)
@@ -168,7 +179,7 @@ class RecentDenials:
             self._unlogged[whose] = self._unlogged.get(whose, 0) + 1
 
     def end_period(self) -> None:
-        """Log the sums of the period, and forget old denials."""
+        """Log how often each denial was repeated in the last minute, and forget old denials."""
         # A denial that goes on keeps its place, so that a client in a loop causes one line a minute.
         self._repeats = {line: count for line, count in self._repeats.items() if count}
         self._lines = Ledger()

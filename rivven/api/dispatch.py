@@ -80,7 +80,7 @@ PIECES_WAITING = 20
 """How many chunks of a long Produce may wait for the disk together, so that one fsync covers them all."""
 
 PRODUCE_KEY = ApiKey.PRODUCE.to_bytes(2, "big")
-"""The first bytes of a Produce frame."""
+"""The API key of Produce, as the first bytes of its frame."""
 
 _API_NAMES = {key: key.name for key in ApiKey}  # Reading an enum's name costs two calls.
 _API_VERSIONS = int(ApiKey.API_VERSIONS)
@@ -435,7 +435,7 @@ class Dispatch:
     def _placed(
         self, realms: LiveRealms, row: Row, subject: Subject, session: Session
     ) -> tuple[Row, Gate, Translation]:
-        """Returns the row, gate and name translation that serve a request in the caller's realm."""
+        """Returns the API table row, gate and name translation for a request in the caller's namespace."""
         principal = subject.principal
         if not principal.realm:
             return row, self._gate, ROOT_TRANSLATION
@@ -510,11 +510,12 @@ class Dispatch:
         return response
 
     def start(self, call: KafkaRequest, respond: Respond) -> int:
-        """Begin a Produce call; `respond` gets the response (or None) once, maybe before this returns.
+        """Begin to handle a Produce request.
 
-        Returns for how many milliseconds the connection must be muted.
+        `respond` gets the response (or None) once, maybe before this returns.
 
-        An exception that escapes the handler closes the connection: the caller must not answer it.
+        Returns for how many milliseconds the connection must be muted. An exception that escapes the
+        handler closes the connection: the caller must not answer it.
         """
         assert call.row.start is not None
         if call.usage is None or self._throttling is None:

@@ -15,7 +15,7 @@ ENABLED, KEY = "encryption.enabled", "encryption.key"
 
 
 class KeyNames(Protocol):
-    """The keys a provider has, by the names that topics use."""
+    """The interface for checking that the key provider has the key that a topic's `encryption.key` names."""
 
     async def check(self, name: str) -> None:
         """Raises InvalidConfig for an unknown key, and another RivvenError if the provider is down."""

@@ -22,6 +22,9 @@ aborted transactions, whose batches the consumer drops. Records in the bucket co
 in memory, so a download holds up no other partition.
 
 Every caller is a consumer, whatever replica id it states: followers fetch on the listener for peers.
+
+A *due* partition is one that may have news for the client, and a *resting* one has none, so it is skipped.
+An *entry* is a partition's part of the response.
 """
 
 from __future__ import annotations
@@ -88,7 +91,7 @@ once. Share: nine tenths. Kept in: api.fetch.
 """
 
 MAX_WAIT_MS = 5 * 60 * 1000
-"""No fetch parks longer than this whatever it asks for: a dead peer's request must end some day."""
+"""The longest time that a fetch waits for data, whatever it asks for, so that a dead peer's request ends."""
 
 MASKED_GROWTH, MASKED_SPARE_BYTES = 4, 64 << 10
 """A masked response may take MASKED_GROWTH times its stored bytes, plus MASKED_SPARE_BYTES."""
@@ -97,7 +100,10 @@ HEAP_PIN_BYTES, HEAP_PIN_SECONDS = 2 << 20, 1.0
 """The size of the block that `_pin_heap` holds (too large for any heap gap), and for how long."""
 
 REMEMBERED_FROM = 8
-"""A fetch without a session is remembered from this many partitions on. Fewer are as quickly checked anew."""
+"""The fewest partitions for which a sessionless fetch's state is kept for the connection's next fetch.
+
+Fewer are as quickly checked again.
+"""
 
 READS_AT_ONCE = 128
 """How many partitions are read from memory between two chances to pause."""
@@ -122,7 +128,7 @@ def _failed(index: int, code: ErrorCode) -> _Data:
 
 
 def _entry(partition: Partition, committed_only: bool, code: int = 0) -> _Data:
-    """Returns an entry without records that has the partition's offsets as they are now."""
+    """Returns a partition's Fetch response entry with its current offsets and no records."""
     end = partition.high_watermark
     return _Data(
         partition_index=partition.index,
@@ -249,7 +255,10 @@ class FetchHandler:
     async def _answer(
         self, context: RequestContext, request: m.FetchRequest, session: FetchSession, sessionless: bool
     ) -> tuple[list[WantedPartition], bool]:
-        """Gives each due partition its entry. Returns them in order, and whether the fetch had to wait."""
+        """Fill in the response entry of each partition that may have news.
+
+        Returns those partitions in order, and whether the fetch had to wait.
+        """
         committed_only, turn = request.isolation_level == READ_COMMITTED, this_turn()
         topology, rack = self._topology, request.rack_id
         near = topology.nearer_than_this(rack, context.session.listener) if topology and rack else None
@@ -313,7 +322,10 @@ class FetchHandler:
     def _resolve(
         self, version: int, want: WantedPartition, committed_only: bool, near: list[int] | None
     ) -> _Data | None:
-        """Checks a partition. Returns its entry if that is final and must be sent at once, else None."""
+        """Check a requested partition.
+
+        Returns its response entry if that is final, such as an error, else None.
+        """
         asked, name = want.asked, want.topic.name
         if not isinstance(name, str):
             return _failed(asked.partition, name)
@@ -488,8 +500,10 @@ class FetchHandler:
         committed_only: bool,
         overdrawn: bool,
     ) -> tuple[int, int]:
-        """Answers from memory, up to the first partition that needs `_read_one` for a wait or an error.
-        Returns how many were answered, and the new `used`."""
+        """Read partitions from memory, up to the first one that needs `_read_one` for a wait or an error.
+
+        Returns how many partitions were read, and the response bytes `used` so far.
+        """
         topic = None
         for done, want in enumerate(wanted):
             partition, asked = want.partition, want.asked
@@ -609,7 +623,9 @@ class FetchHandler:
 def _session_of_connection(
     context: RequestContext, owner: Principal, by_id: bool, reuse: bool
 ) -> FetchSession:
-    """Returns the hidden session for a request without one: that of the connection's last, or a new one."""
+    """Returns the internal fetch session for a sessionless request: the connection's last one, or a new
+    one.
+    """
     last: FetchSession | None = context.session.last_fetch
     if last is not None:
         if reuse and last.holder is not None and not last.busy and (last.by_id, last.owner) == (by_id, owner):
@@ -652,7 +668,9 @@ async def _estimate(wanted: list[WantedPartition], limit: int, committed_only: b
 
 
 def _is_idle(want: WantedPartition, committed_only: bool) -> bool:
-    """Whether a due partition's entry says that there is nothing to read, and that is still so."""
+    """Whether a partition's response entry has no records and no error, and there is still nothing to
+    read.
+    """
     partition, entry = want.partition, want.entry
     return (
         not entry.error_code

@@ -110,7 +110,7 @@ class WantedPartition:
     partition: Partition
     """The partition that passed the last check. It is set only while `role` is not None."""
     entry: Entry
-    """The entry of the current response. Without a session id, a resting partition keeps it for the next."""
+    """The partition's entry in the current response. Without a session id, an idle partition reuses it."""
     read_bytes: int
     """The size of the records in `entry`, if it has any."""
 
@@ -119,7 +119,7 @@ class WantedPartition:
         self.topic = topic
         self.asked = asked
         self.rank = rank
-        """The place in the order of reading."""
+        """The partition's position in the order in which the session's partitions are read."""
         self.role: tuple[bool, int] | tuple[()] | None = None
         """Whether the replica led at the last check, and in which epoch. It is empty on a single node, and
         None while this is not registered with a partition."""
@@ -140,7 +140,7 @@ class WantedPartition:
             del self.partition
 
     def wake(self, _partition: object, /) -> None:
-        """Make this partition due, and wake the parked request if there is one."""
+        """Mark the partition as changed, so that it is checked again, and wake the waiting request if any."""
         session = self.session
         if self.role is None:
             return  # Another waiter of the partition has just ended the session.
@@ -175,7 +175,7 @@ NO_ENTRY: Final = Entry()
 
 
 class FetchSession:
-    """One client's partitions. They are read in the order of their ranks."""
+    """The partitions that one client fetches, with what it was last told about each (KIP-227)."""
 
     __slots__ = (
         "_ranks",
@@ -207,11 +207,14 @@ class FetchSession:
         """Whether a request is in progress. Only that request may change the session."""
         self.topics: dict[TopicKey, WantedTopic] = {}
         self.size = 0
-        """The number of partitions."""
+        """The number of partitions in the session."""
         self.due: dict[WantedPartition, None] = {}
         self.view: object = None
-        """The facts whose change wakes no partition, such as the request's version and isolation level. If
-        a request finds them changed, it makes all partitions due."""
+        """Facts that affect every partition but wake none, such as the request's version and isolation
+        level.
+
+        If a request finds them changed, it checks all partitions again.
+        """
         self.waiter: Wakeable | None = None
         """The parked request. It is woken with the `WantedPartition` whose partition changed."""
         self.counted = 0
@@ -338,7 +341,7 @@ class FetchSession:
         return runs
 
     def emptying(self) -> Generator[None, None, None]:
-        """Unregister from all partitions."""
+        """Unregister the session from all its partitions. Yields where the caller may pause."""
         while self.topics:
             topic = next(reversed(self.topics.values()))
             while topic.partitions:
@@ -378,7 +381,7 @@ def fits_a_session(request: m.FetchRequest) -> bool:
 
 
 class FetchSessions:
-    """A pool of sessions. `new_id` returns unpredictable positive numbers."""
+    """A bounded pool of fetch sessions. `new_id` returns unpredictable positive session ids."""
 
     def __init__(
         self,
@@ -390,7 +393,7 @@ class FetchSessions:
         self._sessions_max = sessions_max
         self._partitions_max = partitions_max
         self._sessions: dict[int, FetchSession] = {}
-        """The least recently used session comes first."""
+        """The stored fetch sessions, least recently used first."""
         self._counts, self._partitions = Ledger(), Ledger()
 
     def __len__(self) -> int:

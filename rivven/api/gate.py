@@ -89,11 +89,13 @@ class GatedRequest(ABC, Generic[_Answer]):
 
     @abstractmethod
     async def intents(self) -> list[AuditEvent]:
-        """The audit events before the handler. There are none if the request changes nothing."""
+        """The audit events that announce a change before the handler runs; none if the request changes
+        nothing.
+        """
 
     @abstractmethod
     async def results(self, answer: _Answer) -> list[AuditEvent]:
-        """The audit events after the handler."""
+        """The audit events that record the outcome of a change after the handler has run."""
 
     @abstractmethod
     def abandoned(self) -> list[AuditEvent]:
@@ -166,7 +168,10 @@ class Gate:
                     return
 
     def perform(self, request: GatedRequest[_Answer]) -> Awaitable[_Answer]:
-        """Answer an authorised request. A change is made only after its intent has been stored."""
+        """Run an authorised request's handler.
+
+        A change is made only after its audit intent has been stored.
+        """
         if self.trail is None or not request.audited:
             return _handle(request)
         return self._recorded(self.trail, request)

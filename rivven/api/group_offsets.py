@@ -47,7 +47,10 @@ IDS_FROM = 10
 """From this version on, OffsetCommit and OffsetFetch name topics by id."""
 
 NOTES_PREFIX = "rivven-notes/1 "
-"""Metadata that begins with this holds a worker's notes (ADR 0033), and is never committed."""
+"""The prefix of OffsetCommit metadata that carries a share group worker's job updates (ADR 0033).
+
+Such metadata is never committed as an offset.
+"""
 
 _RETRIED_AS = {
     ErrorCode.COORDINATOR_LOAD_IN_PROGRESS: ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
@@ -285,7 +288,7 @@ class GroupOffsetHandlers:
     async def offset_delete(
         self, context: RequestContext, request: m.OffsetDeleteRequest
     ) -> m.OffsetDeleteResponse:
-        """Offsets of topics the group still subscribes to stay (GROUP_SUBSCRIBED_TO_TOPIC)."""
+        """Delete a group's committed offsets, except for topics that it still subscribes to."""
         response, turn = m.OffsetDeleteResponse(), this_turn()
         entries: list[_Deleted] = []
         partitions: list[tuple[str, int]] = []
@@ -357,8 +360,11 @@ def _offset(
 
 
 def _refused(topics: list[_Asked] | None, version: int, code: ErrorCode) -> m.OffsetFetchResponse:
-    """v1 has no error for the whole group, so each partition carries it. aiokafka never reads the group's
-    error: without one for each partition, it would find no committed offset and reset its position."""
+    """Build the OffsetFetch response for an error of the whole group.
+
+    v1 has no field for that, so each partition carries the error. aiokafka never reads the group's error:
+    without one for each partition, it would find no committed offset and reset its position.
+    """
     each = code if version < 2 else _RETRIED_AS.get(code)
     if each is None:
         return m.OffsetFetchResponse(error_code=code)

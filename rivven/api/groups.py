@@ -114,8 +114,11 @@ def _deny_delete(response: m.DeleteGroupsResponse, item: str, _version: int, cod
 
 _DESCRIBE_KEY = Each(Operation.DESCRIBE)
 NO_GROUP = "rivven-cli-no-group"
-"""librdkafka looks up a coordinator even to read without a group. Rivven's commands then give it this name.
-That lookup needs no permission: it tells only a node's address, as Metadata does."""
+"""The placeholder group id with which Rivven's commands read without a group.
+
+librdkafka looks up a coordinator even then. That lookup needs no permission: it tells only a node's
+address, as Metadata does.
+"""
 FIND_COORDINATOR_RULES: tuple[Rule, ...] = (_DESCRIBE_KEY,)
 JOIN_GROUP_RULES = _read_group(_join_failed)
 HEARTBEAT_RULES = _read_group(_heartbeat_failed)

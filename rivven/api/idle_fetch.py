@@ -37,7 +37,7 @@ _int32 = Struct(">i")
 
 
 def _state(partition: Partition) -> tuple[object, ...]:
-    """Everything that an empty answer, or an error instead of it, depends on."""
+    """Returns the facts of a partition that must stay the same for an empty Fetch response to be replayed."""
     log = partition.log
     return (
         partition.high_watermark,

@@ -11,8 +11,11 @@ from collections.abc import Callable, Hashable
 from rivven.core.shares import Ledger, step_back
 
 FAIR_SHARE = 4
-"""A single response may take a quarter of what is free: the next one still finds room, so no client that
-never reads can starve the others (100 stalled fetches of 50 MiB converge to the budget plus their floors)."""
+"""Limits a single response to a quarter of the free response memory.
+
+The next one then still finds room, so no client that never reads can starve the others (100 stalled
+fetches of 50 MiB converge to the budget plus their floors).
+"""
 
 
 class Lease:

@@ -172,7 +172,7 @@ class MetadataHandler:
         return topic
 
     def _stamp(self, brokers: Brokers, topic: Topic) -> object:
-        """Everything that the topic's entry depends on."""
+        """Returns a value that changes whenever the topic's cached Metadata entry becomes stale."""
         if topic.rows:
             return topic.version, brokers.alive, brokers.unlisted, brokers.cut_off and self._replicas.version
         return topic.version, self._replicas.version

@@ -109,7 +109,9 @@ class Names:
 
     @property
     def topics_version(self) -> object:
-        """A value that changes whenever `topics` or the exports behind the caller's imports may have."""
+        """A value that changes whenever the caller's topics, or the exports that it imports, may have
+        changed.
+        """
         image, translation = self._image(), self._translation
         imports = translation is not None and bool(translation.aliases)
         return image.topics_version, translation, imports and image.realms.version
@@ -149,7 +151,7 @@ class Names:
     # -- names in the request --------------------------------------------------------------------------------
 
     def each(self, rule: Each, part: Struct) -> Iterator[tuple[str, ErrorCode | None]]:
-        """The names in the part's own fields, each with its error if the caller lacks the right."""
+        """Authorise the names in one struct of a request. Gives each name, with its error if it is denied."""
         for entity, name in own_names(part, rule.entity, self._version):
             kind = RESOURCE_TYPES.get(entity, ResourceType.CLUSTER)
             asked = CLUSTER_NAME if kind is ResourceType.CLUSTER else name
@@ -162,7 +164,10 @@ class Names:
         return code
 
     def topic(self, rule: Each, part: Struct) -> Topic | ErrorCode:
-        """The topic that a part names by name or by id. A denial does not depend on whether it exists."""
+        """Authorise and look up the topic that a struct of a request names by name or by id.
+
+        A denial does not depend on whether the topic exists.
+        """
         found = self.resolve(rule, topic_key(part, self._version, rule.ids_from))
         if isinstance(found, ErrorCode):
             return found

@@ -44,7 +44,10 @@ class Pacing:
         self._pause: tuple[float, asyncio.TimerHandle] | None = None
 
     def begin_period(self, alone: str | None) -> None:
-        """Begin a period. `alone` is the tenant that was the node's only active one in the last period."""
+        """Begin a measuring period.
+
+        `alone` is the tenant, if any, that was the only active one in the last.
+        """
         self.watching = self._lined_up_until > self._period_began
         self._alone, self._period_began = alone, self._clock.monotonic()
         self.waiting.clear()  # A Produce that has failed is never answered.

@@ -1,7 +1,9 @@
-"""Notes who may read a topic at its deletion, so that a restore can tell who would gain access (ADR 0031).
+"""Records who may read a topic at its deletion, so that a restore can tell who would gain access (ADR
+0031).
 
-The live authorizers are asked about each known user, group and scoped token. Policies that depend on the
-circumstances of a request cannot be asked for all of them, so they are compared by their text.
+That record is the topic's *note* (`ReadersNote`). To make it, the live authorizers are asked about each
+known user, group and scoped token. Policies that depend on the request context cannot be evaluated for
+every context, so they are compared by their text.
 """
 
 from __future__ import annotations
@@ -33,10 +35,10 @@ from rivven.rules.rule import MaskField
 from rivven.types import WILDCARD, Operation, ResourceType
 
 NOTE_BYTES_MAX = 8_192
-"""The most that a deleted topic stores about its readers. Of a longer note only the digest is kept."""
+"""The size limit of a deleted topic's record of its readers. Of a longer record only the digest is kept."""
 
 QUESTIONS_MAX = 200_000
-"""The most pairs of a principal and an address that one note asks about."""
+"""The most pairs of a principal and a client address that are checked when recording a topic's readers."""
 
 EVERYBODY = "user:*"
 UNKNOWN = "unknown"
@@ -45,14 +47,14 @@ UNKNOWN = "unknown"
 _ELSEWHERE = "192.0.2.255"
 """The placeholder for every client address that no ACL names, from a range reserved for documentation."""
 _READ, _DENIED = "+", "-"
-"""The marks among a principal's rights. No mask can have these names."""
+"""The values for "may read" and "is denied" in `ReadersNote.rights`. No mask can have these names."""
 _TOKENS = ("token:", "bridge:")
 _TOPIC = ResourceType.TOPIC
 _OTHER_ACTIONS = {name for each, name in ACTIONS.items() if each not in (Operation.READ, Operation.UNMASK)}
 
 
 class ReadersNote(Struct, frozen=True, omit_defaults=True):
-    """Who may read one topic name at one moment."""
+    """A record of who may read a topic name at one moment, for comparison when the topic is restored."""
 
     rights: dict[str, dict[str, tuple[str, ...]]] = {}
     """By address and principal: `_DENIED`, or `_READ` and the masks that it may lift. A user or group that is
@@ -62,7 +64,7 @@ class ReadersNote(Struct, frozen=True, omit_defaults=True):
     """The names of the topic's data rules, without inherited ones."""
     permits: tuple[str, ...] = ()
     forbids: tuple[str, ...] = ()
-    """The digests of the policies that depend on circumstances."""
+    """The digests of the policies that depend on the request context."""
     digest: str = ""
     """The hash of the other fields, which replaces them if the note would be too large to store."""
 
@@ -83,8 +85,10 @@ def unpacked(note: bytes) -> ReadersNote:
 
 
 class ReaderSurvey:
-    """Finds out which of the present principals of `realm`, or of the root realm, may read a topic name.
-    An instance serves one request."""
+    """Finds out which current principals may read a topic name, in a namespace (`realm`) or in the root.
+
+    An instance serves one request.
+    """
 
     def __init__(
         self,
@@ -112,7 +116,9 @@ class ReaderSurvey:
         self._policies = [each for engine in engines for each in engine.policies if each.mentions.context]
 
     def note(self, stored: str, like: ReadersNote | None = None) -> Generator[None, None, ReadersNote]:
-        """Who may read a name now. It also covers the principals, addresses and masks of `like`."""
+        """Record who may read a topic name now, including the principals, addresses and masks of the
+        record `like`.
+        """
         name, rules = self._names.local(stored), self._image.rules_covering(stored)
         masks = tuple(sorted(rule.name for rule in rules if _masks_on_read(rule.config)))
         named = (rule for rule in self._by_host if name.startswith(rule.resource_name.removesuffix(WILDCARD)))
@@ -204,7 +210,10 @@ def _digest(value: object) -> str:
 
 
 def _digests(policies: Iterable[Policy], name: str) -> tuple[str, ...]:
-    """A digest for each policy that may bear on reading a name. It differs for names that it tells apart."""
+    """Returns a digest of each policy that may affect reading a topic name.
+
+    Two names get different digests if the policy treats them differently.
+    """
     found = set()
     for policy in policies:
         kind, only = policy.resource.uid or (policy.resource.kind, name)

@@ -40,13 +40,13 @@ class Reach(Enum):
     OPEN = auto()
     """No scope: the API or route needs no login."""
     DATA = auto()
-    """Topics, groups and transactions, and what every client needs in order to use them."""
+    """The scope of topics, groups and transactions, and of what every client needs in order to use them."""
     NAMESPACE = auto()
     """A namespace's access control: ACLs, roles and quotas."""
     TENANT = auto()
-    """Who can log in: users, their credentials and their tokens."""
+    """The scope of a tenant's logins: users, their credentials and their tokens."""
     OPERATOR = auto()
-    """The installation: nodes, the placement of replicas, keys and the audit trail."""
+    """The scope of the whole installation: nodes, the placement of replicas, keys and the audit trail."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +75,10 @@ class Self_:
 
 @dataclass(frozen=True, slots=True)
 class Filter:
-    """The handler authorises by itself, and the request fails if it never does. `what` is for the manual."""
+    """The rule for an API or route whose handler authorises by itself. The request fails if it never does.
+
+    `what` describes the check for the manual.
+    """
 
     what: str = ""
 
@@ -132,7 +135,7 @@ class Require(Permission):
 
     denied: Failure = field(kw_only=True)
     if_transactional: bool = field(default=False, kw_only=True)
-    """The rule is left out for a request whose `transactional_id` is null or empty."""
+    """Whether the rule applies only to requests with a non-empty `transactional_id`."""
 
 
 @dataclass(frozen=True, slots=True)

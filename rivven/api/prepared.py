@@ -23,10 +23,10 @@ HEAD_BYTES_MAX = 448
 
 
 class PreparedProduce(Protocol):
-    """A Produce for partitions of one topic."""
+    """A fast path that serves repeated Produce requests for one topic without decoding them."""
 
     start: bytes
-    """API key and version."""
+    """The first bytes of a matching frame: its API key and version."""
     head: bytes
     """The bytes between the correlation id and the count of partitions."""
     front: Struct

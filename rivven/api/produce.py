@@ -110,7 +110,7 @@ class ProduceHandler:
         self.timers = TimerWheel()
 
     def start(self, context: RequestContext, request: m.ProduceRequest, respond: _Respond) -> None:
-        """Begin every partition's append; `respond` gets the response, or None for acks=0."""
+        """Begin to append a Produce request's batches. `respond` gets the response, or None for acks=0."""
         acks, transactional_id, version = request.acks, request.transactional_id, context.api_version
         wait = RequestWait(sum([len(topic.partition_data) for topic in request.topic_data]))
         topics: list[_Topic] = []
@@ -246,7 +246,10 @@ class ProduceHandler:
             return False
 
         async def admit_then_append() -> RivvenError | None:
-            """Returns the coordinator's refusal, which also holds for the batches behind this one."""
+            """Have the coordinator admit the batch, and append it.
+
+            Returns any refusal, which later batches share.
+            """
             refusal = None
             try:
                 try:
@@ -332,7 +335,10 @@ def _refusal(index: int, error: RivvenError) -> _Entry:
 
 
 async def _open_then_append(slot: AppendSlot, opening: Opening, append: _Append, refuse: _Refuse) -> None:
-    """Open a batch and append it in its reserved slot. A refused batch releases the slot."""
+    """Finish a batch's slow checks, and append it at its reserved place in the partition's queue.
+
+    A refused batch releases that place.
+    """
     try:
         view = await opening()
     except RivvenError as error:

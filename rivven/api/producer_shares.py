@@ -29,7 +29,7 @@ IDLE_MS = 15 * 60_000
 """At the limit, a producer idle for this long is evicted. Clients retry a batch for 2 to 5 minutes."""
 
 EVICTED_AT_ONCE = 5_000
-"""An eviction ends with the partition in which it reaches this many producers."""
+"""How many idle producers one eviction removes before it may stop. It finishes the current partition."""
 
 RECOUNT_MS, RECOUNT_AT_BOUND_MS = 3_600_000, 60_000
 
@@ -41,7 +41,7 @@ class ProducerShares:
         self._replicas = replicas
         self._shares = Ledger()
         self._added: dict[tuple[str, int], Counter[Hashable]] = {}
-        """The entries added, by topic and partition, then by principal."""
+        """The number of producer state entries added, by topic and partition, then by principal."""
         self._recounted_ms = -math.inf
         self._cleared_ms: dict[Hashable, float] = {}
         """When the idle producers of each principal with a full share were last all evicted."""

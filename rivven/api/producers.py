@@ -69,7 +69,10 @@ class ProducerHandlers:
     async def init_producer_id(
         self, context: RequestContext, request: m.InitProducerIdRequest
     ) -> m.InitProducerIdResponse:
-        """An idempotent producer gets a fresh id, if it may write to some topic (KIP-679)."""
+        """Handle InitProducerId.
+
+        An idempotent producer gets a fresh id if it may write to some topic (KIP-679).
+        """
         access, version = context.access, context.api_version
         if request.transactional_id:
             return await self._init_transactional(context, request, request.transactional_id)

@@ -44,7 +44,9 @@ METADATA_VERSION = 25
 
 TRANSACTION_FEATURE = "transaction.version"
 TRANSACTION_VERSION = 2
-"""Clients that see this level raise their epoch with every transaction (KIP-890)."""
+"""The reported level of `transaction.version`, at which clients raise their epoch per transaction
+(KIP-890).
+"""
 
 LEVEL_FEATURE = "rivven.cluster.version"
 """The name of the feature under which Kafka's APIs show and raise the cluster level (`Nodes.level`)."""

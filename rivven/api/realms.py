@@ -2,6 +2,9 @@
 
 A broker without tenants has only an empty `LiveRealms`. It imports the code that builds a realm when the
 first tenant appears.
+
+A *realm* is a tenant (`acme`) or one of its namespaces (`acme/prod`), and the *root* is what lies outside
+all tenants. A *stored* name has its namespace's prefix, and a *local* name, as clients use it, has none.
 """
 
 from __future__ import annotations
@@ -38,8 +41,11 @@ BOUND_KINDS = frozenset({"token", "exchanged"})
 """The kinds of credentials that are made for one namespace, and count nowhere else in their tenant."""
 
 JwtCheck = Callable[[str, str, str, int, Finish], Step | Deferred | None]
-"""Takes a bearer token, the realm that the login has selected, the address and the time. None leaves the
-token to the root's issuers."""
+"""Checks a bearer token against a tenant's identity providers.
+
+It takes the token, the tenant or namespace that the login has selected, the address and the time. A result
+of None leaves the token to the root's issuers.
+"""
 
 
 @dataclass(eq=False, kw_only=True)
@@ -50,10 +56,10 @@ class Realm:
     number: int
     metadata: RealmMetadata
     prefix: str
-    """The prefix of this realm's stored names. No stored name has the prefix of a bare tenant."""
+    """The prefix of this namespace's stored names. No stored name has the prefix of a bare tenant."""
     roles: RoleDirectory
     tasks: Tasks
-    """The realm's background tasks, which are cancelled when the realm is dropped."""
+    """The background tasks of this tenant or namespace, which are cancelled when it is dropped."""
 
     # These belong to the tenant, and its namespaces share them.
     users: Users
@@ -68,18 +74,18 @@ class Realm:
     chain: AuthorizerChain = field(init=False)
     """Authorises local names without tenant isolation, so use it for explanations, never for a request."""
     gate: Gate = field(init=False)
-    """Authorises stored names, after the tenant isolation check."""
+    """The gate that authorises this tenant's or namespace's requests, after the tenant isolation check."""
     closed_gate: Gate = field(init=False)
     """A gate that refuses every principal of a tenant."""
     rows: dict[int, Row] = field(default_factory=dict)
-    """The Kafka APIs that this realm serves with handlers of its own."""
+    """The Kafka APIs that this tenant or namespace serves with handlers of its own."""
     active: bool = False
-    """Whether the realm exists, and is neither suspended nor being erased."""
+    """Whether the tenant or namespace exists, and is neither suspended nor being erased."""
     changes: int = 0
-    """Counts the changes of this realm and its partitions. Each change empties the decision cache."""
+    """Counts the changes of this tenant or namespace and its partitions. Each empties the decision cache."""
     on_drop: list[Callable[[], object]] = field(default_factory=list)
     parts: dict[Any, Any] = field(default_factory=dict)
-    """The objects that features have built for this realm, such as their own services."""
+    """The objects that features have built for this tenant or namespace, such as their own services."""
 
     @property
     def translation(self) -> Translation:
@@ -94,14 +100,21 @@ class Realm:
         return alias if alias and export_behind(self.metadata.root.image, self.name, stored) else None
 
     def gate_for(self, reach: Reach, principal: Principal, credential: Credential) -> Gate:
-        """The gate for a request in this realm. Users and tokens are the tenant's, so its chain is asked."""
+        """Returns the gate that authorises a request in this tenant or namespace.
+
+        Requests about users and tokens get the tenant's gate. The operator's APIs, and a credential that
+        is bound to another namespace, get the gate that refuses everything.
+        """
         owner = self.tenant if reach is _TENANT else self
         bound = credential.kind in BOUND_KINDS and principal.realm not in (owner.name, self.tenant.name)
         return self.closed_gate if bound or reach is _OPERATOR else owner.gate
 
 
 class RealmSource(Protocol):
-    """Builds realms and follows their changes. The tenants feature implements it."""
+    """Builds the live state of tenants and namespaces, and follows their changes.
+
+    `features` implements it.
+    """
 
     def begin(self) -> None:
         """Turn on tenant isolation for the root."""
@@ -113,7 +126,10 @@ class RealmSource(Protocol):
 
 
 class LiveRealms:
-    """The realms in use, on the event loop. `source` is called only when it is first needed."""
+    """The tenants and namespaces in use, on the event loop.
+
+    `source` is called only when it is first needed.
+    """
 
     def __init__(
         self, metadata: MetadataService, root: AuthenticationServices, source: Callable[[], RealmSource]
@@ -125,7 +141,7 @@ class LiveRealms:
         """Whether there has been a tenant. Only from then on are names translated."""
         self.built: dict[str, Realm] = {}
         self.translations: dict[Realm, Translation] = {}
-        """The `translation` of each realm that has had a request since the last commit."""
+        """The name translation of each tenant or namespace that has had a request since the last commit."""
         self.on_built: list[Callable[[Realm], None]] = []
         self.root_changes = 0
         """The root realm's counterpart of `Realm.changes`. It is 0 until there is a tenant."""
@@ -141,7 +157,10 @@ class LiveRealms:
         self._committed(())
 
     def of(self, name: str) -> Realm | None:
-        """The realm of this name, even if it is suspended. None for the root and for an unknown name."""
+        """Returns the tenant or namespace of this name, even if suspended.
+
+        None for the root or an unknown name.
+        """
         realm = self.built.get(name)
         if realm is None and self._metadata.image.realms.find(name) is not None:
             realm = self.built[name] = self._source.build(name)
@@ -150,7 +169,10 @@ class LiveRealms:
         return realm
 
     def logins(self, selected: str = "", *, kafka: bool = False) -> AuthenticationServices:
-        """Returns the services that check a login. `selected` is the realm from its listener or SNI name."""
+        """Returns the services that check a login.
+
+        `selected` is the namespace from its listener or SNI name.
+        """
         return self._source.logins(selected, kafka=kafka) if self.exist or selected else self.root
 
     def _committed(self, events: tuple[object, ...]) -> None:

@@ -1,4 +1,5 @@
-"""A Produce that differs from an earlier one only in its partitions and their batches (ADR 0021).
+"""A fast path for a Produce that differs from an earlier one only in its partitions and batches (ADR
+0021).
 
 The topic handle checks and appends the batches, and has its quotas. This module only spares decoding and
 encoding: the codec writes the fixed bytes of the request and of its answer once.
@@ -58,9 +59,9 @@ _COUNTS = (
     [_int32.pack(count) for count in range(BATCHES_MAX + 1)],
     [uvarint(count + 1) for count in range(BATCHES_MAX + 1)],
 )
-"""The bytes of each count of partitions, in a classic and in a flexible version."""
+"""Each possible partition count, encoded in advance for classic and for flexible versions."""
 _ENTRY = ">ihqqq"
-"""Index, error code, base offset, log append time and log start offset."""
+"""The layout of a partition in a Produce response: index, error, base offset, append time, log start."""
 
 _Split = tuple[list[int], list[memoryview]]
 """The indexes of a request's partitions, and their batches."""
@@ -218,7 +219,7 @@ class RepeatedProduce:
 
 
 def _split_classic(frame: memoryview, at: int) -> _Split | None:
-    """Read a frame's partitions from their count on. Returns None unless the frame is short and usual."""
+    """Parse the partitions and batches of a non-flexible Produce frame. None unless it is short and usual."""
     (count,) = _int32.unpack_from(frame, at)
     if not 0 < count <= BATCHES_MAX:
         return None
@@ -235,7 +236,7 @@ def _split_classic(frame: memoryview, at: int) -> _Split | None:
 
 
 def _split_flexible(frame: memoryview, at: int) -> _Split | None:
-    """Like `_split_classic`. A count or length is a varint of its value plus one. Tags are unusual."""
+    """Like `_split_classic`, for flexible versions, whose lengths are varints. Tagged fields give None."""
     count, at = (frame[at], at + 1) if frame[at] < 0x80 else read_uvarint(frame, at)
     if not 0 < count - 1 <= BATCHES_MAX:
         return None

@@ -18,7 +18,7 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.records.batch import BatchHeader, parse_header
 
 PATIENCE_MS = 5_000
-"""Clients wait at most a second before they retry. A gap that lasts longer than this is real."""
+"""How long a sequence gap gets a retriable error. Clients retry within a second, so a longer gap is real."""
 
 REMEMBERED = 10_000
 

@@ -39,7 +39,9 @@ class ListenerFacts:
     advertised_host: str
     advertised_port: int
     namespace: str = ""
-    """The only realm that can log in on this listener; empty if there is no such restriction."""
+    """The only tenant or namespace that can log in on this listener; empty if there is no such
+    restriction.
+    """
     by_server_name: bool = False
     label: str = ""
     """The prefix of every advertised host name. A namespace's session has a copy with its own prefix."""
@@ -76,7 +78,10 @@ class Session:
     over_quota: bool = False
     """Whether `closing` names a tenant's quota, which the client is told at its login."""
     ended: bool = False
-    """Whether the identity was revoked. Even a connection that is already closing must then hurry."""
+    """Whether the session's identity was revoked.
+
+    Even a connection that is already closing must then hurry.
+    """
     closer: Callable[[str], None] | None = None
     """The callback that tells the connection that its session has ended."""
     overlap: Callable[[], None] = lambda: None
@@ -137,8 +142,11 @@ class Session:
             self.exchange.selected = self.named_realm
 
     def count_on(self, now_ms: Callable[[], int]) -> None:
-        """Read the wall clock before taking an identity. `now_ms` advances steadily from there, so that
-        setting the clock neither shortens nor extends the session."""
+        """Set the session's clock before a login.
+
+        `now_ms` starts from the wall clock and advances steadily, so that setting the wall clock neither
+        shortens nor extends the session.
+        """
         if self.certificate_expires_at_ms is not None:
             self.certificate_expires_at_ms += now_ms() - self.now_ms()
         self.now_ms = now_ms
@@ -167,7 +175,9 @@ class Session:
         return (self.credential, self.certificate)
 
     def end(self, reason: str) -> None:
-        """Take no more requests, let answers in flight leave, close (see `identity.sessions`)."""
+        """End the session: take no more requests, send the answers in flight, and close
+        (`identity.sessions`).
+        """
         if self.ended:
             return
         self.ended = True
@@ -182,7 +192,9 @@ class Session:
         self.sessions.refused(refusal)
 
     def become(self, identity: Authenticated, mechanism: str) -> None:
-        """Take an identity (first authentication or re-authentication) and be a live session."""
+        """Set the session's identity after a login or re-authentication, and register it as a live
+        session.
+        """
         self.subject = Subject(
             principal=identity.principal,
             host=self.host,

@@ -100,12 +100,13 @@ recorded. Topics that Metadata creates are audited where they are created. All o
 
 @dataclass(init=False, slots=True)
 class Row:
-    """One API: the class of its requests, its reach, its rules in order and its handler.
+    """One Kafka API in the API table: the class of its requests, its scope, its permission rules and its
+    handler.
 
-    `start` replaces `handler` for Produce, whose appends happen in arrival order while their waits overlap:
-    it is called synchronously and answers through a callback (None = no response, acks=0).
-    `failed` builds the answer to an unexpected error where no rule already knows how to. `audited` says what
-    the audit trail hears of a change, before and after; None only for what `UNAUDITED` lists.
+    `start` replaces `handler` for Produce, whose appends happen in arrival order while their waits
+    overlap: it is called synchronously and answers through a callback (None = no response, acks=0).
+    `failed` builds the answer to an unexpected error where no rule already knows how to. `audited` says
+    what the audit trail records before and after a change; it is None only for the APIs in `UNAUDITED`.
     """
 
     request: type[Request]
@@ -119,7 +120,7 @@ class Row:
     """Builds the fast path for repeats of a Produce, which then bypass `start`."""
     key: ApiKey = dataclasses.field(init=False)
     plain_rules: tuple[Rule, ...] = dataclasses.field(init=False)
-    """The rules for a request without a transactional id, if they are fewer."""
+    """The permission rules for a request without a transactional id, if fewer apply to it."""
     gated: bool = dataclasses.field(init=False)
     """Whether the gate has a rule to apply before the handler."""
     entities: dict[ResourceType, EntityField] = dataclasses.field(init=False)
@@ -137,7 +138,7 @@ class Row:
         audited: Audited[R, Any] | None = None,
         prepare: Callable[[RequestContext, R], PreparedProduce | None] | None = None,
     ) -> None:
-        """Only the constructor is generic: in a list of generic rows, mypy would infer Any for requests."""
+        """Create a row. Only the constructor is generic: in a list of generic rows, mypy would infer Any."""
         self.request, self.key, self.reach, self.rules = request, request.__api_key__, reach, rules
         self.handler, self.start, self.prepare = handler, start, prepare
         self.failed, self.audited = failed, audited

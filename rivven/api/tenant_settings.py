@@ -42,7 +42,7 @@ BROKER_SETTINGS_SHOWN: Final = frozenset(
         "transactional.id.expiration.ms",
     }
 )
-"""What clients and tools read to learn the defaults and bounds of their topics, groups and transactions."""
+"""The broker settings that a tenant may read: the defaults and bounds of topics, groups and transactions."""
 
 TopicLimits = Mapping[str, TopicBounds]
 NO_TOPIC_LIMITS: Final[TopicLimits] = {}

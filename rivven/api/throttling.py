@@ -77,14 +77,14 @@ _Result = TypeVar("_Result")
 
 
 class RealmLimits(NamedTuple):
-    """What a namespace uses, and the quotas that it has set on its own clients."""
+    """A namespace's usage meter, and the quotas that it has set on its own clients."""
 
     meter: Meter
     quotas: Quotas
 
 
 class Usage:
-    """What one request used so far."""
+    """The resources that one request has used so far, which are charged to quotas."""
 
     __slots__ = ("busy_s", "meter", "mutations", "throttle_ms")
 
@@ -115,13 +115,19 @@ class Throttling:
         """Whether anything is limited or measured. It is a plain attribute because every request reads it."""
 
     def refresh(self) -> None:
-        """Forget what was looked up. Call this whenever the stored quotas or realms may have changed."""
+        """Clear the cached quota lookups.
+
+        Call this whenever quotas, tenants or namespaces may have changed.
+        """
         self._realms.clear()
         self._version += 1
         self.active = self._quotas.active or self._limits_of is not None
 
     def measure_realms(self, limits_of: Callable[[str], RealmLimits | None]) -> None:
-        """Start metering tenants. `limits_of` returns None for a realm that no longer exists."""
+        """Start metering tenants.
+
+        `limits_of` returns None for a tenant or namespace that no longer exists.
+        """
         self._limits_of = limits_of
         self.refresh()
 
@@ -230,8 +236,10 @@ class Throttling:
     def take(
         self, buckets: Sequence[RateBucket], sizes: Mapping[str, int], busy_s: float = 0.0, mutations: int = 0
     ) -> int:
-        """Take from each bucket what it counts, and return the longest wait in milliseconds. `sizes` are the
-        bytes of each topic."""
+        """Charge a request's usage to each quota bucket, and return the longest wait in milliseconds.
+
+        `sizes` are the bytes of each topic.
+        """
         now, longest, cause = self._clock.monotonic(), 0.0, ""
         amounts = {REQUESTS: 1, REQUEST_PERCENT: busy_s * 100, MUTATIONS: mutations}
         total = sum(sizes.values())
@@ -294,7 +302,10 @@ class ProduceQuotas(NamedTuple):
 
 
 class MeteredProduce:
-    """As `ProduceQuotas`, in a namespace. The topic handle has counted the bytes and the records."""
+    """Like `ProduceQuotas`, for a tenant's namespace.
+
+    The topic handle has counted the bytes and the records.
+    """
 
     __slots__ = ("_meter", "_quotas")
 

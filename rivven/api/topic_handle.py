@@ -98,7 +98,7 @@ it, and append the records that it returns instead.
 
 
 class TopicHandles:
-    """Gives out the handles of one broker, and holds what they share. Belongs to the event loop."""
+    """Creates and caches a broker's `TopicHandle`s, and holds what they share. Belongs to the event loop."""
 
     def __init__(
         self,
@@ -189,7 +189,7 @@ class TopicHandle:
         self._ruled = self.rules is not None and bool(self.rules.on_write)
         """Whether a data rule validates, masks or inspects the topic's records on write."""
         self._checks, self._checks_ms = RecordRules(), -1
-        """What the topic asks of each record that arrives in that millisecond."""
+        """The topic's cached checks for arriving records, and the millisecond for which they are valid."""
 
     @cached_property
     def quotas(self) -> ProduceQuotas | MeteredProduce | None:
@@ -197,7 +197,7 @@ class TopicHandle:
         return self._shared.throttling.of_produce(self.subject, self.name)
 
     def leader(self, index: int) -> Partition:
-        """A partition that this node leads and can read. Raises RivvenError."""
+        """Returns a partition of the topic. Raises RivvenError unless this node leads it and can read it."""
         partition = self._shared.replicas.leader(self.name, index)
         partition.check_online()
         return partition
@@ -645,7 +645,11 @@ def _end_of_gap(partition: Partition, end: int) -> _Found:
 
 
 def _first_use(batch: Checked) -> Checked:
-    """Open a batch's log now, or make the batch wait for that (`log/first_use`). Raises RivvenError."""
+    """Open the partition's log for a batch, or return the batch with a step that waits until the log is
+    open.
+
+    Raises RivvenError. See `log/first_use`.
+    """
     partition, records, header, opening = batch
     if not partition.log.must_wait_to_open:
         partition.check_online()

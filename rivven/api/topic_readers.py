@@ -48,7 +48,7 @@ class TopicReaders:
         return {topic_id: RivvenError(message, ErrorCode.POLICY_VIOLATION) for topic_id in read}
 
     async def serve(self, body: memoryview) -> Buffers:
-        """The handler of the call READERS."""
+        """Answer another node's READERS call, which asks whether groups coordinated here read some topics."""
         return [msgpack.encode(await self._read_here(*decoded(body, tuple[list[int], _Topics])))]
 
     async def _ask_all(self, topics: _Topics) -> set[UUID]:

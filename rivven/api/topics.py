@@ -154,7 +154,10 @@ class TopicHandlers:
     async def create_topics(
         self, context: RequestContext, request: m.CreateTopicsRequest
     ) -> m.CreateTopicsResponse:
-        """One result per name. v5+ adds the topic's effective settings if the caller may see them."""
+        """Create topics, with one result per name.
+
+        v5+ adds the effective settings if the caller may see them.
+        """
         response, turn = m.CreateTopicsResponse(), this_turn()
         unique, repeated = await _by_name(turn, request.topics)
         async for names in turn.slices(repeated):
@@ -334,7 +337,10 @@ class TopicHandlers:
         return response
 
     def _deletions(self, topics: Iterable[Topic], grace_ms: int) -> Generator[None, None, list[DeleteTopic]]:
-        """The commands that delete topics. One that keeps its topic notes who may read it."""
+        """Returns the commands that delete topics.
+
+        For a topic that stays restorable, they record who may read it.
+        """
         nodes, commands = self._metadata.image.nodes, []
         understood = not nodes.by_id or nodes.level >= PAST_READERS_LEVEL
         survey = cache(self._survey) if self._survey and grace_ms and understood else None
@@ -356,7 +362,7 @@ class TopicHandlers:
     async def _unread(
         self, context: RequestContext, topics: list[Topic], response: m.DeleteTopicsResponse
     ) -> list[Topic]:
-        """Answer for the topics that their readers protect, and return the others."""
+        """Refuse to delete the topics that are protected because groups read them, and return the others."""
         if not (guarded := [topic for topic in topics if _overcome(topic) == WHILE_READ]):
             return topics
         refusals = await self._readers(guarded)
@@ -459,7 +465,7 @@ async def _deleted_by_followers(partition: Partition, offset: int, deadline: flo
 
 
 async def _by_name(turn: TimeSlice, items: list[_Named]) -> tuple[list[_Named], list[str]]:
-    """Items whose name occurs once, and the names that occur more often."""
+    """Returns the items whose name occurs once in a request, and the names that are repeated."""
     counts: Counter[str] = Counter()
     unique: list[_Named] = []
     async for some in turn.slices(items):

@@ -35,9 +35,12 @@ NO_QUORUM = frozenset({ErrorCode.NOT_CONTROLLER, ErrorCode.REQUEST_TIMED_OUT})
 STAY_MS, STAY_REQUESTS = 2_000, 3
 """A client that has asked a cut-off node for leaders this long and this often is disconnected."""
 FORGET_MS = 30_000
-"""The count of such requests restarts after this time, so that periodic refreshes do not add up."""
+"""After this time, the count of a client's leader lookups at a cut-off node restarts.
+
+Periodic metadata refreshes therefore do not add up to a disconnect.
+"""
 AWAY_MS = 2_000
-"""The throttle time at that disconnect. Java retries within 1.2 s, but avoids a throttled node."""
+"""The throttle time sent when a cut-off node disconnects a client. Java avoids a throttled node."""
 
 _Redirecting = m.ProduceResponse | m.FetchResponse | m.ShareFetchResponse | m.ShareAcknowledgeResponse
 _Redirected = (
@@ -240,7 +243,10 @@ class Topology:
 
     @property
     def informed(self) -> bool:
-        """Whether this node holds its lease. Without one, it cannot know which replicas are in sync."""
+        """Whether this node holds its lease from the controller.
+
+        Without it, it cannot know the in-sync replicas.
+        """
         return self.membership is not None and self.membership.leased
 
 

@@ -37,7 +37,7 @@ _COORDINATOR_CODES = {
     ErrorCode.NOT_LEADER_OR_FOLLOWER: ErrorCode.NOT_COORDINATOR,
     ErrorCode.KAFKA_STORAGE_ERROR: ErrorCode.COORDINATOR_NOT_AVAILABLE,
 }
-"""The errors of a group's partition, as a client of its coordinator expects them."""
+"""Maps errors of a partition of the offsets topic to the coordinator errors that clients expect."""
 
 
 def known_code(error: RivvenError, recent: bool) -> ErrorCode:
@@ -103,7 +103,10 @@ TXN_OFFSET_COMMIT_RULES = (
 
 
 class TransactionHandlers:
-    """Version 5 of EndTxn and of TxnOffsetCommit follows the second protocol of transactions (KIP-890)."""
+    """Handles AddPartitionsToTxn, AddOffsetsToTxn, EndTxn and TxnOffsetCommit.
+
+    Version 5 of the last two follows the second protocol of transactions (KIP-890).
+    """
 
     def __init__(
         self,
@@ -120,7 +123,7 @@ class TransactionHandlers:
     async def add_partitions(
         self, context: RequestContext, request: m.AddPartitionsToTxnRequest
     ) -> m.AddPartitionsToTxnResponse:
-        """All partitions are added or none. Each needs Write on its topic."""
+        """Add partitions to a transaction, all or none. Each needs Write on its topic."""
         response, turn = m.AddPartitionsToTxnResponse(), this_turn()
         partitions: set[tuple[str, int]] = set()
         accepted: list[_Added] = []

@@ -46,7 +46,10 @@ class UntimelyRecords:
 
 
 def _refused_timestamp(error: RivvenError) -> int | None:
-    """Reads it from the reasons for the producer, which are all that a worker process passes on."""
+    """Returns the timestamp for which a record was refused, or None if the error has another cause.
+
+    It is parsed from the error's text, which is all that a worker process passes on.
+    """
     reasons = (
         (reason.split() for _, reason in error.record_errors) if isinstance(error, InvalidRecord) else ()
     )

@@ -198,7 +198,11 @@ class Administration:
         await self._services.close_relay()
 
     def _changes(self, metadata: MetadataService) -> Callable[[], ChangeFeed]:
-        """The change feed is lazy on a single node. In a cluster it is not: a watch may resume here."""
+        """Returns a getter for the metadata change feed.
+
+        A single node builds the feed at first use. A cluster node builds it now, as a watch from another
+        node may resume here.
+        """
 
         @cache
         def feed() -> ChangeFeed:

@@ -39,7 +39,7 @@ KEY_DIRECTORY: Final = "audit"
 """The data directory's subfolder for the public keys and, by default, the audit log."""
 
 NEW_MARK: Final = "bounded"
-"""The name of an empty file that marks the audit trail as new."""
+"""The name of an empty file that marks an audit trail as begun after 0.5.0, and so as bounded by default."""
 
 COMPRESSED_AUDIT_LEVEL: Final = 10
 
@@ -63,7 +63,10 @@ def configured_rules(audit: AuditConfig) -> FileRules:
 
 
 class AuditUpkeep:
-    """Belongs to the event loop. Its work on files runs on the sink's thread, between two writes."""
+    """Compresses and removes old audit files.
+
+    It belongs to the event loop, and does its file work on the sink's thread, between two writes.
+    """
 
     def __init__(self, config: Config, files: Files, clock: Clock, path: str) -> None:
         self._config = config
@@ -80,9 +83,9 @@ class AuditUpkeep:
         self._failure = ""
 
     def mark_if_new(self) -> None:
-        """Call it before the sink makes its first file, so that a crash cannot make a new trail look old.
+        """Write the `NEW_MARK` file if this start begins a new audit trail. Raises OSError.
 
-        Raises OSError.
+        Call it before the sink makes its first file, so that a crash cannot make a new trail look old.
         """
         files, mark = self._files, posixpath.join(self._folder, NEW_MARK)
         if not files.exists(mark) and not self._has_begun():

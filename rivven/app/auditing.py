@@ -2,6 +2,9 @@
 
 A broker whose required outputs cannot be opened does not start. The signing key is loaded once clients are
 served: the library that signs takes some 30 ms to import.
+
+The trail is a hash chain of lines. Its *head* is the number and hash of its last line; a copy in the
+metadata reveals a truncated file.
 """
 
 from __future__ import annotations
@@ -72,10 +75,10 @@ _SINKS = Extensions("rivven.audit_sinks", _BUILT_IN)
 """An installed sink is a callable of its options (texts) that returns a `rivven.audit.sinks.AuditSink`."""
 
 AUDIT_TOPIC_CONFIGS = {"cleanup.policy": "delete", "retention.ms": str(30 * 86_400_000)}
-"""The audit topic needs no special durability: the file is authoritative, and the topic is for consumers."""
+"""The settings of the audit topic. It needs no special durability, because the file is authoritative."""
 
 PAUSE_MARK = "paused"
-"""An empty file in `KEY_DIRECTORY`: the broker has run without its audit file. The next start says so."""
+"""The name of an empty file which records that the broker ran without its audit file, for the next start."""
 
 
 class Auditing:
@@ -184,7 +187,9 @@ class Auditing:
         self._started = True
 
     def _mark_pause(self) -> None:
-        """Otherwise the trail would show this run as a time in which the broker was stopped."""
+        """Record that this run has no audit file, or the trail would show it as a time when the broker was
+        stopped.
+        """
         directory = posixpath.dirname(self._pause_mark)
         try:
             if self._files.exists(directory) and not self._files.exists(self._pause_mark):
@@ -194,7 +199,7 @@ class Auditing:
             _log.error("the audit trail will not show that it was off: %s", why_failed(error))
 
     async def serve_topics(self, metadata: MetadataService, storage: Storage) -> None:
-        """Let required topics use the disk reserve. Call this before their partitions are opened."""
+        """Let required audit topics use the disk reserve. Call this before their partitions are opened."""
         for name in self._required_topics:
             with suppress(RivvenError):  # `connect_topics` reports the error.
                 topic = await _audit_topic(metadata, name)
@@ -248,7 +253,7 @@ class Auditing:
         return search
 
     def space(self) -> TrailSpace | None:
-        """What the audit files take, as last measured; None without a file."""
+        """The disk space that the audit files use, as last measured; None without a file."""
         return None if self._upkeep is None else self._upkeep.space
 
     async def keep_files(self, metadata: MetadataService) -> None:
@@ -276,7 +281,9 @@ class Auditing:
             worker.close()
 
     def compare_head(self, metadata: MetadataService) -> None:
-        """Report a truncated trail: one that ends before the head stored in the metadata."""
+        """Report a truncated audit trail: one that ends before the last line that the metadata has
+        recorded.
+        """
         if node := metadata.image.nodes.by_id.get(metadata.node_id):
             self._member = node.member
         kept = metadata.image.of(AuditHeads).head(self._member)
@@ -294,16 +301,17 @@ class Auditing:
             self.trail.event(AuditEvent(AUDIT, "truncated", "file", FAILURE, details=details))
 
     async def keep_heads(self, metadata: MetadataService) -> None:
-        """Store the head of the trail in the metadata every minute, until cancelled. Call it after `ready`.
+        """Store the audit trail's latest position and hash in the metadata every minute, until cancelled.
 
-        The first is stored at once. So even after an early crash, no file of an earlier run passes for whole.
+        Call it after `ready`. The first is stored at once, so even after an early crash, no file of an
+        earlier run passes for complete.
         """
         while True:
             await self.keep_head(metadata)
             await asyncio.sleep(PERIOD_SECONDS)
 
     async def keep_head(self, metadata: MetadataService) -> None:
-        """Store the head of the trail in the metadata, if there is a file to compare it with."""
+        """Store the audit trail's latest position and hash in the metadata, if there is an audit file."""
         if not self._announced or not self._has_file or self.trail.scarce():
             return  # A failed start has no head to store, and prints only its reason.
         try:
@@ -370,7 +378,9 @@ class Auditing:
         return signer
 
     def _published(self, secrets: Secrets, secret: bytes) -> Signer:
-        """The signer of a stored key. Its public key is saved beside the log and with the secrets."""
+        """Returns the signer for a secret key, and saves its public key beside the audit log and with the
+        secrets.
+        """
         signer = signer_of(secret)
         publish(self._files, posixpath.join(str(self._config.data_dir), KEY_DIRECTORY), signer)
         if signer.key_id not in secrets.public.all(AUDIT_SIGNING):

@@ -122,7 +122,7 @@ class Broker:
         return sum(part.lasting_objects for part in parts)
 
     def _await_kept_topics(self) -> None:
-        """Start purging kept topics once needed. Even a node without a grace period may find some."""
+        """Start purging deleted topics once a grace period is set, or a deleted topic is still retained."""
         s = self.services
 
         @cache

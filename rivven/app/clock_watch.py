@@ -1,4 +1,8 @@
-"""Keeps this node's `AgreedClock` current, reports what it finds, and lets a hold outlast a restart."""
+"""Keeps this node's `AgreedClock` current, reports clock problems, and preserves a hold across a restart.
+
+A *hold* is the time for which deletion by age ignores a forward jump of the wall clock. A *dispute* is a
+disagreement between the machines' clocks. `core.agreed_clock` explains both.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,7 @@ from rivven.text import span_text
 
 LOOK_SECONDS = 1.0
 DISPUTE_LOOKS = 5
-"""A dispute is logged once it has lasted this long. Every start begins with a short one."""
+"""A disagreement between clocks is logged after this many checks. Every start begins with a short one."""
 
 HOLD_NAME, HOLD_MAGIC, HOLD_VERSION = "clock-hold", b"RVCH", 1
 SAVE_SECONDS = 60.0
@@ -33,7 +37,9 @@ class ClockWatch:
         self._s, self._clock = s, s.clock
         self._path = f"{s.config.data_dir}/{HOLD_NAME}"
         self._saved_at: float | None = None
-        """When the file was written, or None if there is none."""
+        """When the file that preserves a pause of deletion by age was written, or None if there is no such
+        file.
+        """
         self._leaps = self._disputed = 0
         self._skewed = False
         self._doubt: Doubt = ""
@@ -114,7 +120,11 @@ class ClockWatch:
             _log.info("deletion by age goes on")
 
     async def _save(self, state: ClockState) -> None:
-        """A restart is what people try first when a machine acts strangely, so it must not end a hold."""
+        """Save the pause of deletion by age after a clock jump to a file, or remove the file when it is
+        over.
+
+        A restart is what people try first when a machine acts strangely, so it must not end the pause.
+        """
         clock, files = self._clock, self._s.storage.files
         if not state.hold_seconds:
             if self._saved_at is not None:

@@ -226,7 +226,7 @@ class Cluster:
         return file
 
     async def _take_place(self, file: MemberFile) -> MetadataLog:
-        """Read the metadata log of this member, or begin an empty one as a new member."""
+        """Read this cluster member's metadata log, or begin an empty one as a new member."""
         roster, handshaker = self._roster, self.handshaker
         roster.learn(file.state.nodes or NodeList())
         if file.state.member:
@@ -282,7 +282,7 @@ class Cluster:
         return log
 
     def _other_machines(self) -> set[int] | None:
-        """The machines whose clocks count. Each counts once, by its first process."""
+        """The other machines whose clocks this node compares with its own, each by its first process."""
         assert self._log is not None
         nodes, own = self._log.committed.image.nodes.by_id, self._config.node.id
         if own not in nodes:

@@ -1,6 +1,9 @@
 """Builds the operations on keys for a node of a cluster that encrypts.
 
 claim KEKs -> (partitions open) -> plan erasures -> (deleted topics go) -> carry out orders -> (serve)
+
+A KEK is a key-encryption key. An *order* is a key operation, such as an erasure, that the metadata tells
+the nodes to carry out.
 """
 
 from __future__ import annotations
@@ -67,7 +70,10 @@ class NodeKeys:
             await asyncio.sleep(RETRY_SECONDS_MIN)
 
     async def serve(self, local: KeyOperations, trail: AuditTrail, tasks: Tasks) -> ClusterKeys:
-        """Carry out the key orders that this node missed. Those the provider delays are retried later."""
+        """Build the cluster's key service, and carry out the key operations that this node missed.
+
+        Those that the key provider delays are retried later.
+        """
         encryption = self._encryption
         # The keys of replicas that have moved away are kept, so a rewrap must include them.
         await encryption.topic_keys.open_all(encryption.topic_keys.stored())

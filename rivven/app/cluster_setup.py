@@ -56,8 +56,10 @@ async def found(
     *,
     alone: bool,
 ) -> None:
-    """Make a single node's metadata the first snapshot of a cluster. Until the caller has marked the
-    directory as a member's, a crash leaves the single node as it was."""
+    """Found a cluster, with a single node's metadata as its first snapshot.
+
+    Until the caller has marked the directory as a member's, a crash leaves the single node as it was.
+    """
     node_id, tasks = config.node.id, Tasks()
     metadata = make_metadata(config, storage, clock, tasks)
     try:
@@ -109,7 +111,9 @@ async def found(
 def _take_over_security(
     image: MetadataImage, node: Node, storage: Storage, replicas: Replicas, links: Links
 ) -> None:
-    """Put the audit head, secrets and key claims into the first snapshot, before any node can join."""
+    """Copy the audit trail's last hash, the secrets and the key claims into a new cluster's first
+    snapshot.
+    """
     if head := image.of(AuditHeads).head():
         image.apply(AuditHeadKept(head.sequence, head.hash, node.member))
     image.apply(sealed_secret(TOKEN_HASH, token_key(storage.secrets), links))

@@ -61,7 +61,7 @@ GONE_SECONDS = 5.0
 OLD_KEYS_WARNING = "Take the newest backup, keep what it replaces, and repeat later rotations and shreddings"
 
 JOURNAL_MARK = "metadata-journal"
-"""Marks in the key store that the metadata is sealed. A plain journal then means tampering."""
+"""The key store file which records that the metadata is encrypted. A plain journal then means tampering."""
 
 ORPHANS_NAMED_MAX = 5
 """A warning names at most this many unknown topics that still have keys."""
@@ -159,7 +159,7 @@ class KnownKeys:
     def __init__(self, provider: BuiltInProvider) -> None:
         self._provider = provider
         self._turn = asyncio.Lock()
-        """Anyone who may create topics can cause a check, so the provider gets only one at a time."""
+        """Serialises the checks at the key provider, because anyone who may create topics can cause one."""
         self.of_a_tenant: Callable[[str, str], bool] = lambda _name, _kek: False
         """Whether a key name resolves to a KEK that a tenant uses under another name."""
 
@@ -290,7 +290,10 @@ def _topic_keys(
 
 
 def _take_over(store: KeyStore, secrets: Secrets) -> bool:
-    """Seal the secrets stored while encryption was off. Returns whether the metadata was sealed before."""
+    """Encrypt the secrets stored while encryption was off.
+
+    Returns whether the metadata was encrypted before.
+    """
     for name in PLAIN_FILES:
         secrets.load(name)
     return store.read_secret(JOURNAL_MARK) is not None

@@ -1,4 +1,4 @@
-"""Serves Kafka's protocol. Each handler is built with exactly what it needs."""
+"""Builds the handlers of the Kafka APIs, each with exactly what it needs, and starts serving them."""
 
 from __future__ import annotations
 

@@ -11,7 +11,7 @@ from rivven.telemetry.history import NODE, STEP_MS, Charts, History
 
 
 class Recorder:
-    """Samples the figures of the node and of each meter at every step. Runs on the event loop."""
+    """Periodically samples the usage of the node and of each namespace, for the console's charts."""
 
     def __init__(self, s: Services) -> None:
         self._s = s

@@ -68,7 +68,10 @@ def open_realms(
     source: Callable[[], RealmSource],
     judge_transform: Callable[[Realm | None, Credential], str | None],
 ) -> None:
-    """Set up the realms. A transform's token needs a valid deployment, and a bridge's a permitted region."""
+    """Set up the live state of tenants and namespaces, and the extra checks of API tokens.
+
+    A transform's token needs a valid deployment, and a bridge's token a permitted region.
+    """
 
     def check_tokens(realm: Realm | None) -> None:
         tokens = s.authentication.services.tokens if realm is None else realm.authentication.tokens

@@ -2,6 +2,9 @@
 
 The controller watches the time and the partitions, and each node its own disk, for which it purges only its
 own replicas. All that they need is in the metadata, so a restart or a fail-over loses nothing.
+
+A *kept* topic is a deleted one whose data is retained so that it can be restored. Purging removes it for
+good.
 """
 
 from __future__ import annotations
@@ -33,7 +36,10 @@ SCARCE_PART, SCARCE_BYTES_MAX = 0.05, 10 << 30
 """A disk counts as filling once its free space beyond log.dir.reserve.bytes is below both bounds."""
 
 WORTH_PART = 0.2
-"""A purge must free this part of that margin, or else enough for a full disk to take records again."""
+"""The share of the low-space threshold that an early purge of deleted topics must free to be worthwhile.
+
+Less is enough if it lets a full disk take records again.
+"""
 
 REMOVAL_POLLS = 600
 """How many times a purge for disk space checks that the files are gone before the next purge may begin."""
@@ -42,7 +48,7 @@ _log = logging.getLogger("rivven.log")
 
 
 class GracePeriods:
-    """The background task that purges kept topics. Runs on the event loop."""
+    """The background task that purges deleted topics after their grace period. Runs on the event loop."""
 
     def __init__(self, s: Services) -> None:
         self._s = s
@@ -51,7 +57,7 @@ class GracePeriods:
         self._kept: list[tuple[Topic, KeptTopic]] = []
         self._crowded: tuple[Topic, str] | None = None
         self._stuck = False
-        """Whether the log has said that replicas cannot be purged yet."""
+        """Whether it has already been logged that replicas of deleted topics cannot be purged yet."""
 
     async def run(self) -> None:
         try:
@@ -85,7 +91,9 @@ class GracePeriods:
         return False
 
     async def _free_the_disk(self) -> None:
-        """Purges this node's replicas that others can stand in for, and only then last copies."""
+        """If the disk is filling, purge local replicas of deleted topics: redundant ones first, last
+        copies last.
+        """
         if (least := await self._bytes_that_matter()) is None:
             self._stuck = False
             return

@@ -31,7 +31,7 @@ OTHER_DESCRIPTORS = 128
 outputs, pipes of worker processes, and a few callers of the Admin API and of /metrics."""
 
 CONNECTIONS_MIN = 16
-"""This many connections are allowed, however few descriptors there are."""
+"""The lowest limit on connections, however few file descriptors there are."""
 
 _log = logging.getLogger("rivven.app")
 
@@ -136,7 +136,7 @@ def record_limits(config: Config) -> RecordLimits:
 
 
 def topic_names(config: Config) -> TopicNameRule:
-    """What names of new topics must look like."""
+    """Returns the configured rules for the names of new topics."""
     wanted = config.validation.topic_name
     return TopicNameRule(
         None if wanted.pattern is None else re.compile(wanted.pattern),

@@ -32,7 +32,7 @@ _log = logging.getLogger("rivven.app")
 OLD_JOURNAL_WARNING = "an older journal undoes later changes, so repeat revocations, denials and masks"
 
 _DELETION_KEY = b"topic-deleted/"
-"""The beginning of the key of a `TopicDeleted` record."""
+"""The prefix of the key of a `TopicDeleted` record in the journal."""
 
 
 class MetadataJournal(LocalJournal):
@@ -90,7 +90,11 @@ class MetadataJournal(LocalJournal):
         self._refuse_empty_folder(topics)
 
     def _refuse_empty_folder(self, topics: Mapping[UUID, Topic]) -> None:
-        """A start would put new partitions below the mount point, where the volume then hides them."""
+        """Raises StartFailed if the folder of partitions is unexpectedly empty, as when its volume is not
+        mounted.
+
+        A start would put new partitions below the mount point, where the volume would later hide them.
+        """
         logs = self._logs
         if logs.with_directory() or not any(topic_id in topics for topic_id, _ in logs.stored()):
             return
@@ -103,7 +107,9 @@ class MetadataJournal(LocalJournal):
         )
 
     def _refuse_newer_partitions(self, topics: Mapping[UUID, Topic]) -> None:
-        """A partition that this journal neither knows nor has deleted was made after its end."""
+        """Raises StartFailed for a partition that the journal neither knows nor has deleted: the journal
+        is outdated.
+        """
         unknown = sorted(
             f"{topic_id}-{index}"
             for topic_id, index in self._logs.with_directory()

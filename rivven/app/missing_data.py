@@ -85,7 +85,10 @@ def _require_files(config: Config, exit_code: ExitCode) -> None:
 
 
 def _is_empty(data_dir: Path) -> bool:
-    """What a refused start of an earlier version left, such as a new identity, is no data."""
+    """Whether a data directory holds no data.
+
+    Leftovers of a refused start, such as an identity, do not count.
+    """
     try:
         names = set(_names_in(data_dir))
         return not (

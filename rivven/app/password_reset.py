@@ -40,7 +40,7 @@ MAJORITY_SECONDS = 20.0
 
 
 def reset_password(config: Config, name: str) -> FirstAdmin:
-    """Give the user another password and return both. Raises StartFailed."""
+    """Give a stopped broker's user a new password, and return the name and password. Raises StartFailed."""
     require_data(config)
     alone = is_there(config.data_dir / METADATA_JOURNAL)
     if not alone and not is_there(config.data_dir / QUORUM_JOURNAL):

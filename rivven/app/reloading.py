@@ -1,7 +1,9 @@
-"""A reload with an answer, for `rivven server reload`: SIGHUP alone cannot say that a file was refused.
+"""Lets `rivven server reload` learn the result of a reload.
 
-The command listens on an abstract socket that is named after the process, and sends the signal. Each process
-that gets it connects once, and sends a `ReloadAnswer`. So no file, port or login is needed.
+SIGHUP alone cannot say that a file was refused.
+
+The command listens on an abstract socket that is named after the process, and sends the signal. Each
+process that gets it connects once, and sends a `ReloadAnswer`. So no file, port or login is needed.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ from typing import Final
 from msgspec import Struct, json
 
 ANSWER_BYTES: Final = 60_000
-"""An answer fits into the socket's buffer, so the broker never waits for the command."""
+"""The size limit of a reload's result. It fits the socket's buffer, so the broker never waits to send it."""
 _LINES, _LINE_CHARACTERS = 10, 900
 
 
@@ -38,7 +40,10 @@ def answer(pid: int, refused: Sequence[str], further: int = 0) -> None:
 
 
 def ask(pid: int, seconds: float) -> list[str]:
-    """Has a broker reload, and returns what it refuses. Raises OSError, also if an answer takes `seconds`."""
+    """Signal a broker to reload, and return what it refused.
+
+    Raises OSError, also after `seconds` without answer.
+    """
     owner = os.stat(f"/proc/{pid}").st_uid
     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as listener:
         listener.settimeout(seconds)

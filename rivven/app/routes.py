@@ -141,7 +141,7 @@ def _explainer(services: AdminServices) -> Explainer:
 
 
 def _security(services: AdminServices) -> list[Route]:
-    """Returns the security routes, which the root and each realm serve from their own state."""
+    """Returns the security routes, which the root and each tenant or namespace serve from their own state."""
     entropy, iterations = services.entropy, services.scram_iterations
     parts: list[Callable[[AdminServices | Realm], list[Route]]] = [
         lambda own: tokens.routes(own.tokens),

@@ -65,11 +65,11 @@ class Stage(Enum):
     CONNECTIONS = auto()
     REQUESTS = auto()
     WORK = auto()
-    """Coordinators and background work."""
+    """The stage that stops the coordinators and background work."""
     UPLOADS = auto()
     """The backup uploads what was written. The last stop of this stage cancels `Services.tasks`."""
     DATA = auto()
-    """The metadata, the audit trail and the logs, and whatever writes to them a last time."""
+    """The stage that closes the metadata, the audit trail and the logs, after their last writes."""
 
 
 class Services:
@@ -123,12 +123,15 @@ class Services:
         self.cluster: Cluster | None = None
         self.keys: KeyService | None = None
         self.relay_handlers: dict[str, Callable[[Any], Any]] = {}
-        """Features answer the questions of `http.relay.nodes` here, by tag. A handler may be asynchronous."""
+        """The features' handlers for requests of `http.relay.nodes`, by tag.
+
+        A handler may be asynchronous.
+        """
         self._node_relays: list[NodeRelay] = []
         self.admin_url = ""
         """The Admin API for clients on this machine, once it is bound; empty without one."""
         self.meters: Mapping[int, Meter] = {}
-        """What each tenant and namespace uses on this node, by its number."""
+        """The usage meters of the tenants and namespaces on this node, by their numeric ids."""
         self.accepting = False
         """True from the end of the start until the stop begins."""
         self._stops: dict[Stage, list[Stop]] = {stage: [] for stage in Stage}

@@ -51,7 +51,10 @@ async def _problems(config: Config) -> list[StartFailed]:
 
 
 def _looks(config: Config, metrics: Metrics, clock: AgreedClock) -> Iterator[_Look]:
-    """The checks. They are independent, so that all problems are reported at once."""
+    """The individual checks of a configuration.
+
+    They are independent, so all problems are reported at once.
+    """
     yield partial(Auditing, config, OsFiles(), clock, metrics)
     if not config.dev:  # A development start creates its own certificates.
         for section in sections_in_use(config).values():

@@ -130,8 +130,11 @@ class Storage:
         return self.directory
 
     def sync_failed(self, path: str, error: OSError) -> None:
-        """Take the directory offline, unless `path` is an audit log or key store on a disk of its own. Any
-        thread may call."""
+        """After a failed fsync of `path`, take the data directory offline, unless `path` is on another
+        disk.
+
+        An audit log or a key store may be. Any thread may call this.
+        """
         if (directory := self.directory) is None:
             return
         with suppress(OSError):  # A disk that cannot tell may be this one.
@@ -145,7 +148,7 @@ class Storage:
         return StartFailed(error.message, hint or error.hint, ExitCode.DATA_DIRECTORY)
 
     async def open_keys(self, tasks: Tasks) -> None:
-        """Open the keys if there are any, before anything sealed is read. Raises StartFailed."""
+        """Open the encryption keys, if any, before anything encrypted is read. Raises StartFailed."""
         files, data_dir = self._private, self._config.data_dir
         journal = QUORUM_JOURNAL if self.is_member else METADATA_JOURNAL
         sealed = await asyncio.to_thread(is_sealed, self.files, f"{data_dir}/{journal}")
@@ -301,7 +304,7 @@ class Storage:
             await self.encryption.forget_removed(topics, known)
 
     async def close(self) -> None:
-        """Flush and leave the mark of a clean shutdown."""
+        """Flush and close the data directory, and record that the shutdown was clean."""
         if self.directory is not None:
             await self.directory.close()
             self.directory = None
@@ -329,7 +332,7 @@ class Storage:
         self.reserve.served.add(f"{self._opened().path}/{PARTITIONS_NAME}/{topic_id}-0")
 
     async def space(self) -> tuple[int, int]:
-        """(total bytes, usable bytes) of the volume."""
+        """Returns the total and the usable bytes of the data directory's volume."""
         found = await asyncio.to_thread(os.statvfs, self._config.data_dir)
         return found.f_blocks * found.f_frsize, found.f_bavail * found.f_frsize
 

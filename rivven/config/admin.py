@@ -24,7 +24,7 @@ _HOST_NAME = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?")
 
 
 class SsoConfig(Strict):
-    """The console as a client of an identity provider."""
+    """Single sign-on for the console, which acts as an OpenID Connect client of an identity provider."""
 
     issuer: Text = Field(description="One of the issuers of auth.oidc.")
     client_id: Text = Field(description="The console's OIDC client id.")
@@ -48,7 +48,10 @@ class SsoConfig(Strict):
 
 
 class AdminConfig(Strict):
-    """The Admin API. There is one when the section is there, and with `rivven server --dev`."""
+    """The settings of the Admin API.
+
+    It is served if this section is present, and with `rivven server --dev`.
+    """
 
     enabled: bool = Field(default=True, description="Whether the Admin API is served.")
     bind: HostPort = Field(default="127.0.0.1:9094", description="The Admin API's address and port.")
@@ -74,7 +77,7 @@ class AdminConfig(Strict):
 
     @property
     def address(self) -> Address:
-        """`bind`, parsed."""
+        """The host and port of `bind`."""
         return parse_address(self.bind)
 
     @property
@@ -94,7 +97,7 @@ class AdminConfig(Strict):
 
 
 class SchemaRegistryConfig(Strict):
-    """The registry is always under /registry of the Admin API. This gives it a port with nothing else."""
+    """A separate port for the schema registry, which is also always under /registry of the Admin API."""
 
     bind: HostPort | None = Field(
         default=None, description="An extra listener for the registry, with the Admin API's TLS settings."

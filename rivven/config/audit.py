@@ -50,7 +50,7 @@ TRAIL_BYTES_MIN = 16 << 20
 
 
 class AuditOutput(Strict):
-    """One place audit lines go to."""
+    """One destination of audit lines."""
 
     type: str = Field(description="file, topic, stream, syslog, or the name of an installed audit sink.")
     required: bool | None = Field(
@@ -102,7 +102,7 @@ class AuditOutput(Strict):
 
 
 class AuditRotation(Strict):
-    """When a file is full."""
+    """When the current audit file is closed and a new one is begun."""
 
     max_bytes: int = Field(default=104_857_600, ge=65_536, description="Size at which the log rotates.")
     max_age_hours: float = Field(default=24.0, gt=0, le=8_760, description="Age at which the log rotates.")
@@ -114,7 +114,7 @@ class AuditRotation(Strict):
 
 
 class AuditRetention(Strict):
-    """When a full file is removed; the current one never is."""
+    """When rotated audit files are removed. The current file never is."""
 
     max_files: int | None = Field(default=None, ge=1, le=100_000, description="Old files kept; null: all.")
     max_age_days: float | None = Field(
@@ -138,7 +138,7 @@ class AuditRetention(Strict):
 
 
 class AuditConfig(Strict):
-    """The audit trail."""
+    """The settings of the audit trail: which events are recorded, and where they go."""
 
     enabled: bool = Field(default=True, description="Whether audit events are recorded.")
     log_path: FilePath | None = Field(
@@ -203,7 +203,7 @@ class AuditConfig(Strict):
         return self
 
     def file_path(self, data_dir: Path) -> Path | None:
-        """Where the audit log is; None without one."""
+        """Returns the path of the audit log file, or None if no output is a file."""
         for output in self.outputs:
             if output.type == "file":
                 return output.path or self.log_path or data_dir / "audit" / "audit.log"

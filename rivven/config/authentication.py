@@ -16,7 +16,7 @@ ITERATIONS_MIN, ITERATIONS_MAX = 4096, 1_000_000  # Clients refuse other counts.
 
 
 class DecoyShape(Strict):
-    """How the verifier of an unknown user looks."""
+    """The parameters of the fake SCRAM challenge that hides that a user is unknown."""
 
     iterations: int = Field(ge=ITERATIONS_MIN, le=ITERATIONS_MAX, description="The decoy's hash rounds.")
     salt_bytes: int = Field(ge=8, le=128, description="The decoy's salt length.")
@@ -55,7 +55,7 @@ class ScramConfig(Strict):
 
 
 class AuthConfig(Strict):
-    """Authentication."""
+    """The section `auth`: how clients log in."""
 
     mechanism: list[str] = Field(
         default=["SCRAM-SHA-256", "SCRAM-SHA-512"],

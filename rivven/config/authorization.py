@@ -10,7 +10,7 @@ from rivven_shared.rule_names import doubt_about_principal, never_matches
 
 
 class AuthorizationConfig(Strict):
-    """Who may do what."""
+    """The section `authorization`: the authorizers that decide requests, and the super users."""
 
     authorizers: list[str] = Field(
         default=["acl", "rbac"],
@@ -46,7 +46,10 @@ class AuthorizationConfig(Strict):
         return self
 
     def warnings(self) -> list[str]:
-        """Names the super users that nobody can be. The broker starts all the same."""
+        """Returns warnings about configured super users that no login can match.
+
+        The broker starts all the same.
+        """
         star = "User:* is no wildcard here; name each user"
         doubts = (star if name == "User:*" else doubt_about_principal(name) for name in self.super_users)
         return [f"authorization.super_users: {never_matches(doubt)}" for doubt in doubts if doubt]

@@ -605,7 +605,7 @@ _IN_OTHER_UNITS: dict[str, tuple[tuple[str, int], ...]] = {
     "log.retention.ms": (("log.retention.minutes", MS_PER_MINUTE), ("log.retention.hours", MS_PER_HOUR)),
     "log.roll.ms": (("log.roll.hours", MS_PER_HOUR),),
 }
-"""Coarser names of a time in ms, finest first: the first that is set counts (as Kafka)."""
+"""The alternative names, in coarser units, of time settings. The finest that is set wins, as in Kafka."""
 
 _COARSE = (
     _fixed(

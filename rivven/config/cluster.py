@@ -1,4 +1,4 @@
-"""The section that makes a node part of a cluster. Values only."""
+"""The configuration section `cluster`, which makes a node part of a cluster. It only validates values."""
 
 from __future__ import annotations
 

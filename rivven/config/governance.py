@@ -20,14 +20,14 @@ names file and key."""
 
 
 class PiiAction(Strict):
-    """What happens to findings of one severity."""
+    """What the broker does when it detects personal data of one severity."""
 
     type: Literal["warn", "mask", "reject"] = Field(description="Report, mask, or reject the batch.")
     severity: Severity = Field(description="The pattern severity that triggers this action.")
 
 
 class PiiPattern(Strict):
-    """One kind of personal data."""
+    """A pattern that detects one kind of personal data."""
 
     name: str = Field(
         pattern=r"^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$",
@@ -80,7 +80,7 @@ def _require_one_set(regexes: list[str]) -> None:
 
 
 class PiiDetectionConfig(Strict):
-    """What to look for, and what to do then."""
+    """Which personal data to detect in records, and what to do when it is found."""
 
     enabled: bool = Field(
         default=False, description="Whether records produced to this node are scanned for personal data."
@@ -113,7 +113,9 @@ class PiiDetectionConfig(Strict):
 
 
 class DataGovernanceConfig(Strict):
-    """What this node adds to the rules on data of `rivven rules`."""
+    """This node's settings for data rules (`rivven rules`): protection of masks, detection of personal
+    data.
+    """
 
     protect_masks: bool = Field(
         default=False,

@@ -20,7 +20,7 @@ from rivven.config.wording import from_pydantic
 
 
 class _IssuersFile(Strict):
-    """What stands in the file."""
+    """The content of the file of OpenID Connect issuers."""
 
     issuers: list[OidcIssuerConfig] = Field(default=[], max_length=ISSUERS_MAX)
 

@@ -56,7 +56,7 @@ class ListenerConfig(Strict):
 
     @property
     def address(self) -> Address:
-        """`bind`, parsed."""
+        """The host and port of `bind`."""
         return parse_address(self.bind)
 
     @property

@@ -51,7 +51,7 @@ _NO_PLACE = RegionConfig.model_construct()
 
 
 class NodeConfig(Strict):
-    """Who this node is in the cluster."""
+    """This node's identity in the cluster."""
 
     id: int = Field(default=1, ge=0, le=INT_MAX, description="The node id clients see; fixed at first start.")
     rack: str | None = Field(
@@ -78,7 +78,7 @@ class ServerTlsConfig(TlsConfig):
 
 
 class ServerConfig(Strict):
-    """What all listeners share."""
+    """The settings that all listeners share."""
 
     tls: ServerTlsConfig | None = Field(
         default=None, description="Certificate of every TLS listener without its own."
@@ -115,7 +115,7 @@ class LoggingConfig(Strict):
 
 
 class Config(Strict):
-    """Everything a broker is started with."""
+    """The broker's whole configuration."""
 
     insecure: bool = Field(
         default=False,

@@ -1,6 +1,6 @@
-"""Moments as people write them, such as `15m`, `now` or `2026-01-31 12:00 Europe/Berlin`.
+"""Parses points in time as people write them, such as `15m`, `now` or `2026-01-31 12:00 Europe/Berlin`.
 
-A moment is a number of milliseconds since 1970. The caller says what time it is.
+Such a *moment* is a number of milliseconds since 1970. The caller says what time it is.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ _FORMS = "write now, 15m, 2026-01-31T12:00:00Z, '2026-01-31 12:00 Europe/Berlin'
 
 
 def moment_in(text: str, now_ms: int, *, ahead: bool = False, compact_dates: bool = False) -> int:
-    """Reads a moment, and raises ValueError with advice. What lies before 1970 is 0.
+    """Parse a point in time into milliseconds since 1970, at least 0. Raises ValueError with advice.
 
-    A length of time counts back from now, or forwards with `ahead`. With `compact_dates`, `20260131` is a
-    date, since the caller never took it for milliseconds.
+    A duration counts back from now, or forwards with `ahead`. With `compact_dates`, `20260131` is a date
+    instead of a number of milliseconds.
     """
     text = text.strip()
     if text.lower() == "now":
@@ -46,9 +46,11 @@ def moment_in(text: str, now_ms: int, *, ahead: bool = False, compact_dates: boo
 
 
 def check_milliseconds(number: int, *, in_numbers: bool = False) -> None:
-    """Raises ValueError, with each reading, if the number looks like Unix seconds or a compact date.
+    """Raises ValueError if a timestamp meant as milliseconds looks like Unix seconds or a date like
+    20260131.
 
-    With `in_numbers`, the advice is for a field that takes nothing but milliseconds.
+    The error shows each interpretation. With `in_numbers`, its advice suits a field that takes only
+    milliseconds.
     """
     readings = []
     if YEAR_2000_MS // 1000 <= number < 10**10:
@@ -65,7 +67,10 @@ def check_milliseconds(number: int, *, in_numbers: bool = False) -> None:
 
 
 def moment_text(moment_ms: int, *, exact: bool = False) -> str:
-    """The moment in UTC, as `moment_in` takes it. With `exact` it always has milliseconds."""
+    """Format a timestamp in UTC, so that `moment_in` can parse it.
+
+    With `exact` it always has milliseconds.
+    """
     moment = _EPOCH + min(moment_ms, _LAST_MS) * _MS
     digits = "milliseconds" if exact or moment.microsecond else "seconds"
     return moment.isoformat(timespec=digits).replace("+00:00", "Z")

@@ -1,4 +1,4 @@
-"""The rule for the prefixes that keep the names of external sources apart. Pure."""
+"""Checks the prefixes that keep the user and group names of different identity providers apart. Pure."""
 
 from __future__ import annotations
 

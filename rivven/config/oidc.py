@@ -155,7 +155,10 @@ class KubernetesLoginsConfig(Strict):
         return url
 
     def as_issuer(self, issuer: str) -> OidcIssuerConfig:
-        """Users and groups get the names that they have in Kubernetes, whatever other issuers there are."""
+        """Returns the equivalent OIDC issuer.
+
+        Users and groups keep their Kubernetes names, whatever other issuers exist.
+        """
         return _ServiceAccounts.model_construct(
             issuer=issuer,
             jwks_url=self.api_server.rstrip("/") + "/openid/v1/jwks",
@@ -191,7 +194,10 @@ class OidcConfig(Strict):
 
     @property
     def known_issuers(self) -> list[OidcIssuerConfig]:
-        """The issuers as far as no file must be read, so the API server's address stands for its name."""
+        """The issuers that are known without reading a file.
+
+        Kubernetes' is named by its API server's address.
+        """
         own = self.kubernetes
         return [*self.issuers, *([own.as_issuer(own.api_server)] if own else [])]
 

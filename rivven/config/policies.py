@@ -44,7 +44,7 @@ class CedarConfig(Strict):
 
 
 class AclFileConfig(Strict):
-    """Access rules that are only tried."""
+    """A file of ACLs for shadow authorization, which are evaluated but not enforced."""
 
     file: FilePath | None = Field(
         default=None,
@@ -53,7 +53,10 @@ class AclFileConfig(Strict):
 
 
 class ShadowConfig(Strict):
-    """A candidate evaluated beside what is in force: differences are counted and recorded, answers stay."""
+    """Candidate access rules that are evaluated beside the active ones, but not enforced.
+
+    Decisions that differ are counted and recorded.
+    """
 
     authorizers: list[str] | None = Field(
         default=None,

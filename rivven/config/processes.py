@@ -19,7 +19,7 @@ PROCESSES_NAME = "processes"
 
 
 class ProcessesConfig(Strict):
-    """How many processes serve, and where the further ones listen."""
+    """How many broker processes run on this machine, and where the additional ones listen."""
 
     count: int | None = Field(
         default=None,

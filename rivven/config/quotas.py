@@ -52,7 +52,7 @@ class RateLimitingConfig(Strict):
 
 
 class TopicNameConfig(Strict):
-    """Names of new topics."""
+    """The rules for the names of new topics."""
 
     pattern: str | None = Field(
         default=None,
@@ -72,14 +72,14 @@ class TopicNameConfig(Strict):
 
 
 class KeyConfig(Strict):
-    """Keys of records."""
+    """The limits on the keys of records."""
 
     max_size: int | None = Field(default=None, ge=0, le=INT_MAX, description="Maximum record key bytes.")
     required: bool = Field(default=False, description="Whether every record must have a key.")
 
 
 class HeadersConfig(Strict):
-    """Headers of records."""
+    """The limits on the headers of records."""
 
     max_count: int | None = Field(default=None, ge=0, le=INT_MAX, description="Maximum headers per record.")
     max_key_size: int | None = Field(default=None, ge=0, le=INT_MAX, description="Maximum header name bytes.")
@@ -104,7 +104,7 @@ class IpAllowlistConfig(Strict):
 
 
 class SecurityConfig(Strict):
-    """What concerns all listeners."""
+    """The network restrictions that apply to all listeners."""
 
     ip_allowlist: IpAllowlistConfig = Field(
         default=IpAllowlistConfig(), description="Networks whose addresses may connect."

@@ -13,7 +13,7 @@ Region = Annotated[str, AfterValidator(checked_region)]
 
 
 class ResidencyConfig(Strict):
-    """Which borders the data of this cluster may cross."""
+    """Data residency: whether this cluster's data may go to other regions, and to which."""
 
     allow_cross_region: bool = Field(
         default=False,
@@ -27,7 +27,7 @@ class ResidencyConfig(Strict):
 
 
 class RegionConfig(Strict):
-    """Where this node lies."""
+    """The region that this node is in, and the data residency settings."""
 
     region: Region | None = Field(
         default=None, description="The region of all nodes, such as eu-central-1; stored in the metadata."

@@ -1,4 +1,4 @@
-"""What to write instead of a setting of Kafka's `server.properties` that means nothing here. Pure."""
+"""Advice on what to use instead of settings of Kafka's `server.properties` that Rivven lacks. Pure."""
 
 from __future__ import annotations
 

@@ -64,7 +64,10 @@ class Setting:
     file_key: str | None = None
 
     def parse(self, text: str) -> SettingValue:
-        """The value written as `text`; raises ValueError whose message is the reason, without the name."""
+        """Parse the setting's value from text.
+
+        Raises ValueError with the reason, without the setting's name.
+        """
         text = text.strip()
         match self.type:
             case SettingKind.BOOLEAN:

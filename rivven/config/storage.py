@@ -41,7 +41,7 @@ def _beside(data_dir: Path) -> Path:
 
 
 class KeyringConfig(Strict):
-    """KEKs in a file of this machine."""
+    """Keeps the key-encryption keys (KEKs) in a file on this machine."""
 
     path: FilePath | None = Field(
         default=None, description="The keyring file, mode 0600; key_directory/keyring by default."
@@ -56,7 +56,7 @@ _AWS_FIELDS = ("region", "role_arn", "external_id", "access_key_id", "secret_acc
 
 
 class KmsConfig(Strict):
-    """KEKs in a key management service."""
+    """Keeps the key-encryption keys (KEKs) in a key management service."""
 
     provider: Literal["aws", "gcp"] = Field(default="aws", description="The KMS vendor.")
     key_id: Text | None = Field(
@@ -125,7 +125,7 @@ _GIVEN = frozenset[str]().union(*_AUTH_FIELDS.values())
 
 
 class VaultAuthConfig(Strict):
-    """How to log in to a transit server."""
+    """How the broker logs in to Vault or OpenBao."""
 
     method: Literal["token", "approle", "kubernetes"] = Field(default="token", description="How to log in.")
     token: SecretReference | None = Field(default=None, description="A token, as file:PATH or env:NAME.")
@@ -156,7 +156,7 @@ class VaultAuthConfig(Strict):
 
 
 class VaultConfig(Strict):
-    """KEKs in the transit engine of Vault or OpenBao."""
+    """Keeps the key-encryption keys (KEKs) in the transit engine of Vault or OpenBao."""
 
     address: Text | None = Field(default=None, description="The server, as https://vault.example.com:8200.")
     mount: Text = Field(default="transit", description="Where the transit engine is mounted.")
@@ -175,7 +175,7 @@ class VaultConfig(Strict):
 
 
 class Pkcs11Config(Strict):
-    """KEKs in an HSM or another token that has a PKCS#11 module."""
+    """Keeps the key-encryption keys (KEKs) in an HSM or another token that has a PKCS#11 module."""
 
     module: FilePath | None = Field(default=None, description="The vendor's shared library.")
     token: Text | None = Field(default=None, description="The label of the token.")
@@ -319,7 +319,7 @@ class RemoteConfig(Strict):
     @field_validator("prefix")
     @classmethod
     def _is_folder(cls, prefix: str) -> str:
-        """A prefix always ends with a slash, or else `prod` would contain `prod2`."""
+        """Normalize the bucket prefix to end with a slash, or else `prod` would contain `prod2`."""
         if prefix and re.fullmatch(r"(?:[\w=-][\w.=-]*/)+", prefix.removesuffix("/") + "/", re.ASCII) is None:
             raise ValueError("must be a path such as prod/, of letters, digits and . _ - =")
         return prefix and prefix.removesuffix("/") + "/"
@@ -343,7 +343,7 @@ class RemoteConfig(Strict):
 
 
 class StorageConfig(Strict):
-    """What is on the disk, and in the bucket."""
+    """The section `storage`: how data is stored on the disk and in the object storage bucket."""
 
     encryption: EncryptionConfig = Field(
         default=EncryptionConfig(), description="Encryption at rest and the keys for it."

@@ -45,7 +45,7 @@ class YamlProblem(ValueError):
 
 
 class _TypedLoader(_SafeLoader):
-    """Refuses repeated keys."""
+    """A YAML loader that refuses repeated keys, and reads numbers as numbers."""
 
     def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> dict[Any, Any]:
         seen: set[str] = set()
@@ -103,7 +103,10 @@ def parse_mapping(content: bytes, *, typed: bool = False) -> dict[str, Any]:
 
 
 def parse_documents(content: bytes) -> list[tuple[dict[str, Any], dict[KeyPath, int]]]:
-    """What `parse_mapping` and `lines_of` give for each document, with aliases. Raises YamlProblem."""
+    """Parse a YAML text of several documents, which may use aliases. Raises YamlProblem.
+
+    Each document gives its mapping, and the line numbers of its keys as `lines_of` does.
+    """
     found: list[tuple[dict[str, Any], dict[KeyPath, int]]] = []
     with _checked(content, aliases=True) as text:
         for node in yaml.compose_all(text, _Loader):

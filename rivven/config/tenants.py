@@ -20,7 +20,7 @@ class TopicBounds(Strict):
 
 
 class TenantsConfig(Strict):
-    """What holds for every tenant."""
+    """The operator's settings that apply to every tenant."""
 
     policy_dir: FilePath | None = Field(
         default=None,

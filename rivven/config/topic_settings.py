@@ -303,7 +303,10 @@ class TopicConfig:
 
     @property
     def deletes_locally(self) -> bool:
-        """Whether retention deletes local segments. With an empty cleanup.policy, only uploaded ones."""
+        """Whether retention deletes local segments.
+
+        With an empty cleanup.policy, it deletes only uploaded ones.
+        """
         return self.deletes or (self.remote_storage_enable and not self.compacted)
 
     @property

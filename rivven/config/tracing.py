@@ -20,7 +20,7 @@ def _private(url: str | None) -> str | None:
 
 
 class TracingConfig(Strict):
-    """Where spans go, and how many."""
+    """The OpenTelemetry collector that gets trace spans, and how many requests are traced."""
 
     endpoint: str | None = Field(
         default=None,
@@ -35,7 +35,7 @@ class TracingConfig(Strict):
 
 
 class ClientMetricsConfig(Strict):
-    """Where the metrics go that clients push."""
+    """The OpenTelemetry collector that gets the metrics which clients push (KIP-714)."""
 
     endpoint: str | None = Field(
         default=None,

@@ -66,9 +66,11 @@ Seconds = Annotated[float, Field(gt=0, le=86_400)]
 
 
 class Strict(BaseModel):
-    """A section of the file: unknown keys, wrong types and changes are refused.
+    """The base of the configuration's sections.
 
-    Fixed words are known in any letter case, and amounts may have a unit.
+    They are immutable, and refuse unknown keys and wrong types.
+
+    Values from a fixed set are accepted in any letter case, and amounts may have a unit.
     """
 
     # `defer_build`: only `Config` is ever validated, and also building each section doubled the time.
@@ -105,7 +107,7 @@ def _words_of(section: type[BaseModel]) -> dict[str, dict[str, str]]:
 
 @functools.cache
 def _numbers_of(section: type[BaseModel]) -> frozenset[str]:
-    """The keys of the fields that take a number and no truth value."""
+    """Returns the keys of a section's fields that take a number and no boolean."""
     return frozenset(
         info.alias or name
         for name, info in section.model_fields.items()

@@ -87,7 +87,10 @@ class ApiKey(IntEnum):
 
 
 class Api(NamedTuple):
-    """What is offered for one key. `min`..`max` is what ApiVersions lists; `decodable_from` may be higher."""
+    """The offered versions of one Kafka API.
+
+    ApiVersions lists `min`..`max`; `decodable_from` may be higher.
+    """
 
     min: int
     max: int
@@ -197,5 +200,8 @@ def is_flexible(api_key: int, version: int) -> bool:
 
 
 def response_header_version(api_key: int, version: int) -> int:
-    """0 for classic, 1 for flexible versions; an ApiVersions answer is always 0 (KIP-511)."""
+    """Returns a response's header version: 1 for flexible versions, else 0.
+
+    ApiVersions always has 0 (KIP-511).
+    """
     return 1 if OFFERED.get((api_key, version), False) and api_key != _API_VERSIONS else 0

@@ -138,7 +138,9 @@ def _skip_tags(frame: Buffer, pos: int) -> int:
 
 
 class _Codec:
-    """The compiled functions of one family of messages, filled on first use; bounded by what is offered."""
+    """The compiled parse and write functions for one kind of message, such as requests, cached at first
+    use.
+    """
 
     def __init__(
         self,
@@ -361,7 +363,7 @@ def parse_response_in_pieces(
 
 
 def parse_data(name: str, version: int, buf: Buffer, pos: int = 0) -> Any:
-    """A stored struct such as OffsetCommitValue; the caller has read the version in front of it."""
+    """Parse a stored struct such as OffsetCommitValue. The caller has read the version in front of it."""
     return _data.parse(name, version, buf, pos)
 
 
@@ -381,7 +383,9 @@ def write_response(api_key: int, version: int, response: Message | EncodedBody) 
 
 
 def encode_partition(version: int, entry: FetchResponse.PartitionData) -> FetchResponse.PartitionData:
-    """Returns what stands for an entry without records or error in all Fetch responses of this version."""
+    """Encode a Fetch response's partition entry without records or error, for reuse in responses of a
+    version.
+    """
     out = bytearray()
     _partition_writer(version)(entry, out)
     return EncodedPartition(out)  # type: ignore[return-value]
@@ -394,7 +398,7 @@ def _partition_writer(version: int) -> Callable[..., None]:
 
 
 def write_data(name: str, version: int, data: Message) -> bytes:
-    """A stored struct, without the version that precedes it."""
+    """Encode a stored struct such as OffsetCommitValue, without the version that precedes it."""
     return bytes(_data.write(name, version, data, bytearray()))
 
 

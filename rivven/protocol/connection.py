@@ -26,16 +26,16 @@ from rivven.protocol.exceptions import (
 from rivven.protocol.primitives import Buffer
 
 MAX_FRAME_BYTES_UNAUTHENTICATED: Final = 512 * 1024
-"""Kafka's `sasl.server.max.receive.size`: no handshake token is larger."""
+"""The largest frame before login: Kafka's `sasl.server.max.receive.size`. No handshake token is larger."""
 
 MAX_FRAME_BYTES: Final = 100 * 1024 * 1024
-"""Kafka's `socket.request.max.bytes`."""
+"""The largest request frame by default: Kafka's `socket.request.max.bytes`."""
 
 MAX_PIPELINED_UNAUTHENTICATED: Final = 16
 """Most requests in flight before authentication. Clients then wait for each response, so this is ample."""
 
 SCRATCH_BYTES: Final = 64 * 1024
-"""Room for one read of small requests."""
+"""The size of the scratch buffer into which small requests are read."""
 
 FIRST_ALLOCATION_UNAUTHENTICATED: Final = 16 * 1024
 """The first allocation for a frame before authentication. The buffer then doubles as bytes arrive."""
@@ -129,7 +129,7 @@ class ProtocolCore:
         self._allocation = FIRST_ALLOCATION
 
     def get_buffer(self) -> memoryview:
-        """Where the next bytes go; never empty. Valid until the next call of `bytes_received`."""
+        """Returns the non-empty buffer to receive the next bytes into. It is valid until `bytes_received`."""
         return self._scratch if self._frame is None else self._frame[self._filled :]
 
     def bytes_received(self, count: int) -> list[Frame]:

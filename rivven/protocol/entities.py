@@ -66,7 +66,10 @@ def unmarked(message: type[Struct]) -> list[str]:
 
 
 def entities_of(message: type[Struct]) -> set[str | ByType]:
-    """The marks of all names in a message. A `topic_id` counts as a topic's name."""
+    """Returns the kinds of names (topic, group, ...) that a message holds.
+
+    A `topic_id` counts as a topic name.
+    """
     return {
         "topicName" if field.name == "topic_id" else field.entity or NO_NAME
         for _, field in _fields_within(message, message)
@@ -84,7 +87,7 @@ def own_names(part: Struct, entity: str | None, version: int) -> Iterator[tuple[
 
 
 def all_names(message: Struct, entity: str) -> Iterator[str]:
-    """The names with this mark at any depth of a message, in the order of its fields."""
+    """The names of one kind (`entity`), such as topic names, at any depth of a message, in field order."""
 
     def within(part: Struct) -> Iterator[str]:
         for field in _leading_to(message.__class__, part.__class__, entity):

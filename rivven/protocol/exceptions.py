@@ -1,7 +1,7 @@
-"""The one exception family of the protocol layer.
+"""The exceptions of the protocol layer. Parsing bytes from a peer may raise no others.
 
-Foreign bytes may raise nothing else. Each message is one line, fit for a log, and never repeats the bytes of
-a peer (they may hold secrets); it must not carry Kafka error codes, those belong to the layers above.
+Each message is one line, fit for a log, and never repeats the bytes of a peer (they may hold secrets). It
+must not carry Kafka error codes, which belong to the layers above.
 """
 
 from __future__ import annotations

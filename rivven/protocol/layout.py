@@ -30,13 +30,13 @@ _METHOD_ENDINGS: Final = {"topicName": "_topic", "groupId": "", "transactionalId
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """One message in one version. `name` prefixes error texts."""
+    """The wire layout of one Kafka message in one version. `name` prefixes error texts."""
 
     message: type[Message]
     version: int
     flexible: bool
     translated: bool = False
-    """Whether the compiled function passes marked names through its argument `translation`."""
+    """Whether the compiled function adds or removes namespace prefixes, with its argument `translation`."""
 
     @property
     def name(self) -> str:
@@ -56,7 +56,10 @@ class Layout:
         )
 
     def translating(self, field: Field, way: Literal["stored", "local"], name: str, holder: str) -> str:
-        """An expression for `name`, a value of the field, after its translation. `holder` is the struct."""
+        """Returns source code that translates the field value `name` for a namespace.
+
+        `holder` is its struct.
+        """
 
         def call(entity: str | None) -> str:
             ending = _METHOD_ENDINGS.get(entity or "") if self.translated else None
@@ -70,7 +73,7 @@ class Layout:
         return "".join(f"{one} if {holder}.{mark.field} == {kind} else " for kind, one in cases) + otherwise
 
     def plain(self, struct: type[Struct]) -> list[Field]:
-        """The fields written in line, in wire order."""
+        """The fields that are not tagged, in wire order."""
         return [field for field in fields_of(struct, self.version) if field.tag is None]
 
     def tagged(self, struct: type[Struct]) -> list[Field]:

@@ -2,6 +2,9 @@
 
 The topic `orders` of `acme/prod` is stored as `@acme/prod.7/orders`. The number is never used again, so a
 namespace that is made anew inherits nothing. Names of the root have no prefix.
+
+A *realm* is a tenant (`acme`) or one of its namespaces (`acme/prod`). The *root* is the namespace outside
+all tenants. A *local* name is a stored name without its prefix.
 """
 
 from __future__ import annotations
@@ -32,7 +35,9 @@ def prefix_of(stored: str) -> str:
 
 
 def realm_of(stored: str) -> str:
-    """The namespace that owns a stored name, such as `acme/prod`. That of the root is empty."""
+    """Returns the namespace that owns a stored name, such as `acme/prod`, or "" for a name outside any
+    tenant.
+    """
     found = _PREFIX.match(stored)
     return (found and found[1]) or ""
 
@@ -73,7 +78,7 @@ class Translation:
         self.prefix = prefix
         self._imports = imports or _NONE
         self.aliases = {stored: alias for alias, stored in imports.items()} or _NONE
-        """The reverse of `imports`."""
+        """The local alias of each imported topic, by its stored name: the reverse of `imports`."""
 
     def owns(self, stored: str) -> bool:
         """Whether a stored name belongs to this namespace."""
@@ -86,7 +91,10 @@ class Translation:
         return _ESCAPE + name if looks_stored(name) else name
 
     def local(self, stored: str) -> str:
-        """The reverse of `stored`. Raises `ForeignName` for a name of another namespace."""
+        """Strip this namespace's prefix from a stored name.
+
+        Raises `ForeignName` for another namespace's name.
+        """
         if self.prefix and stored.startswith(self.prefix):
             return stored[len(self.prefix) :]
         if stored and not self.owns(stored):
@@ -94,15 +102,17 @@ class Translation:
         return local(stored)
 
     def knows(self, stored: str) -> bool:
-        """Whether `local_topic` has a name for the topic."""
+        """Whether a stored topic has a name in this namespace, as its own topic or as an import."""
         return self.owns(stored) or stored in self.aliases
 
     def stored_topic(self, name: str) -> str:
-        """As `stored`, for any topic that a client names."""
+        """Returns the stored name for a topic that a client names, which may be the alias of an import."""
         return self._imports.get(name) or self.stored(name)
 
     def local_topic(self, stored: str) -> str:
-        """The reverse of `stored_topic`."""
+        """Returns the name by which this namespace's clients know a stored topic: the reverse of
+        `stored_topic`.
+        """
         return self.aliases.get(stored) or self.local(stored)
 
 

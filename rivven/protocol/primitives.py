@@ -33,7 +33,7 @@ _ZERO_UUID: Final = bytes(16)
 
 
 def malformed(error: Exception) -> str:
-    """A FOREIGN_BYTES_ERRORS instance in words, without repeating the bytes."""
+    """Describe a low-level parse error (one of FOREIGN_BYTES_ERRORS), without repeating the bytes."""
     return "text is not UTF-8" if isinstance(error, UnicodeDecodeError) else "ends too early"
 
 

@@ -34,23 +34,26 @@ FOREVER: Final = 32767
 """The end of a version range that has no upper limit: the largest int16."""
 
 NO_NAME: Final = "noName"
-"""The mark of a string that names no topic, group or transactional id."""
+"""The `entity` value for a string field that names no topic, group or transactional id."""
 
 PATTERN: Final = "pattern"
-"""The mark of a string that is matched against names: a regular expression, or the resource of an ACL."""
+"""The `entity` value for a string field that is matched against names: a regex, or an ACL's resource."""
 
 Span = tuple[int, int]
 
 
 class ByType(NamedTuple):
-    """The mark of a string whose meaning depends on a type field beside it, or else in the request."""
+    """The `entity` value for a string field whose kind of name depends on a type field.
+
+    That field is in the same struct, or else in the request.
+    """
 
     field: str
     entities: tuple[tuple[int, str], ...]
     otherwise: str = NO_NAME
 
     def entity(self, holder: Struct) -> str:
-        """What the string names in this struct, which has the type field."""
+        """Returns the kind of name (topic, group, ...) that the string holds, by the struct's type field."""
         return dict(self.entities).get(getattr(holder, self.field), self.otherwise)
 
 
@@ -157,7 +160,7 @@ def string(
 def text(
     versions: str = "", *, nullable: str | None = None, default: str | None = "", tag: int | None = None
 ) -> Any:
-    """A `string` that names no topic, group or transactional id."""
+    """Declare a string field that names no topic, group or transactional id."""
     return string(versions, nullable=nullable, default=default, tag=tag, entity=NO_NAME)
 
 
@@ -187,7 +190,10 @@ def array(
 
 
 def struct(element: str, versions: str = "", *, nullable: str | None = None, tag: int | None = None) -> Any:
-    """One nested struct or None: null on the wire when nullable, otherwise not sent when tagged."""
+    """Declare a field that holds one nested struct or None.
+
+    None is sent as null if the field is nullable, and otherwise omitted if it is tagged.
+    """
     return _field("struct", versions, None, nullable=nullable, tag=tag, element=element)
 
 

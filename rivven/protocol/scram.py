@@ -109,7 +109,7 @@ class ClientFirst:
 
     @property
     def message(self) -> bytes:
-        """The bytes on the wire."""
+        """Returns the client-first message as it is sent."""
         return (self.gs2_header + self.bare).encode()
 
 
@@ -124,7 +124,7 @@ class ServerFirst:
 
     @property
     def message(self) -> bytes:
-        """The bytes on the wire."""
+        """Returns the server-first message as it is sent."""
         return self.text.encode()
 
 
@@ -300,7 +300,10 @@ def parse_server_first(message: bytes, first: ClientFirst) -> ServerFirst:
 def client_final(
     mechanism: ScramMechanism, password: str, first: ClientFirst, challenge: ServerFirst
 ) -> tuple[bytes, bytes]:
-    """(client-final message, server-final message to expect); costs one PBKDF2."""
+    """Answer a SCRAM challenge, at the cost of one PBKDF2.
+
+    Returns the client-final message, and the server-final message to expect.
+    """
     salted = salted_password(mechanism, password, challenge.salt, challenge.iterations)
     verifier = verifier_from_salted_password(mechanism, salted, challenge.salt, challenge.iterations)
     without_proof = f"c={b64encode(first.gs2_header.encode()).decode()},r={challenge.nonce}"
@@ -381,7 +384,9 @@ def _check_extensions(extensions: list[str], where: str, taken: str) -> None:
 
 
 def _base64(text: str) -> bytes:
-    """Strict base64: canonical alphabet, padding and trailing bits (one value has one spelling)."""
+    """Decode base64 strictly, with canonical alphabet, padding and trailing bits, so a value has one
+    encoding.
+    """
     try:
         decoded = b64decode(text, validate=True)
     except ValueError:

@@ -16,7 +16,7 @@ PIECE_ELEMENTS: Final = 200
 
 
 class Source:
-    """Lines of one function and the objects they refer to."""
+    """Collects the source lines of one generated function, and the objects that they refer to."""
 
     def __init__(self, head: str, scope: dict[str, Any]) -> None:
         self._lines = [head]
@@ -25,7 +25,7 @@ class Source:
         self.scope = scope
 
     def line(self, text: str) -> None:
-        """One statement at the current depth."""
+        """Emit one statement at the current indentation."""
         self._lines.append("    " * self._depth + text)
 
     @contextmanager
@@ -58,11 +58,11 @@ class Source:
         return name
 
     def packer(self, codes: str) -> str:
-        """The name of `Struct(">codes").pack`."""
+        """Returns the name by which generated code calls `Struct(">codes").pack`."""
         return self._struct_method("pack", codes)
 
     def unpacker(self, codes: str) -> str:
-        """The name of `Struct(">codes").unpack_from`."""
+        """Returns the name by which generated code calls `Struct(">codes").unpack_from`."""
         return self._struct_method("unpack_from", codes)
 
     def _struct_method(self, method: str, codes: str) -> str:

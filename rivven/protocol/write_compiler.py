@@ -141,7 +141,9 @@ class _WriteCompiler:
             self._sized(field.kind, self._local(field, value, value), nullable)
 
     def _local(self, field: Field, name: str, value: str) -> str:
-        """Returns an expression for the local name of `name`: the field's `value`, or one of its elements."""
+        """Returns source code that strips the namespace prefix from `name`: the field's `value` or an
+        element of it.
+        """
         translated = self._layout.translating(field, "local", name, value.rpartition(".")[0])
         return name if translated == name else f"({name} and ({translated}))"
 

@@ -198,7 +198,7 @@ class ClientConnection:
         self._out: deque[memoryview] = deque()
         self._out_bytes = 0
         self._spans: SpanSender | None = None
-        """Sends in place of the transport while `_out` may hold spans of files."""
+        """The `SpanSender` that sends in place of the transport while `_out` may hold ranges of log files."""
         self._response_leases: list[Lease] = []
         """The memory reserved for the responses in `_out`. It is released when `_out` is empty."""
         self._reader_on = False
@@ -391,7 +391,10 @@ class ClientConnection:
             self.abort(f"connection lost: {error.strerror or error}", level=logging.DEBUG)
 
     def _missing_bytes(self) -> int:
-        """Returns the bytes to wait for. It is 0 before login or while reading is paused, to save memory."""
+        """Returns the bytes that the incoming frame still lacks, for the socket's low-water mark.
+
+        It is 0 before login or while reading is paused, to save memory.
+        """
         if not self._reader_on or self.session.subject is None:
             return 0
         return self._core.missing_bytes - self.transport.held()

@@ -15,8 +15,10 @@ LEASED_FRAME_BYTES = 128 * 1024
 are bounded by what a connection reads ahead and has in flight."""
 
 LEASED_STRANGER_FRAME_BYTES = 16 * 1024
-"""The same threshold before authentication. These frames have their own budget, so that they cannot delay
-authenticated clients."""
+"""Before authentication, frames above this size need a memory lease.
+
+They have their own budget, so that they cannot delay authenticated clients.
+"""
 
 
 class FrameMemory:
@@ -31,7 +33,7 @@ class FrameMemory:
         self._awaited_from = requests
         self._who: Hashable = None
         self.held: dict[int, Lease] = {}
-        """The leases of whole frames, by their sequence."""
+        """The memory leases of completely received frames, by the frames' sequence numbers."""
         self._closed = False
         self.waiting = False
         """Whether a frame waits for memory; nothing is read meanwhile."""

@@ -277,7 +277,7 @@ class Listener:
         return refused
 
     async def _hold(self, sock: socket.socket, host: str, seconds: float) -> None:
-        """Keep a connection that came too soon, unread, then close it."""
+        """Hold a connection that exceeded the connection rate for a while, unread, and then close it."""
         self._metrics.connection_refused(self.info.name)
         try:
             await asyncio.sleep(seconds)

@@ -19,7 +19,10 @@ class LoginLine:
 
     def __init__(self) -> None:
         self._steps = 0
-        """The steps taken in this iteration. While there are any, `_next_turn` is scheduled."""
+        """The number of login reads allowed so far in this loop iteration.
+
+        If any, `_next_turn` is scheduled.
+        """
         self._waiting: deque[Callable[[], None]] = deque()
 
     def take_step(self, ask_again: Callable[[], None]) -> bool:

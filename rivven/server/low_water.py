@@ -23,8 +23,11 @@ MARK_SECONDS_MAX = 0.01
 
 
 def is_honoured(platform: str, release: str) -> bool:
-    """Whether the system wakes a reader whose window is full or whose mark was lowered, and lets it read
-    fewer bytes than the mark. Linux does since 4.18. gVisor, which ignores the mark, calls itself 4.4."""
+    """Whether the operating system implements SO_RCVLOWAT safely enough to use it.
+
+    It must wake a reader whose window is full or whose low-water mark was lowered, and let it read fewer
+    bytes than that mark. Linux does since 4.18. gVisor, which ignores the option, calls itself 4.4.
+    """
     return platform == "linux" and [int(part) for part in re.findall(r"\d+", release)[:2]] >= [4, 18]
 
 

@@ -1,7 +1,8 @@
-"""A connection on rustls, which the compiled wheel brings.
+"""A TLS transport on rustls, which the compiled wheel brings.
 
-rustls serves the usual hello of TLS 1.3. Every other connection goes to `ssl` before a byte is answered. So
-`ssl` alone decides on TLS 1.2, resumption, rare groups and peers that do not speak TLS.
+rustls serves connections that begin with an ordinary TLS 1.3 ClientHello. Every other connection goes to
+Python's `ssl` before a byte is answered. So `ssl` alone decides on TLS 1.2, resumption, rare groups and
+peers that do not speak TLS.
 """
 
 from __future__ import annotations
@@ -76,7 +77,10 @@ class RustlsTransport(TlsTransport):
             raise WouldBlock(needs_write=self._session.wants_write())
 
     def _read_hello(self) -> None:
-        """Read the first record, or as much as shows that it is no hello. Raises WouldBlock and OSError."""
+        """Read the first TLS record, or enough to see that it is no ClientHello.
+
+        Raises WouldBlock and OSError.
+        """
         while lacking := _first_record_bytes(self._hello) - len(self._hello):
             try:
                 arrived = self.socket.recv(lacking)
@@ -204,7 +208,7 @@ def _extensions(record: bytes) -> Iterator[tuple[int, bytes]]:
 
 
 def _field(record: bytes, at: int, width: int) -> tuple[bytes, int]:
-    """The content and end of a field that begins with its size. Raises ValueError."""
+    """Read a length-prefixed field of a ClientHello. Returns its content and its end. Raises ValueError."""
     end = at + width + int.from_bytes(record[at : at + width])
     if end > len(record):
         raise ValueError("a field of the TLS ClientHello is cut off")

@@ -1,6 +1,8 @@
 """Sends responses whose buffers include file spans (ADR 0026).
 
 Without TLS a span leaves by `sendfile`. With TLS it is read in chunks, each just before it is encrypted.
+
+A file span, or span, is a byte range of a log file that stands in a response instead of a buffer.
 """
 
 from __future__ import annotations
@@ -29,7 +31,10 @@ _MORE = getattr(socket, "MSG_MORE", 0)
 
 
 class Loading(Exception):
-    """The next bytes are being read into memory. No event of the socket will help."""
+    """Raised when a send must wait until part of a file is read into memory.
+
+    No socket event ends that wait.
+    """
 
 
 class SpanSender:
@@ -68,7 +73,10 @@ class SpanSender:
                 pending.cancel()
 
     def send(self, buffers: deque[memoryview]) -> int:
-        """As the transport's `send`. Raises WouldBlock, Loading and OSError."""
+        """Send from the front of the queue, whether buffers or file ranges.
+
+        Raises WouldBlock, Loading, OSError.
+        """
         views, span = self._front()
         try:
             if self._transport.tls:
@@ -90,7 +98,7 @@ class SpanSender:
         return sent
 
     def _front(self) -> tuple[deque[memoryview], FileSpan | None]:
-        """The first buffers, and the span that follows them."""
+        """Returns the memory buffers at the front of the send queue, and the file range that follows them."""
         views: deque[memoryview] = deque()
         for part in islice(self._out, SEND_BUFFERS_MAX):
             if isinstance(part, FileSpan):

@@ -88,7 +88,7 @@ class PlainTransport:
     read_turn_bytes = 1 << 20
     """Most bytes read in one turn of the loop, so that a fast sender cannot hold up the others: 0.3 ms."""
     read_least_bytes = 0
-    """Each read counts as at least this many bytes."""
+    """The least that one read is charged against `read_turn_bytes`."""
 
     def __init__(self, sock: socket.socket) -> None:
         self.socket = sock
@@ -119,7 +119,7 @@ class PlainTransport:
         return ""
 
     def peer_chain(self) -> tuple[bytes, ...]:
-        """There are no certificates without TLS."""
+        """Returns no client certificates, because the connection has no TLS."""
         return ()
 
     def pending(self) -> int:
@@ -139,7 +139,10 @@ class PlainTransport:
 
 
 class TlsTransport:
-    """TLS through memory. It buffers at most one outgoing chunk and `CIPHERTEXT_BYTES` of input."""
+    """A TLS connection on Python's `ssl`, through memory buffers.
+
+    It buffers at most one outgoing chunk and `CIPHERTEXT_BYTES` of input.
+    """
 
     __slots__ = (
         "_chunk_bytes",
@@ -186,7 +189,10 @@ class TlsTransport:
         self._dataless_bytes = 0
         """The received ciphertext bytes beyond what the decrypted data accounts for."""
         self._earned_bytes = 0
-        """The read size that the peer's data has earned. It doubles while only data arrives."""
+        """The current size of socket reads.
+
+        It doubles for as long as the peer sends only application data.
+        """
 
     @property
     def engine(self) -> str:

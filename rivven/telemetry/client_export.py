@@ -1,4 +1,4 @@
-"""Marks the metrics of clients with their sender, and posts them as OTLP. This runs in a worker process."""
+"""Labels the metrics that clients push with their sender, and posts them as OTLP, in a worker process."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""The last hour of a few figures, for the console's charts. It is pure: the caller measures.
+"""Keeps the last hour of a few usage figures, for the console's charts. It is pure: the caller measures.
 
-A row is kept only if something has changed, so whatever is idle costs one row.
-
-There are no figures for single topics, so the node and each active namespace need at most 7 KB.
+A *step* is the interval between two samples, and a *row* holds one sample's figures. A row is kept only if
+something has changed, so whatever is idle costs one row. There are no figures for single topics, so the
+node and each active namespace need at most 7 KB.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ RATES = ("produced_records", "produced_bytes", "fetched_bytes", "requests")
 FIGURES = (*RATES, "connections", "storage")
 
 NODE = -1
-"""The key of the whole node. A namespace has its number as its key."""
+"""The key of the whole node's history. A namespace's history has the namespace's number as its key."""
 
 Charts = dict[str, list[float | None]]
 """Each figure's value per step, oldest first. Steps before the broker's start are None."""
@@ -32,7 +32,7 @@ class History:
     def __init__(self, started_ms: int) -> None:
         self._started_ms = started_ms
         self._rows: dict[int, array[float]] = {}
-        """By key, the time and the figures of each row."""
+        """The samples, each with its time and its values, by the key of the node or namespace."""
 
     def note(self, key: int, now_ms: int, figures: Mapping[str, float]) -> None:
         """Record the figures of a node or namespace. Call this right after each step begins."""

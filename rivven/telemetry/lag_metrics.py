@@ -29,7 +29,7 @@ class LagMetrics(Registry):
         )
 
     def show(self, series: Iterable[tuple[tuple[str, ...], int]], omitted: int, unknown: int) -> None:
-        """Replace all series."""
+        """Replace all series of the consumer lag gauges with new measurements."""
         for labels, _ in self._records.children():
             self._records.forget(*labels)
         for labels, records in series:

@@ -46,7 +46,7 @@ LOGGERS = {
 """The loggers that can be changed. They are listed, because most exist only once their feature is used."""
 
 LIBRARY_LEVEL_MIN = logging.INFO
-"""Below this level, libraries log whole requests with their credentials and keys."""
+"""The lowest log level for libraries. Below it, they log whole requests with credentials and keys."""
 
 _log = logging.getLogger("rivven.app")
 
@@ -58,7 +58,10 @@ class _Temporary(NamedTuple):
 
 
 class LogLevels:
-    """A logger has its temporary level, else its lasting one, else its parent's. Not thread-safe."""
+    """The log levels that are changed at run time. Not thread-safe.
+
+    A logger has its temporary level, else its permanent one, else its parent's.
+    """
 
     def __init__(self) -> None:
         self.configured = logging.INFO
@@ -124,7 +127,7 @@ class LogLevels:
 
 
 LEVELS = LogLevels()
-"""There is one for the process, as with Python's loggers."""
+"""The process's only `LogLevels`. It is global, as Python's loggers are."""
 
 
 def level_name(level: int) -> str:

@@ -198,7 +198,10 @@ def recent_log() -> str:
 
 
 def _cure(record: logging.LogRecord) -> str:
-    """The owner and the cure for the file that a line is about. The line's own text could be a user's."""
+    """Returns advice on repairing a file error that caused a log record, or "" if there is none.
+
+    It comes from the record's exceptions, never from its text, which could be a user's.
+    """
     errors = (*(record.args or ()), record.exc_info and record.exc_info[1], sys.exception())
     return next(filter(None, (cure_of(each) for each in errors if isinstance(each, BaseException))), "")
 

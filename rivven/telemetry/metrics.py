@@ -131,7 +131,10 @@ class Metrics(
         self._ruled.labelled(result).value += records
 
     def rule_matched(self, labels: tuple[str, str], records: int, matches: int) -> None:
-        """A rule has seen records of a topic, and matched values in them. `labels` are topic and rule."""
+        """Count the records that a data rule has seen, and its matches in them.
+
+        `labels` are topic and rule.
+        """
         if labels != OTHER_RULES:
             # A new series replaces the one that was idle longest, such as that of a deleted topic or rule.
             if labels not in self._rule_series and len(self._rule_series) >= RULE_SERIES_MAX:
@@ -148,7 +151,7 @@ class Metrics(
         self._pii.labelled(pattern, action).value += count
 
     def client_pushes(self, result: str, count: int) -> None:
-        """Metrics that clients have pushed were sent to the collector, or were lost."""
+        """Count clients' metrics pushes that were sent to the collector, or were lost."""
         self._client_pushes.labelled(result).value += count
 
     def watch_memory(

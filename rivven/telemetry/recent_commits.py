@@ -11,17 +11,25 @@ from rivven.telemetry.instruments import Histogram
 
 SLOT_SECONDS, SLOTS = 10, 6
 SLOW_ROUND_SECONDS = 0.02
-"""Under load, rounds follow each other on any disk. The disk is the limit if slow ones fill half the time."""
+"""A round of disk syncs is slow from this duration on.
+
+The disk is the limit if slow ones fill half the time.
+"""
 COUNTED_SECONDS = 2.0
-"""One round counts for no longer, so that a single stall decides nothing."""
+"""The most time that one round of disk syncs counts for, so that a single stall decides nothing."""
 CRAWLING_SECONDS, CRAWLING_ROUNDS = 0.2, 5
-"""Under any load, the disk is the limit if most rounds take longer than this, and at least so many."""
+"""Under any load, the disk is the limit if most sync rounds, and at least this many, take longer than
+this.
+"""
 
 WalState = Literal["used", "unused", "no_room", "off"]
 
 
 class CommitFigures(NamedTuple):
-    """`p99_ms` is the bound of a histogram's bucket, and None above the last."""
+    """Statistics of the last minute's disk syncs.
+
+    `p99_ms` is a histogram bucket's bound, None above the last.
+    """
 
     rounds: int
     mean_ms: float
@@ -41,7 +49,10 @@ class _CommitSlot:
 
 
 class RecentCommits:
-    """It needs no timer, so an idle broker pays nothing."""
+    """Tracks the durations of the last minute's disk syncs.
+
+    It needs no timer, so an idle broker pays nothing.
+    """
 
     def __init__(self, monotonic: Callable[[], float]) -> None:
         self._monotonic = monotonic

@@ -18,7 +18,7 @@ from rivven.telemetry.log_levels import is_ours
 from rivven.text import HIDDEN
 
 RECENT_BYTES = 256 << 10
-"""For each severity, so that a flood of debug lines does not push out the last error."""
+"""The bytes of log lines kept for each severity, so that debug lines cannot push out the last error."""
 _CAUSES_SHOWN = 5
 
 _TYPED_NAME = re.compile(r"(\(unknown [A-Za-z ]{1,30}(?= b?['\"])|or not a text \(user) .*", re.DOTALL)
@@ -26,7 +26,7 @@ _TYPED_NAME = re.compile(r"(\(unknown [A-Za-z ]{1,30}(?= b?['\"])|or not a text 
 
 
 class RecentLines:
-    """Any thread may call it."""
+    """Keeps the newest log lines in memory for the support bundle. Any thread may call it."""
 
     def __init__(self) -> None:
         self._lines: list[deque[tuple[int, bytes]]] = [deque() for _ in range(4)]
@@ -35,7 +35,10 @@ class RecentLines:
         self._lock = threading.RLock()  # A finaliser may log in the middle of a call.
 
     def add(self, record: logging.LogRecord, line: str, format: Callable[[logging.LogRecord], str]) -> None:
-        """`line` is what `format` has made of the record."""
+        """Keep a log record, without texts that could quote a secret.
+
+        `line` is the record as `format` wrote it.
+        """
         if record.exc_info or not is_ours(record) or "(unknown " in line or "(user " in line:
             line = format(_without_foreign_text(record))
         kept = line.encode(errors="replace")

@@ -30,7 +30,7 @@ class SecurityMetrics(Registry):
         self._authentication_failed.labelled(mechanism).value += 1
 
     def keys_fetched(self, issuer: str, ok: bool) -> None:
-        """An identity provider's keys were fetched, or could not be."""
+        """Count a successful or failed fetch of an identity provider's keys."""
         self._key_fetches.labelled(issuer, "success" if ok else "failure").value += 1
 
     def policies_loaded(self, count: int, now_ms: int) -> None:
@@ -63,7 +63,7 @@ class SecurityMetrics(Registry):
         self._shadow.labelled(outcome).value += 1
 
     def shadow_dropped(self) -> None:
-        """A decision was not compared, because too many waited."""
+        """Count a decision that shadow authorization skipped, because its queue was full."""
         self._shadow_dropped.value += 1
 
     def tls_section(self, section: str) -> None:

@@ -1,4 +1,8 @@
-"""The last report of each source. Every node keeps all of them, in memory only."""
+"""The last status report of each source connector. Every node keeps all of them, in memory only.
+
+A *runner* is the client process that runs source connectors (*sources*) and reports on them. A *realm* is
+the root or a tenant's namespace.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,7 @@ if TYPE_CHECKING:
     from rivven.telemetry.metrics import Metrics
 
 SILENT_S: Final = 15
-"""A runner reports every two seconds. After so long without a report, its source counts as silent."""
+"""After this time without a status report, a source connector counts as silent. Reports come every 2 s."""
 
 SOURCES_MAX: Final = 1_000
 """The most sources tracked for the root. All tenants together get as many again.
@@ -32,12 +36,12 @@ _RANKS: Final = {"ended": 0, "silent": 0, "standby": 1, "waiting": 3, "snapshot"
 class SourceKey(NamedTuple):
     realm: str
     number: int
-    """The realm's number. A recreated namespace has a new one, so it inherits no reports."""
+    """The namespace's unique number. A recreated namespace has a new one, so it inherits no reports."""
     name: str
 
 
 class SourceFacts(Struct, frozen=True):
-    """The fields of `http.admin.sources.SourceReport`."""
+    """A source connector's status report, with the fields of `http.admin.sources.SourceReport`."""
 
     runner: str
     state: str
@@ -54,7 +58,10 @@ class SourceFacts(Struct, frozen=True):
 
 
 class SourceBoard:
-    """The last report of each source, on the event loop. `exists(realm, number)` detects deleted realms."""
+    """The last status report of each source connector, on the event loop.
+
+    `exists(realm, number)` says whether a namespace still exists.
+    """
 
     def __init__(self, monotonic: Callable[[], float], exists: Callable[[str, int], bool]) -> None:
         self._monotonic, self._exists = monotonic, exists
@@ -74,7 +81,7 @@ class SourceBoard:
                 self._make_room(of_tenants=bool(key.realm))
 
     def of(self, realm: str, number: int) -> dict[str, tuple[SourceFacts, float]]:
-        """The sources of a realm by their names, each with the age of its report in seconds."""
+        """Returns a namespace's source connectors by name, each with the age of its report in seconds."""
         return {key.name: self._current(key) for key in self._reports if key[:2] == (realm, number)}
 
     async def show_in(self, metrics: Metrics) -> None:

@@ -53,7 +53,10 @@ class LoopStalls:
         self._collection_began = 0.0
         self._timer: asyncio.TimerHandle | None = None
         self._running = threading.Lock()
-        """Held until `stop`. The watcher waits for it, which costs less than waiting for an Event."""
+        """A lock that is held until `stop`.
+
+        The watcher thread waits for it, which costs less than an Event.
+        """
         self._watcher: threading.Thread | None = None
 
     def start(self) -> None:
@@ -128,7 +131,7 @@ class LoopStalls:
 
 
 def running_in(thread: int) -> str:
-    """The `name_of` another thread's stack.
+    """Returns the name of the function that another thread is running (see `name_of`).
 
     Python 3.11 may collect garbage while it makes a frame object. The other thread then runs on, and the
     object points to freed memory, or both threads hang (CPython issue 106883).

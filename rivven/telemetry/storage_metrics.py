@@ -49,7 +49,7 @@ class StorageMetrics(Registry):
         self._define_remote()
 
     def commit_round(self, files: int, seconds: float) -> None:
-        """The committer made everything written so far durable."""
+        """Record one round of disk syncs, which made everything written so far durable."""
         self.commit_seconds.observe(seconds)
         self.commit_files.observe(files)
         if self.recent_commits is not None:
@@ -98,7 +98,7 @@ class StorageMetrics(Registry):
         self._uploaded.source, self._to_upload.source, self._remote_size.source = uploaded, waiting, size
 
     def watch_backup(self, age: Callable[[], float], interval: Callable[[], float]) -> None:
-        """Set the sources for the backup's seconds. A broker without a backup has no samples of them."""
+        """Set the sources for the backup's time gauges. A broker without a backup has no samples of them."""
         self._backup_age.labelled().source, self._backup_interval.labelled().source = age, interval
 
     def watch_unreadable(self, batches: Callable[[], float]) -> None:
@@ -111,7 +111,7 @@ class StorageMetrics(Registry):
             gauge.source = partial(count, state)
 
     def watch_checking(self, read_bytes: Callable[[], float], damaged: Callable[[], float]) -> None:
-        """Set the sources for the totals of the background check."""
+        """Set the sources for the totals of the background check for disk corruption."""
         self._checked.source, self._found_damaged.source = read_bytes, damaged
 
     def watch_compaction(self, sources: Mapping[str, Callable[[], float]]) -> None:
@@ -127,7 +127,7 @@ class StorageMetrics(Registry):
         older_topic_keys: int,
         newest_percent: float,
     ) -> None:
-        """Keys of encryption at rest were counted; `keks` by their state."""
+        """Set the gauges that count encryption keys. `keks` counts the key-encryption keys by state."""
         for state in KEK_STATES:
             self._keks.labelled(state).set(keks.get(state, 0))
         self._topic_keys.set(topic_keys)

@@ -1,4 +1,4 @@
-"""The figures of namespaces as metrics. They are built anew for each scrape, and label no topic or group."""
+"""The usage of namespaces as metrics. They are built anew for each scrape, and label no topic or group."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ FIGURES: Final[Mapping[str, tuple[str, str]]] = {
     "groups": ("groups", "Groups that the node coordinates."),
     "transactional_ids": ("transactional_ids", "Transactional ids that the node coordinates."),
 }
-"""Each figure of a meter, with the end of its metric's name and that metric's description."""
+"""Each value of a namespace's usage meter, with the suffix of its metric's name and its description."""
 
 OTHERS: Final = "(others)"
 """The label under which all namespaces beyond the bound are added up. No tenant can have this name."""

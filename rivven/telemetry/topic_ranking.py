@@ -11,7 +11,7 @@ from typing import NamedTuple
 from rivven.telemetry.topic_metrics import TOPICS_SHOWN_MAX, TopicMetrics, TopicTraffic
 
 HALF_LIFE_SECONDS = 300
-"""Traffic ranks half as high after this time. A busy topic so keeps its series during a pause."""
+"""The half-life of a topic's traffic in the ranking, so that a busy topic keeps its series during a pause."""
 
 Labels = tuple[str, ...]
 
@@ -33,9 +33,11 @@ class _Measured(NamedTuple):
 
 
 class TopicRanking:
-    """Names the largest, the most written and the most read topics, in equal parts.
+    """Chooses the topics with metrics of their own: the largest, most written and most read, in equal
+    parts.
 
-    A sum counts the increases of its topics, so that it does not fall when one of them leaves it.
+    The rest are summed. A sum counts the increases of its topics, so that it does not fall when one of
+    them leaves it.
     """
 
     def __init__(self, metrics: TopicMetrics, others: Labels) -> None:

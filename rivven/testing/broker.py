@@ -55,7 +55,7 @@ SETTINGS: Mapping[str, object] = {
     "offsets.topic.num.partitions": 4,
     "transaction.state.log.num.partitions": 4,
 }
-"""With these settings a group's first member need not wait three seconds for others."""
+"""The test broker's default settings, with which a group's first member need not wait for others."""
 
 
 class BrokerFailed(Exception):
@@ -323,7 +323,9 @@ class Broker(FaultsOnDemand):
             create_queue(self.connection(namespace), name, group=group, partitions=topics.get(name, 1))
 
     def connection(self, namespace: str | None = None) -> Connection:
-        """Administration with `rivven_client`, with all rights in the root or in a namespace."""
+        """Opens a `rivven_client` connection for administration, with all rights in the root or in a
+        namespace.
+        """
         from rivven_client.connection import Connection
 
         if self._process is None:

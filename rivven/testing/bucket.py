@@ -30,7 +30,7 @@ class FakeBucket:
         self.region: str | None = None
         self.down = False
         self.refusal: BucketError | None = None
-        """What every call raises, such as `Denied`."""
+        """If set, the error that every call to the bucket raises, such as `Denied`."""
         self.ignores_conditions = False
         self.emptied: set[str] = set()
         """Folders without objects that a listing names all the same, as a versioned MinIO does."""
@@ -43,7 +43,7 @@ class FakeBucket:
         self.delay = 0.0
         """The chance that a write or deletion gets no answer, and arrives up to twenty calls later."""
         self.flowing = asyncio.Event()
-        """While it is cleared, calls hang."""
+        """An event that a test clears to make all calls to the bucket hang, and sets to let them go on."""
         self.flowing.set()
 
     def settle(self) -> None:
@@ -153,5 +153,5 @@ def _unheard(effect: Callable[[], object]) -> None:
 
 
 def _etag(data: bytes) -> str:
-    """As at AWS, equal contents have equal ETags."""
+    """Returns an object's ETag. As at AWS, equal contents have equal ETags."""
     return f'"{hashlib.md5(data, usedforsecurity=False).hexdigest()}"'

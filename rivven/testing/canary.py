@@ -10,7 +10,7 @@ import base64
 from collections.abc import Iterable, Mapping
 
 SHORTEST = 6
-"""Shorter secrets would be found by accident."""
+"""The minimum length of a secret to search for. Shorter ones would be found by accident."""
 
 
 def disguises(secret: bytes) -> dict[str, bytes]:

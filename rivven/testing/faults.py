@@ -18,7 +18,7 @@ Order = Callable[..., dict[str, Any]]
 
 
 class FaultHandle:
-    """One fault in force."""
+    """A handle to an injected fault, with which a test ends it or counts the affected requests."""
 
     def __init__(self, order: Order, kind: str, **about: Any) -> None:
         self._order = order

@@ -20,7 +20,10 @@ from rivven.testing.unsynced import PAGE_BYTES, Directory, Inode
 
 
 class PowerCut(BaseException):
-    """The power went at this operation. Not an Exception: no handler of the broker may survive it."""
+    """A simulated power failure at a file operation.
+
+    Not an Exception, so that no handler of the broker catches it.
+    """
 
 
 @dataclass(slots=True)
@@ -78,7 +81,7 @@ class CrashFiles:
         self.restart()
 
     def restart(self) -> None:
-        """The process died (kill -9) and the machine went on: nothing is lost, handles and locks are gone."""
+        """Simulate a killed process (kill -9): no data is lost, but file handles and locks are gone."""
         self._generation += 1
         self._locks.clear()
         self.powered = True
@@ -363,7 +366,7 @@ class _CrashFile:
         return len(self._node.content)
 
     def forget_cached(self, position: int) -> None:
-        """Pages that a failed sync left readable but not stored are gone after this, as on Linux."""
+        """Drop the pages that a failed sync left readable but not durable, as Linux's page cache does."""
         self._check(False)
         node = self._node
         first = position // PAGE_BYTES * PAGE_BYTES

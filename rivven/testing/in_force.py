@@ -33,7 +33,7 @@ class FaultInForce:
 
 
 class FaultsInForce:
-    """Faults by number. Of several that fit a request the latest counts."""
+    """The active injected faults, by number. If several match a request, the latest applies."""
 
     def __init__(self) -> None:
         self._faults: dict[int, FaultInForce] = {}

@@ -91,7 +91,7 @@ class FaultyDispatch(Dispatch):
         return asked_ms
 
     def _refusal(self, call: KafkaRequest) -> Any:
-        """The answer of a request that is to fail; None for every other."""
+        """Returns the error response if an injected fault makes this request fail, else None."""
         key, version, request = call.row.key, call.context.api_version, call.request
         if key is ApiKey.METADATA or not self._faults.has(FaultKind.ERROR, key):
             return None

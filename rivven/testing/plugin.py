@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 MARK = "rivven"
 
 _launcher: list[object] = []
-"""Holds the launcher until pytest ends."""
+"""Keeps the process that forks test brokers running until pytest ends."""
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -43,13 +43,13 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 
 
 class _Pool:
-    """Running brokers by what they were started with."""
+    """The running test brokers, keyed by their arguments, so that tests can share them."""
 
     def __init__(self) -> None:
         self._brokers: dict[str, Broker] = {}
 
     def broker(self, options: dict[str, Any]) -> Broker:
-        """A broker in its initial state."""
+        """Returns a test broker with these arguments in its initial state, either reset or newly started."""
         from rivven.testing.broker import Broker, BrokerFailed
         from rivven_client.failures import ClientFailed
 

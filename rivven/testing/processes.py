@@ -20,7 +20,7 @@ from pathlib import Path
 LOG_NAME = "log"
 
 START_SECONDS_MAX = 30.0
-"""A start takes a fraction of a second, but machines of continuous integration are shared."""
+"""The time limit for a test broker's start. It takes under a second, but CI machines may be overloaded."""
 
 
 class _Launcher:
@@ -46,11 +46,14 @@ def _end_launcher(process: subprocess.Popen[bytes], requests: socket.socket) -> 
 
 
 _launchers = weakref.WeakValueDictionary[int, _Launcher]()
-"""By process id, because a forked test process must not use the launcher of its parent."""
+"""The processes that fork test brokers, by their owner's pid: a forked test must not use its parent's."""
 
 
 def running_launcher(log: Path | None = None) -> _Launcher:
-    """The launcher of this process. A new one writes its errors to `log`, or else to our standard error."""
+    """Returns the helper process that forks test brokers, starting it if needed.
+
+    A new one writes its errors to `log`, or else to our standard error.
+    """
     launcher = _launchers.get(os.getpid())
     if launcher is None or launcher.process.poll() is not None:
         launcher = _launchers[os.getpid()] = _Launcher(log)

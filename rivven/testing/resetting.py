@@ -2,6 +2,9 @@
 
 `left` reads the snapshots of all metadata families and coordinators, so it also detects kinds of state that
 this module cannot undo.
+
+A *family* is one section of the metadata, such as the topics or the ACLs, with its own state and commands.
+A *realm* is a tenant or a namespace.
 """
 
 from __future__ import annotations
@@ -103,12 +106,14 @@ TAKEN_BACK: Mapping[type, Callable[[Any], Iterator[Any]]] = {
     DataRules: lambda own: iter([PutDataRules((), "reset", own.revision)] if own.rules else []),
     Subjects: _of_subjects,
 }
-"""For each family that clients can change, the commands that make it as it was at the start."""
+"""For each section of the metadata that clients can change, the commands that restore its initial state."""
 
 _IN_REALMS = (Acls, Tokens, DataRules, Subjects, QuotaFamily)
 
 GOING_ON = (Identifiers, AuditHeads, RemoteFolders, BucketFence)
-"""These families are never reset: a producer id must not be given out twice, and the bucket is not reset."""
+"""The metadata sections that are never reset: producer ids must not be reused, and the bucket is not
+reset.
+"""
 
 
 class Resetting:
@@ -130,7 +135,7 @@ class Resetting:
         self._first = self._out_of_reach()
 
     def _out_of_reach(self) -> dict[type, list[Any]]:
-        """The state that only the Admin API changes, and that nothing here takes back."""
+        """The state that only the Admin API changes, and that a reset cannot undo."""
         image = self._metadata.image
         others = [family for family in FAMILIES if family not in (*TAKEN_BACK, *GOING_ON, Realms)]
         found: dict[type, list[Any]] = {family: list(image.of(family).events()) for family in others}
@@ -141,12 +146,14 @@ class Resetting:
         return found
 
     def lasting(self) -> list[str]:
-        """The names of the families whose changes no reset takes back."""
+        """The names of the metadata sections whose changes a reset cannot undo."""
         return [family.__name__ for family, now in self._out_of_reach().items() if now != self._first[family]]
 
     def _of_realms(self) -> Iterator[InRealm]:
-        """Yields the commands that reset each realm. Tenants, namespaces and roles stay: they are Admin API
-        state."""
+        """Yields the commands that reset the content of each tenant and namespace.
+
+        Tenants, namespaces and roles themselves stay: they are Admin API state.
+        """
         realms = self._metadata.image.realms
         every: list[Tenant | Namespace] = [*realms.tenants.values(), *realms.namespaces.values()]
         for realm in every:
@@ -160,7 +167,7 @@ class Resetting:
             yield from (InRealm(realm.name, realm.number, command) for command in undone)
 
     async def left(self) -> list[str]:
-        """The names of the families and coordinators that are not as at the start."""
+        """The names of the metadata sections and coordinators that differ from their initial state."""
         coordinators: list[Coordinator[Any]] = [self._groups]
         if self._transactions.in_use:
             coordinators.append(await self._transactions.coordinator())

@@ -19,7 +19,7 @@ from rivven.log.encryption.sealing import (
 )
 
 _WRAPPING = 1
-"""Data keys are wrapped with AES-256-GCM whatever the segment is sealed with."""
+"""The cipher that wraps data keys: always AES-256-GCM, whichever cipher encrypts the segment."""
 
 
 class StaticSegmentKeys:
@@ -29,9 +29,9 @@ class StaticSegmentKeys:
         self._random = random.Random(seed)  # noqa: S311 - repeatable on purpose
         self.algorithm = algorithm
         self.available = True
-        """False: no key is at hand, as while a provider is out of reach from the start."""
+        """Whether keys can be had. False simulates a key provider that is unreachable from the start."""
         self.marked: set[UUID] = set()
-        """Topics that are known to have sealed segments only."""
+        """The topics that are known to have only encrypted segments."""
         self._topics: dict[UUID, list[bytes]] = {}
         self._keys: dict[bytes, bytes] = {}
 

@@ -48,7 +48,7 @@ SESSION_MS = 10_000
 
 
 class SteeringRefused(Exception):
-    """An order cannot be carried out. The message is one line for the test that gave it."""
+    """A test's control command cannot be carried out. The message is one line for that test."""
 
 
 class SteeredBroker(Broker):

@@ -9,7 +9,7 @@ from collections import deque
 from rivven.workers.threads import Job
 
 STEPS_MAX = 1_000_000
-"""Steps of one `run_until_idle`: something that never becomes idle is a bug, not a longer test."""
+"""The most steps of one `run_until_idle`. A simulation that never becomes idle has a bug."""
 
 
 class _Timer:
@@ -22,7 +22,7 @@ class _Timer:
 
 
 class StepWorker:
-    """One simulated thread (whatever size was asked for): jobs in order."""
+    """A simulated thread pool that runs its jobs one at a time, in order, whatever size was asked for."""
 
     def __init__(self) -> None:
         self.jobs: deque[Job] = deque()

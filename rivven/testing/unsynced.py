@@ -13,7 +13,7 @@ from rivven.log.files import Buffer
 PAGE_BYTES = 4096
 SECTOR_BYTES = 512
 VERSIONS_MAX = 4
-"""Older versions of an unsynced page that a crash may bring back; more only repeat the same cases."""
+"""The most older versions of an unsynced page that a crash may bring back. More would add no new cases."""
 
 
 class Inode:
@@ -117,7 +117,10 @@ class Directory:
         self.pending: list[tuple[tuple[str, Inode | Directory | None], ...]] = []
 
     def change(self, *changes: tuple[str, Inode | Directory | None]) -> None:
-        """Apply names -> node (None: removed) together, durable only after a sync."""
+        """Add or remove directory entries atomically (None removes a name).
+
+        They are durable only after a sync.
+        """
         _apply(self.entries, changes)
         self.pending.append(changes)
 

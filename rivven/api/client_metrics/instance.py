@@ -1,4 +1,4 @@
-"""A connection's state of its client's metrics subscription (KIP-714). It does no I/O."""
+"""The state of one client's metrics subscription (KIP-714), kept by its connection. It does no I/O."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ class ClientInstance:
 
     id: UUID
     basis: object = None
-    """The metrics subscriptions as they were when `matching` was selected from them."""
+    """The set of all metrics subscriptions from which `matching` was last selected."""
     matching: Sequence[Mapping[str, str]] = ()
     subscription_id: int = 0
     interval_ms: int = 0

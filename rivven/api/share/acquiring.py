@@ -27,8 +27,11 @@ RECORD_LIMIT = 1
 """The acquire mode in which max_records is exact (KIP-1206)."""
 
 USUAL_RECORDS = 500
-"""The clients' default of max.poll.records. Version 1, which librdkafka speaks, has no acquire mode and no
-renewal. A lower limit is exact there, or the locks of a whole batch would expire behind a few slow jobs."""
+"""The clients' default of max.poll.records. In ShareFetch v1, a lower `max_records` is applied exactly.
+
+That version, which librdkafka speaks, has no acquire mode and no lock renewal, so the locks of a whole
+batch would otherwise expire behind a few slow jobs.
+"""
 
 PLACES_PER_LOOK = 64
 PLACES_PER_COMMAND = 16
@@ -79,7 +82,11 @@ class Acquisition:
             this_turn().again()
 
     async def _in_turn(self, deadline: float, all_topics: bool) -> None:
-        """Tries the pending partitions. With `all_topics`, the topics without any are authorised too."""
+        """Wait for the group's earlier fetches on this node, then try to acquire from the pending
+        partitions.
+
+        With `all_topics`, the session's topics without a pending partition are authorised too.
+        """
         loop, answer, request = asyncio.get_running_loop(), self._answer, self._request
         session, line = self._session, self._session.line
         try:
@@ -110,7 +117,11 @@ class Acquisition:
             line.release()
 
     async def _attempt(self, places: list[Place], min_bytes: int) -> bool:
-        """Returns whether a window may have moved without a delivery, so that another attempt is useful."""
+        """Try to acquire records from these partitions.
+
+        Returns whether another attempt is useful, because a share window may have moved without a
+        delivery.
+        """
         ready: list[tuple[Place, Partition, SharePosition]] = []
         adjusted = False
         async for some in this_turn().slices(places, PLACES_PER_LOOK):
@@ -145,7 +156,9 @@ class Acquisition:
         return not self.sent
 
     def _warn_of_loss(self, partition: Partition, position: SharePosition, offer: Offer) -> None:
-        """Logs the jobs that vanish without a dead letter."""
+        """Log a warning if log truncation or retention has removed a group's unfinished jobs without a
+        dead letter.
+        """
         if position.end is None:
             return
         where = self._group_id, partition.topic_name, partition.index

@@ -69,7 +69,10 @@ class Answer:
             entry.error_code, entry.error_message = code, message
 
     async def authorise(self, topic_ids: Iterable[UUID]) -> None:
-        """Fill `names` and `refused`. A repetition is audited only if it finds a permission revoked."""
+        """Check Read on each topic, and fill `names` and `refused`.
+
+        A recheck is audited only if it is denied.
+        """
         gate, turn = self.context.names, this_turn()
         for topic_id in set(topic_ids) - self.refused.keys():
             if (topic := gate.by_id(topic_id)) is None:

@@ -1,6 +1,7 @@
-"""Workers' notes, which arrive as the metadata of an OffsetCommit (ADR 0033).
+"""Applies the notes of share group workers, which arrive as the metadata of an OffsetCommit (ADR 0033).
 
-The gate has checked Read on the group and on each topic, as it does for an acknowledgement.
+A note renews, accepts, rejects or releases a job (a record) that the worker holds. The gate has checked
+Read on the group and on each topic, as it does for an acknowledgement.
 """
 
 from __future__ import annotations
@@ -24,7 +25,10 @@ _NOTES = json.Decoder(WorkerNotes)
 async def take_notes(
     groups: GroupCoordinator, group_id: str, entries: list[OffsetToCommit], prefix: str, principal: str
 ) -> tuple[ErrorCode, ...]:
-    """Returns a code for each entry. An entry without the `prefix` is refused, and commits nothing."""
+    """Pass the job updates in an OffsetCommit's metadata to the coordinator, and return each entry's code.
+
+    An entry whose metadata lacks `prefix` is refused, and commits nothing.
+    """
     codes = [ErrorCode.INVALID_REQUEST] * len(entries)
     found: dict[Place, tuple[int, WorkerNotes]] = {}
     async for index, entry in pausing(enumerate(entries)):

@@ -1,4 +1,8 @@
-"""Reads a partition for a share group, and offers the deliverable batches to the group's coordinator."""
+"""Reads a partition for a share group, and offers the deliverable batches to the group's coordinator.
+
+An *offer* lists the offsets that were read, from which the coordinator chooses those to lock for a member.
+The *share window* is the range of offsets whose delivery state the coordinator tracks.
+"""
 
 from __future__ import annotations
 
@@ -33,11 +37,13 @@ class Found(NamedTuple):
     batches: Sequence[bytes] = ()
     partition: Partition | None = None
     missing: tuple[Span, ...] = ()
-    """The offsets inside those batches whose records are removed or withheld."""
+    """The offsets inside the batches read whose records are removed or withheld."""
 
     @property
     def without_missing(self) -> Offer:
-        """The offer for the coordinator. librdkafka would never acknowledge a missing record."""
+        """Returns the offsets to offer the coordinator, without missing records, which librdkafka never
+        acknowledges.
+        """
         if not self.missing:
             return self.offer
         return replace(self.offer, batches=tuple(without(self.offer.batches, self.missing)))
@@ -50,7 +56,7 @@ class Found(NamedTuple):
         return self._replace(offer=offer, batches=self.batches[: len(spans)])
 
     def ready(self, now_ms: int) -> int:
-        """How many of the records are not delayed beyond this time."""
+        """Returns how many of the records read are deliverable at `now_ms`, and not delayed beyond it."""
         return size(self.offer.batches) - sum(not 0 <= each.due_ms <= now_ms for each in self.offer.delays)
 
     def holding(self, runs: Sequence[Run]) -> bytes:
@@ -75,7 +81,7 @@ class Found(NamedTuple):
 
 
 def is_behind(position: SharePosition, log_start: int) -> bool:
-    """Whether the group still counts on records that the log no longer has."""
+    """Whether a share group's position, or its oldest unfinished record, lies below the log start offset."""
     return any(each is not None and each < log_start for each in (position.offset, position.oldest))
 
 
@@ -91,7 +97,11 @@ class Reading(NamedTuple):
         return partition.last_stable_offset if self.committed_only else partition.high_watermark
 
     async def adjustment(self, partition: Partition, position: SharePosition) -> Offer | None:
-        """Returns an empty offer if the share window must start, or follow a new epoch or log start."""
+        """Returns an offer without records that corrects the group's position, or None if none is needed.
+
+        One is needed at the first read, after a new leader epoch, and when the log start has passed the
+        position.
+        """
         known, epoch, start = position.leader_epoch, partition.leader_epoch, partition.log_start_offset
         if known is None:
             first = await self._beginning(partition)
@@ -135,7 +145,11 @@ class Reading(NamedTuple):
         return found
 
     async def _with_delays(self, found: Found, partition: Partition, first: int, wanted: int) -> Found:
-        """Adds the missing jobs and the delays from `first` on. The offer ends where their search has."""
+        """Add the missing records and the job delays from offset `first` on to the offer for the
+        coordinator.
+
+        The offer is cut where the search for delays has stopped.
+        """
         gaps = tuple(sorted(found.offer.gaps + found.missing))
         offer, config = replace(found.offer, delays_from=first, gaps=gaps), partition.log.config
         skipped = bisect_right([span.end for span in offer.batches], first)

@@ -1,4 +1,4 @@
-"""Carries questions between the leaders of partitions and the coordinators of share groups."""
+"""Carries requests between the leaders of partitions and the coordinators of share groups."""
 
 from __future__ import annotations
 
@@ -64,9 +64,10 @@ class Relay:
         self._links = links
 
     async def ask_here(self, group_id: str, command: Any, principal: str = "") -> Any:
-        """The reply of the group's coordinator, which must be this node.
+        """Submit a command to the group's coordinator, which must be this node, and return its reply.
 
-        Without a `principal`, what the command adds is charged like the group.
+        Without a `principal`, the state that the command adds is charged to whoever is charged for the
+        group.
         """
         reply = part = await self._submit(group_id, command, principal)
         while command := _rest(command, part):
@@ -92,7 +93,7 @@ class Relay:
     @overload
     async def ask(self, group_id: str, command: Acknowledge) -> list[ErrorCode]: ...
     async def ask(self, group_id: str, command: _Question) -> Any:
-        """The reply of the group's coordinator, wherever that is."""
+        """Send a command to the group's coordinator, on whichever node that is, and return its reply."""
         rows = self.image().topics[GROUP_TOPIC].rows
         node = rows[self._groups.shard_of(group_id)].leader if rows else self._node_id
         try:

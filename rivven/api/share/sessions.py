@@ -32,7 +32,7 @@ LOOK_SECONDS = 1.0
 lock, or a release through another node."""
 
 DUE_SECONDS = 0.05
-"""The shortest wait for a job's time. Jobs that are due within it share a command."""
+"""The shortest wait for a delayed job to become due. Jobs that are due within it share a command."""
 
 Key = tuple[object, str, str]
 """What identifies a share session: its principal, its group and its member."""
@@ -51,7 +51,9 @@ class FetchQueue(asyncio.Lock):
         self._due: dict[Place, asyncio.TimerHandle] = {}
 
     def due_in(self, place: Place, seconds: float) -> None:
-        """Wakes the sessions when the partition's next job is due, unless they look again before."""
+        """Schedule a wake-up of the sessions for when a partition's next delayed job is due, unless they
+        poll sooner.
+        """
         if seconds < 2 * LOOK_SECONDS:
             loop, timer = asyncio.get_running_loop(), self._due.get(place)
             at = loop.time() + max(seconds, DUE_SECONDS)
@@ -85,7 +87,7 @@ class ShareSession:
         self.places: dict[Place, Partition | None] = {}
         """The session's partitions, each with its local replica while that is watched."""
         self.topics = Counter[UUID]()
-        """The number of `places` in each topic."""
+        """The number of the session's partitions in each topic."""
         self.pending: dict[Place, None] = {}
         """The partitions that may have records or an error. One that has delivered goes to the end."""
         self.served: set[Place] = set()
@@ -149,7 +151,9 @@ class ShareSession:
             self.line.sessions[self] = self.line.sessions.pop(self)
 
     def look_again(self, now: float) -> None:
-        """Once in each interval, makes the partitions pending that no other member has found drained."""
+        """Once per poll interval, mark for another try the partitions that no other member has just found
+        empty.
+        """
         line = self.line
         if now >= line.look_at:
             line.look_at = now + LOOK_SECONDS

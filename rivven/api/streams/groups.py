@@ -26,7 +26,7 @@ from rivven.types import Operation
 
 TASK_OFFSET_INTERVAL_MS = 60_000
 NOT_STORED = 1
-"""The status of a topology's description (KIP-1331), which this broker does not ask for."""
+"""The status that says that a topology's description (KIP-1331) is not stored. This broker asks for none."""
 
 HOSTS_TO_LINE_UP = 16
 """After a rebalance, all members ask for the partitions of all hosts at once, which is quadratic work. From

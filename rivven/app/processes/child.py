@@ -1,6 +1,6 @@
-"""One process under a supervisor. Its standard input is a socket on which both send lines of JSON.
+"""One broker process under a supervisor. Its standard input is a socket on which both send lines of JSON.
 
-The supervisor sends the configuration, and later the questions "health" and "metrics". The process sends
+The supervisor sends the configuration, and later the queries "health" and "metrics". The process sends
 pairs of a name and a value: the answers, "ready", and "members" if it is the first of its machine.
 """
 

@@ -76,7 +76,7 @@ def has_partitions(config: Config, node_id: int) -> bool:
 
 
 def set_aside(config: Config, node_id: int, now_ms: int) -> list[str]:
-    """Rename what a removed process has left, so that its id can be used again. Raises OSError.
+    """Rename the directories of a removed process, so that its node id can be used again. Raises OSError.
 
     Its data directory goes last, because that makes the next start finish the work after a crash.
     """

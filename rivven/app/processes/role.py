@@ -23,7 +23,7 @@ class ProcessRole(NamedTuple):
     """A node's role among the processes of its machine. The defaults describe an ordinary node."""
 
     alone: bool = False
-    """The operator has written no section `cluster`, so there is no other machine."""
+    """Whether the configuration has no section `cluster`, so that there is no other machine."""
     wanted: int = 0
     """How many processes should remain, or 0 without a supervisor."""
     beside: int | None = None

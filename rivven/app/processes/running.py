@@ -35,7 +35,7 @@ class Process:
         self.restarts = 0
         self.ending = asyncio.Event()
         self.woken = asyncio.Event()
-        """Set to retry a child whose exit code rules out an automatic restart, or to end it."""
+        """An event that is set to retry a child process that is not restarted automatically, or to end it."""
         self._changed = changed
         self._order = {
             "settings": settings_of(config),
@@ -85,7 +85,7 @@ class Process:
         self._changed()
 
     async def ask(self, question: str) -> Any:
-        """Returns the child's answer, or None without one. An unanswered question is not sent again."""
+        """Query the child process and return its answer, or None. An unanswered query is not sent again."""
         if not self.facts:
             return None
         if question not in self._asked:

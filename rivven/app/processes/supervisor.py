@@ -243,7 +243,10 @@ class ProcessSupervisor:
                 _log.error("%s", error)
 
     def _is_fatal(self, process: Process, code: int) -> bool:
-        """Whether this exit stops all. A damaged additional process does not: repair needs the others."""
+        """Whether one process's exit stops all.
+
+        A damaged additional process does not, as repair needs the others.
+        """
         if process.role.beside is None:
             refused = not self._announced and code in FINAL_CODES
             return not self._all_launched or refused or code == ExitCode.CLUSTER
