@@ -8,7 +8,7 @@ from rivven.log.files import File
 
 
 class ByteSource(Protocol):
-    """The stored bytes of one segment, plain or sealed, at the positions that they have in its file."""
+    """The stored bytes of one segment, encrypted or not, at the positions that they have in its file."""
 
     def read_at(self, position: int, size: int) -> bytes:
         """Return `size` bytes, fewer only at the end. It may block, and several threads may call it at once.

@@ -177,11 +177,11 @@ class Committer:
         self.worker.submit(job)
 
     def close(self) -> None:
-        """Stop the thread. A running round ends without callbacks."""
+        """Stops the commit thread. A running group commit ends without callbacks."""
         self.worker.close()
 
     def fail(self, error: OSError) -> None:
-        """Fail the directory because of an error outside a round, such as a failed write."""
+        """Takes the directory offline because of an error outside a group commit, such as a failed write."""
         if self.failure is not None:
             return
         self.failure = error
@@ -190,7 +190,7 @@ class Committer:
         self._tell_all(list(dirty), error)
 
     def sync_failed(self, _path: str, error: OSError) -> None:
-        """Fail the directory because of a sync, in a round or outside. Any thread may call."""
+        """Takes the directory offline because a sync has failed anywhere. Any thread may call."""
         if self._lost is None:
             self._lost = error
             self._threads.post(partial(self.fail, error))

@@ -33,14 +33,18 @@ def kept_bytes(files: Files, directory: str, names: list[str]) -> int:
 
 
 def remove_oldest(files: Files, directory: str, names: list[str]) -> None:
-    """Delete all but the newest `EARLIER_FILES_MAX` cut files, before another cut. Raises OSError."""
+    """Deletes all but the newest `EARLIER_FILES_MAX` files of truncated bytes, before another truncation adds
+    one. Raises OSError.
+    """
     for name in cut_names(names)[:-EARLIER_FILES_MAX]:
         files.remove(f"{directory}/{name}")
         names.remove(name)
 
 
 def remove_below(files: Files, directory: str, first_segment: int) -> int:
-    """Delete the cut files of segments below `first_segment`; returns the others' size. Raises OSError."""
+    """Deletes the files of truncated bytes that come from segments below `first_segment`. Returns the total
+    size of the others. Raises OSError.
+    """
     for name in cut_names(files.list(directory)):
         if int(name.split("-")[2]) < first_segment:
             files.remove(f"{directory}/{name}")

@@ -209,7 +209,7 @@ class LogDirectory:
         return self._context
 
     def use_keys(self, keys: SegmentKeys) -> None:
-        """Set the source of keys for sealed segments. Call it before the first partition is opened."""
+        """Set the source of keys for encrypted segments. Call it before the first partition is opened."""
         self._context.keys = keys
 
     def become_replicated(self) -> None:

@@ -29,7 +29,9 @@ NOTES_VERSION = 1
 
 NO_SEGMENT = -1
 CHECKED_BYTES = 64
-"""Checksummed bytes of a given-up range. They are enough to notice that the file was rewritten."""
+"""How many leading bytes of a damaged range that readers skip are checksummed. They are enough to notice that
+the file was rewritten.
+"""
 
 _head = Struct(">qqII")
 _reach = Struct(">qq")
@@ -98,13 +100,15 @@ class PartitionNotes:
         )
 
     def ending_at(self, active_base: int, log_end: int) -> PartitionNotes:
-        """Returns the notes after a possible truncation, so that they allow no gap in later appends."""
+        """Returns a copy for a log that may have been truncated, which permits no offset gap in later
+        appends.
+        """
         reaches = {base: end if base < active_base else base for base, end in self.reaches.items()}
         return dataclasses.replace(self, reaches=reaches, gaps_noted_from=min(self.gaps_noted_from, log_end))
 
     def without(self, rewritten: Iterable[int]) -> PartitionNotes:
-        """Returns the notes without the lost ranges of these segments, which were rewritten from their
-        readable parts.
+        """Returns a copy without the lost ranges of these segments, which were rewritten from their readable
+        parts.
         """
         gone = set(rewritten)
         return dataclasses.replace(

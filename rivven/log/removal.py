@@ -37,7 +37,7 @@ class DirectoryNames:
         self._path = path
         self._rounds = 0
         self.new: set[str] = set()
-        """New directories with content that no round has begun to sync."""
+        """The new partition directories whose content no group commit has begun to sync."""
 
     def begin_sync(self, plan: SyncPlan) -> None:
         new, self.new = self.new, set()
@@ -50,7 +50,7 @@ class DirectoryNames:
         self._rounds += 1
 
     async def durable(self, context: LogContext) -> None:
-        """Wait until the round that includes these names has succeeded or failed."""
+        """Waits until the group commit that syncs these directory names has succeeded or failed."""
         rounds = self._rounds
         context.committer.mark_dirty(self)
         while self._rounds == rounds:

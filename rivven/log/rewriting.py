@@ -59,7 +59,9 @@ class SourceSegment:
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """The file to write, with header and data key if it is sealed. Its fields can be sent to a worker."""
+    """The segment file to write, with its header and data key if it is encrypted. Its fields can be sent to a
+    worker.
+    """
 
     path: str
     header: bytes | None = None

@@ -143,13 +143,15 @@ class LoadedLog:
         opened again for its sync; Linux then still reports an error that nobody has seen yet.
         """
         self.notes = notes
-        """The log start, gaps and given-up ranges, as in the file `partition-notes`."""
+        """The content of the file `partition-notes`: the log start offset, the permitted offset gaps, and the
+        ranges that a repair has given up as lost.
+        """
         self.notes_saved = True
         """Whether the file `partition-notes` matches `notes`. False while it is being saved, or after that
         failed.
         """
         self.directory_dirty = False
-        """Whether a file was created or removed, so that the next round must sync the directory."""
+        """Whether a file was created or removed, so that the next group commit must sync the directory."""
         self.finishing: list[FullSegment] = []
         """The full segments that are not completely written yet, in offset order."""
         self.positions: dict[int, tuple[Segment, int]] = {}
@@ -372,7 +374,7 @@ class LogStore:
 
     @property
     def disk_bytes(self) -> int:
-        """The size of the partition's segments, plus the cut files that recovery has put aside."""
+        """The size of the partition's segments, plus the files that keep bytes which were cut off the log."""
         noted = self.context.durable_ends.get(self.key)
         return self.size_bytes + (0 if noted is None else noted.kept_bytes)
 

@@ -154,7 +154,9 @@ class Archive:
         return pages[0] if pages else next(iter(pieces), None)
 
     async def entries(self, span: ManifestEntry) -> Sequence[Piece]:
-        """Returns the pieces that a manifest entry covers: those listed in a page, or the single piece."""
+        """Returns the uploaded objects (pieces) that a manifest entry covers: those listed in a page, or the
+        single piece.
+        """
         if isinstance(span, Piece):
             return (span,)
         assert isinstance(span, Page)
@@ -168,7 +170,9 @@ class Archive:
         )
 
     async def download(self, piece: Piece) -> tuple[memoryview, Footer]:
-        """Downloads a whole piece, bypassing the caches. Returns its checksummed batches and its footer."""
+        """Downloads a whole uploaded object (piece), bypassing the caches. Returns its checksummed batches
+        and its footer.
+        """
         key = self.key(piece)
         with self.store.reporting("reading pieces", key):
             whole = (await self.store.bucket.get(key, 0, piece.size + piece.footer_size + 1)).data

@@ -52,7 +52,7 @@ class ManifestEntry(Struct, frozen=True, array_like=True, gc=False):
     max_timestamp: int
     name: Name
     digest: bytes
-    """The SHA-256 of a page, or of a piece's footer."""
+    """The SHA-256 of a manifest page, or of the footer of an uploaded object with batches."""
 
 
 class Piece(ManifestEntry, frozen=True, array_like=True, gc=False):
@@ -88,7 +88,7 @@ class ManifestHead(Struct, frozen=True, array_like=True):
     generation: Count = 0
     epoch: Count = 0
     counter: Count = 0
-    """Incremented by every write, so no two versions of the head have the same ETag."""
+    """Incremented by every write, so no two versions of the manifest's root object have the same ETag."""
     writer: str = ""
     """A random id for each leadership. The epoch is not enough: a single node keeps it across restarts."""
     start: Count = 0
@@ -175,7 +175,9 @@ def decode_head(folder: str, content: bytes) -> ManifestHead:
 
 
 def encode_page(name: str, pieces: Sequence[Piece]) -> tuple[Page, bytes]:
-    """The head's entry for a page with these pieces, and the page's content."""
+    """Encodes a manifest page that lists these uploaded objects. Returns the entry that refers to the page
+    from the manifest's root, and the page's bytes.
+    """
     content = pack(PAGE_MAGIC, pieces)
     offsets = pieces[0].base_offset, pieces[-1].end_offset
     size, latest = sum(piece.size for piece in pieces), max(piece.max_timestamp for piece in pieces)

@@ -36,7 +36,9 @@ LARGE_BYTES = 1 << 20
 """An upload of at least this size waits for one of the node's `LARGE_UPLOADS_MAX` slots, to bound memory."""
 
 Resealed = tuple[Buffer, bytes, int]
-"""A rewritten piece: its stored batches, its segment header for the manifest, and its byte position."""
+"""The new content of an uploaded object that is rewritten: its stored batches, its segment header for the
+manifest, and its byte position.
+"""
 
 
 class LogDiverged(BucketError):

@@ -95,9 +95,11 @@ class OwnerMark(Struct, frozen=True):
 
 class Sizes(NamedTuple):
     piece_bytes: int = 64 << 20
-    """The maximum size of a piece. Only a piece that consists of a single batch can be larger."""
+    """The maximum size of an uploaded object. Only one that consists of a single batch can be larger."""
     page_pieces: int = 128
-    """The number of pieces in a full manifest page, and the most that the head lists directly."""
+    """The number of uploaded objects in a full manifest page, and the most that the manifest's root lists
+    directly.
+    """
 
 
 async def read_owner(bucket: Bucket) -> tuple[OwnerMark | None, str | None]:

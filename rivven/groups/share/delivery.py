@@ -146,8 +146,9 @@ def current(window: Window, terms: Terms) -> Window:
 
 
 def retimed(window: Window, end_of: Callable[[Run], int]) -> Window:
-    """Returns the window with the end of each lock replaced by `end_of`, to change between dates and
-    monotonic times."""
+    """Returns a partition's delivery state with the end of each lock replaced by `end_of`, to change between
+    dates and monotonic times.
+    """
     runs = (Run(*run[:4], end_of(run)) if run.holder else run for run in window.runs)
     return Window(window.end, window.leader_epoch, tuple(runs))
 
@@ -259,7 +260,9 @@ def acquire(
 
 
 def _surviving(window: Window, offer: Offer) -> tuple[list[Run], int]:
-    """Returns the window's runs and end, without records lost to retention or to an unclean election."""
+    """Returns the unfinished record ranges and end offset of a partition's delivery state, without records
+    lost to retention or to an unclean election.
+    """
     end = window.end if offer.epoch_end is None else min(window.end, offer.epoch_end)
     runs = [
         run._replace(first=max(run.first, offer.log_start if available(run) else 0), end=min(run.end, end))

@@ -476,7 +476,8 @@ def _look(
 def _job_position(
     group: ShareGroup, place: Place, window: Window, changes: _Changes, terms: Terms, turn: _JobTurn
 ) -> SharePosition:
-    """Returns where a group of jobs reads a partition next, after moving due jobs into its window."""
+    """Returns where a share group that runs jobs reads a partition next, after making its due jobs
+    available."""
     window, oldest, due_in_ms = delivery.current(window, terms), None, None
     if (waiting := group.waiting.get(place)) is not None:
         if waiting.due_ms > turn.expiry_ms:

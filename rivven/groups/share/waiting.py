@@ -14,7 +14,7 @@ from rivven.groups.share.delivery import Window
 
 PAGE_JOBS = 128
 PAGES_AT_ONCE = 8
-"""The most pages from which one command takes jobs into the window."""
+"""The most pages of waiting jobs from which one command takes jobs for delivery."""
 
 _JOB = Struct(">qqB")
 

@@ -35,7 +35,7 @@ _log = logging.getLogger("rivven.log")
 
 
 class MarkKeys(Protocol):
-    """The methods of `keys.topic_keys.TopicKeys` that mark a topic as having only sealed segments."""
+    """The methods of `keys.topic_keys.TopicKeys` that mark a topic as having only encrypted segments."""
 
     def unmarked(self) -> set[UUID]:
         """The topics whose new segments are all encrypted, but which may still have unencrypted ones."""
@@ -53,7 +53,7 @@ class MarkKeys(Protocol):
 
 
 class SealedSurvey:
-    """Periodically marks topics that have only sealed segments. `logs` includes offline partitions."""
+    """Periodically marks topics that have only encrypted segments. `logs` includes offline partitions."""
 
     def __init__(
         self,

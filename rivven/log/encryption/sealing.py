@@ -46,9 +46,8 @@ SEGMENT_MAGIC = b"RVNS"
 FRAME_MAGIC = b"RVNF"
 SEGMENT_HEADER_BYTES = 128
 FRAME_OVERHEAD_BYTES = 48
-"""The bytes that sealing adds to a batch.
-
-They are fixed, so positions are known before anything is sealed.
+"""The bytes that encryption adds to a batch. They are fixed, so file positions are known before anything is
+encrypted.
 """
 NONCE_BYTES = 12
 TAG_BYTES = 16
@@ -259,7 +258,9 @@ def _clear_marker(batch: memoryview) -> bytes:
 
 
 def frame_marker(header: BatchHeader) -> Marker:
-    """The marker of a sealed control batch, from the header that `parse_frame` returned."""
+    """Reads the transaction marker of an encrypted control batch without a key, from the header that
+    `parse_frame` returned.
+    """
     return Marker(bool(header.crc & 1), header.crc >> 1)
 
 
@@ -313,7 +314,7 @@ class _Aead(Protocol):
 
 
 class DataKey:
-    """A `Sealer` over a data key in memory. The key is never printed or compared."""
+    """An authenticated cipher (`Sealer`) with a data key in memory. The key is never printed or compared."""
 
     __slots__ = ("_aead",)
 

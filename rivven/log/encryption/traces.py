@@ -25,7 +25,7 @@ class Traces:
 
 
 def traces_of(files: Files, partitions_path: str, topic_ids: Collection[UUID]) -> Traces:
-    """Returns which of these topics have partition directories, and sealed segments. Raises OSError."""
+    """Returns which of these topics have partition directories, and encrypted segments. Raises OSError."""
     asked = {str(topic_id): topic_id for topic_id in topic_ids}
     found = Traces()
     for name in files.list(partitions_path):
