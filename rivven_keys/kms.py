@@ -338,8 +338,12 @@ class KmsProvider:
         return arn
 
     def _reference(self) -> str:
-        """The default key, which is the reference for deciding that another key is gone. Raises
-        KeyProviderError, but not KeyGone, because a missing default key proves nothing about another."""
+        """Returns the id of the configured default key. That KMS knows this key is the precondition for
+        trusting its "not found" about another key.
+
+        Raises KeyProviderError, but never KeyGone, because a missing default key proves nothing about
+        another.
+        """
         try:
             return self.current_id("")
         except KeyGone as error:

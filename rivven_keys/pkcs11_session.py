@@ -28,7 +28,9 @@ with importing("pkcs11"):
 FORK_WAIT_SECONDS: Final = 5.0
 """How long a fork waits for the call that is under way, so that the child inherits no half-done call."""
 NOTED_DIGITS: Final = 3
-"""How much of a wrong PIN's digest is stored. More would give away a PIN that is nearly right."""
+"""How many digits of a rejected PIN's digest are stored to recognize it. More would give away a PIN that is
+nearly right.
+"""
 
 _WRONG_PIN: Final = (exceptions.PinIncorrect, exceptions.PinInvalid, exceptions.PinLenRange)
 _REFUSALS: Final = (

@@ -217,7 +217,9 @@ class VaultSession:
         return _auth_of(answer)
 
     def _described(self, token: str) -> dict[str, Any]:
-        """The configured token, with the lease that the server reports for it."""
+        """Ask Vault for the lease of the configured token, and return it in the form of a login response's
+        `auth` field.
+        """
         try:
             data = self._request("get", "auth/token/lookup-self", None, token, ATTEMPTS).get("data") or {}
         except (_Denied, KeyRefused, KeyGone, VaultRejected):

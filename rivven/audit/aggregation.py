@@ -257,7 +257,7 @@ class Decisions:
         self, subject: Asking, action: Asked, decision: Decided, request_id: Callable[[], str]
     ) -> AuditEvent | None:
         """Count a decision that this subject object has not had before in this period. Returns an audit event
-        if one is due at once. Names are cut to TEXT_CHARS_MAX, because no audit line shows more.
+        if one is due at once.
 
         Names are cut to TEXT_CHARS_MAX, because no line shows more.
         """

@@ -100,7 +100,9 @@ class AuditEvent:
 
 
 class Decided(Protocol):
-    """What the trail reads of a decision; `rights.authorizer.Decision` is one."""
+    """The attributes of an authorization decision that the audit trail reads. `rights.authorizer.Decision`
+    implements it.
+    """
 
     @property
     def allowed(self) -> bool: ...
@@ -113,7 +115,9 @@ class Decided(Protocol):
 
 
 class Asked(Protocol):
-    """What the trail reads of an action; `rights.authorizer.Action` is one."""
+    """The attributes of a requested action that the audit trail reads. `rights.authorizer.Action` implements
+    it.
+    """
 
     @property
     def operation(self) -> Operation: ...
@@ -124,7 +128,9 @@ class Asked(Protocol):
 
 
 class Asking(Protocol):
-    """What the trail reads of a subject; `rights.authorizer.Subject` is one. A `token_id` is optional."""
+    """The attributes of an authenticated caller that the audit trail reads. `rights.authorizer.Subject`
+    implements it. A `token_id` is optional.
+    """
 
     @property
     def principal(self) -> Principal: ...

@@ -28,7 +28,9 @@ PROBE_STEP_BYTES: Final = 256 << 10
 WHOLE_BYTES: Final = 1 << 20
 
 FILE_SECONDS: Final = 86_400
-"""By default a file is closed a day after its first line, so no line in it is later than that."""
+"""The assumed longest time span of one audit file, because by default a file is rotated a day after its first
+line.
+"""
 
 DISORDER_SECONDS: Final = 2
 MARGIN_FACTOR: Final = 4

@@ -55,7 +55,9 @@ class TenantChain:
             self._notes.append(AuditEvent(AUDIT, "recovered", result=FAILURE, reason=reason))
 
     def state_removal(self, first: bytes, rule: str) -> None:
-        """Have the next batch state that `rule` has removed this node's lines before `first`."""
+        """Add a `retention` event to the next batch, which records that the retention rule `rule` has removed
+        this node's audit lines before the line `first`.
+        """
         line = numbered(first)
         if line is not None and line.sequence:
             details: dict[str, Fact] = {

@@ -37,7 +37,9 @@ class Store(Protocol):
 
 
 class TopicDelivery:
-    """Implements `Delivery`; belongs to the event loop."""
+    """Writes audit lines to the internal audit topic. It implements `Delivery`, and runs on the event
+    loop.
+    """
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock

@@ -1,8 +1,12 @@
 """The audit trail chains events into lines and gives every sink the same lines.
 
-It runs on the event loop and never blocks it. `event` and `decided` put a line in a bounded queue and return
-at once. `intent` and `result`, which administrative changes use, wait until every required sink has stored
-the line durably, and raise an error if one cannot.
+A *sink* is a destination of lines, such as the file or syslog. The chain's *head* is the next sequence number
+and the last line's hash. The *backlog* is the events that a required sink has not accepted yet. *Holdings*
+are the bytes of a trail that `audit.flood` has charged to each user.
+
+The trail runs on the event loop and never blocks it. `event` and `decided` put a line in a bounded queue and
+return at once. `intent` and `result`, which administrative changes use, wait until every required sink has
+stored the line durably, and raise an error if one cannot.
 """
 
 from __future__ import annotations
@@ -279,7 +283,10 @@ class AuditTrail:
         return backlog
 
     def _is_luxury(self, event: AuditEvent) -> bool:
-        """Whether the disk is full and the allowance of events for that state is used up."""
+        """Whether an event must be left out to save space: the disk is full, and more than
+        `SCARCE_EVENTS_MAX` events have come since. Some event types, and all under the policy `block`, are
+        never left out.
+        """
         self._in_scarcity = self._in_scarcity + 1 if self.scarce() else 0
         spared = self._settings.block or event.event_type in {AUDIT, LIFECYCLE, USAGE}
         return self._in_scarcity > SCARCE_EVENTS_MAX and not spared
@@ -417,8 +424,7 @@ class AuditTrail:
             return self._settled
 
     async def catch_up(self) -> tuple[int, int]:
-        """Write the decisions counted so far outside tenants, so that an access report includes them. Returns
-        a time, and the number of lines that the chain must have to hold all events before that time.
+        """Write the decisions counted so far outside tenants, so that an access report includes them.
 
         Returns a time, and the number of lines that the chain needs to hold all events before that time.
         """

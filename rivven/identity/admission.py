@@ -1,8 +1,9 @@
 """Limits the connections, time and login attempts of peers that have not authenticated yet, and the
 share of the connections that a principal has afterwards.
 
-All listeners of a server share one instance, which uses bounded memory. It only decides; the listener does
-the waiting and closes the sockets. The protocol layer limits the bytes before authentication.
+All listeners of a server share one instance, which uses bounded memory. A *peer* is a client's IPv4 address
+or IPv6 /64 network, and a *stranger* is a connection that has not logged in. This module only decides; the
+listener does the waiting and closes the sockets. The protocol layer limits the bytes before authentication.
 """
 
 from __future__ import annotations

@@ -29,7 +29,9 @@ from rivven.types import Principal
 
 Verdict = Authenticated | Rejected
 Finish = Callable[[Verdict], Step]
-"""Turns the verdict into the caller's next step. It is a callback, because the verdict may come later."""
+"""A callback that turns the result of verifying a JWT into the next step of the login. It is a callback
+because the result may have to wait for a key fetch.
+"""
 
 
 class SigningKeys(Protocol):
@@ -64,7 +66,7 @@ class JwtVerifier:
     def verify(
         self, text: str, host: str, now_ms: int, finish: Finish, client_id: str = ""
     ) -> Step | Deferred:
-        """Judge a token sent from `host`; the verdict goes through `finish`. Never raises for any text.
+        """Verify a JWT sent from `host`, and pass the result to `finish`. Never raises for any text.
 
         With `client_id` it must be an ID token for that client, whatever the issuer's audiences are.
         """

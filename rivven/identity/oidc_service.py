@@ -152,7 +152,9 @@ def issuers_file(config: Config, metrics: Metrics) -> FollowedFile | None:
 
 
 def first_issuers(config: Config, file: FollowedFile | None) -> tuple[list[OidcIssuerConfig], bytes]:
-    """The issuers trusted at the start, and the file's content. Raises StartFailed."""
+    """Load the trusted issuers when the broker starts. Returns their settings and the content of the issuers
+    file. Raises StartFailed.
+    """
     if config.auth.oidc.given:
         _require_extra()
     if config.admin and config.admin.sso and config.admin.sso.client_secret:

@@ -64,7 +64,9 @@ class ApiTokens:
         """
         self._changed = asyncio.Event()
         self._owners: dict[str, bool] = {}
-        """Local owners of tokens, and whether each was a user when we last looked."""
+        """The names of the local users who own tokens, each with whether that user existed at the last
+        check.
+        """
         self.owner_gone: Callable[[str], None] = self._revoke_all
         """Called with a deleted owner's name to revoke its tokens. A cluster asks its other nodes first."""
         self._storing: asyncio.Task[None] | None = None

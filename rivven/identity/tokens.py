@@ -162,7 +162,9 @@ class TokenAuthentication:
     def proved(
         self, token_id: str, verifier: ScramVerifier, *, host: str, now_ms: int
     ) -> Authenticated | Rejected:
-        """The identity of a peer that has satisfied one of `scram_verifiers`."""
+        """Finish a SCRAM login with an API token, after the client's proof has matched `verifier`. Returns
+        the client's identity, or the refusal.
+        """
         token = self.lookup(token_id)
         if token is None:
             return Rejected(f"unknown API token {token_id}")

@@ -235,7 +235,9 @@ class Users:
     # -- changing --------------------------------------------------------------------------------------------
 
     def replace_file_users(self, users: Mapping[str, FileUser]) -> None:
-        """Take these as the users of the file. Raises UserConflict when the metadata has one of them."""
+        """Replace the users that come from the users file. Raises UserConflict if the metadata has a user of
+        the same name.
+        """
         both = sorted(name for name in users if self._store.find(name) is not None)
         if both:
             raise UserConflict(both)

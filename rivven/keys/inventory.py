@@ -1,4 +1,8 @@
-"""Adds up the topic keys, segments and bytes that are sealed under each key."""
+"""Adds up the topic keys, segments and bytes that are sealed under each key.
+
+*Sealed* means encrypted, and *plain* unencrypted. A *KEK* (key encryption key) wraps a topic's keys, and each
+*topic key* protects some of the topic's segments.
+"""
 
 from __future__ import annotations
 

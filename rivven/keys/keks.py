@@ -63,7 +63,6 @@ class Keks:
     async def shown(self) -> dict[str, list[KekInfo]]:
         """Returns the KEKs to display, by key name. Unlike `described`, it includes key names that no topic
         uses any more, and falls back to a name's current KEK if the provider refuses to list its KEKs.
-        Raises KeyProviderError.
 
         Raises KeyProviderError.
         """

@@ -1,5 +1,8 @@
 """Asks the authorizers on behalf of one request. Without a subject everything is refused.
 
+The *subject* is the authenticated caller. The *chain* (`AuthorizerChain`) combines the verdicts of the
+*engines*: ACLs, roles and policies. Its *observer* writes decisions to the audit trail.
+
 Decisions that answer a request are reported to the chain's observer. Those that only filter a listing are
 not, because they would flood the audit trail. `used` shows whether a filtering handler asked at all. Answers
 are not cached here, because only the engines know when they become stale.
@@ -24,7 +27,7 @@ _NOBODY = Decision.deny("not authenticated")
 
 
 class Access:
-    """What `subject` may do, according to a chain of authorizers."""
+    """Checks the permissions of one request's caller, `subject`, with a chain of authorizers."""
 
     __slots__ = ("_chain", "subject", "used")
 
@@ -130,7 +133,9 @@ class Access:
         return decision
 
     def about_oneself(self) -> None:
-        """Mark the request as needing no permission. The handler ensures it concerns only the subject."""
+        """Mark the request as needing no permission. Its handler must ensure that it concerns only the
+        caller.
+        """
         self.used = True
 
     def filter(self, operation: Operation, resource_type: ResourceType, names: Iterable[str]) -> set[str]:

@@ -1,9 +1,10 @@
 """Kafka's ACLs as an `Authorizer` (KIP-11, KIP-290; the answers of Kafka 4's own authorizer).
 
 Beyond Kafka, rules may name a group (``Group:staff``) or a role (``Role:producer``) as their principal. A
-resource about which no rule exists follows `allow_everyone_if_no_acl_found`. The chain handles super users,
-and `rule_index` defines the order of rules.
+resource about which no rule exists follows `allow_everyone_if_no_acl_found`. `AuthorizerChain` handles super
+users, and `rule_index` defines the order of rules.
 
+A *subject* is an authenticated caller, and its *view* (`rule_index.View`) caches the decisions about it.
 Answers are cached per (subject, resource) until the version of the rules or of anybody's roles changes.
 """
 
@@ -54,7 +55,7 @@ class AclAuthorizer:
         return [view.decide(action) for action in actions]
 
     def authorize_any(self, subject: Subject, operation: Operation, resource_type: ResourceType) -> Decision:
-        """Whether some name of the type could be allowed (KIP-679)."""
+        """Whether the ACLs allow the operation on at least one resource of the type (KIP-679)."""
         return self.book.decide_any(self.view(subject), operation, resource_type)
 
     def denials(self, subject: Subject, action: Action) -> list[Decision]:
@@ -62,7 +63,7 @@ class AclAuthorizer:
         return self.book.denials(self.view(subject), action)
 
     def view(self, subject: Subject) -> View:
-        """The rules that currently apply to the subject."""
+        """Returns the subject's `View`, which decides by the current ACLs and caches the decisions."""
         book = self.book
         book.refresh()
         version = self._roles.version

@@ -103,7 +103,9 @@ class AclFile:
 
 
 class _UncountedReloads:
-    """Keeps reloads of the candidate's policies out of the policy metrics."""
+    """A `ReloadObserver` that does nothing, so that reloads of the shadow policies stay out of the live
+    policies' metrics.
+    """
 
     def policies_loaded(self, count: int, now_ms: int) -> None:
         return

@@ -85,7 +85,9 @@ class SharedRate:
         self.used, self.used_at, self.waited_s = 0.0, now, 0.0
 
     def change(self, quota: float, share: float, now: float) -> None:
-        """Set quota and share. The debt stays, or every change would let the node exceed the quota."""
+        """Set the quota and this node's share of it. The token bucket keeps its debt, because otherwise every
+        change would let the node exceed the quota.
+        """
         self.bucket.use(0, now)
         self.quota, self.share = quota, share
         self.bucket.rate = quota * share
@@ -401,7 +403,9 @@ class Meters:
                 known.elsewhere = figures
 
     def check_storage(self) -> None:
-        """Note for each meter whether its storage is full, so that a Produce need not add anything up."""
+        """Record in each meter whether its storage quota is used up, so that a Produce need not add anything
+        up.
+        """
         for meter in self.by_number.values():
             limited = "storage" in meter.quotas or (meter.tenant and "storage" in meter.tenant.quotas)
             meter.full = meter.refusal("storage") if limited else None

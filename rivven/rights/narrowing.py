@@ -1,7 +1,11 @@
-"""Finds the scope of an exchanged token: what its caller asks for, as far as the caller holds it now. Pure.
+"""Computes the scope of a token that is issued in a token exchange: the permissions that the caller requests,
+as far as the caller has them now. Pure.
 
-Patterns are literals or prefixes, so the common part of two is one of them. The result is only a ceiling.
-Every request of the token is still decided by the rules of that moment.
+A token's *scope* only limits what the token may do, and grants nothing. Every request with the token is still
+decided by the ACLs and roles of that moment.
+
+Permissions are kept by resource *pattern*, which is a literal name or a prefix. Two patterns either do not
+overlap or one contains the other, so their intersection is the narrower one.
 """
 
 from __future__ import annotations

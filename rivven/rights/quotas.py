@@ -1,5 +1,8 @@
 """Which quota applies to whom, and how long somebody over it must wait (KIP-13, 55, 124, 599, 612).
 
+A quota's *key* is its configuration name, such as `producer_byte_rate`. An *allowance* is a token bucket that
+refills at the quota's rate. A client may overdraw it, and then waits until that *debt* is repaid.
+
 Nothing is refused: a client that exceeds its quota waits until its allowance has recovered. This module only
 computes the delay. The callers sleep, close connections and fill in the responses.
 
@@ -64,7 +67,7 @@ class RequestRates(Struct, frozen=True):
 
 
 class Limit(NamedTuple):
-    """A resolved quota: whose allowance is used, and its rate per second."""
+    """The quota that applies to a client: who shares its token bucket, and its rate per second."""
 
     allowance: tuple[str, ...]
     rate: float
@@ -257,8 +260,8 @@ def resolve(
 
 
 def _of_one(kind: str, name: str, key: str, table: Mapping[QuotaEntity, Mapping[str, float]]) -> Limit | None:
-    """The quota of an entity that is named by a single type, such as an address: its own, or else the
-    default.
+    """Returns the quota of an entity with a single component, such as an IP address: its own, or else the
+    default for its kind.
     """
     for entity in (((kind, name),), ((kind, None),)):
         rate = table.get(entity, {}).get(key)

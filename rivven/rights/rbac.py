@@ -1,5 +1,9 @@
 """Implements roles as an `Authorizer`, and token scopes, which use the same syntax.
 
+A *subject* is an authenticated caller. A token's *scope* is a list of permissions and role names that limits
+what the token may do. The permissions of roles and of scopes are converted to ACLs, and decided by
+`rule_index`.
+
 Roles can only allow. Only the subject's own roles are checked, so other roles cost nothing. A scope restricts
 permissions and never grants any.
 """
@@ -45,11 +49,11 @@ class RbacAuthorizer:
         return [view.decide(action) for action in actions]
 
     def authorize_any(self, subject: Subject, operation: Operation, resource_type: ResourceType) -> Decision:
-        """Whether some name of the type could be allowed (KIP-679)."""
+        """Whether the subject's roles allow the operation on at least one resource of the type (KIP-679)."""
         return self.book.decide_any(self.view(subject), operation, resource_type)
 
     def view(self, subject: Subject) -> View:
-        """The subject's roles as they are now."""
+        """Returns the subject's `View`, which decides by its current roles and caches the decisions."""
         book = self.book
         version = self._roles.version
         if version != self._roles_version:  # role rules change only with this version
@@ -99,7 +103,7 @@ def parse_entry(entry: str) -> str | Permit:
 
 
 class _Scope:
-    """One scope, compiled: its own permissions and the roles it names."""
+    """A token's scope in compiled form: the permissions that it lists, and the roles that it names."""
 
     def __init__(self, entries: tuple[str, ...], in_namespace: bool) -> None:
         permits, roles = [], []

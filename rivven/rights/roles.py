@@ -306,7 +306,9 @@ class RoleDirectory:
     # -- changing --------------------------------------------------------------------------------------------
 
     def replace_file(self, file: FileRoles) -> None:
-        """Take these as the roles of the file. Raises RoleConflict when the metadata has one of them."""
+        """Replace the roles and bindings that come from the roles file. Raises RoleConflict if the metadata
+        has a role of the same name.
+        """
         store = self._store()
         both = sorted(role.name for role in file.roles if store is not None and role.name in store.roles)
         if both:
@@ -387,7 +389,9 @@ def rules_of(
     place: Callable[[int], str] = lambda _number: "",
     in_namespace: bool = False,
 ) -> Iterator[tuple[AclBinding, str]]:
-    """Permissions as rules for one principal, each with where it is written. Raises WordError."""
+    """Convert a role's permissions to ALLOW ACLs for one principal. Yields each ACL with the place at which
+    its permission is defined. Raises WordError.
+    """
     for number, permit in enumerate(permits):
         if permit.resource == EVERY_NAMESPACE and not in_namespace:
             continue

@@ -1,5 +1,8 @@
 """Indexes allow and deny bindings, and caches the decisions. Both ACLs and roles use it.
 
+A *binding* is one ACL (`AclBinding`); a role's permissions are converted to such ACLs. A *view* caches the
+decisions for one caller: its principals (user, groups and roles) and its address.
+
 Any matching DENY refuses. Otherwise any matching ALLOW grants: read, write, delete and alter also grant
 describe, and alterConfigs also grants describeConfigs. Without a match the index has no opinion. Lookups take
 principals and an address, not a `Subject`.
@@ -54,7 +57,9 @@ class View:
 
 
 class RuleIndex:
-    """The bindings of one authorizer. `views` caches a `View` under each key that the authorizer chooses."""
+    """Indexes the ACLs of one authorizer, and decides by them. `views` has a cache of decisions (`View`)
+    under each key that the authorizer chooses.
+    """
 
     def __init__(
         self, engine: str, source: RuleSource, words: Words, *, allow_everyone_if_no_acl_found: bool = False
@@ -134,7 +139,7 @@ class RuleIndex:
         return self._no_match if resource_type is ResourceType.RULE else self._no_rules
 
     def decide_any(self, view: View, operation: Operation, resource_type: ResourceType) -> Decision:
-        """Whether some name of the type could be allowed (KIP-679).
+        """Whether the operation is allowed on at least one resource of the type (KIP-679).
 
         A DENY on ``*`` refuses outright. An ALLOW counts unless a DENY of the same literal name, or of a
         prefix that starts its name, covers all it grants.
@@ -185,9 +190,10 @@ class RuleIndex:
 
 
 def _removed(old: tuple[AclBinding, ...], new: tuple[AclBinding, ...]) -> list[AclBinding]:
-    """The rules to take out of `old`, so that the rest is the beginning of `new`.
+    """Returns the ACLs that were deleted between the lists `old` and `new`: without them, `old` is a prefix
+    of `new`.
 
-    Stored ACLs keep their order and their identity, and new ones come last, so these are the deleted ones.
+    Stored ACLs keep their order and their identity, and new ones come last, so one pass finds them.
     """
     removed = []
     left = iter(new)
@@ -210,7 +216,7 @@ def _first(
 
 
 def _grants_something(rule: AclBinding, literal: set[str], prefixes: set[str]) -> bool:
-    """Whether an ALLOW leaves at least one name that no DENY covers."""
+    """Whether an ALLOW rule matches at least one resource name that no DENY rule covers."""
     name = rule.resource_name
     if rule.pattern_type is PatternType.LITERAL:
         if name == WILDCARD:

@@ -1,8 +1,9 @@
 """Evaluates candidate rules beside the live ones, to show what they would change.
 
-An observer of the live chain only appends to a bounded queue, and a task asks the candidate later, a little
-at a time. It must not change, fail or delay an answer: what does not fit the queue is dropped and counted,
-and the task takes at most a tenth of the loop's time.
+The *candidate* is a second `AuthorizerChain`, built from `authorization.shadow` and never enforced. An
+observer of the live chain only appends its decisions to a bounded queue, and a task asks the candidate later,
+a little at a time. It must not change, fail or delay an answer: what does not fit the queue is dropped and
+counted, and the task takes at most a tenth of the loop's time.
 """
 
 from __future__ import annotations
@@ -38,7 +39,9 @@ SAME, WOULD_DENY, WOULD_ALLOW, OUTDATED = "same", "would_deny", "would_allow", "
 
 
 class Difference(Struct, frozen=True):
-    """One decision the candidate would make differently; `outcome` is would_deny or would_allow."""
+    """A decision that the candidate rules would make differently from the live ones. `outcome` is would_deny
+    or would_allow.
+    """
 
     subject: Subject
     action: Action
@@ -80,7 +83,9 @@ class Shadow:
         live.observer = self
 
     def decided(self, subject: Subject, action: Action, decision: Decision) -> None:
-        """Pass a decision on, and keep it for the candidate if there is room."""
+        """Pass a live decision on to the original observer, and queue it for comparison with the candidate
+        rules if there is room.
+        """
         self._inner.decided(subject, action, decision)
         if len(self._queue) < QUEUE_MAX and len(action.resource_name) <= NAME_CHARACTERS_KEPT:
             self._queue.append((subject, action, decision))

@@ -3,9 +3,9 @@
 If an answer depends on unknown details, it names them instead of guessing. It must not read files or logs,
 and its only state is in the engines' caches.
 
-A *candidate* is the set of rules on trial. Each of its engines either decides a `Question`, or names the
-attributes that it lacks. The answer is certain if all engines decide, or if one denies, because no other
-engine can undo a denial.
+A `Question` is one authorization request. A *candidate* is the set of rules on trial. Each of its engines
+either decides a `Question`, or names the attributes that it lacks. The answer is certain if all engines
+decide, or if one denies, because no other engine can undo a denial.
 """
 
 from __future__ import annotations

@@ -340,7 +340,9 @@ class Selection:
         return self._spot(tuple(covers), frozenset([step for step in steps if step.next]))
 
     def _selecting(self, names: list[bytes]) -> list[_Effect]:
-        """Return the effects of the entries with these names, without those of `except`."""
+        """Returns what the mask rules do to a field with any of these names, ignoring their `except`
+        lists.
+        """
         return [each for name in names for each in self.by_name.get(name, []) if each.kind != _EXCEPTS]
 
     def _without_exceptions(self, step: _Step, weak: bool) -> _Step:

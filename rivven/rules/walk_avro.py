@@ -161,8 +161,8 @@ class AvroWalker(Walker):
         return children
 
     def _pointer(self, parent: _AvroPlace, name: str) -> str:
-        """Returns a field's pointer for reports. A recursive type has infinitely many pointers, so long or
-        late pointers are abbreviated.
+        """Returns the JSON pointer of a field, for reports. A recursive type has infinitely many, so a
+        pointer is abbreviated to `.../name` if it is long, or if many are cached already.
         """
         if len(self._places) < _WHOLE_POINTERS_MAX and len(parent.field) < _POINTER_LENGTH_MAX:
             return f"{parent.field}/{name}"

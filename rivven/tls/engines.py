@@ -29,7 +29,7 @@ _SUITES = frozenset(("TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256", "
 
 
 def wheel_problem() -> str | None:
-    """Why rustls cannot serve in this installation; None if it can."""
+    """Why the TLS engine rustls cannot be used in this installation, or None if it can."""
     if forbidden := _SUITES - system_suites():
         return f"the system's OpenSSL forbids {min(forbidden)}, and rustls would allow it"
     try:

@@ -100,7 +100,7 @@ class TlsMaterial:
             await watched.poll_once()
 
     def judge_refused_again(self) -> None:
-        """Make the next reload check the refused files again."""
+        """Make the next poll read the TLS files that were refused again, even if they have not changed."""
         for where, problems in self._reported.items():
             if problems:
                 self._watched[where].forget()

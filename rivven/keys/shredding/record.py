@@ -189,8 +189,8 @@ class ErasurePlan(NamedTuple):
 
 
 def remote_facts(key_ids: Iterable[str], plain_objects: bool) -> dict[str, Any] | None:
-    """Returns the fields of `Erasure.remote` that come from the metadata. None if the topic never had data in
-    the bucket.
+    """Returns what an erasure certificate says about a topic's data in the bucket: the ids of its keys, and
+    whether some objects were unencrypted. None if the topic never had data there.
     """
     facts = {"remote_keys": sorted(key_ids), "plain_objects": plain_objects}
     return facts if any(facts.values()) else None

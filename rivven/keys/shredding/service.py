@@ -151,7 +151,9 @@ class TopicShredding:
         return KeysBusy(text)
 
     def erasables(self, topic: str) -> list[Topic]:
-        """Returns the deleted topics of this name still in their grace period, then the live topic."""
+        """Returns the topics that shredding this name must erase: deleted topics of the name that are still
+        in their grace period, and then the live topic.
+        """
         former = {
             each.name: each for _, each in self._metadata.image.formerly(topic) if each.known_as == topic
         }

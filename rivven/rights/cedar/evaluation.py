@@ -1,8 +1,9 @@
 """Evaluates a request with Cedar, using only the policies that can match it.
 
-Policies are grouped by the principal, resource and actions of their scope. In Cedar any forbid wins, and
-otherwise any permit. Combining the answers of the matching groups therefore gives the same result as
-evaluating all policies, and unrelated policies add no cost.
+A policy's *scope* is its part before the conditions, which names principal, actions and resource. Policies
+are grouped by their scope. In Cedar any forbid wins, and otherwise any permit. Combining the answers of the
+matching groups therefore gives the same result as evaluating all policies, and unrelated policies add no
+cost.
 
 It must not cache answers (`engine` does) or read policy files.
 """

@@ -30,7 +30,7 @@ class PolicyFinding(Struct, frozen=True):
 
     @property
     def problem(self) -> PolicyProblem:
-        """The finding as a reason to reject the policies."""
+        """Convert this linter error to a `PolicyProblem`, a reason to reject the policies."""
         return PolicyProblem(self.policy.file, self.policy.line, self.reason, self.policy.id)
 
     def __str__(self) -> str:

@@ -27,7 +27,7 @@ Known = Callable[[], Mapping[str, Container[str]]]
 
 
 class ReloadObserver(Protocol):
-    """What the store tells the metrics."""
+    """Is told of each successful or failed reload of the Cedar policies, for the metrics."""
 
     def policies_loaded(self, count: int, now_ms: int) -> None: ...
     def policy_reload_failed(self) -> None: ...
@@ -71,7 +71,7 @@ class PolicyStore:
         return self.version, self._clock.now_ms() // HOUR_MS if self._rules.timed else 0
 
     async def watch(self) -> None:
-        """Follow the directory until cancelled."""
+        """Reload the Cedar policies whenever their directory changes, until cancelled."""
         await self._files.run()
 
     async def poll_once(self) -> bool:

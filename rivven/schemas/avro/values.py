@@ -116,7 +116,9 @@ class _AvroDecoder(_AvroCoder):
         return None if kind == "null" else self._bytes(of)
 
     def _repeated(self, of: AvroType, name: str) -> str:
-        """Charge a name to the step limit by its length, since every use is printed, and return it."""
+        """Count a name's length towards the decoder's work limit, and return the name. The output repeats the
+        name at every use, so a long one could make it huge.
+        """
         self._step(of, 0, len(name) // 16)
         return name
 

@@ -57,7 +57,9 @@ def load(source: SchemaSource) -> ProtoFiles:
 
 @contextmanager
 def refusing() -> Iterator[None]:
-    """Turns what the library raises for a bad descriptor into a refusal."""
+    """A context manager that turns the Protobuf library's errors for an invalid descriptor into
+    InvalidSchema.
+    """
     try:
         yield
     except InvalidSchema as error:
