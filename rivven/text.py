@@ -163,8 +163,8 @@ def _csv_cell(text: str) -> str:
 
 
 def json_text(value: Any, indent: int | None = None) -> str:
-    """Serialise to JSON that is safe to display: unprintable characters are escaped, other Unicode is
-    kept.
+    """Serialise to JSON that is safe to display: unprintable characters are escaped,
+    other Unicode is kept.
     """
     return json_shown(json.dumps(value, ensure_ascii=False, indent=indent))
 

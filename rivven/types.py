@@ -104,8 +104,8 @@ class Principal:
 
     @property
     def plain(self) -> Principal:
-        """The principal without its tenant and namespace (`realm`), as that realm's own metadata stores
-        it.
+        """The principal without its tenant and namespace (`realm`), as that realm's own
+        metadata stores it.
         """
         return Principal(self.kind, self.name) if self.realm else self
 

@@ -154,7 +154,10 @@ class ConfigHandlers:
 
     bridges: Callable[[], BridgeAdmission]
     with_writer: Callable[[RequestContext, AlterGroupConfigs], AlterGroupConfigs]
-    """Checks a change of a group's dead-letter settings, and records the caller in it. Raises RivvenError."""
+    """Makes the caller the login whose rights a group's dead letters are written with.
+
+    Raises RivvenError if the caller may not write to the dead-letter topic.
+    """
 
     def __init__(
         self,

@@ -139,8 +139,8 @@ class RecentDenials:
         return [kept.denial for kept in heapq.nlargest(limit, found, key=lambda kept: kept.at)]
 
     def forget(self, realm: str) -> None:
-        """Drop the denials of a deleted tenant or namespace, so that a later one of its name cannot see
-        them.
+        """Drop the denials of a deleted tenant or namespace, so that a later one of its
+        name cannot see them.
         """
         for who in [who for who in self._kept if who.realm == realm]:
             for key in list(self._kept[who]):

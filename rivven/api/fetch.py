@@ -623,8 +623,8 @@ class FetchHandler:
 def _session_of_connection(
     context: RequestContext, owner: Principal, by_id: bool, reuse: bool
 ) -> FetchSession:
-    """Returns the internal fetch session for a sessionless request: the connection's last one, or a new
-    one.
+    """Returns the internal fetch session for a sessionless request: the connection's last
+    one, or a new one.
     """
     last: FetchSession | None = context.session.last_fetch
     if last is not None:
@@ -668,8 +668,8 @@ async def _estimate(wanted: list[WantedPartition], limit: int, committed_only: b
 
 
 def _is_idle(want: WantedPartition, committed_only: bool) -> bool:
-    """Whether a partition's response entry has no records and no error, and there is still nothing to
-    read.
+    """Whether a partition's response entry has no records and no error, and there is
+    still nothing to read.
     """
     partition, entry = want.partition, want.entry
     return (

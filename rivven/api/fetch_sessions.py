@@ -171,7 +171,9 @@ class WantedPartition:
 
 
 NO_ENTRY: Final = Entry()
-"""Takes the place of a sent entry, so that no session keeps records in memory."""
+"""A placeholder that replaces a response entry once it is sent, so that no session keeps records in
+memory.
+"""
 
 
 class FetchSession:
@@ -210,8 +212,7 @@ class FetchSession:
         """The number of partitions in the session."""
         self.due: dict[WantedPartition, None] = {}
         self.view: object = None
-        """Facts that affect every partition but wake none, such as the request's version and isolation
-        level.
+        """Facts that affect every partition but wake none, such as the request's version and isolation level.
 
         If a request finds them changed, it checks all partitions again.
         """

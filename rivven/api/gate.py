@@ -89,8 +89,8 @@ class GatedRequest(ABC, Generic[_Answer]):
 
     @abstractmethod
     async def intents(self) -> list[AuditEvent]:
-        """The audit events that announce a change before the handler runs; none if the request changes
-        nothing.
+        """The audit events that announce a change before the handler runs; none if the
+        request changes nothing.
         """
 
     @abstractmethod

@@ -109,8 +109,8 @@ class Names:
 
     @property
     def topics_version(self) -> object:
-        """A value that changes whenever the caller's topics, or the exports that it imports, may have
-        changed.
+        """A value that changes whenever the caller's topics, or the exports that it
+        imports, may have changed.
         """
         image, translation = self._image(), self._translation
         imports = translation is not None and bool(translation.aliases)
@@ -145,7 +145,7 @@ class Names:
         )
 
     def problem(self, stored: str) -> str | None:
-        """Why no topic can have the name that the caller has sent, or None."""
+        """Returns why the name that the caller has sent is not a valid topic name, or None."""
         return name_problem(ROOT_TRANSLATION.stored(stored) if self._translation is None else stored)
 
     # -- names in the request --------------------------------------------------------------------------------

@@ -1,5 +1,4 @@
-"""Records who may read a topic at its deletion, so that a restore can tell who would gain access (ADR
-0031).
+"""Records who may read a topic at its deletion, so that a restore can tell who would gain access (ADR 0031).
 
 That record is the topic's *note* (`ReadersNote`). To make it, the live authorizers are asked about each
 known user, group and scoped token. Policies that depend on the request context cannot be evaluated for
@@ -116,8 +115,8 @@ class ReaderSurvey:
         self._policies = [each for engine in engines for each in engine.policies if each.mentions.context]
 
     def note(self, stored: str, like: ReadersNote | None = None) -> Generator[None, None, ReadersNote]:
-        """Record who may read a topic name now, including the principals, addresses and masks of the
-        record `like`.
+        """Record who may read a topic name now, including the principals, addresses and
+        masks of the record `like`.
         """
         name, rules = self._names.local(stored), self._image.rules_covering(stored)
         masks = tuple(sorted(rule.name for rule in rules if _masks_on_read(rule.config)))

@@ -44,8 +44,8 @@ METADATA_VERSION = 25
 
 TRANSACTION_FEATURE = "transaction.version"
 TRANSACTION_VERSION = 2
-"""The reported level of `transaction.version`, at which clients raise their epoch per transaction
-(KIP-890).
+"""The reported level of `transaction.version`, at which clients raise their epoch per
+transaction (KIP-890).
 """
 
 LEVEL_FEATURE = "rivven.cluster.version"

@@ -1,5 +1,4 @@
-"""A fast path for a Produce that differs from an earlier one only in its partitions and batches (ADR
-0021).
+"""A fast path for a Produce that differs from an earlier one only in its partitions and batches (ADR 0021).
 
 The topic handle checks and appends the batches, and has its quotas. This module only spares decoding and
 encoding: the codec writes the fixed bytes of the request and of its answer once.

@@ -39,8 +39,8 @@ class ListenerFacts:
     advertised_host: str
     advertised_port: int
     namespace: str = ""
-    """The only tenant or namespace that can log in on this listener; empty if there is no such
-    restriction.
+    """The only tenant or namespace that can log in on this listener; empty if there is no
+    such restriction.
     """
     by_server_name: bool = False
     label: str = ""
@@ -85,12 +85,15 @@ class Session:
     closer: Callable[[str], None] | None = None
     """The callback that tells the connection that its session has ended."""
     overlap: Callable[[], None] = lambda: None
-    """Tells the connection that its long Produce only waits from now on, so that the next one may start."""
+    """A callback by which a long Produce says that its appends have begun, so the next request may start."""
     take_place: Callable[[Session, Principal], str | None] | None = None
     """Counts the connection for its principal, or returns why the principal may have no further one."""
     port: int = 0
     spans_from_bytes: int = sys.maxsize
-    """From this size on, an answer may have spans of files (`log.file_spans`). Only sockets send them."""
+    """The response size from which records may be sent straight from log files (`log.file_spans`).
+
+    Only connections with a socket can send them so.
+    """
     awaits_bucket: bool = False
     """Whether a fetch blocks on bucket reads. The console would take an empty response for the log's end."""
     named_realm: str = ""
@@ -192,8 +195,8 @@ class Session:
         self.sessions.refused(refusal)
 
     def become(self, identity: Authenticated, mechanism: str) -> None:
-        """Set the session's identity after a login or re-authentication, and register it as a live
-        session.
+        """Set the session's identity after a login or re-authentication, and register it
+        as a live session.
         """
         self.subject = Subject(
             principal=identity.principal,

@@ -100,8 +100,8 @@ recorded. Topics that Metadata creates are audited where they are created. All o
 
 @dataclass(init=False, slots=True)
 class Row:
-    """One Kafka API in the API table: the class of its requests, its scope, its permission rules and its
-    handler.
+    """One Kafka API in the API table: the class of its requests, its scope, its
+    permission rules and its handler.
 
     `start` replaces `handler` for Produce, whose appends happen in arrival order while their waits
     overlap: it is called synchronously and answers through a callback (None = no response, acks=0).

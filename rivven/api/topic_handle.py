@@ -185,7 +185,7 @@ class TopicHandle:
         self.export = names.export_of(name) if names is not None and self._foreign else None
         """The export through which the caller reads a topic of another namespace."""
         self.rules = shared.rules_of(name) if names is not None and hosted else None
-        """The rules on data that cover the topic, or None."""
+        """The data rules, such as masks and validation, that cover the topic, or None."""
         self._ruled = self.rules is not None and bool(self.rules.on_write)
         """Whether a data rule validates, masks or inspects the topic's records on write."""
         self._checks, self._checks_ms = RecordRules(), -1
@@ -645,8 +645,7 @@ def _end_of_gap(partition: Partition, end: int) -> _Found:
 
 
 def _first_use(batch: Checked) -> Checked:
-    """Open the partition's log for a batch, or return the batch with a step that waits until the log is
-    open.
+    """Open the partition's log for a batch, or return the batch with a step that waits until the log is open.
 
     Raises RivvenError. See `log/first_use`.
     """

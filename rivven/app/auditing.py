@@ -187,8 +187,8 @@ class Auditing:
         self._started = True
 
     def _mark_pause(self) -> None:
-        """Record that this run has no audit file, or the trail would show it as a time when the broker was
-        stopped.
+        """Record that this run has no audit file, or the trail would show it as a time
+        when the broker was stopped.
         """
         directory = posixpath.dirname(self._pause_mark)
         try:
@@ -281,8 +281,8 @@ class Auditing:
             worker.close()
 
     def compare_head(self, metadata: MetadataService) -> None:
-        """Report a truncated audit trail: one that ends before the last line that the metadata has
-        recorded.
+        """Report a truncated audit trail: one that ends before the last line that the
+        metadata has recorded.
         """
         if node := metadata.image.nodes.by_id.get(metadata.node_id):
             self._member = node.member
@@ -378,8 +378,8 @@ class Auditing:
         return signer
 
     def _published(self, secrets: Secrets, secret: bytes) -> Signer:
-        """Returns the signer for a secret key, and saves its public key beside the audit log and with the
-        secrets.
+        """Returns the signer for a secret key, and saves its public key beside the audit
+        log and with the secrets.
         """
         signer = signer_of(secret)
         publish(self._files, posixpath.join(str(self._config.data_dir), KEY_DIRECTORY), signer)

@@ -37,8 +37,8 @@ class ClockWatch:
         self._s, self._clock = s, s.clock
         self._path = f"{s.config.data_dir}/{HOLD_NAME}"
         self._saved_at: float | None = None
-        """When the file that preserves a pause of deletion by age was written, or None if there is no such
-        file.
+        """When the file that preserves a pause of deletion by age was written, or None if
+        there is no such file.
         """
         self._leaps = self._disputed = 0
         self._skewed = False
@@ -120,10 +120,10 @@ class ClockWatch:
             _log.info("deletion by age goes on")
 
     async def _save(self, state: ClockState) -> None:
-        """Save the pause of deletion by age after a clock jump to a file, or remove the file when it is
-        over.
+        """Keep a file for as long as a clock jump pauses deletion by age, so that the pause survives a
+        restart.
 
-        A restart is what people try first when a machine acts strangely, so it must not end the pause.
+        A restart is what people try first when a machine acts strangely.
         """
         clock, files = self._clock, self._s.storage.files
         if not state.hold_seconds:

@@ -111,8 +111,8 @@ async def found(
 def _take_over_security(
     image: MetadataImage, node: Node, storage: Storage, replicas: Replicas, links: Links
 ) -> None:
-    """Copy the audit trail's last hash, the secrets and the key claims into a new cluster's first
-    snapshot.
+    """Copy the audit trail's last hash, the secrets and the key claims into a new
+    cluster's first snapshot.
     """
     if head := image.of(AuditHeads).head():
         image.apply(AuditHeadKept(head.sequence, head.hash, node.member))

@@ -91,8 +91,8 @@ class GracePeriods:
         return False
 
     async def _free_the_disk(self) -> None:
-        """If the disk is filling, purge local replicas of deleted topics: redundant ones first, last
-        copies last.
+        """If the disk is filling, purge local replicas of deleted topics: redundant ones
+        first, last copies last.
         """
         if (least := await self._bytes_that_matter()) is None:
             self._stuck = False

@@ -90,8 +90,8 @@ class MetadataJournal(LocalJournal):
         self._refuse_empty_folder(topics)
 
     def _refuse_empty_folder(self, topics: Mapping[UUID, Topic]) -> None:
-        """Raises StartFailed if the folder of partitions is unexpectedly empty, as when its volume is not
-        mounted.
+        """Raises StartFailed if the folder of partitions is unexpectedly empty, as when
+        its volume is not mounted.
 
         A start would put new partitions below the mount point, where the volume would later hide them.
         """
@@ -107,8 +107,8 @@ class MetadataJournal(LocalJournal):
         )
 
     def _refuse_newer_partitions(self, topics: Mapping[UUID, Topic]) -> None:
-        """Raises StartFailed for a partition that the journal neither knows nor has deleted: the journal
-        is outdated.
+        """Raises StartFailed for a partition that the journal neither knows nor has
+        deleted: the journal is outdated.
         """
         unknown = sorted(
             f"{topic_id}-{index}"

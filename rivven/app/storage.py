@@ -59,7 +59,7 @@ BOOTSTRAP_NAME = "encryption.key"
 """A copy of the name in `keys.bootstrap`, so that an unencrypted broker need not import that module."""
 
 RESTORING_NAME = "restoring"
-"""This file lies in the data directory until `rivven cluster restore` has finished."""
+"""The name of the file that marks the data directory until `rivven cluster restore` has finished."""
 
 SEALED_MARK = "secrets/metadata-journal"
 """The key store file that `app.encryption` writes once the metadata is encrypted."""
@@ -130,8 +130,7 @@ class Storage:
         return self.directory
 
     def sync_failed(self, path: str, error: OSError) -> None:
-        """After a failed fsync of `path`, take the data directory offline, unless `path` is on another
-        disk.
+        """After a failed fsync of `path`, take the data directory offline, unless `path` is on another disk.
 
         An audit log or a key store may be. Any thread may call this.
         """

@@ -113,8 +113,8 @@ class PiiDetectionConfig(Strict):
 
 
 class DataGovernanceConfig(Strict):
-    """This node's settings for data rules (`rivven rules`): protection of masks, detection of personal
-    data.
+    """This node's settings for data rules (`rivven rules`): protection of masks,
+    detection of personal data.
     """
 
     protect_masks: bool = Field(

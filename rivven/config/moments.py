@@ -46,8 +46,7 @@ def moment_in(text: str, now_ms: int, *, ahead: bool = False, compact_dates: boo
 
 
 def check_milliseconds(number: int, *, in_numbers: bool = False) -> None:
-    """Raises ValueError if a timestamp meant as milliseconds looks like Unix seconds or a date like
-    20260131.
+    """Raises ValueError if a timestamp meant as milliseconds looks like Unix seconds or a date like 20260131.
 
     The error shows each interpretation. With `in_numbers`, its advice suits a field that takes only
     milliseconds.

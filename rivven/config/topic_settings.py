@@ -298,7 +298,7 @@ class TopicConfig:
 
     @property
     def deletes(self) -> bool:
-        """Whether segments are deleted by age and size."""
+        """Whether the topic's segments are deleted by age and size."""
         return "delete" in self.cleanup_policy
 
     @property

@@ -37,7 +37,7 @@ class BufferPool:
         return self._kept_bytes
 
     def take(self, size: int) -> bytearray:
-        """A buffer of at least `size` bytes, with any content."""
+        """Returns a receive buffer of at least `size` bytes, which may hold old content."""
         if not SMALLEST <= size <= LARGEST:
             return bytearray(size)
         for _ in range(min(LOOKED_AT_MAX, len(self._kept))):

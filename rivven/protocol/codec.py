@@ -138,8 +138,8 @@ def _skip_tags(frame: Buffer, pos: int) -> int:
 
 
 class _Codec:
-    """The compiled parse and write functions for one kind of message, such as requests, cached at first
-    use.
+    """The compiled parse and write functions for one kind of message, such as requests,
+    cached at first use.
     """
 
     def __init__(
@@ -383,8 +383,8 @@ def write_response(api_key: int, version: int, response: Message | EncodedBody) 
 
 
 def encode_partition(version: int, entry: FetchResponse.PartitionData) -> FetchResponse.PartitionData:
-    """Encode a Fetch response's partition entry without records or error, for reuse in responses of a
-    version.
+    """Encode a Fetch response's partition entry without records or error, for reuse in
+    responses of a version.
     """
     out = bytearray()
     _partition_writer(version)(entry, out)

@@ -35,8 +35,8 @@ def prefix_of(stored: str) -> str:
 
 
 def realm_of(stored: str) -> str:
-    """Returns the namespace that owns a stored name, such as `acme/prod`, or "" for a name outside any
-    tenant.
+    """Returns the namespace that owns a stored name, such as `acme/prod`, or "" for a
+    name outside any tenant.
     """
     found = _PREFIX.match(stored)
     return (found and found[1]) or ""
@@ -110,8 +110,8 @@ class Translation:
         return self._imports.get(name) or self.stored(name)
 
     def local_topic(self, stored: str) -> str:
-        """Returns the name by which this namespace's clients know a stored topic: the reverse of
-        `stored_topic`.
+        """Returns the name by which this namespace's clients know a stored topic: the
+        reverse of `stored_topic`.
         """
         return self.aliases.get(stored) or self.local(stored)
 

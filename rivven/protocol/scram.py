@@ -48,7 +48,7 @@ _NONCE: Final = re.compile(r"[\x21-\x2b\x2d-\x7e]+")
 
 
 class ScramMechanism(Enum):
-    """The value is the name in SaslHandshake; `code` is the number in KIP-554's APIs."""
+    """A SCRAM mechanism. The value is its name in SaslHandshake, and `code` its number in KIP-554's APIs."""
 
     SCRAM_SHA_256 = "SCRAM-SHA-256"
     SCRAM_SHA_512 = "SCRAM-SHA-512"
@@ -384,8 +384,8 @@ def _check_extensions(extensions: list[str], where: str, taken: str) -> None:
 
 
 def _base64(text: str) -> bytes:
-    """Decode base64 strictly, with canonical alphabet, padding and trailing bits, so a value has one
-    encoding.
+    """Decode base64 strictly, with canonical alphabet, padding and trailing bits, so a
+    value has one encoding.
     """
     try:
         decoded = b64decode(text, validate=True)

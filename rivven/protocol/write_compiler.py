@@ -141,8 +141,8 @@ class _WriteCompiler:
             self._sized(field.kind, self._local(field, value, value), nullable)
 
     def _local(self, field: Field, name: str, value: str) -> str:
-        """Returns source code that strips the namespace prefix from `name`: the field's `value` or an
-        element of it.
+        """Returns source code that strips the namespace prefix from `name`: the field's
+        `value` or an element of it.
         """
         translated = self._layout.translating(field, "local", name, value.rpartition(".")[0])
         return name if translated == name else f"({name} and ({translated}))"

@@ -123,11 +123,11 @@ class PlainTransport:
         return ()
 
     def pending(self) -> int:
-        """Decrypted bytes waiting inside the transport: none here."""
+        """Returns 0, because a transport without TLS buffers no decrypted bytes."""
         return 0
 
     def held(self) -> int:
-        """The most data that bytes already taken from the socket can still yield: none here."""
+        """Returns 0, because a transport without TLS holds back no bytes that it has read from the socket."""
         return 0
 
     def discard_input(self) -> None:
@@ -189,9 +189,9 @@ class TlsTransport:
         self._dataless_bytes = 0
         """The received ciphertext bytes beyond what the decrypted data accounts for."""
         self._earned_bytes = 0
-        """The current size of socket reads.
+        """The allowed size of the next socket read.
 
-        It doubles for as long as the peer sends only application data.
+        Each decrypted byte of data adds two, and reading uses it up.
         """
 
     @property

@@ -18,8 +18,8 @@ The disk is the limit if slow ones fill half the time.
 COUNTED_SECONDS = 2.0
 """The most time that one round of disk syncs counts for, so that a single stall decides nothing."""
 CRAWLING_SECONDS, CRAWLING_ROUNDS = 0.2, 5
-"""Under any load, the disk is the limit if most sync rounds, and at least this many, take longer than
-this.
+"""Under any load, the disk is the limit if most sync rounds, and at least this many, take
+longer than this.
 """
 
 WalState = Literal["used", "unused", "no_room", "off"]

@@ -73,11 +73,11 @@ class SecurityMetrics(Registry):
         self.tls_refused(section, False)
 
     def tls_reloaded(self, section: str, ok: bool) -> None:
-        """A changed file of TLS was put in force, or refused."""
+        """Count a reload of changed TLS files, which were either applied or refused."""
         self._tls_reloads.labelled(section, "success" if ok else "failure").value += 1
 
     def tls_handshake(self, listener: str, engine: str) -> None:
-        """A client of a listener has finished its handshake with this engine."""
+        """Count a client's finished TLS handshake, by the TLS library that served it."""
         self._tls_handshakes.labelled(listener, engine).value += 1
 
     def tls_refused(self, section: str, refused: bool) -> None:

@@ -21,7 +21,9 @@ class TopicSample(NamedTuple):
     traffic: TopicTraffic
     disk_bytes: int
     pooled: bool = False
-    """Whether the labels are those of a sum of topics, which is always shown."""
+    """Whether the sample is a sum of several topics, which always gets a series, instead of a single
+    topic.
+    """
 
 
 class _Measured(NamedTuple):
@@ -33,8 +35,7 @@ class _Measured(NamedTuple):
 
 
 class TopicRanking:
-    """Chooses the topics with metrics of their own: the largest, most written and most read, in equal
-    parts.
+    """Chooses the topics with metrics of their own: the largest, most written and most read, in equal parts.
 
     The rest are summed. A sum counts the increases of its topics, so that it does not fall when one of
     them leaves it.

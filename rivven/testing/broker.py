@@ -323,8 +323,8 @@ class Broker(FaultsOnDemand):
             create_queue(self.connection(namespace), name, group=group, partitions=topics.get(name, 1))
 
     def connection(self, namespace: str | None = None) -> Connection:
-        """Opens a `rivven_client` connection for administration, with all rights in the root or in a
-        namespace.
+        """Opens a `rivven_client` connection for administration, with all rights in the
+        root or in a namespace.
         """
         from rivven_client.connection import Connection
 

@@ -111,8 +111,8 @@ TAKEN_BACK: Mapping[type, Callable[[Any], Iterator[Any]]] = {
 _IN_REALMS = (Acls, Tokens, DataRules, Subjects, QuotaFamily)
 
 GOING_ON = (Identifiers, AuditHeads, RemoteFolders, BucketFence)
-"""The metadata sections that are never reset: producer ids must not be reused, and the bucket is not
-reset.
+"""The metadata sections that are never reset: producer ids must not be reused, and the
+bucket is not reset.
 """
 
 

@@ -82,8 +82,7 @@ class Acquisition:
             this_turn().again()
 
     async def _in_turn(self, deadline: float, all_topics: bool) -> None:
-        """Wait for the group's earlier fetches on this node, then try to acquire from the pending
-        partitions.
+        """Wait for the group's earlier fetches on this node, then try to acquire from the pending partitions.
 
         With `all_topics`, the session's topics without a pending partition are authorised too.
         """
@@ -156,8 +155,8 @@ class Acquisition:
         return not self.sent
 
     def _warn_of_loss(self, partition: Partition, position: SharePosition, offer: Offer) -> None:
-        """Log a warning if log truncation or retention has removed a group's unfinished jobs without a
-        dead letter.
+        """Log a warning if log truncation or retention has removed a group's unfinished
+        jobs without a dead letter.
         """
         if position.end is None:
             return

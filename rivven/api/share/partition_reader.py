@@ -41,8 +41,8 @@ class Found(NamedTuple):
 
     @property
     def without_missing(self) -> Offer:
-        """Returns the offsets to offer the coordinator, without missing records, which librdkafka never
-        acknowledges.
+        """Returns the offsets to offer the coordinator, without missing records, which
+        librdkafka never acknowledges.
         """
         if not self.missing:
             return self.offer
@@ -145,8 +145,7 @@ class Reading(NamedTuple):
         return found
 
     async def _with_delays(self, found: Found, partition: Partition, first: int, wanted: int) -> Found:
-        """Add the missing records and the job delays from offset `first` on to the offer for the
-        coordinator.
+        """Add the missing records and the job delays from offset `first` on to the offer for the coordinator.
 
         The offer is cut where the search for delays has stopped.
         """

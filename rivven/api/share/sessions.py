@@ -51,8 +51,8 @@ class FetchQueue(asyncio.Lock):
         self._due: dict[Place, asyncio.TimerHandle] = {}
 
     def due_in(self, place: Place, seconds: float) -> None:
-        """Schedule a wake-up of the sessions for when a partition's next delayed job is due, unless they
-        poll sooner.
+        """Schedule a wake-up of the sessions for when a partition's next delayed job is
+        due, unless they poll sooner.
         """
         if seconds < 2 * LOOK_SECONDS:
             loop, timer = asyncio.get_running_loop(), self._due.get(place)
@@ -151,8 +151,8 @@ class ShareSession:
             self.line.sessions[self] = self.line.sessions.pop(self)
 
     def look_again(self, now: float) -> None:
-        """Once per poll interval, mark for another try the partitions that no other member has just found
-        empty.
+        """Once per poll interval, mark for another try the partitions that no other
+        member has just found empty.
         """
         line = self.line
         if now >= line.look_at:

@@ -29,8 +29,11 @@ NOT_STORED = 1
 """The status that says that a topology's description (KIP-1331) is not stored. This broker asks for none."""
 
 HOSTS_TO_LINE_UP = 16
-"""After a rebalance, all members ask for the partitions of all hosts at once, which is quadratic work. From
-this many hosts on, each such answer waits for a time slice of its own."""
+"""From this many hosts on, each heartbeat response that lists all hosts' partitions waits for a time
+slice.
+
+After a rebalance, all members ask for that list at once, which is quadratic work.
+"""
 
 _Beat = m.StreamsGroupHeartbeatResponse
 _Described = m.StreamsGroupDescribeResponse

@@ -43,7 +43,7 @@ FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 0.25, 30.0
 STEADY_SECONDS = 60.0
 """After a process has run for this long, its restart backoff is reset."""
 HEAD_START_SECONDS = 4.0
-"""Additional processes stop this much earlier, because they may need the first one's vote to deregister."""
+"""How much earlier than the first process the others stop, as they may need its vote to deregister."""
 
 _MISCONFIGURED = (ExitCode.CONFIG, ExitCode.ADDRESS, ExitCode.NO_CREDENTIALS, ExitCode.KEYS)
 

@@ -206,8 +206,8 @@ async def _admitted(row: Route, admit: Admit, request: Request) -> AdminRequest:
 
 
 def _needs_no_type(row: Route, request: Request) -> bool:
-    """Whether a request may omit Content-Type: it has no body, is for a tenant, and no HTML form can send
-    it.
+    """Whether a request may omit Content-Type: it has no body, is for a tenant, and no
+    HTML form can send it.
     """
     headers = request.headers
     empty = headers.get("content-length", "0") == "0" and "transfer-encoding" not in headers

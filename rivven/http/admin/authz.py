@@ -209,8 +209,9 @@ class AuthzRoutes:
         return explainer_for(call, self._root)
 
     def _question(self, call: AdminRequest, action: str, resource: str) -> tuple[AdminRequest, list[Action]]:
-        """Parse the action asked about into operations, and rebind the request to the realm that decides
-        them.
+        """Parse an explain request's action and resource into the operations to check.
+
+        Also returns the request, rebound to the tenant or namespace whose rules decide them.
         """
         name = call.chosen
         try:
@@ -324,8 +325,8 @@ class AuthzRoutes:
     def _subject(
         self, call: AdminRequest, member: str, address: str = "", groups: tuple[str, ...] = ()
     ) -> Subject:
-        """Returns whose access is asked about: the caller, or another principal as it would be after a
-        login.
+        """Returns whose access is asked about: the caller, or another principal as it
+        would be after a login.
         """
         own = call.subject
         try:
@@ -399,7 +400,10 @@ def _check_address(address: str) -> None:
 
 
 def _walled(realm: Realm, subject: Subject, action: Action) -> Decision | None:
-    """Returns tenant isolation's verdict, which no ACL overrides, on the audit topic or an import."""
+    """Returns the denial by tenant isolation, if any, for the audit topic or an imported topic.
+
+    No ACL overrides it.
+    """
     wall = realm.gate.wall
     if wall is None or realm is realm.tenant or action.resource_type is not ResourceType.TOPIC:
         return None

@@ -158,7 +158,9 @@ class DeletedTopicRoutes:
     def _consequences(
         self, call: AdminRequest, kept: KeptTopic, new: str
     ) -> Generator[None, None, tuple[dict[str, str], list[str]]]:
-        """Who gains what by a restore under `new`, and which data rules stop applying."""
+        """Returns who gains access by restoring a topic under the name `new`, and which data rules stop
+        applying.
+        """
         from rivven.api.past_readers import UNKNOWN, ReaderSurvey, unpacked  # Only a restore needs this.
 
         s, image = self._services, self._metadata.image

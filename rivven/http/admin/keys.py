@@ -45,7 +45,7 @@ class KekInfo(BaseModel):
 
 
 class ErasureInfo(BaseModel):
-    """A topic that is being shredded."""
+    """The progress of shredding a topic, which erases it by destroying its keys."""
 
     id: str
     topic: str

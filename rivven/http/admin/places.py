@@ -35,8 +35,8 @@ _PREFIXED = re.compile("/v1/tenants/(?P<tenant>[^/]+)(?:/namespaces/(?P<namespac
 
 
 class Place(NamedTuple):
-    """Where and how a request is authorised: the gate, the caller, the permission, and the tenant or
-    namespace.
+    """Where and how a request is authorised: the gate, the caller, the permission, and
+    the tenant or namespace.
 
     `AdminRequest` explains the last three fields.
     """
@@ -87,9 +87,10 @@ class PlaceFinder:
         self._realms = realms
 
     def find(self, row: Route, subject: Subject, credential: Credential, path: Mapping[str, str]) -> Place:
-        """Returns a request's `Place`. Raises the 403 problem, or 404 for an unknown namespace.
+        """Returns the tenant or namespace in which a request acts, with its gate, as a `Place`.
 
-        The place has no realm if the operator names one that does not exist.
+        Raises the 403 problem, or 404 for an unknown namespace. The `realm` is None if the operator names
+        one that does not exist.
         """
         # Realms are written "tenant" or "tenant/namespace". The operator's is the root, which is "".
         own, named = subject.principal.realm, ""

@@ -43,7 +43,7 @@ class RoleInfo(BaseModel):
 
 
 class MemberInfo(BaseModel):
-    """Somebody who has a role."""
+    """A user or group that has a role, and where that membership is defined."""
 
     member: str = Field(description="user:NAME or group:NAME.")
     source: str = Field(description="metadata, file (the roles file), users-file, issuer or tenant.")

@@ -122,7 +122,9 @@ class AdminRequest:
         return name if self.translation is None else self.translation.stored(name)
 
     def local(self, stored: str) -> str:
-        """Returns the name by which the caller's namespace knows a stored name."""
+        """Returns a name without the namespace prefix that the broker stores it with, as the caller knows
+        it.
+        """
         return stored if self.translation is None else self.translation.local(stored)
 
     async def submit(self, metadata: MetadataService, command: Any) -> Any:
@@ -169,9 +171,9 @@ class Route:
     concerns: Callable[[AdminRequest], str] | None = None
     """Returns the tenant or namespace whose audit trail also gets the events of a root caller."""
     action: str = ""
-    """The action of the audit event, if the method does not imply it."""
+    """The action that the route's audit event records, if the HTTP method does not imply it."""
     relayed: bool = False
-    """The handler acts only through Kafka requests, which are audited in place of the route."""
+    """Whether the handler acts only through Kafka requests, which are audited in place of the route."""
     only_asks: bool = False
     """Whether the route has a body but changes nothing, and so needs no audit event."""
     revokes: bool = False
@@ -181,7 +183,7 @@ class Route:
     rehearsal_answers: bool = False
     """Whether a dry run returns the route's usual response, instead of an empty 204."""
     raw_body: bool = False
-    """The body has any content type, and the handler gets its bytes."""
+    """Whether the route accepts a body of any content type, which the handler gets as bytes."""
     reads_body: bool = False
     """The handler gets a function that reads the raw body, so that it bounds memory and audits a refusal."""
     invited: bool = False

@@ -74,7 +74,7 @@ class NewUser(Input):
 
 
 class NewPassword(Input):
-    """A password to be set."""
+    """A user's new password. Without one, the broker generates it."""
 
     password: SecretStr | None = Field(
         default=None, max_length=PASSWORD_LENGTH_MAX, description="As for a new user; null: a random one."

@@ -164,8 +164,8 @@ class _ConsoleLogs:
         return found
 
     async def tombstones(self, topic: str, partition: int, offsets: range) -> dict[bytes, int]:
-        """Always raises 422: the console does not search for tombstones, as a partition's keys are
-        unbounded.
+        """Always raises 422: the console does not search for tombstones, as a partition's
+        keys are unbounded.
         """
         raise Problem(422, f"{topic} is compacted, and must be searched for tombstones; {_USE_THE_COMMAND}")
 

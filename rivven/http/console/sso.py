@@ -56,8 +56,8 @@ _log = logging.getLogger("rivven.oidc")
 
 
 class Returned(Struct, forbid_unknown_fields=True):
-    """The end of a single sign-on: the browser's login ticket, and the parameters of the provider's
-    redirect.
+    """The end of a single sign-on: the browser's login ticket, and the parameters of the
+    provider's redirect.
     """
 
     ticket: str
@@ -87,7 +87,9 @@ class SingleSignOn:
         self._calls = Counter[str]()
         self._discovering = asyncio.Lock()
         self._discovered: tuple[KeySource, float, Provider | None] | None = None
-        """The cached discovery: its source, its expiry, and the provider (None after a failure)."""
+        """The cached OpenID Connect discovery: its source, its expiry, and the provider (None after a
+        failure).
+        """
 
     async def begin(self, peer: HttpPeer) -> dict[str, str]:
         """Begin a login. Returns the ticket, its state, and the provider's URL for the browser."""

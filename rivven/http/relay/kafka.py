@@ -35,7 +35,7 @@ PARTITIONS_PER_REQUEST = 500
 """A request for this many partitions is encoded in a millisecond."""
 
 Place = tuple[str, int]
-"""A topic and the index of a partition."""
+"""A partition, as its topic's name and its index."""
 
 
 class OnBehalf(NamedTuple):
