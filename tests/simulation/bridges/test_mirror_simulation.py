@@ -40,6 +40,10 @@ def table(records):
     return {key: value for key, value in {key: value for key, value, _ in records.values()}.items() if value}
 
 
+def expect_stop(world, reason):
+    assert reason in world.stop_of("t"), f"no stop for '{reason}'"
+
+
 class History:
     def __init__(self, world, *, compacted):
         self.world, self.random, self.compacted = world, world.random, compacted
@@ -108,8 +112,8 @@ class History:
         for node in self.world.ids:
             copy = self.world.copy(node, 0, name)
             found = await self.world.read_committed(copy)
-            assert copy.last_stable_offset == copy.log_end_offset
-            assert start in (None, copy.log_start_offset)
+            assert copy.last_stable_offset == copy.log_end_offset, "a transaction stays open"
+            assert start in (None, copy.log_start_offset), "the mirror starts elsewhere than its source"
             wanted = {offset: each for offset, each in expected.items() if offset >= copy.log_start_offset}
             if self.compacted:
                 assert found.items() <= wanted.items()
@@ -118,7 +122,7 @@ class History:
                 assert found == wanted
 
     async def expect_the_source(self):
-        assert not self.world.stop_of("t")
+        assert not self.world.stop_of("t"), f"needless stop: {self.world.stop_of('t')}"
         await self.expect(committed(self.source.history), start=self.source.start)
 
     def end_transactions(self):
@@ -159,7 +163,7 @@ class History:
             fields = {"producer_id": producer, "producer_epoch": 0, "base_sequence": 0, "transactional": True}
             batch = memoryview(build_batch([record], **fields))
             appended = copy.append(batch, parse_header(batch), now)
-            assert not appended.duplicate
+            assert not appended.duplicate, "a local producer's batch is taken for a copied one"
             self.open[producer] = commit
             if commit:
                 self.promised[appended.base_offset] = record.key, record.value, now
@@ -201,7 +205,10 @@ async def with_expiring_tombstones(history):
         await world.recover()
         await asyncio.sleep(1)
     await history.settle()
-    assert ("delete.retention.ms" in world.stop_of("t")) == (world.skipped_ms > HOUR_MS)
+    if world.skipped_ms > HOUR_MS:
+        expect_stop(world, "delete.retention.ms")
+    else:
+        assert "delete.retention.ms" not in world.stop_of("t")
     world.move("t", "following")
     await history.settle()
     if not (compacts and world.skipped_ms > HOUR_MS and "deletions may be missing" in world.stop_of("t")):
@@ -231,7 +238,7 @@ async def held_up_by_a_rule(history):
         return [each.problem for process in world.up.values() for each in process.mirroring.reports()]
 
     await world.until(lambda: any("the rule strict" in each for each in problems()), 30)
-    assert world.leader("t").log_end_offset == end
+    assert world.leader("t").log_end_offset == end, "a batch was stored although a rule refuses it"
     world.rules = ()
     history.end_transactions()
     await history.settle()
@@ -257,7 +264,7 @@ async def harmed(history, harm, reason, *, restarts=True, before_harm=None):
         for node in world.ids:
             world.kill(node)
     await history.settle()
-    assert reason in world.stop_of("t")
+    expect_stop(world, reason)
     assert await stored(history) == before
 
 
@@ -276,7 +283,8 @@ async def going_on(history, harm, reason, **more):
     kept = await world.read_committed(world.leader("t"))
     world.move("t", "following")
     await history.settle()
-    assert reason in world.stop_of("t") and not world.gaps_of("t")
+    assert not world.gaps_of("t"), "a gap was recorded that nobody has accepted"
+    expect_stop(world, reason)
     world.accept_gaps("t")
     for _ in range(15):
         source.produce(producer=-1)
@@ -534,7 +542,7 @@ async def chained(history):
     expected = committed(history.source.history)
     for name in ("t", "u"):
         await history.settle(name)
-        assert not world.stop_of(name)
+        assert not world.stop_of(name), f"needless stop: {world.stop_of(name)}"
         await history.promote(name, source_goes_on=False)
         await world.recover()
         await world.whole()
@@ -543,7 +551,7 @@ async def chained(history):
     await world.whole()
     await history.expect(expected | history.promised, "u")
     last = [header.producer_id for header in await history.producers_of("u")]
-    assert not set(last[:-8]) & set(last[-8:])
+    assert not set(last[:-8]) & set(last[-8:]), "producers of different clusters share an id"
     assert len(set(last[-8:])) == 8
 
 
@@ -653,39 +661,91 @@ def _resume_accepts(bridges, bridge, patterns, image, resumed=Bridges._resumed):
 
 
 _REAL_BEGIN = PartitionCopy._begin.fget
+MISSED_TRUNCATION = "no stop for 'truncated'"
+MISSED_TOMBSTONES = "no stop for 'delete.retention.ms'"
+STOP_FOR_COMPACTION = "needless stop: the source has compacted"
+STOP_FOR_DELETION = "needless stop: the source has deleted"
+OPEN_TRANSACTION = "a transaction stays open"
 SWITCHED_OFF = {
-    "the comparison": ("truncation", [(PartitionCopy, "_compare", _passes)]),
-    "the checksum in the comparison": ("other values", [(batches, "are_same", lambda *_: True)]),
-    "the source's epoch": ("epochs", [(PartitionCopy, "position", _without_epoch)]),
-    "the comparison of keys": ("other keys", [(KeyComparison, "take", _agrees)]),
-    "later records for missing keys": ("lost keys", [(comparison, "_live_keys", lambda *_: {})]),
-    "the checksum in a checkpoint": ("emptied", [(PartitionCopy, "_saved_crc", -1)]),
-    "the time in a checkpoint": ("idle", [(PartitionCopy, "checkpoint_due", None)]),
-    "the offsets of Kafka Streams": ("purged", [(SimulatedSource, "streams_offsets", _knows_none)]),
-    "the aborts in a gap": ("purged", [(PartitionCopy, "_aborts", lambda _: [])]),
-    "asking for a gap": ("retention", [(Bridges, "_resumed", _resume_accepts)]),
-    "the age of tombstones": ("tombstones", [(PartitionCopy, "_check_outdated", lambda *_: None)]),
-    "doubt about the time": ("clock", [(AgreedClock, "expiry_ms", AgreedClock.now_ms)]),
-    "the length of a pause": ("tombstones", [(PartitionCopy, "_check_pause", lambda *_: None)]),
+    "the comparison": ("truncation", MISSED_TRUNCATION, [(PartitionCopy, "_compare", _passes)]),
+    "the checksum in the comparison": (
+        "other values",
+        MISSED_TRUNCATION,
+        [(batches, "are_same", lambda *_: True)],
+    ),
+    "the source's epoch": ("epochs", MISSED_TRUNCATION, [(PartitionCopy, "position", _without_epoch)]),
+    "the comparison of keys": ("other keys", MISSED_TRUNCATION, [(KeyComparison, "take", _agrees)]),
+    "later records for missing keys": (
+        "lost keys",
+        MISSED_TRUNCATION,
+        [(comparison, "_live_keys", lambda *_: {})],
+    ),
+    "the checksum in a checkpoint": ("emptied", MISSED_TRUNCATION, [(PartitionCopy, "_saved_crc", -1)]),
+    "the time in a checkpoint": ("idle", STOP_FOR_COMPACTION, [(PartitionCopy, "checkpoint_due", None)]),
+    "the offsets of Kafka Streams": (
+        "purged",
+        STOP_FOR_DELETION,
+        [(SimulatedSource, "streams_offsets", _knows_none)],
+    ),
+    "the aborts in a gap": ("purged", OPEN_TRANSACTION, [(PartitionCopy, "_aborts", lambda _: [])]),
+    "asking for a gap": (
+        "retention",
+        "a gap was recorded that nobody has accepted",
+        [(Bridges, "_resumed", _resume_accepts)],
+    ),
+    "the age of tombstones": (
+        "tombstones",
+        MISSED_TOMBSTONES,
+        [(PartitionCopy, "_check_outdated", lambda *_: None)],
+    ),
+    "doubt about the time": ("clock", STOP_FOR_COMPACTION, [(AgreedClock, "expiry_ms", AgreedClock.now_ms)]),
+    "the length of a pause": (
+        "tombstones",
+        MISSED_TOMBSTONES,
+        [(PartitionCopy, "_check_pause", lambda *_: None)],
+    ),
     "the source's start": (
         "retention",
+        "no stop for 'before they were copied'",
         [
             (PartitionCopy, "judge", _begins_at_the_start),
             (PartitionCopy, "_begin", property(lambda copy: vars(copy).get("begin") or _REAL_BEGIN(copy))),
         ],
     ),
-    "the topic's id": ("anew", [(Mirror, "source_id", property(lambda _: UUID(int=0)))]),
-    "the checks of records": ("damage", [(batches, "passes_at_once", lambda *_: True)]),
-    "the second look at the rules": ("rules", [(PartitionCopy, "_store", _remembers_its_rules)]),
-    "following the start": ("following", [(PartitionCopy, "start_due", None)]),
-    "waiting for a chain's middle to begin": ("chain", [(Replicas, "begins_later", lambda *_: False)]),
-    "other producer ids": ("promotion", [(batches, "mirrored_id", lambda producer: producer)]),
+    "the topic's id": (
+        "anew",
+        "no stop for 'made anew'",
+        [(Mirror, "source_id", property(lambda _: UUID(int=0)))],
+    ),
+    "the checks of records": (
+        "damage",
+        "no stop for 'corrupt'",
+        [(batches, "passes_at_once", lambda *_: True)],
+    ),
+    "the second look at the rules": (
+        "rules",
+        "a batch was stored although a rule refuses it",
+        [(PartitionCopy, "_store", _remembers_its_rules)],
+    ),
+    "following the start": ("following", "the mirror starts elsewhere", [(PartitionCopy, "start_due", None)]),
+    "waiting for a chain's middle to begin": (
+        "chain",
+        STOP_FOR_DELETION,
+        [(Replicas, "begins_later", lambda *_: False)],
+    ),
+    "other producer ids": (
+        "promotion",
+        "a local producer's batch is taken for a copied one",
+        [(batches, "mirrored_id", lambda producer: producer)],
+    ),
     "more than one bit": (
         "chain",
+        "producers of different clusters share an id",
         [(batches, "mirrored_id", lambda each: each | 1 << 62 if each >= 0 else each)],
     ),
     "the aborts": (
         "promotion",
+        OPEN_TRANSACTION,
         [
             (PartitionCopy, "close", _closes_without_aborting),
             (PartitionCopy, "_open_transactions", lambda _: []),
@@ -693,19 +753,25 @@ SWITCHED_OFF = {
     ),
     "the commit of the aborts": (
         "promotion",
+        OPEN_TRANSACTION,
         [(PartitionCopy, "closed", property(lambda copy: copy._closed_in >= 0))],
     ),
-    "waiting for the leader to close": ("promotion", [(MirrorWorld, "is_closed", lambda *_: True)]),
+    "waiting for the leader to close": (
+        "promotion",
+        OPEN_TRANSACTION,
+        [(MirrorWorld, "is_closed", lambda *_: True)],
+    ),
 }
+"""For each rule: a scenario, how its failure begins without the rule, and the patches that switch it off."""
 
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("rule", SWITCHED_OFF)
 def test_mirror_simulation_detects_each_disabled_safety_rule(rule, monkeypatch):
-    scenario, changes = SWITCHED_OFF[rule]
+    scenario, failure, changes = SWITCHED_OFF[rule]
     for change in changes:
         monkeypatch.setattr(*change)
-    with pytest.raises(AssertionError):
+    with pytest.raises(AssertionError, match=f"^{failure}"):
         for seed in range(30):
             simulate(scenario, seed)
 

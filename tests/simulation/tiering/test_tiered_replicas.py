@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
+from typing import NamedTuple
 
 import msgspec
 import pytest
@@ -55,7 +57,14 @@ async def move(world, *replicas):
 
 
 async def on_disk_from(world, offset, *nodes):
-    await world.until(lambda: all(world.copy(node).local_start_offset == offset for node in nodes))
+    try:
+        await world.until(lambda: all(world.copy(node).local_start_offset == offset for node in nodes))
+    except AssertionError as timeout:
+        raise AssertionError(f"not every disk begins at offset {offset}") from timeout
+
+
+def local_starts(world):
+    return [world.copy(node).local_start_offset for node in (1, 2, 3)]
 
 
 async def a_new_replica_skips_the_remote_part_with_its_producers_and_epochs(world, tiered_at_first=True):
@@ -73,13 +82,13 @@ async def a_new_replica_skips_the_remote_part_with_its_producers_and_epochs(worl
     await world.until(lambda: world.head() and world.head().end > opened.base_offset)
     await move(world, 4, 2, 1)
     new, old = world.copy(4), world.copy(2)
-    assert new.log_start_offset == 0 < opened.base_offset < new.local_start_offset <= world.head().end
+    assert new.log_start_offset == 0 < opened.base_offset
+    assert opened.base_offset < new.local_start_offset <= world.head().end, "the remote part was not skipped"
     assert new.log.usable().epochs.entries == old.log.usable().epochs.entries
     assert new.last_stable_offset == old.last_stable_offset == 10
     aborted = decode_entries(await new.log.aborted_entries(new.local_start_offset, new.log_end_offset))
-    assert [(each.first_offset, each.producer_id) for each in aborted] == [
-        (opened.base_offset, TRANSACTIONAL)
-    ]
+    known = [(each.first_offset, each.producer_id) for each in aborted]
+    assert known == [(opened.base_offset, TRANSACTIONAL)], "the transaction across the boundary is unknown"
     assert await send(world, IDEMPOTENT) == first._replace(duplicate=True)
 
 
@@ -95,7 +104,7 @@ async def followers_delete_what_is_uploaded_and_nothing_else(world):
     await fill(world)
     await move(world, 2, 1, 3)
     await asyncio.sleep(2)
-    assert [world.copy(node).local_start_offset for node in (1, 2, 3)] == [9] * 3
+    assert local_starts(world) == [9] * 3, "records were deleted before their upload"
     world.bucket.down = False
     await on_disk_from(world, 18, 1, 2, 3)
 
@@ -110,7 +119,7 @@ async def a_full_disk_deletes_nothing_that_is_not_uploaded(world):
         process.tasks.spawn(run_retention(process.replicas, process.directory, world, 300), "retention")
         await delete_expired(world.copy(node).log, world.now_ms())
     await asyncio.sleep(3)
-    assert [world.copy(node).local_start_offset for node in (1, 2, 3)] == [0] * 3
+    assert local_starts(world) == [0] * 3, "records were deleted before their upload"
 
 
 async def every_replica_knows_the_start_without_the_bucket(world):
@@ -125,7 +134,8 @@ async def every_replica_knows_the_start_without_the_bucket(world):
         world.kill(node)
     await world.start(1, 2, 3)
     await world.whole()
-    assert [world.copy(node).log_start_offset for node in (1, 2, 3)] == [2] * 3
+    starts = [world.copy(node).log_start_offset for node in (1, 2, 3)]
+    assert starts == [2] * 3, "the log's start was forgotten"
     with pytest.raises(StorageFailed):
         await world.leader().delete_records(10)
     assert world.leader().local_start_offset == 9
@@ -140,11 +150,13 @@ async def overthrow(world, behind):
     await world.start(behind)
     world.decide(ElectLeaders(((world.image.topics["t"].topic_id, 0),), unclean=True))
     await asyncio.sleep(2)
-    assert world.row().leader == behind and world.leader() is None
+    assert world.row().leader == behind
+    assert world.leader() is None, "it leads before it has seen the bucket"
     world.bucket.down = False
     await world.until(world.leader, 20)
     copy = world.leader()
-    assert (copy.log_start_offset, copy.local_start_offset) == (0, world.head().end)
+    assert copy.log_start_offset == 0
+    assert copy.local_start_offset == world.head().end, "the leader does not begin at the remote end"
     assert copy.log_end_offset == world.head().end
     await fill(world, 4)
     await world.start(1, 2, 3)
@@ -184,7 +196,7 @@ async def a_vanished_head_stops_uploads_until_its_records_are_deleted(world):
     await move(world, 2, 1, 3)
     await fill(world)
     await asyncio.sleep(2)
-    assert any("the manifest's head is missing" in alarm for alarm in world.alarms)
+    assert any("the manifest's head is missing" in alarm for alarm in world.alarms), "no alarm for the head"
     assert (world.leader().log_start_offset, world.leader().local_start_offset) == (0, 9)
     assert await world.leader().delete_records(9) == 9
     await world.until(lambda: world.leader().local_start_offset == 18, 30)
@@ -201,7 +213,7 @@ async def the_last_copy_stays_once_the_head_is_missed(world):
     await asyncio.sleep(0.5)
     world.decide(AlterTopicConfigs("t", (ConfigChange("local.retention.bytes", 0, "0"),)))
     await asyncio.sleep(3)
-    assert [world.copy(node).local_start_offset for node in (1, 2, 3)] == [0] * 3
+    assert local_starts(world) == [0] * 3, "the last copy was deleted"
 
 
 async def the_last_copy_stays_once_its_piece_is_missed(world):
@@ -214,7 +226,7 @@ async def the_last_copy_stays_once_its_piece_is_missed(world):
     await asyncio.sleep(2)
     world.decide(AlterTopicConfigs("t", (ConfigChange("local.retention.bytes", 0, "0"),)))
     await asyncio.sleep(3)
-    assert [world.copy(node).local_start_offset for node in (1, 2, 3)] == [3] * 3
+    assert local_starts(world) == [3] * 3, "the last copy was deleted"
     await world.leader().delete_records(6)
     await on_disk_from(world, 9, 1, 2, 3)
 
@@ -231,52 +243,130 @@ async def a_replica_that_began_later_keeps_what_its_leader_has_uploaded_anew(wor
     await asyncio.sleep(2)
     await move(world, 4, 1, 2)
     await asyncio.sleep(2)
-    assert world.head().start == world.leader().log_start_offset == 0
+    assert world.head().start == world.leader().log_start_offset == 0, "uploaded records were given up"
 
 
 async def _no_producers(_log, _boundary):
     return encode_snapshot(Producers(1))
 
 
+class Rule(NamedTuple):
+    """A scenario, the patch that switches its rule off, and how the scenario's failure then begins."""
+
+    scenario: Callable
+    owner: object
+    attribute: str
+    replacement: object
+    failure: str
+
+
 NOTHING = lambda *_, **__: None  # noqa: E731
 RULES = [
-    (a_new_replica_skips_the_remote_part_with_its_producers_and_epochs, RemotePart, "boundary", NOTHING),
-    (
+    Rule(
+        a_new_replica_skips_the_remote_part_with_its_producers_and_epochs,
+        RemotePart,
+        "boundary",
+        NOTHING,
+        "the remote part was not skipped",
+    ),
+    Rule(
         a_new_replica_skips_the_remote_part_with_its_producers_and_epochs,
         replica_bootstrap,
         "producers_at",
         _no_producers,
+        "the transaction across the boundary is unknown",
     ),
-    (a_boundary_from_before_tiering_has_its_producers_too, ProducerReplay, "run", NOTHING),
-    (followers_delete_what_is_uploaded_and_nothing_else, RemotePart, "learn_end", NOTHING),
-    (followers_delete_what_is_uploaded_and_nothing_else, RemotePart, "end", property(lambda _: 1 << 40)),
-    (
+    Rule(
+        a_boundary_from_before_tiering_has_its_producers_too,
+        ProducerReplay,
+        "run",
+        NOTHING,
+        "the transaction across the boundary is unknown",
+    ),
+    Rule(
+        followers_delete_what_is_uploaded_and_nothing_else,
+        RemotePart,
+        "learn_end",
+        NOTHING,
+        "not every disk begins at offset 9",
+    ),
+    Rule(
+        followers_delete_what_is_uploaded_and_nothing_else,
+        RemotePart,
+        "end",
+        property(lambda _: 1 << 40),
+        "records were deleted before their upload",
+    ),
+    Rule(
         a_full_disk_deletes_nothing_that_is_not_uploaded,
         RemotePart,
         "trusted_end",
         property(lambda _: 1 << 40),
+        "records were deleted before their upload",
     ),
-    (every_replica_knows_the_start_without_the_bucket, remote_start, "save", NOTHING),
-    (an_unclean_leader_with_a_shorter_log_begins_at_the_remote_end, RemotePart, "must_check", NOTHING),
-    (an_unclean_leader_with_another_history_begins_at_the_remote_end, RemoteLog, "fits", lambda _: True),
-    (a_vanished_head_stops_uploads_until_its_records_are_deleted, RemoteLog, "_check", NOTHING),
-    (the_last_copy_stays_once_the_head_is_missed, RemotePart, "trusted_end", RemotePart.end),
-    (the_last_copy_stays_once_its_piece_is_missed, RemoteLog, "first_lost", NOTHING),
-    (a_replica_that_began_later_keeps_what_its_leader_has_uploaded_anew, RemotePart, "lacks", NOTHING),
+    Rule(
+        every_replica_knows_the_start_without_the_bucket,
+        remote_start,
+        "save",
+        NOTHING,
+        "the log's start was forgotten",
+    ),
+    Rule(
+        an_unclean_leader_with_a_shorter_log_begins_at_the_remote_end,
+        RemotePart,
+        "must_check",
+        NOTHING,
+        "it leads before it has seen the bucket",
+    ),
+    Rule(
+        an_unclean_leader_with_another_history_begins_at_the_remote_end,
+        RemoteLog,
+        "fits",
+        lambda _: True,
+        "the leader does not begin at the remote end",
+    ),
+    Rule(
+        a_vanished_head_stops_uploads_until_its_records_are_deleted,
+        RemoteLog,
+        "_check",
+        NOTHING,
+        "no alarm for the head",
+    ),
+    Rule(
+        the_last_copy_stays_once_the_head_is_missed,
+        RemotePart,
+        "trusted_end",
+        RemotePart.end,
+        "the last copy was deleted",
+    ),
+    Rule(
+        the_last_copy_stays_once_its_piece_is_missed,
+        RemoteLog,
+        "first_lost",
+        NOTHING,
+        "the last copy was deleted",
+    ),
+    Rule(
+        a_replica_that_began_later_keeps_what_its_leader_has_uploaded_anew,
+        RemotePart,
+        "lacks",
+        NOTHING,
+        "uploaded records were given up",
+    ),
 ]
 
 
-@pytest.mark.parametrize("scenario", dict.fromkeys(rule[0] for rule in RULES))
+@pytest.mark.parametrize("scenario", dict.fromkeys(rule.scenario for rule in RULES))
 def test_tiered_replica_scenarios_pass_with_all_safety_rules_enabled(scenario):
     TieredWorld().run(scenario)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule[2])
+@pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule.attribute)
 def test_tiered_replica_scenario_fails_with_its_safety_rule_disabled(rule, monkeypatch):
-    monkeypatch.setattr(*rule[1:])
-    with pytest.raises(AssertionError):
-        TieredWorld().run(rule[0])
+    monkeypatch.setattr(rule.owner, rule.attribute, rule.replacement)
+    with pytest.raises(AssertionError, match=f"^{rule.failure}"):
+        TieredWorld().run(rule.scenario)
 
 
 @pytest.mark.slow
