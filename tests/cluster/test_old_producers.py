@@ -66,10 +66,12 @@ def test_follower_catches_up_after_a_restart_with_one_large_log_opened_per_turn(
             cluster.patch(node_id, COUNT_OPENS)
         cluster.start()
         cluster.wait_whole()
-        for node_id in (1, 3):
-            logged = cluster[node_id].logged()
-            assert "large log opened with others" not in logged
-            assert logged.count("large log opened alone") == PARTITIONS
+        assert not any("large log opened with others" in node.logged() for node in cluster.nodes.values())
+        alone = {
+            node_id: node.logged().count("large log opened alone") for node_id, node in cluster.nodes.items()
+        }
+        # Whichever of nodes 1 and 2 registers first leads. The other may have no reason to open its logs.
+        assert alone[3] == PARTITIONS <= alone[1] + alone[2]
         for index in range(PARTITIONS):
             with cluster.client(cluster.leader("orders", index)) as client:
                 assert client.values("orders", partition=index) == [b"before", b"missed"]
