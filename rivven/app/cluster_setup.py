@@ -152,7 +152,7 @@ def recover(config: Config, *, dry_run: bool) -> Recovery:
 
 
 async def _recover(config: Config, dry_run: bool) -> Recovery:
-    async with offline_storage(config) as (storage, tasks):
+    async with offline_storage(config, dry_run=dry_run) as (storage, tasks):
         assert storage.directory is not None
         file = MemberFile(storage.directory)
         try:

@@ -107,16 +107,18 @@ def follow_metadata(metadata: MetadataService, replicas: Replicas, tasks: Tasks)
 
 @contextlib.asynccontextmanager
 async def offline_storage(
-    config: Config, restoring: str | None = None
+    config: Config, restoring: str | None = None, *, dry_run: bool = False
 ) -> AsyncIterator[tuple[Storage, Tasks]]:
     """A data directory that no broker is using, with its keys, for offline tools. Raises StartFailed.
 
-    `restoring` is the id of the cluster that is being restored into it.
+    `restoring` is the id of the cluster that is being restored into it. With `dry_run`, no file changes.
     """
+    from rivven.log.offline.drafts import DryRun  # A broker never needs it.
+
     if restoring is None:
         require_data(config)
     tasks, workers = Tasks(), WorkerPool()
-    storage = Storage(config, SystemClock(), Metrics(), workers)
+    storage = Storage(config, SystemClock(), Metrics(), workers, DryRun() if dry_run else None)
     try:
         storage.open(restoring, restoring=restoring is not None)
         await storage.open_keys(tasks)

@@ -25,7 +25,7 @@ from rivven.log.batch_opener import WorkerBatchOpener
 from rivven.log.checkpoint import CHECKPOINT_NAME
 from rivven.log.context import LogLimits
 from rivven.log.directory import PARTITIONS_NAME, LogDirectory
-from rivven.log.files import OsFiles, SyncGuardedFiles
+from rivven.log.files import Files, OsFiles, SyncGuardedFiles
 from rivven.log.identity import (
     IDENTITY_NAME,
     DirectoryIdentity,
@@ -47,9 +47,10 @@ from rivven.workers.threads import LoopThreads
 from rivven_keys.files import path_exists
 from rivven_shared.owners import why_failed
 
-if TYPE_CHECKING:  # only an encrypted broker needs it
+if TYPE_CHECKING:  # only an encrypted broker or a dry run needs them
     from rivven.app.encryption import Encryption
     from rivven.keys.topic_keys import TopicKeys
+    from rivven.log.offline.drafts import DryRun
 
 
 METADATA_JOURNAL = "metadata.journal"
@@ -70,23 +71,38 @@ node's hot partitions open, at about 200 bytes each."""
 
 
 class Storage:
-    """Owns the log directory between `open` and `close`; implements `cluster_admin.DiskView`."""
+    """Owns the log directory between `open` and `close`; implements `cluster_admin.DiskView`.
 
-    def __init__(self, config: Config, clock: Clock, metrics: Metrics, workers: WorkerPool) -> None:
+    Even opening and closing write. With `dry_run`, all changes to the directory and its keys stay in memory.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        clock: Clock,
+        metrics: Metrics,
+        workers: WorkerPool,
+        dry_run: DryRun | None = None,
+    ) -> None:
         self._config = config
         self._clock = clock
         self._metrics = metrics
         self._workers = workers
-        files = SyncGuardedFiles(OsFiles(), self.sync_failed)
+        self._dry_run = dry_run
+        files = SyncGuardedFiles(self._view(OsFiles()), self.sync_failed)
         self.reserve = DiskReserve(files, str(config.data_dir), CHECKPOINT_NAME, os.urandom)
         self.files = ReservedFiles(files, self.reserve)
         self.directory: LogDirectory | None = None
         self.encryption: Encryption | None = None
         """The keys, where anything in the directory is, was or is to be encrypted."""
-        self._private = ReservedFiles(SyncGuardedFiles(PrivateOsFiles(), self.sync_failed), self.reserve)
+        private = SyncGuardedFiles(self._view(PrivateOsFiles()), self.sync_failed)
+        self._private = ReservedFiles(private, self.reserve)
         self.secrets = Secrets(self._private, str(config.data_dir), os.urandom)
         """The secrets that the broker generates once. They are in the key store, if there is one."""
         self._metadata_journal: MetadataJournal | None = None
+
+    def _view(self, files: Files) -> Files:
+        return files if self._dry_run is None else self._dry_run.view(files)
 
     @property
     def is_new(self) -> bool:
@@ -113,7 +129,7 @@ class Storage:
         try:
             self.directory = LogDirectory.open(
                 str(config.data_dir),
-                OsFiles(),
+                self._view(OsFiles()),
                 LoopThreads(asyncio.get_running_loop()),
                 self._clock,
                 node_id=config.node.id,
@@ -151,7 +167,9 @@ class Storage:
         files, data_dir = self._private, self._config.data_dir
         journal = QUORUM_JOURNAL if self.is_member else METADATA_JOURNAL
         sealed = await asyncio.to_thread(is_sealed, self.files, f"{data_dir}/{journal}")
-        wanted = self._config.storage.encryption.enabled or sealed
+        # A dry run must not begin to encrypt, because the first keyring is written past its view.
+        may_begin = self._config.storage.encryption.enabled and self._dry_run is None
+        wanted = may_begin or sealed
         if not wanted and not files.exists(f"{data_dir}/{BOOTSTRAP_NAME}"):
             await asyncio.to_thread(self._refuse_if_sealed_before)
             return

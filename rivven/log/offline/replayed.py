@@ -8,16 +8,15 @@ only the pages that a replay would change. The calls block.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
 from posixpath import basename, normpath
 
 from rivven.log.checkpoint import ENDS_NAME, load_or_begin
-from rivven.log.files import Buffer, File, Files, OpenMode, WrappedFile, WrappedFiles
+from rivven.log.files import File, Files, OpenMode, WrappedFiles
 from rivven.log.framed_file import FormatTooNew, FramedFileDamaged
 from rivven.log.identity import LOCK_NAME
-from rivven.log.wal_format import PAGE_BYTES, segment_of
+from rivven.log.offline.drafts import Draft, DraftFile
+from rivven.log.wal_format import segment_of
 from rivven.log.wal_survey import WalSurvey, is_there_or_asked_for, survey
 from rivven.log.wal_targets import entries_in
 
@@ -31,7 +30,7 @@ class ReplayedFiles(WrappedFiles):
     def __init__(self, files: Files, root: str) -> None:
         super().__init__(files)
         self.root = root
-        self._drafts: dict[str, _Unwritten] = {}
+        self._drafts: dict[str, Draft] = {}
         self._lacking: Counter[str] = Counter()
         self.exact: set[bytes] = set()
         """The partitions that have an entry in the write-ahead log after all its damage, so that their log
@@ -48,8 +47,7 @@ class ReplayedFiles(WrappedFiles):
 
     def open(self, path: str, mode: OpenMode) -> File:
         """Open a file of the view. Writes to it stay in memory, and never reach the disk."""
-        draft = self._drafts.setdefault(normpath(path), _Unwritten())
-        return _DraftFile(self._files.open(path, "read"), path, draft)
+        return DraftFile(self._files, self._drafts.setdefault(normpath(path), Draft(path)))
 
     def size(self, path: str) -> int:
         return self.open(path, "read").size()
@@ -88,52 +86,3 @@ def replayed_around(files: Files, directory: str) -> ReplayedFiles | None:
         return ReplayedFiles(files, root)
     finally:
         lock.release()
-
-
-@dataclass(slots=True)
-class _Unwritten:
-    """The changed pages of a file by their numbers, and the end of the furthest write."""
-
-    pages: dict[int, bytearray] = field(default_factory=dict)
-    end: int = 0
-
-
-class _DraftFile(WrappedFile):
-    __slots__ = ("_draft",)
-
-    def __init__(self, file: File, path: str, draft: _Unwritten) -> None:
-        super().__init__(file, path)
-        self._draft = draft
-
-    def size(self) -> int:
-        return max(self._file.size(), self._draft.end)
-
-    def read(self, size: int, position: int) -> bytes:
-        stored = self._file.read(size, position)
-        if position >= self._draft.end:
-            return stored
-        content = bytearray(stored.ljust(min(size, self._draft.end - position), b"\0"))
-        for number, in_page, in_content in _pages_of(position, len(content)):
-            if (page := self._draft.pages.get(number)) is not None:
-                content[in_content] = page[in_page]
-        return bytes(content)
-
-    def write(self, buffers: Sequence[Buffer], position: int) -> int:
-        content, pages = b"".join(buffers), self._draft.pages
-        for number, in_page, in_content in _pages_of(position, len(content)):
-            if number not in pages:
-                stored = self._file.read(PAGE_BYTES, number * PAGE_BYTES)
-                pages[number] = bytearray(stored.ljust(PAGE_BYTES, b"\0"))
-            pages[number][in_page] = content[in_content]
-        self._draft.end = max(self._draft.end, position + len(content))
-        return len(content)
-
-    def sync(self) -> None:
-        """Does nothing, because this view of the file keeps its writes in memory."""
-
-
-def _pages_of(position: int, size: int) -> Iterator[tuple[int, slice, slice]]:
-    """Each page that a range touches: its number, and the common part in the page and in the range."""
-    for first in range(position - position % PAGE_BYTES, position + size, PAGE_BYTES):
-        start, end = max(first, position), min(first + PAGE_BYTES, position + size)
-        yield first // PAGE_BYTES, slice(start - first, end - first), slice(start - position, end - position)
