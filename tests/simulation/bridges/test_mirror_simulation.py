@@ -780,7 +780,7 @@ def test_mirror_simulation_detects_each_disabled_safety_rule(rule, monkeypatch):
 def test_mirror_simulation_fails_if_a_promotion_does_not_wait_for_followers(monkeypatch):
     """In this rare seed, a follower keeps the copies of an earlier leader, and then leads."""
     monkeypatch.setattr(MirrorWorld, "wanders", False)
-    simulate("promotion", seed := 721118024)
+    simulate("promotion", seed := 1899)
     monkeypatch.setattr(Replica, "follower_end", lambda replica, _: replica.log_end_offset)
-    with pytest.raises(AssertionError):
+    with pytest.raises(AssertionError, match=f"^{OPEN_TRANSACTION}"):
         simulate("promotion", seed)
