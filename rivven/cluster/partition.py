@@ -205,6 +205,10 @@ class Partition:
         """Returns a follower's log end offset as the leader knows it, or -1 if it is unknown."""
         return -1
 
+    def follower_start(self, node_id: int) -> int:
+        """Returns a follower's log start offset as the leader knows it, or -1 if it is unknown."""
+        return -1
+
     async def wait_log_start(self, offset: int) -> None:
         """Waits until the log start offset of every in-sync follower reaches `offset`. Raises RivvenError."""
 

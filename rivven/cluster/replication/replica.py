@@ -208,6 +208,10 @@ class Replica(Partition):
         follower = None if self.leadership is None else self.leadership.followers.get(node_id)
         return -1 if follower is None else follower.end
 
+    def follower_start(self, node_id: int) -> int:
+        follower = None if self.leadership is None else self.leadership.followers.get(node_id)
+        return -1 if follower is None else follower.log_start
+
     async def wait_log_start(self, offset: int) -> None:
         while self.leads and (leadership := self.leadership) is not None and self.manager is not None:
             nodes = leadership.row.in_sync(self.manager.alive)

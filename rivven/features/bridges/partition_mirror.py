@@ -728,6 +728,11 @@ class PartitionCopy:
         # elected.
         row, end = partition.row, partition.log_end_offset
         followers = () if row is None else set(row.synced) - {row.leader}
-        return partition.high_watermark == end and all(
-            partition.follower_end(each) == end for each in followers
-        )
+        if partition.high_watermark != end or any(partition.follower_end(each) != end for each in followers):
+            return False
+        # The first batch may hold records that the source had deleted before the mirror was created. Only the
+        # log start offset hides them, and nothing advances it after the promotion.
+        start = min(self._start, end)
+        if partition.log_start_offset < start:
+            return False
+        return start == 0 or all(partition.follower_start(each) >= start for each in followers)

@@ -621,6 +621,13 @@ def test_late_command_of_a_former_leader_does_not_shrink_a_recorded_mirror_gap(m
     simulate("format", 498753005)
 
 
+@pytest.mark.nightly
+@pytest.mark.parametrize("seed", [194, 334])
+def test_promotion_waits_until_all_replicas_hide_what_the_source_had_deleted(seed, monkeypatch):
+    monkeypatch.setattr(MirrorWorld, "wanders", False)
+    simulate("promotion", seed)
+
+
 async def _passes(copy, *_):
     copy.compared = True
     return True
