@@ -89,11 +89,13 @@ def test_user_who_exhausts_offset_and_transactional_id_pools_does_not_block_othe
         assert fill(lambda group, text: app.commit(group, "t", 1, text * 4)) == E.INVALID_COMMIT_OFFSET_SIZE
         assert fill(lambda name, text: Transactional(app, name + text).init()) == E.POLICY_VIOLATION
     assert 340_000 < broker.metric("rivven_group_offsets_bytes") < 400_000
-    assert 34_000 < broker.metric("rivven_transactional_ids_bytes") < 40_000
+    assert 34_000 < (ids_bytes := broker.metric("rivven_transactional_ids_bytes")) < 40_000
     broker.restart()
+    # Each shard is served once it is loaded, while the ids of the others do not count yet.
+    until(lambda: broker.metric("rivven_transactional_ids_bytes") == ids_bytes)
     login, offsets = broker.connection(account=account), [confluent.TopicPartition("t", 0, 2)]
     with Client(login) as app:
-        until(lambda: Transactional(app, "app-new").init() == E.POLICY_VIOLATION)
+        assert Transactional(app, "app-new").init() == E.POLICY_VIOLATION
         known = Transactional(app, "app0" + "x" * 900)
         assert known.init() == known.send_offset("app0", "t", 2) == known.end() == 0
     with consumer(login, "app1") as client:
