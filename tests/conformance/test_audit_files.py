@@ -217,9 +217,11 @@ def test_audit_log_signed_anew_with_another_key_fails_against_the_saved_public_k
         broker.start()
         load(broker, 5)
         assert broker.stop() == 0
-    assert report_of(directory)["intact"], "it checks out against the key beside it: that one proves nothing"
+    # The key beside the log accepts the signatures. Only the node's own record of the cut is found.
+    (cut,) = json.loads(rivven_audit("verify", directory, "-o", "json", code=7))["findings"]
+    assert cut["reason"].startswith("the node found its audit file cut or changed")
     report = json.loads(rivven_audit("verify", directory, "--key", kept, "-o", "json", code=7))
-    assert report["findings"][0]["reason"] == "the signature is not of this key"
+    assert "the signature is not of this key" in [finding["reason"] for finding in report["findings"]]
 
 
 @pytest.mark.nightly
