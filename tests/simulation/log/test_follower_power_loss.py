@@ -187,7 +187,9 @@ def test_follower_simulation_fails_if_truncation_does_not_wait_for_the_wal(
 ) -> None:
     with_wal(monkeypatch)
     switch_off(monkeypatch, "a change waits until the frames are gone")
-    with pytest.raises(DirectoryRefused, match="the write-ahead log has records for it"):
+    # Either the start finds a frame's segment missing, or the replay brings truncated records back.
+    harm = r"the write-ahead log has records for it|begins at offset \d+, where \d+ is next"
+    with pytest.raises((DirectoryRefused, AssertionError), match=harm):
         simulate(range(200))
 
 

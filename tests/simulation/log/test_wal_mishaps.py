@@ -99,6 +99,7 @@ class Mishaps(Sharing):
         away = parent.entries.pop(name)
         if folder == PARTITIONS:
             self.files.make_directory(folder)  # The mount point.
+            self.files.sync_directory(ROOT)  # Or the next crash could put it over the real folder.
         started = self.starts()
         parent.entries[name] = parent.stable[name] = away
         return started

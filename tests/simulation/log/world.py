@@ -63,7 +63,8 @@ class World:
 
     def __init__(self, seed: int, partitions: int = 2) -> None:
         self.seed, self.random = seed, random.Random(seed)
-        self.keys = StaticSegmentKeys(seed, self.random.choice((1, 2)))
+        # With the same seed, a segment's salt could equal the bytes of a record and pass for plaintext.
+        self.keys = StaticSegmentKeys(seed + 1, self.random.choice((1, 2)))
         self.sealing = self.random.choice(("never", "always", "always", "at times"))
         self.files = CrashFiles()
         self.files.syncfs = self.random.random() < 0.5
