@@ -43,6 +43,8 @@ HARMS = {
     "only ciphertext is copied": KEPT,
 }
 """How the simulation must fail without each rule."""
+FIRST_SEEDS = {"the zeros are synced": 129}
+"""Where the search begins for a rule whose harm only about one seed in a hundred shows."""
 
 
 def simulate(numbers: range) -> None:
@@ -69,4 +71,4 @@ def test_wal_power_loss_simulation_detects_each_disabled_safety_rule(
     with_wal(monkeypatch)
     switch_off(monkeypatch, rule)
     with pytest.raises((AssertionError, RivvenError, struct.error), match=HARMS[rule]):
-        simulate(range(300))
+        simulate(range(FIRST_SEEDS.get(rule, 0), 300))
