@@ -29,7 +29,8 @@ from tests.simulation.shard_loads import frequent_indexes
 from tests.unit.clock import ManualClock
 from tests.unit.groups.store import MemoryStore
 
-SEEDS = seeds(12)
+USUAL_SEEDS = 12
+SEEDS = seeds(USUAL_SEEDS)
 TERMS = 10
 PRODUCERS = [ProducerEpoch(number, 0) for number in range(3)]
 
@@ -162,7 +163,9 @@ class World:
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_indexed_offsets_load_equals_a_replay_of_all_history(seed, monkeypatch):
     monkeypatch.setattr(live_records, "OFFSETS_PER_STEP", 3)  # So commits go on while an index is encoded.
-    assert (await World(seed).run()).records_skipped > 0
+    world = await World(seed).run()
+    if seed < USUAL_SEEDS:  # Among the soak's many seeds, a rare history never gets an index.
+        assert world.records_skipped > 0
 
 
 def index_without_open_records(self, end, index=LiveRecords.index):
