@@ -89,7 +89,8 @@ def test_user_who_exhausts_offset_and_transactional_id_pools_does_not_block_othe
         assert fill(lambda group, text: app.commit(group, "t", 1, text * 4)) == E.INVALID_COMMIT_OFFSET_SIZE
         assert fill(lambda name, text: Transactional(app, name + text).init()) == E.POLICY_VIOLATION
     assert 340_000 < broker.metric("rivven_group_offsets_bytes") < 400_000
-    assert 34_000 < (ids_bytes := broker.metric("rivven_transactional_ids_bytes")) < 40_000
+    ids_bytes = broker.metric("rivven_transactional_ids_bytes")
+    assert 34_000 < ids_bytes < 40_000
     broker.restart()
     # Each shard is served once it is loaded, while the ids of the others do not count yet.
     until(lambda: broker.metric("rivven_transactional_ids_bytes") == ids_bytes)
