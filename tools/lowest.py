@@ -38,8 +38,8 @@ SLOW = (
     "tests/dev/test_readme_snippets.py::test_readme_pytest_fixture_example_passes",
     "tests/dev/test_readme_snippets.py::test_readme_python_example_runs_as_written",
     "tests/dev/test_demo.py::test_demo_sets_up_a_dev_broker_and_keeps_credentials_private_and_out_of_git",
-    "tests/cli/test_query.py::test_query_filters_by_time_range_and_selects_the_latest_record_per_key",
-    "tests/cli/test_query.py::test_query_merges_protobuf_records_of_different_schema_versions",
+    "tests/cli/test_query.py::test_sql_query_filters_by_time_range_and_selects_the_latest_record_per_key",
+    "tests/cli/test_query.py::test_sql_query_merges_protobuf_records_of_different_schema_versions",
     "tests/unit/keys/test_gcp_kms.py::test_gcp_kms_payloads_decrypt_after_rotation_but_not_with_a_foreign_key",
     "tests/unit/keys/test_pkcs11.py::test_pkcs11_payloads_decrypt_after_rotation_but_not_with_a_foreign_key",
 )

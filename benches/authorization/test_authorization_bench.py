@@ -42,7 +42,9 @@ def chain(size: int, engines: tuple[str, ...]) -> AuthorizerChain:
 
 @pytest.mark.parametrize("engines", [("acl",), ("rbac",), ("acl", "rbac")], ids="+".join)
 @pytest.mark.parametrize("size", SIZES)
-def test_a_known_decision(benchmark: Any, size: int, engines: tuple[str, ...]) -> None:
+def test_cached_authorization_decision_stays_within_its_time_budget(
+    benchmark: Any, size: int, engines: tuple[str, ...]
+) -> None:
     decide = chain(size, engines).decide
     action = Action(WRITE, TOPIC, "t1-orders")
     assert decide(SUBJECT, action).allowed
@@ -52,7 +54,7 @@ def test_a_known_decision(benchmark: Any, size: int, engines: tuple[str, ...]) -
 
 
 @pytest.mark.parametrize("size", SIZES)
-def test_a_new_decision(benchmark: Any, size: int) -> None:
+def test_benchmark_uncached_authorization_decision_by_acls_and_roles(benchmark: Any, size: int) -> None:
     """Names nobody asked about yet, by both engines."""
     decide = chain(size, ("acl", "rbac")).decide
     numbers = count()
@@ -65,7 +67,9 @@ def test_a_new_decision(benchmark: Any, size: int) -> None:
 
 
 @pytest.mark.parametrize("size", SIZES)
-def test_a_known_decision_of_a_request(benchmark: Any, size: int) -> None:
+def test_benchmark_cached_authorization_decision_as_a_request_handler_asks_for_it(
+    benchmark: Any, size: int
+) -> None:
     """As dispatch asks: through `Access`, observer included."""
     access = Access(SUBJECT, chain(size, ("acl", "rbac")))
     assert access.allowed(WRITE, TOPIC, "t1-orders")
@@ -73,7 +77,7 @@ def test_a_known_decision_of_a_request(benchmark: Any, size: int) -> None:
 
 
 @pytest.mark.parametrize("size", SIZES)
-def test_rules_arranged_anew(benchmark: Any, size: int) -> None:
+def test_benchmark_first_authorization_decision_after_an_acl_change(benchmark: Any, size: int) -> None:
     """The first question after a change."""
     source = [(1, rules(size))]
     engine = AclAuthorizer(lambda: source[0])

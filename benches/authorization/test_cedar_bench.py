@@ -67,7 +67,9 @@ def engine(directory: Path, size: int, *, for_everybody: bool = False) -> CedarA
 
 
 @pytest.mark.parametrize("size", SIZES)
-def test_a_known_answer(benchmark: Any, tmp_path: Path, size: int) -> None:
+def test_cached_cedar_decision_stays_within_its_time_budget(
+    benchmark: Any, tmp_path: Path, size: int
+) -> None:
     decides = engine(tmp_path, size)
     question = (Action(WRITE, TOPIC, "t7-orders"),)
     assert decides.authorize(SUBJECT, question)[0].allowed
@@ -77,7 +79,9 @@ def test_a_known_answer(benchmark: Any, tmp_path: Path, size: int) -> None:
 
 
 @pytest.mark.parametrize("timed", [False, True], ids=["whatever the hour", "a policy about the hour"])
-def test_a_known_answer_of_all_engines_together(benchmark: Any, tmp_path: Path, timed: bool) -> None:
+def test_cached_decision_by_acls_roles_and_cedar_together_stays_within_its_time_budget(
+    benchmark: Any, tmp_path: Path, timed: bool
+) -> None:
     """Ten thousand ACLs, ten thousand roles and two hundred policies, all asked about one action; the
     stamp is the broker's own."""
     size = 10_000
@@ -105,7 +109,9 @@ def test_a_known_answer_of_all_engines_together(benchmark: Any, tmp_path: Path, 
 
 @pytest.mark.parametrize("for_everybody", [False, True], ids=["policies of others", "every policy matches"])
 @pytest.mark.parametrize("size", SIZES)
-def test_a_new_answer(benchmark: Any, tmp_path: Path, size: int, for_everybody: bool) -> None:
+def test_uncached_cedar_decision_stays_within_its_time_budget(
+    benchmark: Any, tmp_path: Path, size: int, for_everybody: bool
+) -> None:
     decides = engine(tmp_path, size, for_everybody=for_everybody)
     numbers = count()
 

@@ -134,7 +134,7 @@ def metadata_answer(entries: list[Any]) -> m.MetadataResponse:
 
 
 @pytest.mark.parametrize("size", [1024, 64 * 1024])
-def test_produce_v9_parse_and_answer(within: Any, size: int) -> None:
+def test_parsing_and_answering_produce_v9_stays_within_its_time_budget(within: Any, size: int) -> None:
     """The budget: 6 µs for both; the body of a request in, the body of its answer out."""
     frame, answer = produce_frame(size), produce_answer()
     _, pos = codec.parse_request_header(frame)
@@ -146,7 +146,7 @@ def test_produce_v9_parse_and_answer(within: Any, size: int) -> None:
     within(6.0, both)
 
 
-def test_produce_v9_whole_round_trip(within: Any) -> None:
+def test_produce_v9_round_trip_with_headers_stays_within_its_time_budget(within: Any) -> None:
     """With both headers, the size prefix and the building of the answer: what a handler really pays."""
     frame = produce_frame(1024)
 
@@ -158,17 +158,17 @@ def test_produce_v9_whole_round_trip(within: Any) -> None:
     within(12.0, whole)
 
 
-def test_metadata_v12_uncached_10_topics_of_12(within: Any) -> None:
+def test_encoding_uncached_metadata_v12_for_ten_topics_stays_within_its_time_budget(within: Any) -> None:
     answer = metadata_answer(topics(10, 12))
     within(250.0, lambda: codec.write_response_buffers(ApiKey.METADATA, 12, answer, 5))
 
 
-def test_metadata_v12_cached_10_topics_of_12(within: Any) -> None:
+def test_encoding_cached_metadata_v12_for_ten_topics_stays_within_its_time_budget(within: Any) -> None:
     answer = metadata_answer([SharedTopic(topic) for topic in topics(10, 12)])
     within(12.0, lambda: codec.write_response_buffers(ApiKey.METADATA, 12, answer, 5))
 
 
-def test_api_versions_from_the_cache(within: Any) -> None:
+def test_cached_api_versions_response_stays_within_its_time_budget(within: Any) -> None:
     answers = ApiVersionsAnswers(API_RANGES)
 
     def answer() -> None:
@@ -178,7 +178,7 @@ def test_api_versions_from_the_cache(within: Any) -> None:
     within(2.0, answer)
 
 
-def test_fetch_v12_request_of_50_partitions(within: Any) -> None:
+def test_parsing_fetch_v12_with_50_partitions_stays_within_its_time_budget(within: Any) -> None:
     partitions = [
         F.FetchPartition(partition=p, fetch_offset=10**6, partition_max_bytes=2**20) for p in range(50)
     ]
@@ -190,13 +190,13 @@ def test_fetch_v12_request_of_50_partitions(within: Any) -> None:
 
 
 @pytest.mark.parametrize("size", [1024, 1024 * 1024])
-def test_fetch_v12_answer_costs_the_same_for_any_size(within: Any, size: int) -> None:
+def test_encoding_a_fetch_v12_response_has_the_same_time_budget_for_any_size(within: Any, size: int) -> None:
     answer = fetch_answer(memoryview(bytes(size)))
     within(6.0, lambda: codec.write_response_buffers(ApiKey.FETCH, 12, answer, 7))
 
 
 @pytest.mark.parametrize("size", [100, 64 * 1024])
-def test_the_connection_core_per_request(within: Any, size: int) -> None:
+def test_framing_a_request_and_its_response_stays_within_its_time_budget(within: Any, size: int) -> None:
     core = ProtocolCore()
     core.authenticated()
     stream = len(produce_frame(size)).to_bytes(4) + bytes(produce_frame(size))

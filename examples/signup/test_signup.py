@@ -20,7 +20,7 @@ def client(rivven_broker):
 
 
 @pytest.mark.rivven(queues=["signups"])
-def test_only_an_address_is_welcomed(client, rivven_broker):
+def test_signup_job_succeeds_for_an_email_address_and_is_dead_lettered_otherwise(client, rivven_broker):
     ann = client.post("/signups", params={"address": "ann@example.com"}).json()["id"]
     bob = client.post("/signups", params={"address": "bob"}).json()["id"]
     assert client.get(f"/signups/{ann}").json() == {"state": "waiting"}

@@ -53,7 +53,7 @@ def test_every_python_example_compiles_as_a_file() -> None:
         compile(text, str(page), "exec")
 
 
-def test_readme_leads_to_every_page() -> None:
+def test_every_documentation_page_is_reachable_by_links_from_the_readme() -> None:
     seen, waiting = set[Path](), [ROOT / "README.md"]
     while waiting:
         page = waiting.pop().resolve()
@@ -100,7 +100,7 @@ def test_index_of_each_docs_book_links_all_its_pages(book: str, name: str) -> No
     assert missing == [index]
 
 
-def test_no_guide_names_a_commit() -> None:
+def test_user_documentation_has_no_git_commit_hashes_outside_the_upgrade_page() -> None:
     """Only the pages about upgrades and stored formats tell of earlier versions."""
     found = {}
     for page in {*guides(), *DOCS.glob("reference/*.md")} - {DOCS / "operate/upgrade.md"}:

@@ -103,7 +103,7 @@ def named_in_strings() -> set[str]:
     }
 
 
-def test_the_broker_does_not_import_what_only_tests_use() -> None:
+def test_broker_code_imports_no_test_only_dependency() -> None:
     development = {"pytest", "hypothesis", "kio", "aiokafka", "kafka", "atheris"}
     for module in modules():
         if module.name == "rivven.testing.plugin":  # which pytest loads; it imports where pytest is not
@@ -129,7 +129,7 @@ def test_no_function_is_too_long() -> None:
     ]
 
 
-def test_there_is_no_import_circle() -> None:
+def test_source_modules_have_no_import_cycle() -> None:
     """Imports inside functions and for type checking count too. The sorter raises and names a circle."""
     graph = {module.name: modules_imported(module) - {module.name} for module in modules()}
     order = list(TopologicalSorter(graph).static_order())

@@ -93,7 +93,7 @@ def test_node_lock_has_integrity_hashes_and_no_registry_address(path: Path) -> N
     assert all("integrity" in entry and "resolved" not in entry for entry in packages.values())
 
 
-def test_python_lock_covers_what_the_project_asks_for() -> None:
+def test_python_lock_file_contains_every_dependency_of_pyproject_toml() -> None:
     project = (ROOT / "pyproject.toml").read_text(encoding="utf-8")
     block = re.search(r"^dependencies = \[(.*?)^\]", project, re.MULTILINE | re.DOTALL)
     assert block is not None

@@ -24,7 +24,7 @@ def test_broker_expects_the_version_of_the_native_wheel_that_is_built():
     assert version_of("native") == ENGINE_VERSION
 
 
-def test_each_release_of_the_changelog_has_its_commit():
+def test_upgrade_page_lists_the_git_commit_of_each_earlier_release_in_the_changelog():
     newest, *earlier = re.findall(r"(?m)^## (\S+)", (ROOT / "CHANGELOG.md").read_text())
     page = (ROOT / "docs/operate/upgrade.md").read_text()
     commits = dict(re.findall(r"(?m)^\| (\d+\.\d+\.\d+) \| ([0-9a-f]{8}) \|$", page))

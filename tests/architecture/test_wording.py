@@ -37,12 +37,12 @@ def is_command(function: ast.FunctionDef) -> bool:
     return any(re.search(r"\.(command|group)\(", ast.unparse(each)) for each in function.decorator_list)
 
 
-def test_pages_and_the_console_use_kafkas_words() -> None:
+def test_documentation_and_console_use_kafka_terminology() -> None:
     found = {path.name: avoided(path.read_text(encoding="utf-8")) for path in files(*SHOWN_WHOLE)}
     assert {name: words for name, words in found.items() if words} == {}
 
 
-def test_messages_and_help_texts_use_kafkas_words() -> None:
+def test_error_messages_and_help_texts_use_kafka_terminology() -> None:
     found = {}
     for module in select("rivven", "rivven_cli").values():
         if any(

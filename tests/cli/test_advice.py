@@ -203,7 +203,7 @@ def test_export_command_logs_no_denial(broker, rivven, place):
     assert denials(broker, rivven, user) == []
 
 
-def test_apply_by_a_namespace_user_logs_no_denial(broker, rivven, tmp_path):
+def test_apply_command_run_by_a_namespace_user_causes_no_authorization_denial(broker, rivven, tmp_path):
     alice, name = make_tenant(broker, "applier").account(), fresh("applier")
     made = json.loads(rivven("user", "create", name, "--generate", "-o", "json", by=alice))
     rivven("role", "grant", "admin", f"user:{name}", by=alice)

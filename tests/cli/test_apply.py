@@ -151,7 +151,7 @@ def test_documented_apply_file_is_idempotent_and_can_be_changed(broker, admin):
         ({"quotas": [{"entity": {"ip": "here"}, "values": {"connection_creation_rate": 1}}]}, "IP address"),
     ],
 )
-def test_apply_with_an_error_anywhere_in_the_file_changes_nothing(broker, admin, fault, reason):
+def test_apply_command_with_an_error_anywhere_in_the_file_changes_nothing(broker, admin, fault, reason):
     if "taken" not in topics(admin):
         admin.create_topic("taken")
     first = {"tenants": [{"name": "first"}]}
@@ -159,7 +159,7 @@ def test_apply_with_an_error_anywhere_in_the_file_changes_nothing(broker, admin,
     assert "first" not in {tenant["name"] for tenant in admin.tenants()}
 
 
-def test_apply_prune_deletes_only_what_its_named_set_created(broker, admin):
+def test_apply_command_prunes_only_resources_created_under_the_same_ownership_label(broker, admin):
     api, sets = api_of(broker), {name: one_of_each(name) for name in ("own", "adopted", "other", "anew")}
     run(broker, sets["adopted"])
     run(broker, sets["other"], "--name", "other")
@@ -222,7 +222,7 @@ def test_killed_apply_can_be_rerun_and_owns_everything_it_created(broker, admin,
     assert len(changes(broker, "topics: []", "--name", "killed", *EVERYTHING)) == len(names)
 
 
-def test_apply_step_is_refused_after_a_concurrent_apply_changed_the_set(broker):
+def test_apply_command_step_is_refused_after_a_concurrent_apply_with_the_same_ownership_label(broker):
     api, name = api_of(broker), fresh()
     step = {"set": name, "after": 0, "marks": {f"topic::{name}": "claimed"}}
     assert api.post("/v1/marks", step) == {"revision": 1}
@@ -233,7 +233,7 @@ def test_apply_step_is_refused_after_a_concurrent_apply_changed_the_set(broker):
     assert changes(broker, "topics: []", "--name", name, *EVERYTHING) == []
 
 
-def test_apply_acts_only_with_the_callers_permissions(broker, admin):
+def test_apply_command_acts_only_with_the_callers_permissions(broker, admin):
     admin.put_user("maker", PASSWORD)
     admin.create_role("makers", {"topic:made-*": ["create", "describe"], "cluster": ["describe"]})
     admin.grant("makers", "user:maker")
@@ -264,7 +264,7 @@ def test_tenant_administrator_runs_apply_inside_the_tenant(broker, admin):
 
 
 @pytest.mark.nightly
-def test_apply_lets_the_last_administrator_hand_over_but_not_remove_itself(broker):
+def test_apply_command_lets_the_last_administrator_hand_over_but_not_remove_itself(broker):
     tenant = make_tenant(broker, "handed")
     successor = {
         "users": [{"name": "bob", "password_env": "TREASURER_PASSWORD"}, {"name": "alice", "enabled": False}],
@@ -278,7 +278,7 @@ def test_apply_lets_the_last_administrator_hand_over_but_not_remove_itself(broke
 
 
 @pytest.mark.nightly
-def test_the_last_administrator_cannot_join_a_role_that_is_denied_the_cluster(tmp_path):
+def test_apply_command_refuses_to_give_the_last_administrator_a_role_denied_cluster_access(tmp_path):
     denial = {"principal": "role:frozen", "resource": "cluster", "actions": ["ALTER"], "permission": "deny"}
     content = {
         "users": [{"name": "bob", "password_env": "TREASURER_PASSWORD"}, {"name": "admin", "enabled": False}],
@@ -293,7 +293,7 @@ def test_the_last_administrator_cannot_join_a_role_that_is_denied_the_cluster(tm
         assert "leave out key and key_rotation_days (in a Tenant, spec.encryption)" in refusal
 
 
-def test_apply_warns_of_settings_that_may_delete_records(broker):
+def test_apply_command_warns_of_settings_that_may_delete_records(broker):
     def shown(config, *words):
         return run(broker, {"topics": [{"name": "kept", "config": config}]}, *words)
 
@@ -327,12 +327,12 @@ def check_documents(broker, replicas):
     assert {name: int(topic.settings[name]) for name in wanted} == wanted
 
 
-def test_apply_creates_tenant_namespace_and_stream_documents_on_a_single_node(broker):
+def test_apply_command_creates_tenant_namespace_and_stream_documents_on_a_single_node(broker):
     check_documents(broker, 1)
 
 
 @pytest.mark.nightly
 @pytest.mark.cluster
-def test_apply_creates_tenant_namespace_and_stream_documents_in_a_cluster(tmp_path):
+def test_apply_command_creates_tenant_namespace_and_stream_documents_in_a_cluster(tmp_path):
     with ShippedCluster(tmp_path, extra=EXTRA) as cluster:
         check_documents(cluster[2], 3)

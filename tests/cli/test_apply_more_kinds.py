@@ -77,7 +77,7 @@ def test_applied_strimzi_user_keeps_its_password_and_gets_only_its_listed_rights
 
 @pytest.mark.parametrize("tenant", ["", "rounds"])
 @pytest.mark.nightly
-def test_applied_service_user_gets_its_scram_iterations_and_its_role_in_a_named_set(broker, tmp_path, tenant):
+def test_apply_command_creates_a_user_with_the_declared_scram_iterations_and_role(broker, tmp_path, tenant):
     account = make_tenant(broker, tenant).account() if tenant else None
     (tmp_path / "password").write_text(PASSWORD)
 
@@ -103,7 +103,7 @@ def test_applied_service_user_gets_its_scram_iterations_and_its_role_in_a_named_
 
 
 @pytest.mark.nightly
-def test_apply_compares_a_new_retention_with_the_broker_default(broker):
+def test_apply_command_compares_a_new_retention_with_the_broker_default(broker):
     def warns(config):
         return "may lose" in run(broker, {"topics": [{"name": "kept", "config": config}]})
 
@@ -112,7 +112,7 @@ def test_apply_compares_a_new_retention_with_the_broker_default(broker):
 
 
 @pytest.mark.parametrize("tenant", ["", pytest.param("subjects", marks=pytest.mark.nightly)])
-def test_apply_orders_schemas_by_reference_and_checks_them_before_any_change(broker, tenant):
+def test_apply_command_orders_schemas_by_reference_and_checks_them_before_any_change(broker, tenant):
     account = make_tenant(broker, tenant).account() if tenant else None
 
     def applied(content, *words, code=0):
@@ -136,7 +136,7 @@ def test_apply_orders_schemas_by_reference_and_checks_them_before_any_change(bro
 
 
 @pytest.mark.nightly
-def test_apply_plan_refuses_schemas_that_the_registry_would_refuse(broker, admin):
+def test_apply_command_plan_refuses_schemas_that_the_registry_would_refuse(broker, admin):
     run(broker, pair("b"), "--name", "b")
     bill, money = pair("b")["schemas"]
     for entry, reason in [

@@ -170,7 +170,7 @@ def test_operator_audit_report_reflects_what_clients_really_did(broker, tmp_path
 
 
 @pytest.mark.nightly
-def test_audit_report_distinguishes_restarts_from_periods_without_a_trail(tmp_path):
+def test_audit_report_distinguishes_restarts_from_periods_with_auditing_disabled(tmp_path):
     def hiding():
         with admin_of(broker) as admin:
             return [(gap["reason"], bool(gap["hides"])) for gap in admin.audit_report()["gaps"]]

@@ -36,7 +36,7 @@ def bench(connection: Connection, directory: Path, *arguments: str) -> subproces
     ids=lambda value: value[0],
 )
 @pytest.mark.nightly_variants
-def test_bench_reports_throughput_and_method_and_removes_its_temporary_topic(
+def test_bench_command_reports_throughput_and_method_and_removes_its_temporary_topic(
     reference: Reference, tmp_path: Path, arguments: list[str], words: str
 ) -> None:
     done = bench(reference.connection, tmp_path, *arguments)
@@ -61,14 +61,14 @@ def test_bench_latency_reports_ordered_percentiles_on_a_user_supplied_topic(
     assert len(reference.read(topic)) == 600
 
 
-def test_bench_explains_what_it_cannot_measure(user: Connection, topic: str, tmp_path: Path) -> None:
+def test_bench_command_explains_what_it_cannot_measure(user: Connection, topic: str, tmp_path: Path) -> None:
     done = bench(user, tmp_path, "fetch", "--topic", topic)
     assert (done.returncode, "too few to measure" in done.stderr) == (16, True)
     assert bench(user, tmp_path, "produce", "--topic", f"{topic}-missing").returncode == 13
     assert bench(user, tmp_path, "produce").returncode == 12
 
 
-def test_every_request_that_bench_counts_has_written_a_record(tmp_path: Path) -> None:
+def test_bench_command_counts_only_produce_requests_that_stored_a_record(tmp_path: Path) -> None:
     mechanisms = ["SCRAM-SHA-256", "SCRAM-SHA-512", "PLAIN"]
     with (
         ShippedBroker(tmp_path, extra={"auth": {"mechanism": mechanisms}}) as broker,
@@ -81,7 +81,7 @@ def test_every_request_that_bench_counts_has_written_a_record(tmp_path: Path) ->
                 assert len(crowd.run(0.05)) == len(client.values(topic)) >= 5
 
 
-def test_bench_notices_an_error_that_follows_successful_responses(
+def test_bench_command_fails_on_a_broker_error_that_follows_successful_responses(
     user: Connection, reference: Reference, topic: str
 ) -> None:
     with (
@@ -109,7 +109,7 @@ def test_bench_notices_an_error_that_follows_successful_responses(
     ids=["connections", "idle", "latency"],
 )
 @pytest.mark.nightly_variants
-def test_bench_with_sequential_requests_reports_its_timings_and_method(
+def test_bench_command_with_sequential_requests_reports_its_timings_and_method(
     reference: Reference, tmp_path: Path, arguments: list[str], figure: str, words: str
 ) -> None:
     nowhere, servers = replace(reference.connection, bootstrap=""), reference.connection.bootstrap
@@ -122,7 +122,7 @@ def test_bench_with_sequential_requests_reports_its_timings_and_method(
 
 @pytest.mark.parametrize("command", [["latency", "--rate", "0"], ["produce"]], ids=["latency", "produce"])
 @pytest.mark.nightly_variants
-def test_bench_does_not_count_refused_records(
+def test_bench_command_does_not_count_refused_records(
     user: Connection, topic: str, tmp_path: Path, command: list[str]
 ) -> None:
     done = bench(user, tmp_path, *command, "--topic", topic, "--size", "2100000")

@@ -74,7 +74,7 @@ def test_topic_commands_manage_a_topic_from_creation_to_deletion(cli: Cli) -> No
     cli.refused(13, "topic", "delete", name, "--yes")
 
 
-def test_consume_returns_records_produced_from_arguments_and_stdin(cli: Cli, topic: str) -> None:
+def test_consume_command_returns_records_produced_from_arguments_and_stdin(cli: Cli, topic: str) -> None:
     first = cli.json(
         "produce",
         topic,
@@ -119,7 +119,7 @@ def test_consume_returns_records_produced_from_arguments_and_stdin(cli: Cli, top
 
 
 @pytest.mark.nightly
-def test_consume_honours_since_and_exits_at_the_end_of_an_empty_topic(cli: Cli, topic: str) -> None:
+def test_consume_command_honours_since_and_exits_at_the_end_of_an_empty_topic(cli: Cli, topic: str) -> None:
     assert cli.records(topic, "--from-beginning", "--exit-at-end") == []
     cli.ok("produce", topic, "now")
     assert len(cli.records(topic, "--since", "10m", "--exit-at-end")) == 1
@@ -133,7 +133,9 @@ def test_consuming_a_missing_topic_is_an_error_and_creates_nothing(cli: Cli) -> 
     assert "cli-missing" not in cli.ok("topic", "list")
 
 
-def test_consume_prints_binary_values_as_base64_in_json(cli: Cli, topic: str, broker: ShippedBroker) -> None:
+def test_consume_command_prints_binary_values_as_base64_in_json(
+    cli: Cli, topic: str, broker: ShippedBroker
+) -> None:
     from confluent_kafka import Producer
 
     producer = Producer(broker.connection().librdkafka())

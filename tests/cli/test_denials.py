@@ -204,7 +204,7 @@ def test_tenant_sees_its_own_denials_with_unprefixed_resource_names(broker, rivv
 @pytest.mark.parametrize(
     "dialect", ["", "key.serializer=org.apache.kafka.common.serialization.StringSerializer"]
 )
-def test_doctor_checks_access_to_the_group_and_the_transactional_id(admin, rivven, user, dialect):
+def test_doctor_command_checks_access_to_the_group_and_the_transactional_id(admin, rivven, user, dialect):
     topic, name = admin.create_topic(), user.user
     for operation in Operation.READ, Operation.WRITE:
         admin.allow(name, operation, ResourceType.TOPIC, topic)

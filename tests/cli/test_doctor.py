@@ -58,7 +58,7 @@ def results(found: dict[str, dict[str, Any]]) -> dict[str, str]:
     return {check: item["result"] for check, item in found.items()}
 
 
-def test_doctor_runs_all_checks_and_leaves_nothing_behind(
+def test_doctor_command_runs_all_checks_and_leaves_nothing_behind(
     broker: ShippedBroker, reference: Reference, tmp_path: Path
 ) -> None:
     code, found = doctor(broker.connection(), tmp_path)
@@ -76,7 +76,7 @@ def test_doctor_runs_all_checks_and_leaves_nothing_behind(
         pytest.param({}, "lacks space", marks=pytest.mark.nightly),
     ],
 )
-def test_doctor_names_a_slow_disk_as_the_bottleneck(
+def test_doctor_command_names_a_slow_disk_as_the_bottleneck(
     tmp_path: Path, settings: dict[str, Any], advice: str
 ) -> None:
     def disks(account: Any = None) -> list[dict[str, str]]:
@@ -109,7 +109,7 @@ def test_doctor_names_a_slow_disk_as_the_bottleneck(
         assert advice in slow["cure"]
 
 
-def test_doctor_reports_missing_rights_and_works_with_a_single_named_topic(
+def test_doctor_command_reports_missing_rights_and_works_with_a_single_named_topic(
     user: Connection, topic: str, secret_topic: str, reference: Reference, tmp_path: Path
 ) -> None:
     code, found = doctor(user, tmp_path)
@@ -123,7 +123,7 @@ def test_doctor_reports_missing_rights_and_works_with_a_single_named_topic(
     assert doctor(user, tmp_path, "--topic", f"{topic}-missing")[0] == 13
 
 
-def test_doctor_diagnoses_a_wrong_password_and_a_wrong_ca(
+def test_doctor_command_diagnoses_a_wrong_password_and_a_wrong_ca(
     wrong_password: Connection, wrong_ca: Connection, tmp_path: Path
 ) -> None:
     code, found = doctor(wrong_password, tmp_path)
@@ -137,7 +137,7 @@ def test_doctor_diagnoses_a_wrong_password_and_a_wrong_ca(
     assert code == 10
 
 
-def test_doctor_names_the_required_client_certificate_and_sasl_mechanisms(tmp_path: Path) -> None:
+def test_doctor_command_names_the_required_client_certificate_and_sasl_mechanisms(tmp_path: Path) -> None:
     known, unknown = ClientAuthority(tmp_path / "a"), ClientAuthority(tmp_path / "b", "unknown")
     pki = tmp_path / "own" / "pki"
     tls = {
@@ -162,7 +162,7 @@ def test_doctor_names_the_required_client_certificate_and_sasl_mechanisms(tmp_pa
         assert doctor(mutual.with_certificate(known.issue("Duke")), tmp_path)[0] == 0
 
 
-def test_doctor_finds_an_advertised_address_that_is_unreachable(tmp_path: Path, capsys) -> None:
+def test_doctor_command_finds_an_advertised_address_that_is_unreachable(tmp_path: Path, capsys) -> None:
     """The slip that costs people most with Kafka: a first answer, and silence afterwards."""
     port = free_port("127.0.0.1")
     listener = {"name": "plaintext", "bind": "127.0.0.1:0", "protocol": "plaintext"}

@@ -380,7 +380,7 @@ def test_a_dry_run_changes_no_file(stage, command, capsys):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("command", WITH_UNFINISHED_WORK)
-def test_a_dry_run_on_unfinished_work_changes_no_file(stage, command, capsys):
+def test_cli_dry_run_against_unfinished_operations_changes_no_file(stage, command, capsys):
     check(stage, command, WITH_UNFINISHED_WORK[command], capsys)
 
 
@@ -426,7 +426,7 @@ def bridged(tmp_path_factory):
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("command", WITH_A_SOURCE)
-def test_a_dry_run_with_a_source_changes_no_file_on_either_side(bridged, command, capsys):
+def test_cli_dry_run_of_bridge_commands_changes_no_file_on_source_or_target(bridged, command, capsys):
     check(bridged, command, WITH_A_SOURCE[command], capsys)
 
 
@@ -466,7 +466,7 @@ def troubled(tmp_path_factory):
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("command", IN_TROUBLE)
-def test_a_dry_run_on_a_broker_in_trouble_changes_no_file(troubled, command, capsys):
+def test_cli_dry_run_against_a_degraded_broker_changes_no_file(troubled, command, capsys):
     check(troubled, command, IN_TROUBLE[command], capsys)
 
 

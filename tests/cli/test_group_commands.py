@@ -141,7 +141,7 @@ def test_group_commands_recognise_a_streams_group_without_a_flag(queue):
     queue.group("delete", "-y")
 
 
-def test_redrive_resends_a_tenants_rejected_job_once_with_its_headers(server):
+def test_dead_letter_redrive_resends_a_tenants_rejected_job_once_with_its_headers(server):
     tenant, headers = make_tenant(server, fresh()), [("trace", b"\xff"), ("trace", None)]
     with Client(tenant.connection()) as kafka, tenant.admin() as admin:
         queue = Queue(server, kafka, admin, tenant.account())
@@ -200,7 +200,7 @@ def test_redrive_stops_at_a_dead_letter_without_headers_until_it_is_skipped(queu
     assert (queue.redrive("--skip"), queue.redrive()) == ({"invalid": 1}, {})
 
 
-def test_redrive_respects_a_tombstone_written_during_the_run(queue):
+def test_dead_letter_redrive_respects_a_tombstone_written_during_the_run(queue):
     def write(key, value):
         assert not queue.kafka.produce(
             queue.name, bytes(build_batch([Record(0, now_ms(), key, value, [])]))
@@ -220,7 +220,7 @@ def test_redrive_respects_a_tombstone_written_during_the_run(queue):
 
 @pytest.mark.parametrize("erasure", ["trim", "", "trim after the expiry", "new topic"])
 @pytest.mark.nightly_variants
-def test_redrive_sends_a_record_copy_only_if_retention_alone_removed_the_original(queue, erasure):
+def test_redrive_resends_a_dead_letters_copy_only_if_retention_alone_removed_the_original_job(queue, erasure):
     name, kafka = queue.name, queue.kafka
     assert send_dead_letters(kafka, name, queue.dead) == 0
     kafka.produced(name, b"job")
@@ -241,7 +241,7 @@ def test_redrive_sends_a_record_copy_only_if_retention_alone_removed_the_origina
 
 
 @pytest.mark.nightly
-def test_redrive_resends_a_delayed_job_with_its_due_time_or_only_with_force(queue):
+def test_dead_letter_redrive_resends_a_delayed_job_with_its_due_time_or_only_with_force(queue):
     name, kafka, headers = queue.name, queue.kafka, [("rivven-not-before-ms", b"9000000000000")]
     assert send_dead_letters(kafka, name, queue.dead) == configure(kafka, name, jobs_enable="true") == 0
     assert not kafka.produce(
@@ -259,7 +259,7 @@ def test_redrive_resends_a_delayed_job_with_its_due_time_or_only_with_force(queu
 
 
 @pytest.mark.nightly
-def test_redrive_resumes_where_the_last_run_stopped(queue, monkeypatch):
+def test_dead_letter_redrive_resumes_where_the_last_run_stopped(queue, monkeypatch):
     monkeypatch.setattr("rivven_client.redrive.LETTERS_AT_ONCE", 2)
     values = [b"a", b"b", b"c", b"d", bytes(range(256)), b"f"]
     queue.kafka.produced(queue.name, *reversed(values))
@@ -279,7 +279,7 @@ def test_redrive_resumes_where_the_last_run_stopped(queue, monkeypatch):
 @pytest.mark.parametrize(
     ("number", "repeated"), [(signal.SIGINT, 0), (signal.SIGTERM, 0), (signal.SIGKILL, 200)]
 )
-def test_redrive_interrupted_by_a_signal_loses_nothing(queue, server, tmp_path, number, repeated):
+def test_dead_letter_redrive_interrupted_by_a_signal_loses_nothing(queue, server, tmp_path, number, repeated):
     name, kafka, values = queue.name, queue.kafka, [b"%d" % n for n in range(700)]
     for topic in (name, queue.dead):
         queue.admin.add_partitions(topic, 3)
@@ -299,7 +299,7 @@ def test_redrive_interrupted_by_a_signal_loses_nothing(queue, server, tmp_path, 
         assert set(sent) == set(values) and len(sent) <= 700 + repeated
 
 
-def test_redrive_sends_only_committed_records(queue):
+def test_dead_letter_redrive_sends_only_committed_records(queue):
     producer = Transactional(queue.kafka)
     assert producer.init() == producer.send(queue.name, b"aborted") == 0
     queue.letters(0)
@@ -310,7 +310,7 @@ def test_redrive_sends_only_committed_records(queue):
     assert queue.redrive(code=13) == {"gone": 1}
 
 
-def test_redrive_needs_topic_rights_and_refuses_masked_records(queue, server):
+def test_dead_letter_redrive_needs_topic_rights_and_refuses_masked_records(queue, server):
     name, card = queue.name, b'{"card":"4111"}'
     queue.kafka.produced(name, card)
     queue.letters(0)

@@ -108,7 +108,7 @@ def test_cli_refusals_tell_the_user_what_to_do_next(rivven, stranger, make_topic
     assert "mallory" in rivven(*explain, login=stranger).stdout
 
 
-def test_produce_turns_json_and_csv_documents_into_records(rivven, make_topic):
+def test_produce_command_turns_json_and_csv_documents_into_records(rivven, make_topic):
     topic = make_topic(1)
     rivven("produce", topic, "--input-format", "json", text=json.dumps([{"id": 1}, {"id": 2}], indent=2))
     refused = rivven("produce", topic, "--input-format", "csv", text="id;n\n3;a\n4\n", code=2)

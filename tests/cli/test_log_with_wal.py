@@ -35,7 +35,7 @@ def damage_frame(data, number):
         file.write(b"damage")
 
 
-def test_the_directory_of_a_killed_broker_is_verified_dumped_and_replayed(tmp_path):
+def test_log_commands_verify_dump_and_replay_the_wal_of_a_killed_broker(tmp_path):
     with ShippedBroker(tmp_path) as broker, Client(broker.connection()) as client:
         data, sent = broker.data, []
         client.create_topic(TOPIC, PARTITIONS)
@@ -71,7 +71,7 @@ def test_the_directory_of_a_killed_broker_is_verified_dumped_and_replayed(tmp_pa
     assert "Nothing is damaged" in log("repair", data).stdout
 
 
-def test_following_the_hint_of_a_refused_start_lets_the_broker_serve_undamaged_data(tmp_path):
+def test_log_repair_suggested_after_wal_damage_lets_the_broker_serve_the_undamaged_records(tmp_path):
     broker = restored(RELEASED, "plain", tmp_path)
     data = broker.data
     damage_frame(data, 3)

@@ -98,7 +98,7 @@ def command(site, capsys):
     return printed
 
 
-def test_query_supports_joins_and_common_table_expressions_over_topics(site):
+def test_sql_query_supports_joins_and_common_table_expressions_over_topics(site):
     site.topic("shop.prices-2", {"item": "tea", "price": 2}, {"item": "jam", "price": 3})
     sql = """WITH orders AS (FROM orders a JOIN orders b USING (n, item) WHERE n >= ?)
         SELECT item, sum(price) FROM orders JOIN "shop.prices-2" USING (item) GROUP BY 1 ORDER BY 1"""
@@ -107,7 +107,7 @@ def test_query_supports_joins_and_common_table_expressions_over_topics(site):
 
 
 @pytest.mark.nightly
-def test_query_result_converts_to_pandas_and_polars(site, tmp_path):
+def test_sql_query_result_converts_to_pandas_and_polars(site, tmp_path):
     """In a process of its own, which ends with a query that is half read."""
     program = """if True:
         import pandas, polars
@@ -126,7 +126,7 @@ def test_query_result_converts_to_pandas_and_polars(site, tmp_path):
 
 
 @pytest.mark.nightly
-def test_query_schema_inference_includes_fields_and_types_of_the_last_record(site):
+def test_sql_query_schema_inference_includes_fields_and_types_of_the_last_record(site):
     early = {"a": 1, "b": 1, "c": {"x": 1}, "d": [1], "e": 1, "f": []}
     late = {"a": 1.5, "b": "x", "c": {"y": [{}]}, "d": 2, "e": 2**70, "f": [None, True], "late": True}
     site.topic("late", *[early] * 20_000, late)
@@ -140,7 +140,7 @@ def test_query_schema_inference_includes_fields_and_types_of_the_last_record(sit
     assert max(read) < 20_000
 
 
-def test_query_never_interprets_field_names_as_sql(site):
+def test_sql_query_never_interprets_field_names_as_sql(site):
     names = ['"; SELECT 1; --', "a", "A", "", "_offset", "x\0y", "{}", "a.b"]
     site.topic("select", dict.fromkeys(names, 7) | {"inner": {"k": 1, "K": 2}})
     [row] = site.query('FROM "select"', latest_per_key=True).read_all().to_pylist()
@@ -149,7 +149,7 @@ def test_query_never_interprets_field_names_as_sql(site):
     assert (row["_offset"], row["inner"]) == (0, '{"k":1,"K":2}')
 
 
-def test_query_counts_undecodable_records_once(site, caplog):
+def test_sql_query_counts_undecodable_records_once(site, caplog):
     site.topic("broken", {"n": 1}, b"{secret", b"\0\0\0\x7f\x7fx", b"", b"[" * 100_000, None)
     query = site.query("SELECT n FROM broken UNION ALL SELECT n + 1 FROM broken")
     assert rows_of(query) == [(1,), (None,), (2,), (None,)]
@@ -161,7 +161,7 @@ def test_query_counts_undecodable_records_once(site, caplog):
 
 
 @pytest.mark.skipif(not shutil.which("kcat"), reason="kcat is not installed")
-def test_query_handles_a_header_name_that_is_not_utf8(site, tmp_path):
+def test_sql_query_handles_a_header_name_that_is_not_utf8(site, tmp_path):
     site.topic("headers", {"n": 1})
     settings = site.broker.connection().librdkafka_file(tmp_path / "kcat.properties")
     subprocess.run(["kcat", "-F", settings, "-Pt", "headers", "-H", b"\xff=1"], input=b"{}\n", check=True)
@@ -169,7 +169,7 @@ def test_query_handles_a_header_name_that_is_not_utf8(site, tmp_path):
     assert (rows_of(query), query.left_out[0].undecodable) == ([(1,)], 1)
 
 
-def test_query_handles_text_binary_keys_headers_and_records_with_too_many_fields(site):
+def test_sql_query_handles_text_binary_keys_headers_and_records_with_too_many_fields(site):
     site.topic("lines")
     assert site.rows("SELECT count(*) FROM lines") == [(0,)]
     site.send("lines", "héllo", key=(255).to_bytes(8), headers=[("h", b"1"), ("h", b"2"), ("none", None)])
@@ -178,7 +178,7 @@ def test_query_handles_text_binary_keys_headers_and_records_with_too_many_fields
     assert site.rows("""SELECT "by"->>'$."7"' FROM wide WHERE n = 7""") == [("7",)]
 
 
-def test_query_filters_by_time_range_and_selects_the_latest_record_per_key(site):
+def test_sql_query_filters_by_time_range_and_selects_the_latest_record_per_key(site):
     site.topic("state", partitions=2)
     start = round(datetime.now(UTC).timestamp()) - 100
     at = [datetime.fromtimestamp(start + second, UTC) for second in range(10)]
@@ -195,7 +195,7 @@ def test_query_filters_by_time_range_and_selects_the_latest_record_per_key(site)
     assert site.rows("SELECT n FROM state", since=at[9]) == []
 
 
-def test_query_reads_up_to_the_last_stable_offset(site):
+def test_sql_query_reads_up_to_the_last_stable_offset(site):
     site.topic("paid")
     producer = confluent_kafka.Producer(site.broker.connection().librdkafka(transactional_id="paying"))
     producer.init_transactions(60)
@@ -210,7 +210,7 @@ def test_query_reads_up_to_the_last_stable_offset(site):
     assert (rows_of(query), query.left_out) == ([(0,)], [])
 
 
-def test_query_merges_avro_records_of_different_schema_versions(site):
+def test_sql_query_merges_avro_records_of_different_schema_versions(site):
     from confluent_kafka.schema_registry.avro import AvroSerializer
 
     same = [
@@ -243,7 +243,7 @@ def test_query_merges_avro_records_of_different_schema_versions(site):
         site.query("FROM avro", admin_url=None)
 
 
-def test_query_merges_protobuf_records_of_different_schema_versions(site):
+def test_sql_query_merges_protobuf_records_of_different_schema_versions(site):
     text = """syntax = "proto3"; package shop; import "google/protobuf/timestamp.proto"; import "part.proto";
         import "confluent/meta.proto"; import "confluent/type/decimal.proto"; import "google/type/date.proto";
         message Order {{ uint64 {} = 1 [(confluent.field_meta).tags = "T"]; google.protobuf.Timestamp at = 2;
@@ -267,7 +267,7 @@ def test_query_merges_protobuf_records_of_different_schema_versions(site):
     assert (str(query.schema.field("count").type), query.left_out[0].undecodable) == ("uint64", 1)
 
 
-def test_query_takes_column_types_from_a_json_schema_even_without_records(site):
+def test_sql_query_takes_column_types_from_a_json_schema_even_without_records(site):
     time = {"$ref": "#/definitions/time"}
     schema = {"properties": {"price": {"type": ["number", "null"]}, "at": time, "masked": time}}
     schema["definitions"] = {"time": {"type": "string", "format": "date-time"}}
@@ -287,7 +287,7 @@ def denials(site, account):
     return [text for text in own if "denied" in text and "forbidden" not in text]
 
 
-def test_query_logs_no_authorization_denial(site):
+def test_sql_query_logs_no_authorization_denial(site):
     reader = user_with(site.broker, {"topic:orders": ["consume"]})
     assert site.rows("SELECT count(*) FROM orders", account=reader) == [(5,)]
     consume = "consume", "orders", "--from-beginning", "--exit-at-end"
@@ -297,7 +297,7 @@ def test_query_logs_no_authorization_denial(site):
     trail.wait_for(site.broker, lambda event: all(w in str(event) for w in (reader.user, NO_GROUP, "denied")))
 
 
-def test_query_applies_masks_and_reports_withheld_records(site):
+def test_sql_query_applies_masks_and_reports_withheld_records(site):
     site.admin.apply_data_rules([CARDS])
     with Client(site.broker.connection()) as owner:
         planted = plant(owner, topic := owner.create_topic(fresh("masked")))
@@ -312,7 +312,7 @@ def test_query_applies_masks_and_reports_withheld_records(site):
     assert CANARY.decode() not in done.stdout
 
 
-def test_a_mask_that_comes_during_a_query_is_reported(site):
+def test_sql_query_warns_when_a_masking_rule_is_added_while_it_runs(site):
     site.topic("racing", {"card": "1"}, b'{"card"')
     rules = [[CARDS | {"name": "racing", "topics": ["racing"]}]]
 
@@ -330,7 +330,7 @@ def marks(site, sql, **options):
     return {row[0]: row[5] for row in site.rows(sql, **options) if row[5]}
 
 
-def test_query_reports_a_masked_read_and_marks_the_masked_columns(site, caplog):
+def test_sql_query_reports_a_masked_read_and_marks_the_masked_columns(site, caplog):
     site.topic("pay", {"salary": 1, "rare": 5, "n": 1, "name": "x", "bank": {"iban": "1", "open": True}})
     site.send("pay", *[{"salary": 1, "n": 1, "name": "x", "bank": {"iban": "1"}}] * 250, key="ada")
     config = {"fields": ["salary", "iban", "rare", "only_elsewhere"]}
@@ -352,7 +352,7 @@ def test_query_reports_a_masked_read_and_marks_the_masked_columns(site, caplog):
     assert (marks(site, "DESCRIBE pay"), caplog.text) == ({}, "")
 
 
-def test_query_reports_a_write_mask_to_every_reader(site):
+def test_sql_query_reports_a_write_mask_to_every_reader(site):
     config = {"fields": ["salary"], "when": "write", "key": "clear"}
     site.admin.apply_data_rules([{"name": "w", "topics": ["stored"], "type": "MaskField", "config": config}])
     site.topic("stored", {"salary": 5, "n": 1})
@@ -361,7 +361,7 @@ def test_query_reports_a_write_mask_to_every_reader(site):
 
 
 @pytest.mark.nightly
-def test_query_on_an_imported_topic_reports_masks_but_not_their_fields(site):
+def test_sql_query_on_an_imported_topic_reports_masks_but_not_their_fields(site):
     owner, importer = (make_tenant(site.broker, name) for name in ("owner", "importer"))
     rule = {"name": "m", "topics": ["pay"], "type": "MaskField", "config": {"fields": ["salary"]}}
     with owner.admin() as own, importer.admin() as other:
@@ -435,7 +435,7 @@ def visits(site):
         },
     ],
 )
-def test_query_compares_iso_times_as_times_and_slices_them_as_text(site, visits, expected):
+def test_sql_query_compares_iso_times_as_times_and_slices_them_as_text(site, visits, expected):
     assert {sql: answer(site, sql) for sql in expected} == {sql: (rows, "") for sql, rows in expected.items()}
 
 
@@ -470,17 +470,19 @@ def shifts(site):
         },
     ],
 )
-def test_query_keeps_times_as_written_unless_their_text_could_mislead(site, shifts, expected):
+def test_sql_query_returns_timestamps_in_their_original_text_unless_that_could_mislead(
+    site, shifts, expected
+):
     wanted = {sql: ([(value,) for value in values], "") for sql, values in expected.items()}
     assert {sql: answer(site, sql) for sql in expected} == wanted
 
 
-def test_query_warns_about_the_date_of_a_time_with_a_utc_offset(site, visits):
+def test_sql_query_warns_about_the_date_of_a_time_with_a_utc_offset(site, visits):
     assert "ts has offsets" in answer(site, "SELECT ts::DATE FROM visits")[1]
     assert answer(site, "SELECT ts::TIMESTAMPTZ::DATE, day::DATE FROM visits")[1] == ""
 
 
-def test_query_time_cast_changes_neither_column_names_nor_parameters(site, visits):
+def test_sql_query_time_cast_changes_neither_column_names_nor_parameters(site, visits):
     query = site.query("SELECT max(ts), min(ts) < ? FROM visits WHERE ts < ?", [NOON, "2026-01-31 12:00"])
     assert query.read_all().to_pylist() == [{"max(ts)": TIMES[1], "(min(ts) < $1)": True}]
 
@@ -495,12 +497,12 @@ def test_query_time_cast_changes_neither_column_names_nor_parameters(site, visit
         "SELECT count(*) FROM (SELECT ts FROM visits) v(x) WHERE x || '' LIKE '%T%'",
     ],
 )
-def test_query_warns_about_time_columns_that_must_remain_text(site, visits, sql):
+def test_sql_query_warns_about_time_columns_that_must_remain_text(site, visits, sql):
     rows, said = answer(site, sql)
     assert rows == [(3,)] and said.startswith("visits: ts has times, but compares as text")
 
 
-def test_query_reports_values_of_an_unexpected_type_where_they_affect_the_result(site, command):
+def test_sql_query_warns_of_values_of_an_unexpected_type_that_affect_its_result(site, command):
     usual = [{"price": price, "in": {"at": TIMES[0]}, "off": 0.5, "n": 1} for price in (9, 120)]
     site.topic("odd", *usual, {"price": "secret", "in": {"at": "secret"}, "off": float("nan"), "n": 1})
     assert answer(site, "SELECT sum(n), max(try_cast(price AS INT)), count(off) FROM odd") == (
@@ -513,7 +515,7 @@ def test_query_reports_values_of_an_unexpected_type_where_they_affect_the_result
     assert "odd: price became text" in command("SELECT sum(price) FROM odd", code=Exit.USAGE)
 
 
-def test_query_handles_times_and_mixed_types_in_schema_records_keys_and_headers(site):
+def test_sql_query_handles_times_and_mixed_types_in_schema_records_keys_and_headers(site):
     site.topic("texts-avro")
     schema = record("at", {"name": "n", "type": ["int", "string"]})
     mark = site.admin.register_schema("texts-avro-value", schema).to_bytes(5)
@@ -531,7 +533,7 @@ def test_query_handles_times_and_mixed_types_in_schema_records_keys_and_headers(
     assert answer(site, sql) == ([(TIMES[2], 3, 3, 0)], "")
 
 
-def test_query_warns_of_masks_and_odd_values_on_a_protobuf_topic(site):
+def test_sql_query_warns_of_masks_and_odd_values_on_a_protobuf_topic(site):
     site.topic("wages")
     text = 'syntax = "proto3"; message Wage { string paid = 1; double rate = 2; int32 salary = 3; }'
     mark = site.admin.register_schema("wages-value", text, "PROTOBUF").to_bytes(5) + b"\0"
@@ -555,7 +557,7 @@ def test_query_warns_of_masks_and_odd_values_on_a_protobuf_topic(site):
     )
 
 
-def test_query_accepts_an_always_null_field_in_any_expression(site):
+def test_sql_query_accepts_an_always_null_field_in_any_expression(site):
     site.topic("inserts", {"before": None, "after": {"id": 1, "ts": TIMES[0], "x": None}, "l": [], "s": None})
     sql = """SELECT coalesce(before.id, after.id), before.*, before.ts < after.ts, after.x.y + 1, l[1].z, s
         FROM inserts"""
@@ -567,7 +569,7 @@ def test_query_accepts_an_always_null_field_in_any_expression(site):
 
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("seed", range(6))
-def test_each_query_difference_from_the_duckdb_reader_is_warned_of_or_documented(site, tmp_path, seed):
+def test_sql_query_matches_the_duckdb_json_reader_except_where_warned_of_or_documented(site, tmp_path, seed):
     messy = MessyJson(seed, tmp_path)
     site.topic(topic := f"messy{seed}", *messy.lines)
     compared = 0
@@ -590,7 +592,7 @@ def test_each_query_difference_from_the_duckdb_reader_is_warned_of_or_documented
 @pytest.mark.nightly
 @pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
 @pytest.mark.parametrize("part", ["value", "headers"])
-def test_query_over_highly_compressed_records_uses_bounded_memory(part):
+def test_sql_query_over_highly_compressed_records_uses_bounded_memory(part):
     program = """if True:
         import sys
         from rivven_client import Query
@@ -660,7 +662,7 @@ def test_tenant_query_sees_only_the_tenants_topics_as_tables(site):
     assert site.rows(f"SELECT {FIELDS} FROM orders", account=tenant.account()) == [("x",)]
 
 
-def test_query_writes_each_output_format_safely_and_files_only_for_their_owner(site, command, tmp_path):
+def test_sql_query_writes_each_output_format_safely_and_files_only_for_their_owner(site, command, tmp_path):
     from pyarrow.parquet import read_table
 
     rows = [{"=h": "=1+1", "n": -1}, {"=h": 'NaN,"\x1b[2J', "n": None}]
@@ -683,7 +685,7 @@ def test_query_writes_each_output_format_safely_and_files_only_for_their_owner(s
     assert "cannot write" in command(sql, "--file", tmp_path / "no/a.csv", code=Exit.FAILED)
 
 
-def test_query_can_access_nothing_but_topics(site, command, tmp_path):
+def test_sql_query_can_access_nothing_but_topics(site, command, tmp_path):
     (file := tmp_path / "own.csv").write_text("a\n1\n")
     for sql, reason in {
         f"FROM read_csv('{file}')": "disabled",
@@ -706,7 +708,7 @@ def test_query_can_access_nothing_but_topics(site, command, tmp_path):
 
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_query_interrupted_by_a_signal_leaves_no_spill_or_output_file(site, tmp_path, number):
+def test_sql_query_interrupted_by_a_signal_leaves_no_spill_or_output_file(site, tmp_path, number):
     sql = "SELECT md5(range::VARCHAR), item FROM range(10000000000), orders ORDER BY 1"
     words = site.arguments(sql, "--memory-limit", "64MiB", "--file", tmp_path / "all.csv")
     env = os.environ | {"TMPDIR": str(tmp_path)}
@@ -722,7 +724,7 @@ def test_query_interrupted_by_a_signal_leaves_no_spill_or_output_file(site, tmp_
 
 
 @pytest.mark.nightly
-def test_query_shows_progress_for_a_slow_broker_and_fails_for_a_lost_one(tmp_path, monkeypatch):
+def test_sql_query_shows_progress_for_a_slow_broker_and_fails_for_a_lost_one(tmp_path, monkeypatch):
     with Broker(topics={"t": 1}) as broker:
         producer = confluent_kafka.Producer(broker.settings_for("confluent"))
         for n in range(90_000):

@@ -52,7 +52,7 @@ def settings(admin, topic):
     return admin.topic(topic).settings
 
 
-def test_queue_create_sets_safe_defaults_and_is_idempotent(broker, admin):
+def test_queue_create_command_sets_safe_defaults_and_is_idempotent(broker, admin):
     line = f"queue create {(name := fresh())} --set max.message.bytes=2MiB --set retention.ms=1d"
     assert f"would create topic dead-{name}" in run(broker, f"{line} --dry-run").stdout
     assert not run(broker, line).stderr
@@ -70,7 +70,7 @@ def test_queue_create_sets_safe_defaults_and_is_idempotent(broker, admin):
     assert "exists already" in again.stdout and not again.stderr
 
 
-def test_queue_create_keeps_existing_settings_and_warns_of_their_risks(broker, admin):
+def test_queue_create_command_keeps_existing_settings_and_warns_of_their_risks(broker, admin):
     admin.create_topic(name := fresh(), partitions=1, settings={"cleanup.policy": "compact,delete"})
     admin.create_topic(letters := f"dead-old-{name}", settings={"encryption.enabled": "false"})
     admin.alter_group(name, {"share.isolation.level": "read_uncommitted", LETTERS: letters})
@@ -88,14 +88,14 @@ def test_queue_create_keeps_existing_settings_and_warns_of_their_risks(broker, a
 
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("wrong", ["{name} --set retention.ms=soon", "{name} -r 2", "{name}" + "x" * 230])
-def test_refused_queue_create_creates_nothing(broker, admin, wrong):
+def test_refused_queue_create_command_creates_nothing(broker, admin, wrong):
     name = fresh().ljust(17, "x")[-17:]
     before = admin.topics()
     run(broker, f"queue create {wrong.format(name=name)} --group {name}", 16)
     assert admin.topics() == before and not admin.group_settings(name).get(LETTERS)
 
 
-def test_queue_create_works_with_documented_rights_and_refuses_a_consumer_group_name(broker, admin):
+def test_queue_create_command_works_with_documented_rights_and_refuses_a_consumer_group_name(broker, admin):
     def allow(kind, resource, *operations):
         admin.add_rules(
             *(Rule(f"User:{name}", "*", kind, resource, "literal", each, "allow") for each in operations)
@@ -113,7 +113,7 @@ def test_queue_create_works_with_documented_rights_and_refuses_a_consumer_group_
     assert "is a consumer group" in run(broker, f"queue create {name} --group {readers}", 16).stderr
 
 
-def test_queue_create_respects_a_tenants_retention_limit_and_topic_quota(broker):
+def test_queue_create_command_respects_a_tenants_retention_limit_and_topic_quota(broker):
     tenant = make_tenant(broker, "small", quotas={"topics": 3})
     alice = tenant.account()
     assert "jobs drops jobs after 2 days" in run(broker, "queue create jobs", account=alice).stderr

@@ -41,7 +41,7 @@ def cli(user: Connection, tmp_path: Path) -> Cli:
     return Cli(user, tmp_path)
 
 
-def test_produce_accepts_the_json_that_consume_prints(
+def test_produce_command_accepts_the_json_that_consume_prints(
     cli: Cli, reference: Reference, make_topic: Callable[..., str]
 ) -> None:
     source, copy, kept = make_topic(3, "-from"), make_topic(3, "-to"), make_topic(3, "-kept")
@@ -66,7 +66,7 @@ def test_produce_accepts_the_json_that_consume_prints(
     assert reference.read(kept) == reference.read(source)
 
 
-def test_produce_writes_many_lines_from_files_and_pipes_once_and_in_order(
+def test_produce_command_writes_many_lines_from_files_and_pipes_once_and_in_order(
     cli: Cli, reference: Reference, topic: str, tmp_path: Path
 ) -> None:
     lines = [b"%d" % number for number in range(60_000)]
@@ -80,7 +80,7 @@ def test_produce_writes_many_lines_from_files_and_pipes_once_and_in_order(
     assert [item.value for item in reference.read(topic)] == lines + lines
 
 
-def test_produce_sends_buffered_lines_when_its_input_pipe_pauses(
+def test_produce_command_sends_buffered_lines_when_its_input_pipe_pauses(
     cli: Cli, reference: Reference, topic: str
 ) -> None:
     """Many records take a quicker way than few; order and the place of the last one are the same."""
@@ -102,7 +102,7 @@ def test_produce_sends_buffered_lines_when_its_input_pipe_pauses(
     assert [item.value for item in reference.read(topic)] == [line.rstrip() for line in lines]
 
 
-def test_produce_stops_at_an_invalid_line_and_reports_how_many_were_written(
+def test_produce_command_stops_at_an_invalid_line_and_reports_how_many_were_written(
     cli: Cli, reference: Reference, topic: str, tmp_path: Path
 ) -> None:
     (tmp_path / "good").write_text('{"value": "1"}\n\n{"value": "2"}\n')
@@ -113,7 +113,7 @@ def test_produce_stops_at_an_invalid_line_and_reports_how_many_were_written(
     assert [item.value for item in reference.read(topic)] == [b"1", b"2"]
 
 
-def test_produce_reads_hand_written_files_correctly_or_explains_the_problem(
+def test_produce_command_reads_hand_written_files_correctly_or_explains_the_problem(
     cli: Cli, reference: Reference, topic: str, tmp_path: Path
 ) -> None:
     def produce(content: bytes, *options: str) -> tuple[int, str]:
@@ -130,7 +130,7 @@ def test_produce_reads_hand_written_files_correctly_or_explains_the_problem(
     assert written == [(b"k", b'{"id":1}'), (None, b"a"), (None, b"b"), (None, b"c"), (None, b"")]
 
 
-def test_produce_reports_oversized_records_and_missing_topics(
+def test_produce_command_reports_oversized_records_and_missing_topics(
     cli: Cli, make_topic: Callable[..., str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     topic = make_topic(1, "-small", max_message_bytes="1000")
@@ -145,7 +145,7 @@ def test_produce_reports_oversized_records_and_missing_topics(
     assert run(["--command-config", str(cli.file), "produce", f"{topic}-missing", "x"]) == 13
 
 
-def test_consume_format_strings_print_the_same_as_kcat(cli: Cli, kcat: str, topic: str) -> None:
+def test_consume_command_format_strings_print_the_same_as_kcat(cli: Cli, kcat: str, topic: str) -> None:
     cli.ok(
         "produce", topic, "--key", "k", "--header", "a=1", "--header", "a=x,y", content="größe\n\n".encode()
     )
@@ -161,7 +161,7 @@ def test_consume_format_strings_print_the_same_as_kcat(cli: Cli, kcat: str, topi
     assert ours.count(b"\n") == 3
 
 
-def test_consume_grep_shows_and_counts_only_matching_records(cli: Cli, topic: str) -> None:
+def test_consume_command_grep_shows_and_counts_only_matching_records(cli: Cli, topic: str) -> None:
     cli.ok("produce", topic, "--key-separator", ":", content=b"a:one\nb:two\nc:three\nd:four\n")
     read = ["consume", topic, "--from-beginning", "--exit-at-end"]
     assert cli.ok(*read, "--grep", "^t") == b"two\nthree\n"

@@ -18,7 +18,7 @@ from tests.shipped.connection import Connection
 SECONDS_MAX = 30.0
 
 
-def test_top_prints_cluster_statistics_as_machine_readable_data(
+def test_top_command_prints_cluster_statistics_as_machine_readable_data(
     user: Connection, topic: str, tmp_path: Path
 ) -> None:
     producer = Producer(user.librdkafka())
@@ -47,7 +47,7 @@ def test_top_prints_cluster_statistics_as_machine_readable_data(
     assert "admin.url" in views[-1]["connections_unknown"]
 
 
-def test_top_shows_an_interactive_screen_until_q_is_pressed(
+def test_top_command_shows_an_interactive_screen_until_q_is_pressed(
     broker: ShippedBroker, topic: str, tmp_path: Path
 ) -> None:
     file = broker.connection().librdkafka_file(tmp_path / "client.properties")

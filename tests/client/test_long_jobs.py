@@ -123,7 +123,7 @@ def test_retrying_jobs_block_no_others_and_keep_waiting_after_the_worker_stops(b
     assert runs[13:] == [1]
 
 
-def test_dead_letters_from_a_worker_state_why_the_job_failed(broker, tmp_path, caplog):
+def test_dead_letter_of_a_failed_job_carries_the_workers_error_and_its_cause(broker, tmp_path, caplog):
     caplog.set_level("CRITICAL", "rivven_client")  # xdist cannot report a log that has a lone surrogate.
 
     async def handle(job):
@@ -153,7 +153,7 @@ def test_dead_letters_from_a_worker_state_why_the_job_failed(broker, tmp_path, c
     assert (jobs.letters()[-1]["error"], jobs.letters()[-1].get("cause")) == ("Reject", None)
 
 
-def test_worker_keeps_running_as_a_plain_share_consumer_after_jobs_are_disabled(broker):
+def test_job_worker_keeps_running_as_a_plain_share_consumer_after_jobs_are_disabled(broker):
     def handle(job):
         if job.value == b"bad":
             raise Reject("no")
@@ -199,7 +199,7 @@ def test_job_of_a_disconnected_worker_is_redelivered_and_cancelled_on_that_worke
     assert runs[0].deliveries > 1
 
 
-def test_worker_sends_no_lock_renewal_notes_for_quick_jobs(broker, monkeypatch):
+def test_job_worker_sends_no_lock_renewals_for_quick_jobs(broker, monkeypatch):
     """Only a stop repeats accepts, and only those of the last fetches."""
     asked, ask = [], NoteLine.ask
     monkeypatch.setattr(NoteLine, "ask", lambda line, texts: asked.append(texts) or ask(line, texts))
@@ -261,7 +261,7 @@ def test_running_job_survives_the_loss_of_its_leader_and_coordinator(tmp_path, c
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("older", ["release", pytest.param("level", marks=pytest.mark.cluster)])
-def test_queue_on_an_older_broker_works_without_worker_notes(tmp_path, older):
+def test_job_worker_still_dead_letters_rejected_jobs_on_a_broker_without_job_support(tmp_path, older):
     def handle(job):
         if job.value == b"bad":
             raise Reject("no")

@@ -159,7 +159,7 @@ async def test_transaction_abort_rewinds_the_consumer(login, producer, name, out
 
 
 @pytest.mark.parametrize(("start", "first"), [("earliest", 0), ("latest", 3)])
-def test_transaction_sets_the_start_position_of_a_new_group_in_librdkafka(
+def test_sdk_transaction_gives_librdkafka_an_explicit_start_offset_for_a_new_consumer_group(
     login, name, start, first, monkeypatch
 ):
     """A look-up of its own could be answered after a set-back, and would move the consumer again."""
@@ -172,7 +172,7 @@ def test_transaction_sets_the_start_position_of_a_new_group_in_librdkafka(
         assert found == [{(f"{name}-in", 0): first}] and next(consumer).offset == first
 
 
-def test_rewind_that_librdkafka_forgets_repeats_no_committed_record(blocking, name):
+def test_sdk_transaction_abort_repeats_no_committed_record_if_librdkafka_loses_the_seek(blocking, name):
     producer, consumer = blocking
     for fails in (False, True):
         with suppress(KeyError), producer.transaction() as transaction:
@@ -187,7 +187,9 @@ def test_rewind_that_librdkafka_forgets_repeats_no_committed_record(blocking, na
     assert next(consumer).value == b"a"
 
 
-def test_transaction_block_that_fails_before_naming_its_consumer_loses_no_input(blocking, name, output):
+def test_sdk_transaction_that_fails_before_registering_its_consumer_loses_no_input_record(
+    blocking, name, output
+):
     (producer, consumer), failures = blocking, [b"a", b"c"]
     for record in consumer:
         with suppress(KeyError, Unavailable):
@@ -282,7 +284,9 @@ async def test_cancelling_a_transaction_at_any_point_leaves_the_producer_usable(
             transaction.consumed(consumer)
 
 
-async def test_transaction_block_that_never_began_may_be_retried(producer, consumer, name, output):
+async def test_sdk_transaction_that_timed_out_before_it_began_can_be_retried(
+    producer, consumer, name, output
+):
     for _ in range(3):
         record = await anext(consumer)
         for limit_s in (None,) if record.value == b"a" else (0, None):
@@ -332,7 +336,7 @@ def test_loading_transaction_coordinator_is_not_treated_as_a_refusal(
     assert output() == b"later"
 
 
-def test_a_fenced_producer_stays_fenced(login, name, output, tmp_path):
+def test_fenced_sdk_producer_stays_fenced_after_its_certificate_file_changes(login, name, output, tmp_path):
     def send(producer, value):
         with producer.transaction():
             producer.send(name, value)

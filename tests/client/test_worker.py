@@ -141,7 +141,7 @@ def gate():
 
 
 @both
-def test_worker_accepts_rejects_retries_or_gives_up_jobs_by_handler_outcome(queue, kind, caplog):
+def test_job_worker_accepts_rejects_retries_or_gives_up_jobs_by_handler_outcome(queue, kind, caplog):
     seen, threads = {}, NewThreads("rivven-worker")
 
     def handle(job):
@@ -185,7 +185,7 @@ def test_slow_and_pausing_jobs_block_no_others_and_stopping_the_worker_settles_t
 
 @both
 @pytest.mark.nightly_variants
-def test_worker_takes_only_jobs_it_can_start_and_releases_unfinished_ones(queue, kind, gate):
+def test_job_worker_takes_only_jobs_it_can_start_and_releases_unfinished_ones(queue, kind, gate):
     started = []
     queue.put(b"x")
     with queue.working(lambda job: (started.append(job), gate.wait()), kind, concurrency=4, stop_timeout_s=0):
@@ -217,7 +217,7 @@ def test_cancelling_a_worker_cancels_and_releases_its_running_jobs(queue):
     assert queue.take(1) == [(b"x", 2)]
 
 
-def test_worker_retry_pauses_end_before_the_lock_and_an_overlong_job_is_logged(queue, gate, caplog):
+def test_job_worker_retry_pauses_end_before_the_lock_and_an_overlong_job_is_logged(queue, gate, caplog):
     queue.set({LOCK: "1000"})
     queue.put(b"fails", b"slow")
     with queue.working(lambda job: gate.wait() if job.offset else 1 / 0, concurrency=2, retry_after_s=400):
@@ -226,7 +226,7 @@ def test_worker_retry_pauses_end_before_the_lock_and_an_overlong_job_is_logged(q
     assert max(map(float, re.findall(r"released in (\S+)", caplog.text))) <= 0.8
 
 
-def test_a_hung_job_takes_one_slot_however_often_its_lock_expires(queue, gate):
+def test_hung_job_occupies_one_worker_slot_however_often_its_lock_expires(queue, gate):
     started = []
     queue.set({LOCK: "300", "share.delivery.count.limit": "3"})
     queue.put(b"hangs")
@@ -238,7 +238,7 @@ def test_a_hung_job_takes_one_slot_however_often_its_lock_expires(queue, gate):
     assert started.count(b"hangs") == 1
 
 
-def test_worker_time_limit_cancels_an_async_job(queue, caplog):
+def test_job_worker_time_limit_cancels_an_async_job(queue, caplog):
     ended = []
 
     async def hang(job):
@@ -255,7 +255,7 @@ def test_worker_time_limit_cancels_an_async_job(queue, caplog):
     assert "has run for more than 0.05 s" in caplog.text and ", in hang" in caplog.text
 
 
-def test_worker_thread_past_its_time_limit_keeps_its_slot_until_no_slot_is_left(queue, gate):
+def test_job_worker_thread_past_its_time_limit_keeps_its_slot_until_no_slot_is_left(queue, gate):
     started = []
 
     def handle(job):
@@ -276,7 +276,7 @@ def test_worker_thread_past_its_time_limit_keeps_its_slot_until_no_slot_is_left(
 
 @both
 @pytest.mark.nightly_variants
-def test_worker_run_until_empty_handles_retries_and_new_jobs_but_no_uncommitted_ones(queue, kind):
+def test_job_worker_run_until_empty_handles_retries_and_new_jobs_but_no_uncommitted_ones(queue, kind):
     ran = []
 
     def handle(job):
@@ -304,7 +304,7 @@ def test_worker_run_until_empty_handles_retries_and_new_jobs_but_no_uncommitted_
     assert queue.take(1) == [(b"open", 1)]
 
 
-def test_worker_decodes_jobs_with_schemas_and_encrypted_payloads(queue, tmp_path, caplog):
+def test_job_worker_decodes_jobs_with_schemas_and_encrypted_payloads(queue, tmp_path, caplog):
     (keyring := keyring_at(str(tmp_path / "keys"))).create()
     jobs = []
     with Payloads(keyring) as payloads, socket.socket() as nobody:
@@ -322,7 +322,7 @@ def test_worker_decodes_jobs_with_schemas_and_encrypted_payloads(queue, tmp_path
     assert (jobs[0].key, jobs[0].headers) == (b"k", [("h", b"v")])
 
 
-def test_worker_with_the_wrong_kind_of_handler_accepts_no_job(queue):
+def test_job_worker_with_the_wrong_kind_of_handler_accepts_no_job(queue):
     queue.put(b"x")
     with pytest.raises(Refused, match="must not be async"):
         queue.run(lambda job: asyncio.sleep(0))
@@ -333,7 +333,7 @@ def test_worker_with_the_wrong_kind_of_handler_accepts_no_job(queue):
     assert queue.take(1) == [(b"x", 4)]
 
 
-def test_worker_reports_missing_rights_and_keeps_existing_group_settings(queue, caplog):
+def test_job_worker_reports_missing_rights_and_keeps_existing_group_settings(queue, caplog):
     def allow(kind, operation):
         queue.admin.add_rules(
             Rule(f"User:{queue.name}", "*", kind, queue.name, "literal", operation, "allow")
@@ -372,7 +372,7 @@ def test_worker_reports_missing_rights_and_keeps_existing_group_settings(queue, 
     assert queue.admin.group_settings(queue.name)["share.isolation.level"] == "read_uncommitted"
 
 
-def test_worker_refuses_the_name_of_an_existing_consumer_group(queue):
+def test_job_worker_refuses_the_name_of_an_existing_consumer_group(queue):
     queue.put(b"x")
     with sync.Consumer(
         queue.name, group=queue.name, settings={"group.protocol": "consumer"}, **queue.login
@@ -410,7 +410,9 @@ run()
 
 @pytest.mark.parametrize(("asynchronous", "twice"), [(False, False), (True, False), (False, True)])
 @pytest.mark.nightly_variants
-def test_worker_program_stops_on_sigterm_and_releases_its_job_on_a_second_signal(queue, asynchronous, twice):
+def test_job_worker_program_stops_on_sigterm_and_releases_its_job_on_a_second_signal(
+    queue, asynchronous, twice
+):
     queue.put(b"x")
     code = PROGRAM.format(asynchronous=asynchronous, name=queue.name, login=queue.login)
     with subprocess.Popen(
@@ -430,7 +432,9 @@ def test_worker_program_stops_on_sigterm_and_releases_its_job_on_a_second_signal
 
 @pytest.mark.nightly
 @both
-def test_worker_survives_a_broker_restart_and_fails_when_the_broker_stays_down(tmp_path, kind, gate, caplog):
+def test_job_worker_survives_a_broker_restart_and_fails_when_the_broker_stays_down(
+    tmp_path, kind, gate, caplog
+):
     with ShippedBroker(tmp_path, settings=SETTINGS) as broker:
         queue, seen = Queue(broker), []
         queue.set({LOCK: "3000"})
@@ -451,7 +455,7 @@ def test_worker_survives_a_broker_restart_and_fails_when_the_broker_stays_down(t
 
 
 @pytest.mark.nightly
-def test_full_share_group_only_slows_the_worker(tmp_path, gate, caplog):
+def test_job_worker_keeps_working_when_its_share_group_is_at_the_member_limit(tmp_path, gate, caplog):
     with ShippedBroker(tmp_path, settings=SETTINGS | {"group.share.max.size": 1}) as broker:
         queue, seen = Queue(broker), []
         queue.put(b"x")
@@ -463,7 +467,7 @@ def test_full_share_group_only_slows_the_worker(tmp_path, gate, caplog):
 
 
 @pytest.mark.nightly
-def test_a_revoked_login_ends_the_worker(queue):
+def test_job_worker_raises_not_allowed_when_its_user_is_deleted(queue):
     queue.admin.put_user(*(auth := (queue.name, "Wonder-land 42!")))
     for kind in ("topic", "group"):
         queue.admin.add_rules(Rule(f"User:{queue.name}", "*", kind, queue.name, "literal", "all", "allow"))
@@ -473,7 +477,7 @@ def test_a_revoked_login_ends_the_worker(queue):
 
 
 @pytest.mark.nightly
-def test_worker_waits_for_a_half_written_certificate_file_to_be_completed(queue, tmp_path, caplog):
+def test_job_worker_waits_for_a_half_written_certificate_file_to_be_completed(queue, tmp_path, caplog):
     (ca := tmp_path / "ca.pem").write_bytes(whole := queue.broker.connection().ca.read_bytes())
     queue.put(b"x")
     with queue.working(print, tls=TLS(ca)):
@@ -485,7 +489,7 @@ def test_worker_waits_for_a_half_written_certificate_file_to_be_completed(queue,
         queue.wait_until_left(0)
 
 
-def test_a_tenants_worker_reads_masked_jobs(broker):
+def test_job_worker_of_a_tenant_receives_jobs_with_masked_fields(broker):
     tenant, seen = make_tenant(broker, "acme"), []
     queue = Queue(tenant)
     queue.put(b'{"card": "4111-1111-1111-1111", "item": "tea"}')

@@ -55,7 +55,7 @@ def test_every_nodes_audit_lines_reach_a_required_topic_through_a_failover(tmp_p
 
 
 @pytest.mark.nightly
-def test_after_a_full_restart_all_nodes_report_the_audit_lines_that_the_topic_missed(tmp_path):
+def test_audit_lines_missing_from_the_audit_topic_are_reported_after_a_full_cluster_restart(tmp_path):
     with ShippedCluster(tmp_path, extra=REQUIRED_TOPIC) as cluster:
         assert_delivered(cluster, 3)
         assert [node.stop() for node in cluster.nodes.values()] == [0, 0, 0]
@@ -65,7 +65,7 @@ def test_after_a_full_restart_all_nodes_report_the_audit_lines_that_the_topic_mi
         cluster.create_topic()
 
 
-def test_shortened_audit_trail_is_reported_and_a_replaced_node_is_not(tmp_path):
+def test_shortened_audit_trail_is_reported_unless_its_node_was_replaced(tmp_path):
     with ShippedCluster(tmp_path, 2) as cluster:
         cluster[1].restart()
         cluster.wait_whole()
@@ -81,7 +81,7 @@ def test_shortened_audit_trail_is_reported_and_a_replaced_node_is_not(tmp_path):
 
 
 @pytest.mark.nightly
-def test_upgraded_cluster_compresses_audit_trails_only_at_level_10_and_sets_no_bound(tmp_path):
+def test_upgraded_cluster_compresses_audit_logs_only_from_cluster_level_10_and_sets_no_size_limit(tmp_path):
     cluster = ShippedCluster(
         tmp_path, 2, extra={"audit": {"allowed": "each", "rotation": {"max_bytes": 65_536}}}
     )

@@ -88,7 +88,7 @@ def test_replicas_of_a_dead_controller_are_rebuilt_on_a_new_node(tmp_path):
 
 
 @pytest.mark.nightly
-def test_auto_balance_fills_a_new_node_with_a_tenants_topic_and_again_after_its_loss(tmp_path):
+def test_auto_balance_moves_replicas_onto_a_new_node_and_away_again_when_it_is_lost(tmp_path):
     with ShippedCluster(tmp_path, cluster=AUTO) as cluster:
         with Client(make_tenant(cluster[1], "acme").connection()) as owner:
             asked = m.CreateTopicsRequest
@@ -105,7 +105,7 @@ def test_auto_balance_fills_a_new_node_with_a_tenants_topic_and_again_after_its_
 
 
 @pytest.mark.nightly
-def test_auto_balance_relieves_a_full_disk_once_a_drain_has_ended(tmp_path):
+def test_auto_balance_moves_replicas_off_a_full_disk_once_a_node_drain_has_ended(tmp_path):
     disk = shutil.disk_usage(tmp_path)
     with ShippedCluster(tmp_path, cluster=AUTO) as cluster:
         cluster.create_topic()
@@ -122,7 +122,7 @@ def test_auto_balance_relieves_a_full_disk_once_a_drain_has_ended(tmp_path):
 
 
 @pytest.mark.nightly
-def test_a_throttled_rebalance_evens_the_bytes_and_outlives_the_controller_and_a_target(tmp_path):
+def test_throttled_replica_rebalance_evens_disk_usage_despite_losing_the_controller_and_a_target(tmp_path):
     with (
         ShippedCluster(tmp_path, cluster={"balance_full_percent": 100}) as cluster,
         ThreadPoolExecutor() as pool,
@@ -154,7 +154,7 @@ def test_a_throttled_rebalance_evens_the_bytes_and_outlives_the_controller_and_a
 
 
 @pytest.mark.nightly
-def test_beside_an_older_node_auto_balance_pauses_and_a_manual_rebalance_works(tmp_path):
+def test_auto_balance_pauses_in_a_mixed_version_cluster_while_manual_rebalancing_works(tmp_path):
     cluster = ShippedCluster(tmp_path / "nodes")
     founder = cluster[1]
     founder.program = program_of(SECOND_RELEASE, tmp_path)

@@ -61,7 +61,7 @@ def test_librdkafka_administers_all_nodes(cluster):
     cluster.until(lambda: not any(cluster.partitions(name, node) for node in cluster.running))
 
 
-def test_followers_and_nodes_without_a_replica_name_the_leader(cluster):
+def test_produce_to_a_non_leader_node_returns_not_leader_with_the_current_leader(cluster):
     topic = cluster.create_topic(replicas=[(2, 3)])
     write(cluster, topic, b"a")
     for node in (1, 3):
@@ -108,7 +108,7 @@ def test_each_node_describes_the_sizes_and_producers_of_its_own_replicas(cluster
         assert unknown.error_code == E.UNKNOWN_TOPIC_OR_PARTITION
 
 
-def test_librdkafka_reads_in_its_rack_until_that_node_is_gone(cluster):
+def test_librdkafka_fetches_from_the_replica_in_its_rack_and_falls_back_when_that_node_stops(cluster):
     topic, sources = cluster.create_topic(replicas=[(1, 2, 3)]), set()
 
     def counted(text):
@@ -153,7 +153,7 @@ def test_librdkafka_loses_and_doubles_nothing_when_a_leader_is_killed(cluster):
 @pytest.mark.nightly_variants
 @pytest.mark.slow
 @pytest.mark.parametrize("end", ["kill", "stop"])
-async def test_aiokafka_follows_a_leader_that_moves(cluster, end):
+async def test_aiokafka_keeps_producing_and_consuming_across_leader_changes(cluster, end):
     topic, settings = cluster.create_topic(replicas=[(2, 3, 1)]), cluster.connection().aiokafka()
     async with (
         AIOKafkaProducer(enable_idempotence=True, **settings) as producer,

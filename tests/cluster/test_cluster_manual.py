@@ -68,7 +68,7 @@ def test_a_node_is_admitted_and_another_is_drained_and_removed(site):
 
 
 @pytest.mark.nightly
-def test_a_cluster_shrinks_as_far_as_its_replicas_allow(site):
+def test_cluster_shrink_is_refused_below_the_replication_factor_and_succeeds_down_to_it(site):
     site.found()
     site.types(f"{JOIN} # on 4\nrivven cluster status --wait --nodes 4\nrivven cluster rebalance --yes")
     assert "only 2 nodes would stay, and topics have 3" in site.types("rivven cluster shrink --to 2", code=16)
@@ -232,7 +232,7 @@ def test_runbook_restores_the_entire_cluster_from_its_backups(site):
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("dead", [False, True])
-def test_the_founder_is_drained_and_removed_through_itself_or_when_dead(site, dead):
+def test_first_node_of_a_cluster_can_be_drained_and_removed_whether_it_is_running_or_dead(site, dead):
     site.found()
     site.types(f"{JOIN} # on 4\nrivven cluster status --wait")
     if dead:

@@ -14,7 +14,7 @@ from tests.shipped.cluster import ShippedCluster
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(300)]
 
 
-def test_console_of_one_node_shows_and_changes_what_other_nodes_lead(tmp_path):
+def test_console_on_one_node_shows_and_changes_partitions_led_by_other_nodes(tmp_path):
     with ShippedCluster(tmp_path) as cluster:
         cluster.wait_whole()
         topic, until = cluster.create_topic(replicas=[[1], [2], [3]]), cluster.until

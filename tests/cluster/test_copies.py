@@ -62,7 +62,7 @@ def test_follower_behind_the_log_start_resumes_at_the_log_start(cluster):
     assert_logs(cluster[3], f"{topic}-0 is copied anew from offset 2")
 
 
-def test_a_follower_that_missed_a_tombstone_keeps_no_deleted_value(cluster):
+def test_follower_that_was_down_during_a_tombstone_does_not_keep_the_deleted_value(cluster):
     topic = cluster.create_topic(
         replicas=[(1, 2, 3)], cleanup_policy="compact", delete_retention_ms=0, max_compaction_lag_ms=100
     )

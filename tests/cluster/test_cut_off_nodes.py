@@ -324,7 +324,7 @@ def test_audit_trails_of_all_nodes_are_searched_and_verified(site, rivven):
 
 
 @pytest.mark.nightly
-def test_cluster_status_does_not_advise_a_recovery_while_most_voters_run(site, rivven):
+def test_cluster_status_does_not_advise_disaster_recovery_while_a_majority_of_voters_runs(site, rivven):
     cluster = site.cluster
     with site.network.cut([(2, 3), (3, 2)]):
         cluster.until(lambda: not (states(cluster, 2) or states(cluster, 3)))

@@ -39,7 +39,7 @@ def test_debug_command_reaches_all_nodes_and_names_missing_ones(tmp_path):
         assert log_level(first, "alter", "error", code=Exit.UNREACHABLE) == {(1, "root"): "error"}
 
 
-def test_a_node_that_isolation_has_stopped_gives_only_status_and_metrics(tmp_path):
+def test_support_bundle_of_a_node_that_stopped_serving_in_isolation_has_only_status_and_metrics(tmp_path):
     with ShippedCluster(tmp_path, cluster={"isolated": "stop"}) as cluster:
         cluster.wait_whole()
         cluster[2].kill()

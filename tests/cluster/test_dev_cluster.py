@@ -53,7 +53,7 @@ def running(directory):
 
 
 @pytest.mark.nightly
-def test_killed_node_of_a_dev_cluster_comes_back(tmp_path):
+def test_development_cluster_restarts_a_killed_node(tmp_path):
     with running(tmp_path) as log:
         assert "voter" in "".join(types(tmp_path, line) for line in TRY.splitlines())
         assert "already" in types(tmp_path, START, code=5)

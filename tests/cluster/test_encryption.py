@@ -81,7 +81,7 @@ def test_no_disk_has_plaintext_and_shredding_waits_for_an_absent_node(tmp_path):
 
 
 @pytest.mark.nightly
-def test_former_replica_holder_signs_the_certificate_and_a_replaced_node_is_not_covered(tmp_path):
+def test_shredding_certificate_includes_former_replica_holders_and_excludes_a_replaced_node(tmp_path):
     with ShippedCluster(tmp_path, extra=encrypted()) as cluster:
         keys = KeysCommand(cluster[1])
         for name in ("erased", "kept"):
@@ -102,7 +102,9 @@ def test_former_replica_holder_signs_the_certificate_and_a_replaced_node_is_not_
 
 
 @pytest.mark.nightly
-def test_a_plaintext_history_survives_a_move_and_a_replaced_disk(tmp_path):
+def test_shredding_certificate_reports_earlier_plaintext_storage_after_a_move_and_a_disk_replacement(
+    tmp_path,
+):
     with ShippedCluster(tmp_path, extra=encrypted()) as cluster:
         keys = KeysCommand(cluster[1])
         written(cluster, "once", [3], encryption_enabled="false")
@@ -135,7 +137,7 @@ def test_former_replica_holder_that_missed_a_topic_deletion_destroys_its_keys(tm
 
 
 @pytest.mark.nightly
-def test_node_that_never_got_its_replica_destroys_no_kek_of_another_name(tmp_path):
+def test_shredding_on_a_node_that_never_got_the_replica_destroys_only_that_topics_keks(tmp_path):
     with ShippedCluster(tmp_path, 2, extra=encrypted()) as cluster:
         keys = KeysCommand(cluster[2])
         for name in ("erased", "kept"):
@@ -346,7 +348,7 @@ def test_nodes_shred_with_their_own_keys_in_one_pkcs11_token_or_in_gcp_kms(
 
 
 @pytest.mark.nightly
-def test_hung_and_crashed_nodes_shred_the_old_topic_and_spare_its_successor(tmp_path):
+def test_nodes_that_missed_a_shredding_complete_it_later_and_spare_a_new_topic_of_the_same_name(tmp_path):
     with ShippedCluster(tmp_path, 4, extra=encrypted()) as cluster:
         [hung] = set(cluster.nodes) - set(cluster.voters())
         asked = cluster.quorum().leader_id

@@ -46,7 +46,7 @@ def transact(cluster, topic, count):
 
 
 @pytest.mark.timeout(600)
-def test_internal_topics_follow_five_voters_unless_the_operator_sets_their_replicas(tmp_path):
+def test_internal_topics_get_five_replicas_with_five_voters_unless_the_operator_sets_a_count(tmp_path):
     with ShippedCluster(tmp_path, 5, cluster={"voters": 5}) as cluster:
         cluster.create_topic(name="orders")
         transact(cluster, "orders", 1)
@@ -74,7 +74,7 @@ def test_internal_topics_follow_five_voters_unless_the_operator_sets_their_repli
 
 
 @pytest.mark.timeout(900)
-def test_five_voters_work_without_two_and_change_nothing_without_three(tmp_path):
+def test_cluster_of_five_voters_survives_losing_two_and_refuses_metadata_changes_after_losing_three(tmp_path):
     cluster = ShippedCluster(
         tmp_path, 5, cluster={"voters": 5}, extra=lambda node: {"node": {"rack": f"rack-{node}"}}
     )

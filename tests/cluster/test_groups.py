@@ -140,7 +140,7 @@ def test_coordinator_without_followers_confirms_no_offset_commit(cluster):
 
 
 @pytest.mark.slow
-def test_users_full_group_share_stays_full_when_the_coordinator_moves(tmp_path):
+def test_per_user_offset_storage_limit_still_applies_after_the_group_coordinator_moves(tmp_path):
     settings = {"group.offsets.max.bytes": 200_000, "offsets.topic.num.partitions": 1}
     with ShippedCluster(tmp_path, settings=settings) as cluster:
         topic = cluster.create_topic()

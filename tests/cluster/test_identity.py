@@ -46,7 +46,7 @@ def reset(node):
     )
 
 
-def test_tokens_scram_decoys_and_revocations_are_the_same_on_all_nodes(tmp_path):
+def test_api_tokens_revocations_and_scram_salts_of_unknown_users_are_the_same_on_all_nodes(tmp_path):
     cluster = ShippedCluster(tmp_path, 2)
     cluster[1].change(cluster=None)
     with cluster[1] as alone:
@@ -97,7 +97,7 @@ def test_tokens_outlive_every_change_of_the_cluster_secret(tmp_path):
 
 
 @pytest.mark.slow
-def test_tokens_are_revoked_when_the_last_users_file_loses_their_owner(tmp_path):
+def test_api_tokens_are_revoked_once_their_owner_is_in_no_nodes_users_file(tmp_path):
     def write(key, *names):
         users = {name: {"password_hash": scram_hash("Pass-word 42!")} for name in names}
         (tmp_path / "next").write_text(json.dumps({"users": users}))
@@ -155,7 +155,7 @@ def test_a_lost_password_is_reset_on_one_stopped_node(tmp_path):
 
 
 @pytest.mark.nightly
-def test_no_password_is_reset_without_a_majority(tmp_path):
+def test_offline_password_reset_is_refused_without_a_majority_of_voters(tmp_path):
     with ShippedCluster(tmp_path, 2) as cluster:
         cluster[2].stop()
         cluster[1].stop()

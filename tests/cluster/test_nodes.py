@@ -107,7 +107,7 @@ def test_node_restored_from_a_backup_is_refused_even_after_the_other_nodes_resta
 @pytest.mark.parametrize(
     ("content", "said"), [("nothing", "a member already"), ("copy", "is outdated"), ("single", "single node")]
 )
-def test_a_second_node_with_the_same_id_does_not_disturb_the_first(cluster, content, said):
+def test_second_node_with_a_duplicate_id_is_refused_and_the_first_keeps_running(cluster, content, said):
     first, section = cluster[2], cluster.sections[2]
     second = cluster.add(2)
     cluster.nodes[2], cluster.sections[2] = first, section
@@ -188,7 +188,7 @@ def test_metadata_snapshot_removes_topics_deleted_while_a_node_was_down(tmp_path
 
 
 @pytest.mark.nightly
-def test_without_a_majority_metadata_is_frozen_and_a_node_serves_or_stops_as_configured(tmp_path):
+def test_without_a_quorum_metadata_changes_fail_and_each_node_serves_or_stops_as_configured(tmp_path):
     cluster = ShippedCluster(tmp_path, 5)
     cluster.change(5, isolated="stop")
     later = {node_id: cluster.nodes.pop(node_id) for node_id in (4, 5)}
@@ -215,7 +215,7 @@ def test_without_a_majority_metadata_is_frozen_and_a_node_serves_or_stops_as_con
 
 
 @pytest.mark.nightly
-def test_a_learner_replaces_a_voter_that_stays_away_and_leaderships_return(tmp_path):
+def test_learner_replaces_a_long_absent_voter_which_regains_its_leaderships_on_return(tmp_path):
     cluster = ShippedCluster(tmp_path, 4)
     for node_id in cluster.nodes:
         cluster.patch(

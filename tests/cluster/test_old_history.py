@@ -205,7 +205,7 @@ def test_upgrade_and_failover_with_a_releases_long_offsets_history_fence_no_node
             assert "this node was fenced" not in logged
 
 
-def test_tenants_offsets_are_loaded_after_compaction_has_removed_listed_records(tmp_path):
+def test_group_offsets_load_correctly_after_compaction_removed_records_that_the_offsets_index_lists(tmp_path):
     settings = ONE_SHARD | {"log.cleaner.backoff.ms": 100}
     with ShippedBroker(tmp_path, settings=settings) as broker:
         connection = broker.connection(account=make_tenant(broker, "acme").account("prod"))

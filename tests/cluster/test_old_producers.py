@@ -49,7 +49,7 @@ def write_to_all(cluster, value):
             client.produced("orders", value, partition=index)
 
 
-def test_follower_catches_up_after_a_restart_with_one_large_log_opened_per_turn(tmp_path):
+def test_follower_catches_up_after_a_restart_while_the_leader_opens_its_large_logs_one_at_a_time(tmp_path):
     cluster = ShippedCluster(tmp_path)
     for node_id in cluster.nodes:
         cluster.patch(node_id, REMEMBER_PRODUCERS)

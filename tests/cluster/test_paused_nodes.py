@@ -69,7 +69,7 @@ def test_replaced_coordinator_node_returns_no_stale_offset(cluster):
             assert read(client.receive(api, version, pending)) in refusals
 
 
-def test_deletion_protected_while_read_asks_all_coordinators_and_fails_if_one_is_missing(cluster):
+def test_delete_topic_with_while_read_protection_fails_if_a_group_coordinator_is_unreachable(cluster):
     topic, group = cluster.create_topic(deletion_protection="while_read"), fresh()
     own = coordinator(cluster, group)
     via, third = (node for node in cluster.running if node != own)

@@ -212,7 +212,7 @@ def test_missing_data_directory_of_a_server_process_is_never_skipped(tmp_path):
 
 
 @pytest.mark.nightly
-def test_multi_process_machine_has_one_replica_and_one_vote_in_a_cluster(tmp_path):
+def test_machine_with_several_broker_processes_gets_one_replica_per_partition_and_one_quorum_vote(tmp_path):
     cluster = ShippedCluster(tmp_path)
     first, second = Machine(cluster[1], alone=False), Machine(cluster[2], alone=False)
     for node, machine in ((1, first), (2, second)):
@@ -329,7 +329,7 @@ def test_multiple_processes_are_refused_until_the_cluster_level_is_upgraded(tmp_
 
 
 @pytest.mark.nightly
-def test_a_machine_that_was_alone_founds_a_cluster_and_its_tokens_stay_valid(tmp_path):
+def test_standalone_multi_process_broker_becomes_a_cluster_and_its_api_tokens_stay_valid(tmp_path):
     cluster = ShippedCluster(tmp_path, 2)
     machine = Machine(cluster[1])
     cluster[1].change(cluster=None)

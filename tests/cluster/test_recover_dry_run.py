@@ -51,7 +51,7 @@ def test_recover_dry_run_after_a_power_failure_neither_replays_nor_cuts_anything
         rehearse_and_recover(cluster, topic)
 
 
-def test_recover_dry_run_makes_no_keys_for_a_node_that_is_yet_to_be_encrypted(tmp_path):
+def test_cluster_recover_dry_run_creates_no_keys_on_a_node_with_newly_enabled_encryption(tmp_path):
     with ShippedCluster(tmp_path, 1) as cluster:
         node, topic = cluster[1], topic_with_a_record(cluster)
         assert node.stop() == 0

@@ -133,7 +133,7 @@ def test_cluster_secret_rotation_under_load_loses_no_record_and_moves_no_leader(
 
 
 @pytest.mark.slow
-def test_certificates_of_one_ca_open_only_the_node_port_or_the_client_port_they_are_for(tmp_path):
+def test_node_and_client_certificates_from_one_ca_are_accepted_only_on_their_own_ports(tmp_path):
     authority, cluster = Authority(), ShippedCluster(tmp_path, 2, protocols=("sasl_ssl", "ssl"))
     alice, one = authority.issue(tmp_path, "alice", "client"), cluster[1]
     for node_id in cluster.nodes:

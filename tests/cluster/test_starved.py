@@ -43,7 +43,7 @@ def create(client, timeout_ms):
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("first", ["leader", "followers"])
-def test_nodes_that_were_paused_together_fence_nobody(cluster, first):
+def test_pausing_all_nodes_at_once_causes_no_fencing_or_election_after_they_resume(cluster, first):
     """The stop outlasts the sessions and the allowed lag, and some nodes go on before the others."""
     topic = cluster.create_topic(replicas=SPREAD)
     leader, *others = roles(cluster)

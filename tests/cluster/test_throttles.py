@@ -13,7 +13,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 VALUES = [bytes([number]) * 20_000 for number in range(8)]
 
 
-def test_throttled_move_lets_others_pass_survives_the_controller_and_ends_once_unthrottled(cluster):
+def test_throttled_reassignment_blocks_no_other_survives_failover_and_finishes_once_unthrottled(cluster):
     topic, other = cluster.create_topic(replicas=[[1]]), cluster.create_topic(replicas=[[1, 2]])
     for value in VALUES:
         write(cluster, topic, value)
@@ -39,7 +39,7 @@ def test_throttled_move_lets_others_pass_survives_the_controller_and_ends_once_u
 
 
 @pytest.mark.nightly
-def test_beside_a_released_node_throttles_are_refused_and_lag_is_measured(tmp_path):
+def test_mixed_version_cluster_refuses_replication_throttles_but_still_measures_consumer_lag(tmp_path):
     cluster = ShippedCluster(tmp_path / "cluster", 2)
     cluster[2].program = program_of(SECOND_RELEASE, tmp_path)
     cluster.patch(1, "from rivven.cluster.metadata import nodes\nnodes.LEVELS = (1, 1)\n")

@@ -61,7 +61,7 @@ def test_next_transaction_coordinator_writes_the_missing_markers(cluster):
 
 
 @pytest.mark.nightly
-def test_a_stock_producer_commits_after_its_coordinator_and_leader_is_killed(cluster):
+def test_librdkafka_commits_a_transaction_after_its_coordinator_and_partition_leader_is_killed(cluster):
     name = fresh()
     own = coordinator_of(cluster, name)
     topic = cluster.create_topic(replicas=[(own, *{1, 2, 3} - {own})])
@@ -78,7 +78,7 @@ def test_a_stock_producer_commits_after_its_coordinator_and_leader_is_killed(clu
     cluster.until(lambda: values(cluster, topic) == [b"before", b"after"], "the commit")
 
 
-def test_a_cluster_of_the_former_level_has_transactions_after_its_upgrade(tmp_path):
+def test_transactions_become_available_after_the_cluster_level_is_upgraded(tmp_path):
     cluster = ShippedCluster(tmp_path, 1)
     cluster.patch(1, "from rivven.cluster.metadata import nodes\nnodes.LEVELS = (1, 1)\n")
     with cluster:

@@ -247,7 +247,7 @@ def test_rolling_upgrade_under_load_loses_nothing_and_then_keeps_the_old_version
 
 
 @pytest.mark.nightly
-def test_an_encrypted_cluster_of_an_earlier_commit_is_upgraded_under_load(tmp_path):
+def test_encrypted_cluster_of_an_earlier_version_is_upgraded_under_load(tmp_path):
     cluster = encrypted_nodes_of(LAST_OF_LEVEL_1, tmp_path, FOR_EARLIER_COMMITS)
     with cluster, Workload(cluster) as load:
         for node in cluster.nodes:

@@ -42,14 +42,15 @@ OUTSIDE_APIS = frozenset(map(ApiKey, (*_OPERATORS, 50, 51) if SWITCHED_ON else (
 
 _INTERNAL = "a namespace has no internal topics"
 _TOKENS = "rights on users and tokens come from the tenant's roles, and not from a namespace's ACLs"
+_DISK_SIZE = "a tenant is not told the disk's size"
 
 EXCLUDED = {
     **{
-        f"test_each_api_answers_sensibly[{ApiKey(key).name}-": "the API is the operator's"
+        f"test_each_api_version_answers_as_expected[{ApiKey(key).name}-": "the API is the operator's"
         for key in _OPERATORS
     },
     **{
-        f"test_each_api_answers_sensibly[DESCRIBE_LOG_DIRS-{version}]": "a tenant is not told the disk's size"
+        f"test_each_api_version_answers_as_expected[DESCRIBE_LOG_DIRS-{version}]": _DISK_SIZE
         for version in (4, 5)
     },
     "test_operator_can_abort_a_transaction_but_not_commit": "WriteTxnMarkers is the operator's",

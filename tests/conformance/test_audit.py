@@ -355,7 +355,7 @@ def test_truncated_audit_log_is_detected_at_the_next_start(own_directory: Path) 
 
 
 @pytest.mark.slow
-def test_audit_log_of_the_last_clean_stop_is_detected_after_a_kill_and_fails_verification(
+def test_audit_log_rolled_back_to_the_last_clean_stop_fails_verification_after_a_kill(
     own_directory: Path,
 ) -> None:
     with ShippedBroker(own_directory) as own:

@@ -159,7 +159,7 @@ def events_of_all(broker: ShippedBroker) -> list[dict[str, Any]]:
 
 
 @pytest.mark.nightly
-def test_forged_removal_record_does_not_excuse_a_missing_audit_file(own_directory: Path) -> None:
+def test_audit_verify_reports_a_deleted_file_despite_a_forged_retention_record(own_directory: Path) -> None:
     """The broker is stopped; somebody with the files but without the key removes the oldest one."""
     with ShippedBroker(own_directory, extra={"audit": SMALL_AND_PLAIN}) as broker:
         load(broker, 300)

@@ -100,7 +100,9 @@ def test_new_audit_trail_is_bounded_compressed_and_readable_by_every_reader(own_
     assert json.loads(rivven_audit("report", directory, "--json"))["topics"][0]["topic"] == "payments"
 
 
-def test_event_flood_evicts_no_change_read_or_denial_from_a_bounded_audit_trail(own_directory: Path) -> None:
+def test_event_flood_evicts_no_other_users_events_from_a_size_limited_audit_trail(
+    own_directory: Path,
+) -> None:
     with ShippedBroker(own_directory, extra={"audit": {"retention": {"max_bytes": "16MiB"}}}) as broker:
         assert space(broker)["bound_bytes"] == 16 * MIB
         with Client(broker.connection()) as admin:
@@ -131,7 +133,7 @@ def delete_until_refused(client: Client) -> int:
     raise AssertionError("the user is never refused")
 
 
-def test_denied_changes_are_counted_and_logged_coarsely_and_a_restart_renews_no_share(
+def test_flood_of_denied_changes_is_audited_as_counts_and_a_restart_does_not_reset_the_users_limit(
     own_directory: Path,
 ) -> None:
     with ShippedBroker(own_directory, extra={"audit": {"retention": {"max_bytes": "16MiB"}}}) as broker:
@@ -155,7 +157,7 @@ def test_denied_changes_are_counted_and_logged_coarsely_and_a_restart_renews_no_
     assert sum(event["details"]["count"] for event in counts) >= 2_200
 
 
-def test_restart_renews_no_share_of_a_tenants_audit_trail(own_directory: Path) -> None:
+def test_restart_does_not_reset_a_tenants_audit_write_limit(own_directory: Path) -> None:
     with ShippedBroker(own_directory) as broker:
         tenant = make_tenant(broker, "acme", audit_bytes=32 * MIB)
         with Client(tenant.connection()) as client:
@@ -166,7 +168,7 @@ def test_restart_renews_no_share_of_a_tenants_audit_trail(own_directory: Path) -
             assert delete_until_refused(client) < first // 2
 
 
-def test_tenants_audit_flood_is_counted_and_its_search_still_reaches_back_to_since(
+def test_tenant_audit_flood_is_aggregated_into_counts_and_earlier_events_stay_searchable(
     own_directory: Path,
 ) -> None:
     with ShippedBroker(own_directory) as broker:
@@ -214,7 +216,9 @@ def test_tenants_audit_trail_reports_what_the_size_limit_removed(own_directory: 
         assert "removed by audit_bytes" in json.loads(report.stdout)["gaps"][0]["reason"]
 
 
-def test_remote_audit_search_reaches_back_to_since_or_reports_that_it_cannot(own_directory: Path) -> None:
+def test_remote_audit_search_covers_the_entire_since_period_or_reports_that_it_could_not(
+    own_directory: Path,
+) -> None:
     search = "audit", "search", "--remote", "--since", "1h", "-o", "json"
     # A bracket keeps the node from skipping lines unparsed, so that the search takes several pages.
     creation = "--type", "[t]opic_create", "--result", "[s]uccess"
@@ -282,7 +286,7 @@ def grow(broker: ShippedBroker, files: int, file_bytes: int) -> None:
         )
 
 
-def test_remote_audit_search_without_since_reports_how_far_it_looked_before_giving_up(
+def test_remote_audit_search_without_a_start_time_reports_how_far_back_it_looked(
     own_directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with ShippedBroker(own_directory) as broker:

@@ -61,7 +61,7 @@ def name_of(client: Client) -> str:
 
 
 @pytest.mark.parametrize("mechanism", MECHANISMS)
-def test_a_token_acts_as_its_owner_with_the_owners_rights(
+def test_delegation_token_login_has_the_rights_of_the_tokens_owner(
     plain: Connection, admin: Client, alice: Client, mechanism: str
 ) -> None:
     mine, other = admin.create_topic(), admin.create_topic()

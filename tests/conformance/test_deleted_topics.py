@@ -137,7 +137,7 @@ def test_purge_during_an_open_transaction_leaves_no_offset_to_a_new_topic_of_tha
     until(lambda: client.committed(group, name).committed_offset == -1)
 
 
-def test_deleted_topics_of_one_name_are_chosen_by_id_and_a_purge_is_immediate(broker, client, admin):
+def test_soft_deleted_topics_with_the_same_name_can_be_restored_or_purged_by_topic_id(broker, client, admin):
     name, first = deleted(client, b"first")
     later = [deleted(client, value, name=name)[1] for value in (b"second", b"third")]
     assert admin.restore_topic(name, new_name=fresh())["id"] == str(later[1])
@@ -221,7 +221,7 @@ def test_only_an_administrator_can_restore_a_topic_for_a_formerly_denied_user(br
     assert client.values(name) == [b"x"]
 
 
-def test_topic_restore_counts_tokens_and_bridges_that_would_gain_access(client, admin):
+def test_topic_restore_reports_api_tokens_and_bridges_that_would_gain_access(client, admin):
     def token(**scope):
         return "token:" + admin.api.post("/v1/tokens", {"name": fresh(), **scope})["info"]["id"]
 
@@ -282,7 +282,7 @@ def test_undo_hint_of_topic_delete_restores_the_intended_topic(broker, client):
     assert client.values(name) == [b"original"]
 
 
-def test_mask_of_a_deleted_topic_keeps_the_schemas_that_it_depends_on(client, admin):
+def test_schemas_used_by_the_masking_rule_of_a_soft_deleted_topic_cannot_be_deleted(client, admin):
     name = client.create_topic()
     schema = json.dumps({"properties": {"card": {"type": "string", "confluent:tags": ["PII"]}}})
     admin.register_schema(f"{name}-value", schema, "JSON")
@@ -300,7 +300,7 @@ def test_mask_of_a_deleted_topic_keeps_the_schemas_that_it_depends_on(client, ad
     admin.restore_topic(name, new_name=f"{name}-old")
 
 
-def test_shredding_also_covers_deleted_topics_of_that_name_awaiting_restore(broker, client, admin):
+def test_shredding_a_topic_also_shreds_soft_deleted_topics_of_the_same_name(broker, client, admin):
     name, kept = deleted(client, b"old")
     living = client.topic_id(client.create_topic(name))
     admin.api.post("/v1/keys/shred", {"topic": name})

@@ -97,7 +97,7 @@ def test_requests_pipelined_after_a_produce_see_its_records(admin: Client) -> No
         assert entry.high_watermark == index + 1
 
 
-def test_a_parked_fetch_holds_up_its_own_connection_only(admin: Client, other: Client) -> None:
+def test_long_polling_fetch_delays_only_requests_on_its_own_connection(admin: Client, other: Client) -> None:
     topic, elsewhere = admin.create_topic(), admin.create_topic()
     fetch = admin.send(ApiKey.FETCH, 12, fetch_request(topic, 0, max_wait_ms=10_000))
     metadata = admin.send(ApiKey.METADATA, 12, m.MetadataRequest(topics=[]))

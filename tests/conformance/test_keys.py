@@ -89,7 +89,7 @@ class TestRotation:
         states = {kek["key_id"]: kek["state"] for kek in keys.keks()}
         assert states[other[0]] == "enabled"
 
-    def test_topic_that_changed_its_kek_is_shredded_under_both_keks(
+    def test_shredding_a_topic_that_changed_its_kek_destroys_both_keks(
         self, admin: Client, keys: KeysCommand
     ) -> None:
         """A copy of the key store from before has its keys, wrapped by a key that lives on for others."""
@@ -368,7 +368,7 @@ def plain_broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ShippedBr
         yield made
 
 
-def test_key_commands_report_that_the_broker_has_no_encryption(plain_broker: ShippedBroker) -> None:
+def test_keys_commands_fail_with_a_hint_when_encryption_is_disabled(plain_broker: ShippedBroker) -> None:
     keys = KeysCommand(plain_broker)
     assert "storage.encryption" in keys("list", code=1)
     assert "storage.encryption" in keys("shred", "--topic", "t", "--yes", code=1)

@@ -86,7 +86,9 @@ def test_outdated_key_store_creates_no_new_keys_and_the_right_one_restores_all_d
 
 
 @pytest.mark.nightly
-def test_topic_starts_empty_when_its_lost_keys_are_given_up(place: Place) -> None:
+def test_topic_with_lost_encryption_keys_is_writable_again_after_the_operator_discards_its_data(
+    place: Place,
+) -> None:
     with place.client() as client:
         for topic in ("lost", "whole"):
             client.create_topic(topic)
@@ -134,7 +136,9 @@ def test_groups_return_when_their_lost_keys_are_restored(place: Place, tmp_path:
 
 
 @pytest.mark.nightly
-def test_groups_start_empty_when_their_lost_keys_are_given_up(place: Place) -> None:
+def test_consumer_groups_start_empty_after_the_operator_discards_offsets_whose_keys_are_lost(
+    place: Place,
+) -> None:
     with place.client() as client:
         client.create_topic("counted")
         assert client.commit("group-of-before", "counted", 7) == 0

@@ -18,7 +18,9 @@ PLAIN = "sasl_plaintext"
 BOOTSTRAP = "encryption.key"
 
 
-def test_shredding_keeps_the_keys_of_topics_that_exist_only_in_another_data_copy(tmp_path: Path) -> None:
+def test_shredding_keeps_the_keys_of_topics_that_exist_only_in_a_newer_copy_of_the_data_directory(
+    tmp_path: Path,
+) -> None:
     broker = ShippedBroker(tmp_path / "broker", protocols=("sasl_ssl", PLAIN), extra=encrypted(tmp_path))
     keys = KeysCommand(broker)
     older, newer = tmp_path / "older", tmp_path / "newer"

@@ -36,7 +36,7 @@ def admitted(broker: ShippedBroker, *callers: Web) -> list[bool]:
     ]
 
 
-def test_secret_rotation_keeps_old_tokens_valid_and_decoys_of_unknown_users_unchanged(
+def test_secret_rotation_keeps_api_tokens_valid_and_scram_salts_of_unknown_users_unchanged(
     broker: ShippedBroker,
 ) -> None:
     keys = KeysCommand(broker)

@@ -196,7 +196,7 @@ def test_new_entry_in_the_certificate_deny_list_file_ends_live_connections(
 
 
 @pytest.mark.parametrize("how", ["revoked", "denied"])
-def test_token_ends_with_the_client_certificate_that_it_was_created_with(
+def test_api_token_is_revoked_with_the_client_certificate_that_created_it(
     broker: ShippedBroker, mtls: Connection, authority: ClientAuthority, denied: Path, how: str
 ) -> None:
     """A token of another certificate of the same name stays."""

@@ -138,7 +138,7 @@ def made_token(wire: Wire) -> str:
     return format_token(answer.token_id, answer.hmac)
 
 
-def test_token_ends_with_the_jwt_that_it_was_created_with(
+def test_api_token_is_revoked_with_the_jwt_that_created_it(
     broker: ShippedBroker, issuer: ScriptedIssuer
 ) -> None:
     """By subject and by id, made by Kafka's API and by the Admin API; what others made stays."""

@@ -125,7 +125,9 @@ def test_planted_plaintext_segment_is_refused_while_other_topics_keep_working(
 
 
 @pytest.mark.nightly
-def test_planted_plaintext_segment_is_accepted_without_the_only_sealed_mark(place: Place) -> None:
+def test_planted_plaintext_segment_is_accepted_if_the_topic_is_not_marked_encrypted_only(
+    place: Place,
+) -> None:
     """The control: what is forged here passes for a segment. So it is with a key store of before, until the
     topic is known to be only sealed."""
     topic_id = place.filled("unmarked")
@@ -190,7 +192,9 @@ def believed_when_told_so(place: Place, topic: str, whole: list[bytes | None]) -
 
 
 @pytest.mark.nightly
-def test_plaintext_segments_are_accepted_again_only_once_the_key_store_allows_them(place: Place) -> None:
+def test_disabling_topic_encryption_allows_plaintext_segments_only_once_the_key_store_records_it(
+    place: Place,
+) -> None:
     topic_id = place.filled("off")
     blocked = place.store / "topics" / f"{topic_id}.keys.tmp"
     blocked.mkdir()

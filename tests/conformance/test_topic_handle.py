@@ -51,7 +51,7 @@ class Librdkafka:
         return errors[0] and errors[0].code()
 
 
-def test_topic_handle_check_applies_to_repeated_identical_produce_requests(broker, admin):
+def test_validation_added_to_the_topic_handle_also_rejects_repeated_produce_requests(broker, admin):
     topic, producer = admin.create_topic(), Librdkafka(broker, Producer)
     assert [producer.send(topic, b"fine") for _ in range(3)] == [None] * 3
     assert producer.broker.until(producer.decoded) == 1
@@ -60,7 +60,7 @@ def test_topic_handle_check_applies_to_repeated_identical_produce_requests(broke
     assert admin.values(topic) == [b"fine"] * 3
 
 
-def test_topic_handle_read_change_applies_to_fetch_share_fetch_and_the_console(broker, admin):
+def test_read_transformation_in_the_topic_handle_applies_to_fetch_share_fetch_and_the_console(broker, admin):
     topic = admin.create_topic()
     assert configure(admin, topic, auto_offset_reset="earliest") == 0
     admin.produced(topic, b"a secret")
@@ -71,7 +71,7 @@ def test_topic_handle_read_change_applies_to_fetch_share_fetch_and_the_console(b
     assert visitor.do("POST", path, text="secret")["items"] == []
 
 
-def test_a_producer_is_throttled_without_leaving_the_fast_path(broker, admin):
+def test_produce_quota_throttles_a_producer_whose_requests_use_the_fast_path(broker, admin):
     topic, producer = admin.create_topic(), Librdkafka(broker, Producer)
     entity = (("client-id", producer.name),)
     assert producer.send(topic, bytes(50_000)) is None and producer.throttles == []
@@ -86,7 +86,7 @@ def test_a_producer_is_throttled_without_leaving_the_fast_path(broker, admin):
     assert broker.until(producer.decoded) == 1 and len(admin.values(topic)) == 3
 
 
-def test_an_idle_consumer_is_throttled_without_leaving_the_fast_path(broker, admin):
+def test_request_quota_throttles_an_idle_consumer_whose_fetches_use_the_fast_path(broker, admin):
     topic = admin.create_topic()
     consumer = Librdkafka(broker, Consumer, **{"group.id": topic, "fetch.wait.max.ms": 10})
     try:

@@ -63,7 +63,7 @@ def test_transactional_records_and_offsets_become_visible_at_the_commit(either, 
     assert producer.epoch == (3 if protocol == 2 else 0)
 
 
-def test_a_producer_is_described_with_the_start_of_its_open_transaction(either):
+def test_describe_producers_reports_the_start_offset_of_an_open_transaction(either):
     def start():
         kind = m.DescribeProducersRequest
         answer = settled(either, 0, kind(topics=[kind.TopicRequest(name=topic, partition_indexes=[0])]))

@@ -71,7 +71,7 @@ def test_node_with_an_empty_data_directory_is_replaced_only_after_its_key_store_
 
 @pytest.mark.cluster
 @pytest.mark.nightly
-def test_multi_process_broker_writes_nothing_without_its_volume_and_survives_one_empty_process(tmp_path):
+def test_multi_process_broker_writes_nothing_if_unmounted_and_survives_one_empty_process_directory(tmp_path):
     port, broker = free_ports(6), ShippedBroker(tmp_path, extra=ENCRYPTED)
     broker.change(
         listeners=[{"name": "sasl_ssl", "protocol": "sasl_ssl", "bind": f"127.0.0.1:{port}"}],

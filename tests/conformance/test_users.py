@@ -147,7 +147,7 @@ class TestLoggingIn:
         assert refused.value.code == ErrorCode.UNSUPPORTED_SASL_MECHANISM
         assert refused.value.text == ",".join(SCRAM)
 
-    def test_the_salt_of_an_unknown_user_survives_a_restart(self, own_directory: Path) -> None:
+    def test_scram_salt_for_an_unknown_user_is_the_same_after_a_restart(self, own_directory: Path) -> None:
         with ShippedBroker(own_directory) as broker:
             before = challenge(broker, "nobody")
             broker.restart()
@@ -243,7 +243,7 @@ class TestAttack:
 
     @pytest.mark.parametrize("mechanism", ["PLAIN", "SCRAM-SHA-256"])
     @pytest.mark.nightly
-    def test_a_right_password_is_never_refused_because_of_others_failures(
+    def test_correct_password_is_accepted_promptly_while_others_guess_wrong_passwords(
         self, own_directory: Path, mechanism: str
     ) -> None:
         guard = {"connection.failed.authentication.delay.ms": 500}

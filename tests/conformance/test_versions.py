@@ -88,7 +88,7 @@ def test_version_tests_have_a_case_for_every_offered_api() -> None:
 
 
 @pytest.mark.parametrize(("key", "version"), EVERY_VERSION, ids=lambda item: getattr(item, "name", str(item)))
-def test_each_api_answers_sensibly(admin: Client, names: Names, key: ApiKey, version: int) -> None:
+def test_each_api_version_answers_as_expected(admin: Client, names: Names, key: ApiKey, version: int) -> None:
     case = CALLS[key]
     if not leaves_names_alone(key):
         names = new_names(admin)
@@ -221,7 +221,9 @@ def test_too_new_api_versions_request_is_answered_in_version_0(
     stranger.login(plain.account)
 
 
-def test_client_that_expects_another_broker_gets_an_error(admin: Client, stranger: Client) -> None:
+def test_api_versions_with_another_cluster_or_node_id_returns_rebootstrap_required(
+    admin: Client, stranger: Client
+) -> None:
     own = admin.metadata().cluster_id
     for cluster_id, node_id, code in (
         (own, 2, ErrorCode.REBOOTSTRAP_REQUIRED),

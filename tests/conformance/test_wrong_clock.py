@@ -22,7 +22,7 @@ def passes_twice(broker):
             broker.until(lambda offset=offset: first_offset(broker, topic) > offset)
 
 
-def test_forward_clock_jump_is_held_back_across_a_restart_until_an_operator_trusts_it(tmp_path):
+def test_forward_clock_jump_triggers_no_retention_even_after_a_restart_until_an_operator_accepts_it(tmp_path):
     broker = ShippedBroker(tmp_path, settings=OFTEN, protocols=("sasl_ssl",))
     clock = WallClock(broker)
     with broker:
@@ -49,7 +49,7 @@ def test_forward_clock_jump_is_held_back_across_a_restart_until_an_operator_trus
 
 
 @pytest.mark.nightly
-def test_hold_after_a_clock_jump_ends_by_itself_and_sessions_expire_regardless(tmp_path):
+def test_retention_resumes_by_itself_after_a_clock_jump_and_group_sessions_expire_meanwhile(tmp_path):
     broker = ShippedBroker(tmp_path, settings=OFTEN | {"clock.leap.hold.ms": 2000})
     clock = WallClock(broker)
     with broker, Client(broker.connection()) as client:

@@ -304,7 +304,9 @@ def judged(shop, table, first):
 @pytest.mark.parametrize(
     ("columns", "published"), [("", "table hot"), (", note text", "table hot"), (", note text", "all tables")]
 )
-def test_vacuum_full_of_a_table_without_an_old_row_triggers_no_cdc_snapshot(shop, columns, published):
+def test_postgres_vacuum_full_of_a_table_with_only_recent_rows_triggers_no_cdc_snapshot(
+    shop, columns, published
+):
     shop.sql(f"create table hot (id int primary key, n int {columns}); insert into hot values (0)")
     shop.sql(f"create publication p for {published}")
     shop.stream("hot", publication="p")

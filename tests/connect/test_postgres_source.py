@@ -184,7 +184,7 @@ def test_postgres_source_notices_a_renamed_column_whose_name_another_table_still
 
 
 @pytest.mark.nightly
-def test_masked_postgres_column_stays_masked_under_a_name_the_catalog_never_showed(shop):
+def test_masked_postgres_column_stays_masked_after_renames_while_the_source_was_stopped(shop):
     mask = [{"type": "MaskField", "config": {"fields": ["note"]}}]
     shop.sql("alter table orders add city text; insert into orders values (1, 'secret', 'Oslo')")
     shop.stream(transforms=mask)

@@ -115,7 +115,7 @@ def test_connect_check_reports_problems_and_changes_nothing(shop, broker, tmp_pa
     assert "has no position for it" in check(runner_of(shop, tmp_path, "orders"), 1)
 
 
-def test_connect_check_compares_the_pinned_keys_of_transforms(broker, tmp_path):
+def test_connect_check_command_reports_a_wrong_pinned_cluster_id_for_transforms(broker, tmp_path):
     assert "the pins are those of this cluster" in check(transform_runner(broker, tmp_path), 0)
     assert "cluster_id is not" in check(transform_runner(broker, tmp_path, cluster_id="other"), 1)
     assert not (tmp_path / "connect-state").exists()

@@ -237,7 +237,7 @@ def test_sso_provider_error_that_echoes_the_encoded_client_secret_is_not_passed_
 
 
 @pytest.mark.nightly
-def test_any_node_finishes_an_sso_login_while_its_issuer_is_trusted(tmp_path):
+def test_any_node_completes_an_sso_login_begun_on_another_while_the_issuer_is_trusted(tmp_path):
     first, second = new_broker(tmp_path / "first"), new_broker(tmp_path / "second")
     with CodeProvider(first.pki, first.console_url) as provider:
         provider.discovery["token_endpoint_auth_methods_supported"] = ["client_secret_post"]

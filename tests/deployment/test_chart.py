@@ -134,7 +134,7 @@ def verify(made, name):
     PolicyBuilder().store(Store([root])).build_server_verifier(name).verify(leaf, [])
 
 
-def test_chart_gives_each_pod_its_id_and_addresses_and_only_the_first_may_bootstrap(tmp_path):
+def test_helm_chart_gives_each_pod_its_id_and_addresses_and_only_the_first_may_bootstrap(tmp_path):
     made = render(replicaCount=3, listeners=NODE_PORT)
     for index, written in enumerate(configurations(made)):
         (tmp_path / "rivven.yaml").write_text(json.dumps(written))
@@ -151,7 +151,7 @@ def test_chart_gives_each_pod_its_id_and_addresses_and_only_the_first_may_bootst
 
 
 @pytest.mark.parametrize("replicas", [1, 3])
-def test_chart_passes_the_region_on_without_enabling_cluster_mode(tmp_path, replicas):
+def test_helm_chart_passes_the_region_on_without_enabling_cluster_mode(tmp_path, replicas):
     block = yaml.safe_load(blocks(ROOT / "docs/operate/regions.md", "Name the region")[0][1])
     made = render(replicaCount=replicas, layout="cluster" if replicas > 1 else "standalone", config=block)
     (tmp_path / "rivven.yaml").write_text(json.dumps(configurations(made)[0]))
@@ -173,7 +173,7 @@ def test_one_chart_value_enables_service_account_logins_for_pods(tmp_path):
 
 
 @pytest.mark.slow
-def test_chart_can_restrict_which_pods_may_log_in():
+def test_helm_chart_can_restrict_which_pods_may_log_in():
     rule = {"to": [{"ipBlock": {"cidr": "192.0.2.1/32"}}]}
     logins = {"audience": "kafka", "apiServerEgress": [rule]}
     made = render(serviceAccountLogins=logins | {"enabled": True}, config={"auth": {"mechanism": "PLAIN"}})
@@ -197,7 +197,9 @@ def ids(spec):
     ("arguments", "value", "openshift"),
     [([OPENSHIFT], None, True), ([], True, True), ([], None, False), ([OPENSHIFT], False, False)],
 )
-def test_chart_on_openshift_leaves_the_pod_user_unset_and_uses_openshift_dns(arguments, value, openshift):
+def test_helm_chart_on_openshift_leaves_the_pod_user_unset_and_uses_openshift_dns(
+    arguments, value, openshift
+):
     made = render(*arguments, openshift=value, configCheck={"enabled": True}, **EVERYTHING)
     pods = [pod(made, name) for name in made if name.startswith(("StatefulSet/", "Job/"))]
     assert [ids(spec) for spec in pods] == 4 * [3 * [None if openshift else 1000]]
@@ -211,7 +213,7 @@ def test_chart_on_openshift_leaves_the_pod_user_unset_and_uses_openshift_dns(arg
     assert reached == ([("openshift-dns", "UDP"), ("openshift-dns", "TCP")] if openshift else [])
 
 
-def test_chart_upgrade_keeps_user_1000_for_pods_that_openshift_already_admitted(namespace):
+def test_helm_chart_upgrade_keeps_user_1000_for_pods_that_openshift_already_admitted(namespace):
     def upgraded(**values):
         options = ("--dry-run=server", "--disable-openapi-validation", "--take-ownership")
         return ids(pod(render(*options, environment=namespace.environment, **values), SET))
@@ -224,7 +226,7 @@ def test_chart_upgrade_keeps_user_1000_for_pods_that_openshift_already_admitted(
     assert upgraded(openshift=True, podSecurityContext={"fsGroup": 2000}) == [None, None, 2000]
 
 
-def test_chart_applies_common_kubernetes_values():
+def test_helm_chart_applies_common_kubernetes_values():
     spread = {"topologyKey": "row", "maxSkew": 2, "whenUnsatisfiable": "DoNotSchedule"}
     source = {"prefix": "AWS_", "secretRef": {"name": "aws"}}
     made = render(
@@ -264,7 +266,7 @@ def test_chart_applies_common_kubernetes_values():
     assert spec["containers"][0]["envFrom"] == [source]
 
 
-def test_chart_network_policy_follows_the_listeners():
+def test_helm_chart_network_policy_follows_the_listeners():
     made = render(**EVERYTHING)
 
     def sources(port):
@@ -281,7 +283,7 @@ def test_chart_network_policy_follows_the_listeners():
     assert configurations(made)[2]["listeners"][1]["advertised"] == "rivven-2.example.com:9095"
 
 
-def test_chart_jobs_have_only_the_privileges_they_need():
+def test_helm_chart_jobs_have_only_the_privileges_they_need():
     made = render(**EVERYTHING)
     assert not {item["kind"] for item in made.values()} & {"Role", "ClusterRole"}
     for name in ("Job/rivven-drain", "Job/rivven-apply"):
@@ -294,7 +296,7 @@ def test_chart_jobs_have_only_the_privileges_they_need():
 
 
 @pytest.mark.slow
-def test_chart_apply_job_deletes_only_what_the_values_allow():
+def test_helm_chart_apply_job_deletes_only_what_the_values_allow():
     def options(**more):
         return container(render(replicaCount=3, apply=EVERYTHING["apply"] | more), "Job/rivven-apply")[
             "args"
@@ -313,7 +315,7 @@ def test_chart_apply_job_deletes_only_what_the_values_allow():
     ["LD_PRELOAD", "LD_AUDIT", "DYLD_INSERT_LIBRARIES", "PYTHONPATH", "GCONV_PATH", "OPENSSL_CONF", "PATH"],
 )
 @pytest.mark.slow_variants
-def test_chart_refuses_dynamic_loader_environment_variables(name):
+def test_helm_chart_refuses_dynamic_loader_environment_variables(name):
     for source in ({"value": "/tmp/a"}, {"valueFrom": {"secretKeyRef": {"name": "a", "key": "b"}}}):
         with refused(f"{name} is refused"):
             render(extraEnv=[{"name": name} | source])
@@ -338,20 +340,20 @@ def test_chart_refuses_dynamic_loader_environment_variables(name):
     ],
 )
 @pytest.mark.slow_variants
-def test_chart_refuses_values_that_cannot_work(values, reason):
+def test_helm_chart_refuses_values_that_cannot_work(values, reason):
     with refused(reason):
         render(**values)
 
 
 @pytest.mark.slow
-def test_chart_uses_zones_as_racks_where_kubernetes_exposes_them():
+def test_helm_chart_uses_zones_as_racks_where_kubernetes_exposes_them():
     assert "RIVVEN_NODE__RACK" in json.dumps(container(render("--kube-version=1.31", replicaCount=3)))
     assert "RIVVEN_NODE__RACK" not in json.dumps(container(render(replicaCount=3, rack={"enabled": False})))
     with refused("needs Kubernetes 1.35"):
         render("--kube-version=1.31", replicaCount=3, rack={"enabled": True})
 
 
-def test_chart_keeps_string_values_as_strings_and_fits_a_long_release_name():
+def test_helm_chart_keeps_string_values_as_strings_and_fits_a_long_release_name():
     text = 'a"\n---\nkind: Role\n{{ fail "b" }} #'
     made = render(
         release="r" * 53,
@@ -384,7 +386,7 @@ def test_rendering_the_chart_without_cluster_access_replaces_no_secret():
 
 
 @pytest.mark.slow
-def test_chart_takes_bucket_credentials_from_a_secret():
+def test_helm_chart_takes_bucket_credentials_from_a_secret():
     [(_, text)] = blocks(ROOT / "docs/operate/tiered-storage.md", "On Kubernetes")
     values = yaml.safe_load(text)
     made = render(**values)
@@ -410,7 +412,7 @@ def test_scaling_the_chart_up_keeps_the_secrets_and_restarts_no_pod(namespace):
 
 
 @pytest.mark.slow
-def test_chart_issues_a_certificate_for_a_new_address_from_the_same_ca(namespace):
+def test_helm_chart_issues_a_certificate_for_a_new_address_from_the_same_ca(namespace):
     before = secrets(namespace.install())
     made = namespace.install(listeners={"external": {"type": "LoadBalancer", "domain": "example.com"}})
     assert secrets(made)["rivven-certificate"]["ca.crt"] == before["rivven-certificate"]["ca.crt"]
@@ -420,7 +422,7 @@ def test_chart_issues_a_certificate_for_a_new_address_from_the_same_ca(namespace
 
 @pytest.mark.parametrize("name", ["rivven-cluster", "rivven-authority"])
 @pytest.mark.slow
-def test_chart_does_not_regenerate_a_deleted_secret(namespace, name):
+def test_helm_chart_does_not_regenerate_a_deleted_secret(namespace, name):
     namespace.install()
     del namespace[f"Secret/{name}"]
     with refused(f"{name} is gone"):
@@ -428,7 +430,7 @@ def test_chart_does_not_regenerate_a_deleted_secret(namespace, name):
 
 
 @pytest.mark.slow
-def test_chart_drains_only_on_scale_down_and_reuses_no_old_claim_on_scale_up(namespace):
+def test_helm_chart_drains_only_on_scale_down_and_reuses_no_old_claim_on_scale_up(namespace):
     def hooks(**values):
         job = namespace.install(**values)["Job/rivven-drain"]
         return job["metadata"]["annotations"]["helm.sh/hook"]
@@ -448,7 +450,7 @@ def test_chart_drains_only_on_scale_down_and_reuses_no_old_claim_on_scale_up(nam
 
 
 @pytest.mark.slow
-def test_chart_reinstall_finds_its_volumes_and_secrets(namespace):
+def test_helm_chart_reinstall_finds_its_volumes_and_secrets(namespace):
     before = namespace.install(replicaCount=3)
     with refused("would start on empty ones"):
         namespace.install(replicaCount=3, nameOverride="kafka")
@@ -463,7 +465,7 @@ def test_chart_reinstall_finds_its_volumes_and_secrets(namespace):
         assert secrets(after)[name] == secrets(before)[name]
 
 
-def test_chart_reuses_secrets_created_for_a_standalone_broker(namespace):
+def test_helm_chart_reuses_secrets_created_for_a_standalone_broker(namespace):
     for name in ("rivven-tls", "rivven-users"):
         namespace.add("Secret", name)
     made = namespace.install()
@@ -493,7 +495,7 @@ def test_upgrading_a_release_of_the_first_chart_version_keeps_its_layout(first_c
     ids=lambda values: next(iter(values)),
 )
 @pytest.mark.slow
-def test_value_ignored_by_the_first_chart_version_changes_nothing_on_upgrade(first_chart, values):
+def test_helm_chart_refuses_an_upgrade_with_a_value_that_its_first_version_ignored(first_chart, values):
     [name] = values
     with refused(name):
         first_chart.install(**values)
@@ -538,7 +540,7 @@ def selecting(made, name, labels):
 
 
 @pytest.mark.slow
-def test_chart_selectors_match_only_its_own_pods_including_those_of_older_releases(namespace):
+def test_helm_chart_selectors_match_only_its_own_pods_including_those_of_older_releases(namespace):
     named, services = {"app.kubernetes.io/name": "rivven"}, {"Service/rivven", "Service/rivven-nodes"}
     everything = services | {"NetworkPolicy/rivven", "PodDisruptionBudget/rivven"}
     for made in (namespace.install(replicaCount=3), render(replicaCount=3, strictSelectors=True)):
@@ -574,7 +576,7 @@ def test_global_chart_values_apply_but_keep_the_storage_class_of_a_running_relea
 
 
 @pytest.mark.slow
-def test_chart_applies_labels_image_digest_service_account_sidecars_and_alerts():
+def test_helm_chart_applies_labels_image_digest_service_account_sidecars_and_alerts():
     digest, sidecar = f"sha256:{'a' * 64}", {"name": "logs", "image": "logs"}
     first = {"name": "first", "image": "first", "securityContext": {"readOnlyRootFilesystem": False}}
     made = render(
@@ -621,13 +623,13 @@ def test_chart_applies_labels_image_digest_service_account_sidecars_and_alerts()
         ("sidecars: [{name: rivven, image: a}]", "rivven is taken"),
     ],
 )
-def test_chart_refuses_values_that_would_stop_a_broker(values, reason):
+def test_helm_chart_refuses_values_that_would_stop_a_broker(values, reason):
     with refused(reason):
         render(**yaml.safe_load(values))
 
 
 @pytest.mark.slow
-def test_chart_values_schema_accepts_what_the_broker_accepts(tmp_path):
+def test_helm_chart_values_schema_accepts_what_the_broker_accepts(tmp_path):
     spellings = """
         logging: {level: WARN}
         node: {rack: 7}
@@ -651,7 +653,7 @@ def test_chart_values_schema_accepts_what_the_broker_accepts(tmp_path):
 
 
 @pytest.mark.slow
-def test_chart_drain_job_needs_no_running_cluster_unless_a_node_is_removed(tmp_path):
+def test_helm_chart_drain_job_needs_no_running_cluster_unless_a_node_is_removed(tmp_path):
     args = container(render(replicaCount=3), "Job/rivven-drain")["args"]
     assert args[-1] == "/etc/rivven-nodes/rivven-3.yaml"
     args[1], args[-1] = f"https://127.0.0.1:{free_port()}", tmp_path / "rivven-3.yaml"
@@ -659,7 +661,7 @@ def test_chart_drain_job_needs_no_running_cluster_unless_a_node_is_removed(tmp_p
     assert "no node has a higher id than 3" in printed
 
 
-def test_chart_notes_explain_how_to_connect(namespace):
+def test_helm_chart_notes_explain_how_to_connect(namespace):
     command = [program("helm"), "install", "rivven", CHART, "-n=default", "--dry-run=client", "--values=-"]
     command.append("--disable-openapi-validation")
     printed = run(*command, input=json.dumps(EVERYTHING), env=namespace.environment).partition("NOTES:")[2]

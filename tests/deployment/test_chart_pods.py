@@ -117,7 +117,7 @@ def three(release):
     return release
 
 
-def test_helm_guide_gives_an_external_client_a_record_that_survives_the_first_pods_volume(three):
+def test_following_the_helm_guide_an_external_clients_record_survives_losing_the_first_pods_volume(three):
     assert three.types(FROM_OUTSIDE) == "from outside\n"
     with ledger(three):
         lose_volumes(three, 0)
@@ -192,7 +192,7 @@ def test_helm_release_grows_from_one_node_into_three_racks(release):
         release.roll_out()
 
 
-def test_on_openshift_any_user_founds_a_cluster_and_another_takes_over_its_volumes(release):
+def test_helm_release_on_openshift_starts_under_any_uid_and_keeps_its_data_when_the_uid_changes(release):
     encrypted = "config: {storage: {encryption: {enabled: true}}}"
     release.write_values(VALUES, EXTERNAL, TOPICS, encrypted, "{replicaCount: 1, openshift: true}")
     release.ids = openshift_ids()

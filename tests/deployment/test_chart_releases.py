@@ -141,7 +141,9 @@ def parent(directory, chart, *aliases):
     return directory
 
 
-def test_subchart_leaves_the_release_name_to_its_parent_unless_its_volumes_use_it(plane, released, tmp_path):
+def test_helm_subchart_avoids_its_parents_resource_name_unless_existing_volumes_use_that_name(
+    plane, released, tmp_path
+):
     def claim(name, label):
         spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
         about = {"name": f"data-{name}-0", "labels": {"app.kubernetes.io/name": label}}

@@ -84,7 +84,7 @@ def test_services_and_network_policies_select_only_broker_pods(site):
         assert selected == ([name] if name in site.pods else list(site.pods))
 
 
-def test_manifests_let_nodes_reach_each_other_and_no_host_failure_or_drain_takes_two(tmp_path):
+def test_manifests_allow_peer_traffic_and_let_no_host_failure_or_drain_stop_two_brokers(tmp_path):
     site = Site(tmp_path)
     brokers, pod = site.stateful_set["selector"], site.stateful_set["template"]["spec"]
     assert site.manifests["PodDisruptionBudget/rivven"]["spec"] == {"maxUnavailable": 1, "selector": brokers}
@@ -211,7 +211,7 @@ def test_a_value_that_the_chart_cannot_apply_is_refused(values, named):
     ],
 )
 @pytest.mark.nightly_variants
-def test_chart_keeps_numeric_looking_strings_as_strings(written, tag):
+def test_helm_chart_keeps_numeric_looking_strings_as_strings(written, tag):
     values = (
         f"{{image: {{tag: {written}}}, storage: {{size: 50000000000, className: '1'}}, global: {{a: b}}}}"
     )
@@ -221,5 +221,5 @@ def test_chart_keeps_numeric_looking_strings_as_strings(written, tag):
     assert (claim["storageClassName"], claim["resources"]["requests"]) == ("1", {"storage": "50000000000"})
 
 
-def test_the_readme_warns_of_what_kustomize_does_not_rename():
+def test_kubernetes_readme_warns_against_kustomize_name_prefixes_and_suffixes():
     assert "Do not set `namePrefix` or `nameSuffix`" in (ROOT / "k8s/README.md").read_text()

@@ -37,7 +37,7 @@ def read(pod, topic):
     return sorted(pod.execute(f"rivven --timeout 60 consume {topic} --from-beginning --exit-at-end").split())
 
 
-def test_prometheus_runs_the_dashboard_and_the_rules_and_notices_a_drained_node(site):
+def test_prometheus_evaluates_the_shipped_dashboard_and_alerts_on_a_drained_node(site):
     site.types("".join(section("What to watch", "monitoring.md")))
     pod = site.pods["rivven-2"]
     write(pod, "watched")
@@ -115,7 +115,7 @@ def test_documented_kubernetes_backup_restores_the_cluster(site, tmp_path):
     assert read(pod, "saved") == ["first"]
 
 
-def test_the_cluster_returns_after_all_pods_were_killed(site):
+def test_kubernetes_cluster_recovers_its_records_after_all_pods_are_killed(site):
     write(site.pods["rivven-2"], "killed")
     for pod in site.pods.values():
         pod.signal(signal.SIGKILL)
@@ -124,7 +124,7 @@ def test_the_cluster_returns_after_all_pods_were_killed(site):
     assert read(site.pods["rivven-2"], "killed") == ["first"]
 
 
-def test_first_pod_without_its_volume_founds_no_second_cluster(site):
+def test_first_pod_that_lost_its_volume_does_not_bootstrap_a_second_cluster(site):
     founder = site.pods["rivven-1"]
     write(site.pods["rivven-2"], "copied")
     lose, _, replace = section("A lost volume")[0].partition("\n")

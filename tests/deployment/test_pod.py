@@ -35,7 +35,7 @@ def pod(site, tmp_path):
 
 
 @pytest.mark.nightly
-def test_a_restricted_pod_outlasts_a_new_certificate_and_a_full_volume(site, pod):
+def test_broker_pod_with_restricted_privileges_survives_certificate_renewal_and_a_full_volume(site, pod):
     with small_ext4(pod.volume, 320):
         site.roll_out()
         status = Path(f"/proc/{pod.pid}/status").read_text()

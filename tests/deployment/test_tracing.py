@@ -57,7 +57,7 @@ def produce(broker, value, **settings):
     return errors[0]
 
 
-def test_a_produce_and_a_fetch_are_linked_to_the_trace_of_their_record(tmp_path, collector):
+def test_produce_and_fetch_spans_link_to_the_trace_context_in_the_record_headers(tmp_path, collector):
     with traced(tmp_path, collector.server_port) as broker:
         assert produce(broker, b"private") is None
         consumer = Consumer(broker.connection().librdkafka(client_id="till", group_id="readers"))

@@ -215,7 +215,9 @@ def test_broker_without_the_registry_extra_announces_no_registry(tmp_path):
     assert has_registry_extra()
 
 
-def test_the_slim_image_advises_the_full_one_instead_of_pip(tmp_path, monkeypatch):
+def test_missing_extra_in_the_slim_container_image_advises_the_full_image_instead_of_pip(
+    tmp_path, monkeypatch
+):
     with pytest.raises(extras.MissingExtra, match="install the extra `query`"), extras.importing("query"):
         raise ImportError
     [marker] = re.findall(r"touch (\S+)", (ROOT / "Containerfile").read_text())

@@ -138,7 +138,7 @@ def test_formats_page_names_magics_and_versions_match_the_code() -> None:
     )
 
 
-def test_sealed_segment_example_on_the_formats_page_matches_its_description() -> None:
+def test_encrypted_segment_example_on_the_formats_page_matches_its_description() -> None:
     section = PAGE.partition("\n## Sealed segments\n")[2].partition("\n## ")[0]
     segment = bytes.fromhex("".join(re.findall(r"^    ([0-9a-f]{50,64})$", section, re.MULTILINE)))
     [batch] = open_by_the_page(segment, bytes(range(32)))

@@ -56,7 +56,7 @@ def test_make_quick_runs_tests_that_import_a_changed_module_nearest_first(reposi
     assert selected(files=1) == (["tests/test_direct.py"], [])
 
 
-def test_make_quick_selects_a_slow_test_by_a_shared_word_without_any_import(repository):
+def test_make_quick_selects_a_slow_test_that_mentions_a_changed_word_without_importing_its_module(repository):
     Path("shop/options.py").write_text("OPTION = '--rebate'\n")
     assert selected() == (["tests/test_commands.py"], ["tests/test_commands.py::test_option"])
 

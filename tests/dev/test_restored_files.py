@@ -69,7 +69,7 @@ def test_starting_with_an_older_metadata_journal_removes_no_partition_and_no_key
     assert_served(broker, "early", "late")
 
 
-def test_metadata_journal_from_before_a_topic_grew_is_refused(tmp_path: Path) -> None:
+def test_start_is_refused_with_a_metadata_journal_from_before_partitions_were_added(tmp_path: Path) -> None:
     broker = ShippedBroker(tmp_path)
     journal = broker.data / "metadata.journal"
     first = write_topic(broker, "orders")
@@ -83,7 +83,9 @@ def test_metadata_journal_from_before_a_topic_grew_is_refused(tmp_path: Path) ->
     assert "is older than the partitions" in refusal(broker)
 
 
-def test_interrupted_deletion_is_finished_although_compaction_was_due(tmp_path: Path) -> None:
+def test_interrupted_topic_deletion_is_finished_at_start_even_if_journal_compaction_is_due(
+    tmp_path: Path,
+) -> None:
     broker = ShippedBroker(tmp_path / "broker", extra=encrypted(tmp_path))
     folder = write_topic(broker, "deleted")
     keys = tmp_path / "key-store/topics" / f"{folder.name.removesuffix('-0')}.keys"
@@ -199,7 +201,7 @@ def test_identity_file_from_before_cluster_creation_does_not_found_a_second_clus
 
 
 @pytest.mark.cluster
-def test_older_quorum_journal_of_the_only_voter_removes_no_partition(tmp_path: Path) -> None:
+def test_restoring_an_old_quorum_journal_on_the_only_voter_deletes_no_partition_data(tmp_path: Path) -> None:
     node = ShippedCluster(tmp_path, size=1)[1]
     journal = node.data / "quorum.journal"
     write_topic(node, "early")
@@ -224,7 +226,7 @@ def test_older_quorum_journal_of_the_only_voter_removes_no_partition(tmp_path: P
 
 
 @pytest.mark.cluster
-def test_member_with_older_quorum_journal_returns_once_it_is_replaced(tmp_path: Path) -> None:
+def test_node_with_an_outdated_quorum_journal_rejoins_after_cluster_replace(tmp_path: Path) -> None:
     with ShippedCluster(tmp_path) as cluster:
         node, journal = cluster[3], cluster[3].data / "quorum.journal"
         node.stop()

@@ -134,7 +134,7 @@ def test_interrupted_soak_loses_one_job_and_leaves_no_process(site, number):
     assert len(site.run(jobs)[1]) == 3, "a run that is complete is not resumed"
 
 
-def test_soak_budget_cuts_a_running_job_and_keeps_a_long_one_from_starting(site):
+def test_soak_time_budget_stops_a_running_job_and_skips_one_that_would_not_fit(site):
     jobs = [job("long", seconds=600, weight=9), job("hangs", "sleep 600")]
     assert site.run(jobs, "--minutes=0.06") == (0, [("hangs", "cut")])
     assert site.run(jobs, "--minutes=1", "long") == (1, [])

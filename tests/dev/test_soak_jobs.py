@@ -36,7 +36,7 @@ def test_every_nightly_test_is_in_a_soak_job(jobs, pytestconfig):
     assert marked - set(files_under(jobs, "nightly")) == set(), "add them to NIGHTLY_BY_FIXTURE"
 
 
-def test_every_test_file_that_takes_seeds_is_a_soak_series():
+def test_every_seeded_test_file_is_listed_in_the_soak_job_table():
     texts = {path.relative_to(ROOT).as_posix(): path.read_text() for path in ROOT.glob("tests/**/*.py")}
     taking = {name for name, text in texts.items() if "tests.seeds" in text or "import seeds" in text}
     taking -= {"tests/dev/test_soak_jobs.py"}
@@ -71,7 +71,7 @@ def test_simulation_seeds_are_fixed_unless_others_are_given(monkeypatch):
 
 
 @pytest.mark.slow
-def test_parts_of_a_soak_job_together_cover_all_its_seeds(monkeypatch):
+def test_split_soak_job_runs_each_of_its_seeds_in_exactly_one_part(monkeypatch):
     monkeypatch.setenv("RIVVEN_SEEDS", "7000+3")
     command = [
         sys.executable,

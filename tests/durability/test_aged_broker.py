@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.nightly, pytest.mark.durability, pytest.mark.timeout(6
 
 
 @pytest.mark.parametrize("written_by", ["this version", RELEASED])
-def test_aged_broker_serves_its_long_history_after_the_first_and_second_start(tmp_path, written_by):
+def test_broker_with_a_long_generated_history_serves_all_of_it_after_two_starts(tmp_path, written_by):
     writer = OURS
     if written_by == RELEASED:
         writer = Candidate(RELEASED, tmp_path / RELEASED)

@@ -101,7 +101,7 @@ def give_up_last_segment(broker: ShippedBroker, topic: str) -> list[int]:
 
 
 @pytest.mark.nightly
-def test_kafkajs_waits_in_a_given_up_end_and_reads_the_next_record(
+def test_kafkajs_reads_the_next_record_after_log_repair_dropped_the_last_segment(
     broker: ShippedBroker, node: NodePrograms
 ) -> None:
     kept = give_up_last_segment(broker, "cut")
@@ -116,7 +116,7 @@ def test_kafkajs_waits_in_a_given_up_end_and_reads_the_next_record(
         assert [int(row["value"][:4]) for row in reading.result()["records"]] == [*kept, COUNT]
 
 
-def test_readers_and_a_mirror_reach_the_end_of_a_partition_whose_last_records_were_given_up(
+def test_consumers_and_mirrors_reach_the_partition_end_after_log_repair_dropped_its_last_records(
     broker: ShippedBroker, tmp_path: Path
 ) -> None:
     kept = give_up_last_segment(broker, "cut")

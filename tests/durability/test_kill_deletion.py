@@ -129,7 +129,7 @@ Storage.space = space
 LARGE = os.urandom(20_000)
 
 
-def test_filling_disk_purges_large_deleted_topics_and_the_grace_period_the_rest(tmp_path):
+def test_soft_deleted_topics_are_purged_after_the_grace_period_or_early_when_the_disk_fills(tmp_path):
     broker, scarce = ShippedBroker(tmp_path, settings=GRACE), tmp_path / "scarce"
     broker.make_first_credential()
     broker.program = tmp_path / "patched"
@@ -207,7 +207,7 @@ raise SystemExit(main())
 
 
 @pytest.mark.nightly
-def test_soft_deleted_topic_survives_the_loss_of_all_disks(seaweed, tmp_path):
+def test_soft_deleted_topic_is_restored_from_the_bucket_backup_after_losing_all_disks(seaweed, tmp_path):
     remote = seaweed.settings(backup=True, backup_interval=0.5)
     with ShippedBroker(tmp_path, settings=GRACE, extra=backups.backed_up(remote)) as broker:
         with Client(broker.connection()) as client:

@@ -18,7 +18,7 @@ def ledger() -> Ledger:
     return ledger
 
 
-def test_ledger_accepts_all_acknowledged_records_plus_unacknowledged_ones(ledger: Ledger) -> None:
+def test_durability_checker_accepts_logs_with_or_without_unacknowledged_records(ledger: Ledger) -> None:
     ledger.check({0: [(0, b"p:0"), (1, b"p:1"), (2, b"p:2"), (3, b"p:3")]})
     ledger.check({0: [(0, b"p:0"), (1, b"p:1"), (2, b"p:2")]})
 
@@ -34,7 +34,7 @@ def test_ledger_accepts_all_acknowledged_records_plus_unacknowledged_ones(ledger
         ([(1, b"p:0"), (2, b"p:1"), (3, b"p:2")], "acknowledged are gone"),
     ],
 )
-def test_ledger_detects_every_kind_of_planted_damage(
+def test_durability_checker_detects_every_kind_of_planted_damage(
     ledger: Ledger, rows: list[tuple[int, bytes]], what: str
 ) -> None:
     with pytest.raises(AssertionError, match=what):

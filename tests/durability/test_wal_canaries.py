@@ -93,7 +93,7 @@ def test_tenant_erasure_removes_its_deleted_topics_from_the_wal(broker):
     kept.assert_gone()
 
 
-def test_deleted_topic_in_the_wal_can_be_restored_and_a_purge_leaves_nothing(broker):
+def test_soft_deleted_topic_can_be_restored_and_purging_it_removes_its_records_from_the_wal(broker):
     canary, api = Canary(broker, PLAIN), api_of(broker)
     canary.reference.delete_topic(canary.topic)
     api.post(f"/v1/deleted-topics/{canary.topic}/restore", {})

@@ -80,7 +80,7 @@ def test_records_offsets_and_transactions_survive_a_power_failure(tmp_path, stop
         check(site, load, stop)
 
 
-def test_full_disk_gets_back_the_space_of_the_wal_files(tmp_path, stop):
+def test_wal_files_are_removed_to_free_space_when_the_disk_fills(tmp_path, stop):
     with small_ext4(tmp_path / "disk", 800) as disk:
         broker = ShippedBroker(tmp_path / "broker", settings={"log.dir.reserve.bytes": 0})
         broker.data = disk / "data"

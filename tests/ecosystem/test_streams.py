@@ -104,7 +104,7 @@ def test_kafka_streams_counts_exactly_once_although_it_is_killed(manual):
     assert not manual.unused_rights()
 
 
-def test_a_standby_takes_over_in_a_streams_group(manual, java):
+def test_kafka_streams_standby_task_takes_over_when_the_active_instance_stops(manual, java):
     manual.follow("wordcount", "Kafka Streams", "Exactly once in Streams", "Tasks that the broker assigns")
     words, login = Words(manual.topics), manual.broker.connection()
     with Client(login) as client:

@@ -356,7 +356,7 @@ def test_deleted_topic_is_restorable_until_purged_with_all_features_on(kafka, ri
     rivven("topic restore sales", Exit.NOT_FOUND)
 
 
-def test_apply_export_and_guarded_prune_work_with_all_features_on(rivven):
+def test_apply_command_export_and_guarded_prune_work_with_all_features_on(rivven):
     write(
         "shop.yaml",
         {

@@ -118,7 +118,7 @@ def test_access_denied_while_a_delayed_job_waits_prevents_its_delivery(broker, c
     assert take_due(Sharer(client, name), due_ms) == ORDER
 
 
-def test_trim_removes_a_waiting_job_and_a_dead_letter_reports_it(client):
+def test_trimming_a_topic_removes_a_delayed_job_and_writes_a_dead_letter_for_it(client):
     set_aside(client, name := make_queue(client))
     assert tiered.delete_records(client, name, 2).error_code == 0
     member = Sharer(client, name)
@@ -138,7 +138,7 @@ def test_delayed_jobs_survive_a_topic_deletion_that_is_undone(broker, client, re
     assert (take_due(member, due_ms), letters(client, name)) == (ORDER, [])
 
 
-def test_a_new_topic_of_the_same_name_inherits_no_waiting_job(client):
+def test_recreated_topic_inherits_no_delayed_job_of_the_deleted_one(client):
     set_aside(client, name := make_queue(client))
     assert client.delete_topic(name) == 0
     client.produced(client.create_topic(name), b"a", b"b", b"c")
@@ -158,7 +158,7 @@ def test_tenants_with_equal_names_get_their_own_jobs_at_their_own_rates(broker):
 
 
 @pytest.mark.nightly
-def test_a_tenants_waiting_jobs_fill_only_its_share_of_memory(tmp_path):
+def test_delayed_jobs_of_one_tenant_cannot_use_up_the_coordinator_memory_of_another(tmp_path):
     later = [(LATER, b"%d" % (now_ms() + 1000 * HOUR))] * 2000
     with ShippedBroker(tmp_path, settings=SETTINGS | {"group.offsets.max.bytes": 200_000}) as broker:
         loud, quiet = make_tenant(broker, "loud"), make_tenant(broker, "quiet")

@@ -175,7 +175,7 @@ def test_key_provider_refuses_keys_of_unsupported_types(
 
 
 @pytest.mark.parametrize("kind", ["aes128-gcm96", "aes256-gcm96", "chacha20-poly1305", "xchacha20-poly1305"])
-def test_key_provider_works_with_every_key_type_that_binds_a_context(
+def test_openbao_key_provider_works_with_every_key_type_that_authenticates_a_context(
     bao: OpenBao, connect: Connect, kind: str
 ) -> None:
     bao.make_key("some-type", type=kind)

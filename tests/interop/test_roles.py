@@ -150,7 +150,7 @@ def within(seconds: float, holds: Callable[[], bool]) -> float:
     return running_time() - began
 
 
-def test_an_idempotent_producer_needs_the_role_producer_only(world: World) -> None:
+def test_producer_role_alone_lets_an_idempotent_producer_write(world: World) -> None:
     account = world.user("only-producer")
     refused = world.produce(account, "orders-1")
     assert refused is not None
@@ -190,7 +190,7 @@ def test_role_commands_refuse_unauthorized_users_and_invalid_changes(world: Worl
     world.cli("role", "revoke", "producer", "user:nobody", status=13)
 
 
-def test_a_changed_roles_file_is_live_within_a_second(world: World) -> None:
+def test_changed_roles_file_takes_effect_within_a_second(world: World) -> None:
     account = world.user("filed")
     question = "/v1/authz/explain?principal=user:filed&action=produce&resource=topic:orders-1"
 
@@ -244,7 +244,7 @@ def test_acls_for_groups_and_roles_apply_to_their_members(world: World) -> None:
     assert world.produce(account, "invoices") is not None, "a deny wins over every allow"
 
 
-def test_explain_tells_a_transactional_producer_what_it_lacks(world: World) -> None:
+def test_authz_explain_names_the_permission_that_a_transactional_producer_lacks(world: World) -> None:
     account = world.user("biller")
     question = (
         "authz",

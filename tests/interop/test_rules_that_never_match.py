@@ -116,7 +116,7 @@ def test_stored_acl_that_never_matches_is_reported_and_blocks_nothing(broker, ri
         assert rule not in admin.rules()
 
 
-def test_apply_warns_of_a_mask_whose_topic_does_not_exist(rivven):
+def test_apply_command_warns_of_a_mask_whose_topic_does_not_exist(rivven):
     rivven("topic", "create", "there")
     file = """topics: [{name: salaries}]
 rules:

@@ -142,7 +142,7 @@ def test_replayed_authorization_decisions_are_unchanged_under_the_original_rules
     assert code == 1
 
 
-def test_shadow_policy_uses_its_own_roles_and_super_users(tmp_path: Path) -> None:
+def test_shadow_authorizer_evaluates_with_its_own_roles_and_super_users(tmp_path: Path) -> None:
     roles = tmp_path / "rbac.yaml"
     roles.write_text("bindings:\n  producer: {users: [writer]}\n")
     authorization = {

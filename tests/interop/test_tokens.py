@@ -408,7 +408,7 @@ def with_token(connection: Connection, token_id: str, secret: str, mechanism: st
 
 @pytest.mark.parametrize("mechanism", MECHANISMS[:2])
 @pytest.mark.nightly_variants
-def test_java_logs_in_with_tokenauth(
+def test_java_client_logs_in_with_an_api_token_over_scram_tokenauth(
     java: JavaPrograms,
     owner: Tokens,
     broker: ShippedBroker,
@@ -429,7 +429,7 @@ def test_java_logs_in_with_tokenauth(
 
 
 @pytest.mark.nightly
-def test_java_sends_a_token_as_a_bearer_with_a_login_handler_of_its_own(
+def test_java_client_logs_in_with_an_api_token_over_oauthbearer_with_a_custom_handler(
     java: JavaPrograms, owner: Tokens, broker: ShippedBroker, reference: Reference, topic: str, tmp_path: Path
 ) -> None:
     made = owner.make(scope=["topic:open-*:produce", "cluster:produce"])

@@ -61,7 +61,7 @@ def test_benchmark_target_is_met_by_a_lower_cost_or_a_higher_rate() -> None:
     assert Target("rate", 0.5).met(0.75) and not Target("rate", 0.5).met(0.25)
 
 
-def test_benchmark_profile_names_the_functions_where_time_divides() -> None:
+def test_benchmark_profile_summary_attributes_samples_to_functions_with_and_without_callees() -> None:
     loop = ("main", "Runner.run (runners.py)")
     stacks = Counter({(*loop, "serve", "append", "write"): 2, (*loop, "serve", "append"): 4, loop: 4})
     with_callees, alone = busiest(stacks)
@@ -114,7 +114,7 @@ def whole_run() -> Report:
     return report
 
 
-def test_benchmark_headline_compares_with_kafka_without_fsync_and_shows_losses(root: Path) -> None:
+def test_benchmark_summary_compares_with_kafka_without_fsync_and_highlights_worse_results(root: Path) -> None:
     page = written(whole_run(), root)
     assert_pages_show_the_results(root)
     readme = (root / results.README).read_text()
@@ -145,7 +145,9 @@ def test_missed_benchmark_target_is_marked_and_has_its_profile(root: Path) -> No
     assert "- **live:**" in page
 
 
-def test_benchmark_cloud_rows_are_marked_as_modelled_and_get_a_verdict(root: Path) -> None:
+def test_benchmark_results_for_cloud_disks_are_marked_as_modelled_and_judged_against_targets(
+    root: Path,
+) -> None:
     report = whole_run()
     for load in cloud.ROWS:
         cloud.add_rows(report, load.title, [[cloud.CloudTurn(5, 10, 9, 1), cloud.CloudTurn(6, 30, 800, 2.5)]])
@@ -158,7 +160,7 @@ def test_benchmark_cloud_rows_are_marked_as_modelled_and_get_a_verdict(root: Pat
     assert not avoided(readme + page) and not long_sentences(page)
 
 
-def test_benchmark_cloud_rows_are_skipped_without_counters(tmp_path: Path, monkeypatch) -> None:
+def test_cloud_disk_benchmark_is_skipped_without_disk_io_counters(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr(cloud, "counters_of", lambda directory: directory / "none")
     cloud.measure(report := Report("make bench"), tmp_path, LOADS, 1, 1)
     assert not report.rows and "no counters" in report.notes[0]
@@ -176,7 +178,9 @@ def test_all_benchmark_writes_share_the_budget_of_the_modelled_volume() -> None:
     assert waits == pytest.approx([0.011, 0.012, 0.101])
 
 
-def test_saved_benchmark_results_give_the_same_pages_and_accept_a_later_figure(root: Path) -> None:
+def test_saved_benchmark_results_regenerate_the_same_pages_and_can_be_updated_with_a_new_figure(
+    root: Path,
+) -> None:
     page = written(whole_run(), root)
     saved = results.read(root)
     assert written(saved, root) == page

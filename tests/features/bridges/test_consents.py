@@ -156,7 +156,7 @@ def test_bridge_consent_allows_reading_its_topics_and_offsets_and_nothing_else(s
     assert web_of(source).with_token(consent["token"]).get("/v1/tokens").status == 401
 
 
-def test_bridge_needs_a_consent_for_its_region_and_stops_when_the_consent_ends(source, target):
+def test_bridge_needs_the_sources_consent_for_its_region_and_stops_when_that_is_revoked(source, target):
     topic = new_topic(source.connection(), b"one", b"two")
     with pytest.raises(ClientFailed, match="needs this cluster's consent"):
         target.sdk.create_bridge("password", properties(source, source.admin), topics=[topic])
@@ -312,7 +312,7 @@ def test_every_way_to_read_a_mirror_is_masked_also_after_its_bridge_is_deleted(s
 
 
 @pytest.mark.nightly
-def test_bridge_terms_that_span_several_responses_arrive_completely(source, target):
+def test_bridge_receives_all_masks_and_schemas_even_if_they_span_several_responses(source, target):
     big, mirror = make_tenant(source, "big"), make_tenant(target, "big")
     with big.admin() as giver, RegistryHttp(source, big.account()) as registry:
         assert registry.register("shared", record({"name": "a", "type": "string", "doc": "x" * 450_000})) == 1
@@ -378,7 +378,9 @@ def test_the_console_shows_a_bridge_and_edits_regions(source, target, tmp_path):
 
 
 @pytest.mark.nightly
-def test_tenant_regions_apply_along_a_bridge_chain_and_narrowing_them_ends_consents(source, target, tmp_path):
+def test_tenant_region_limits_apply_along_chained_bridges_and_narrowing_them_revokes_consents(
+    source, target, tmp_path
+):
     zeta = make_tenant(source, "zeta", regions=[CENTRAL, WEST])
     topic = new_topic(zeta.connection(), b"one")
     with zeta.admin() as giver, broker_in(FAR, tmp_path) as far:
@@ -403,7 +405,7 @@ def test_tenant_regions_apply_along_a_bridge_chain_and_narrowing_them_ends_conse
 
 
 @pytest.mark.nightly
-def test_a_target_that_narrows_its_regions_pauses_the_bridge(source, target):
+def test_bridge_pauses_when_the_target_tenant_no_longer_allows_its_region(source, target):
     topic, nova = new_topic(source.connection(), b"one"), make_tenant(target, "nova")
     consent = source.sdk.allow_bridge("nova", topics=[topic], region=WEST)
     target.sdk.create_bridge("nova", properties(source, login(consent)), topics=[topic], into="nova/prod")
@@ -413,7 +415,7 @@ def test_a_target_that_narrows_its_regions_pauses_the_bridge(source, target):
     refusal(target, "bridge:nova", "the data of tenant nova")
 
 
-def test_bridge_source_audits_bytes_and_offsets_and_consent_follows_the_grantors_rights(tmp_path):
+def test_bridge_reads_are_audited_on_the_source_and_limited_to_the_rights_of_the_consenting_user(tmp_path):
     with ShippedBroker(tmp_path) as broker:
         topic = new_topic(broker.connection(), b"one", b"two")
         rights = {"cluster": ["alter"], f"topic:{topic}": ["consume"]}
@@ -431,7 +433,7 @@ def test_bridge_source_audits_bytes_and_offsets_and_consent_follows_the_grantors
     assert event["details"] == {"consent": "all", "region": None, "bytes": size, "offsets": ["0:0-2"]}
 
 
-def test_bridge_copies_no_record_under_outdated_consent_terms(source, monkeypatch):
+def test_bridge_fetch_gets_no_records_until_it_has_the_sources_current_masking_rules(source, monkeypatch):
     topic = new_topic(source.connection(), json.dumps({"card": CARD}).encode())
     consent = source.sdk.allow_bridge("stamped", topics=[topic], region=WEST, unmask=["cards"])
     with Client(source.connection()) as owner, Client(source.connection(account=login(consent))) as bridge:

@@ -139,7 +139,9 @@ def test_bridge_create_with_invalid_input_explains_the_error(source, target, tmp
 
 
 @pytest.mark.nightly
-def test_bridge_consent_covers_group_offsets_of_its_topics_unless_it_names_no_group(source, target, tmp_path):
+def test_bridge_consent_includes_consumer_group_offsets_unless_its_group_list_is_empty(
+    source, target, tmp_path
+):
     for topic in ("plain", "unrelated"):
         source.create(topic)
         fill(source, topic, 0, 3)
@@ -196,7 +198,7 @@ def test_bridge_copies_later_topics_partitions_and_settings_but_no_deletions(sou
 
 
 @pytest.mark.nightly
-def test_bridge_caps_copied_offsets_and_spares_active_groups_and_local_progress(source, target):
+def test_bridge_caps_copied_group_offsets_and_overwrites_no_active_group_or_local_commit(source, target):
     source.create("progress")
     fill(source, "progress", 0, 10)
     target.bridge("progress", source, ["progress"], ["p-*"])
@@ -307,7 +309,7 @@ def test_bridges_can_be_chained_and_reversed_with_records_and_offsets_intact(sou
 
 
 @pytest.mark.nightly
-def test_apply_creates_a_bridge_from_a_file_and_prunes_it_only_with_allow_delete(tmp_path):
+def test_apply_command_creates_a_bridge_from_a_file_and_prunes_it_only_with_allow_delete(tmp_path):
     west, central = ({"cluster": {"region": region}} for region in ("us-west-2", "eu-central-1"))
     with (
         ShippedBroker(tmp_path / "us", extra=west) as us,

@@ -62,7 +62,7 @@ def compact_away(site, topic, offset):
 
 
 @pytest.mark.nightly
-def test_bridge_skips_only_purged_records_and_accepted_gaps_and_promote_reports_others(
+def test_bridge_skips_only_purged_records_and_accepted_gaps_and_its_promotion_lists_other_losses(
     source, target, tmp_path
 ):
     purged, unread = "orders-app-by-key-repartition", "orders-app-unread-repartition"

@@ -79,7 +79,7 @@ def test_mirror_topic_refuses_changes_from_anyone_but_its_bridge(source, target)
 
 
 @pytest.mark.nightly
-def test_next_bridge_in_a_chain_sees_only_the_true_start_offset_of_a_mirror(source, target):
+def test_chained_bridge_sees_the_correct_log_start_offset_of_an_intermediate_mirror(source, target):
     source.create("late")
     assert not source.produce("late", "abcdefgh")
     admin = AdminClient(source.settings())

@@ -119,7 +119,7 @@ def test_mirrored_batch_passes_validation_once_its_schema_is_registered(source, 
 
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("older", [False, True])
-def test_write_mask_on_both_bridge_sides_blocks_only_records_stored_before_the_mask(
+def test_write_mask_on_both_source_and_target_of_a_bridge_blocks_only_older_unmasked_records(
     source, target, topic, older
 ):
     if older:

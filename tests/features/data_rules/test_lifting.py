@@ -129,7 +129,7 @@ def test_rules_rollback_in_a_terminal_asks_before_lifting_a_mask(broker, admin, 
         assert names(admin) == left
 
 
-def test_apply_lifts_a_mask_only_with_allow_delete(broker, admin):
+def test_apply_command_lifts_a_mask_only_with_allow_delete(broker, admin):
     words = "apply", "-f", "-", "--name", "shop"
     run(broker, *words, rules=[mask("a", headers=["trace"]), mask("a", "second")])
     run(broker, *words, rules=[mask("a")])
@@ -194,7 +194,7 @@ def test_data_rule_trial_on_a_mirror_includes_its_inherited_masks(broker, orders
         assert consume(target.connection(account=account), orders, 1) == [ORDER]
 
 
-def test_a_mirror_keeps_a_mask_that_its_source_lifts(broker, admin, tmp_path):
+def test_mirror_topic_keeps_an_inherited_mask_after_the_source_removes_it(broker, admin, tmp_path):
     source = ShippedBroker(tmp_path)
     source.init()
     with source, admin_of(source) as owner, Client(source.connection()) as client:

@@ -149,7 +149,9 @@ def test_records_that_a_mask_would_withhold_are_reported(broker, kafka, registry
     assert warning.startswith("it withholds") and "cannot become a token" in warning
 
 
-def test_mask_review_explains_except_inside_a_string_and_tags_in_schema_metadata(broker, kafka, registry):
+def test_mask_check_warns_of_exceptions_inside_json_strings_and_handles_schema_metadata_tags(
+    broker, kafka, registry
+):
     topic = kafka.create_topic()
     kafka.produced(topic, json.dumps({"payload": '{"id": 1}'}).encode())
     [warning] = warnings(broker, mask(topic, **{"except": ["/payload/id"]}))

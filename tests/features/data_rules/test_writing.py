@@ -171,7 +171,7 @@ def test_small_and_large_batches_keep_their_order_under_a_write_mask(broker, kaf
     ]
 
 
-def test_a_batch_that_its_masks_make_too_large_is_refused(broker, kafka):
+def test_produce_is_refused_as_too_large_when_masking_grows_the_batch_beyond_the_limit(broker, kafka):
     topic = kafka.create_topic(**{"max.message.bytes": "1000"})
     mask_cards(broker, topic, mask_patterns={"card": "*" * 200})
     entry = kafka.produce(topic, batch(*[b'{"card":""}'] * 10))

@@ -55,7 +55,7 @@ def note(client, name, verdict, *offsets, worker="a", group=None, **fields):
     )
 
 
-def test_job_lock_taken_by_a_worker_outlasts_its_member_and_blocks_an_offset_reset(admin):
+def test_job_lock_renewed_by_a_worker_outlives_its_group_member_and_blocks_an_offset_reset(admin):
     name, member = holding(admin, b"long", b"quick")
     assert note(admin, name, "renew", taken=True) == note(admin, name, "renew", delivery=2) != 0
     assert note(admin, name, "renew") == note(admin, name, "renew") == 0
@@ -69,7 +69,7 @@ def test_job_lock_taken_by_a_worker_outlasts_its_member_and_blocks_an_offset_res
     assert (member.progress(), worst(ask(admin, deletion))) == ((2, 0), 0)
 
 
-def test_worker_notes_are_refused_unless_the_share_group_enables_jobs(admin):
+def test_worker_job_status_updates_are_refused_unless_the_share_group_enables_jobs(admin):
     name, member = holding(admin, b"a", b"b", jobs="false")
     assert note(admin, name, "accept") == commit(admin, name, "") == E.GROUP_ID_NOT_FOUND
     assert (member.acknowledge((0, 2, ACCEPT)), member.progress()) == (E.INVALID_RECORD_STATE, (0, 2))
@@ -81,7 +81,7 @@ def test_worker_notes_are_refused_unless_the_share_group_enables_jobs(admin):
     assert not {missing, unknown} & {each.group_id for each in ask(admin, m.ListGroupsRequest()).groups}
 
 
-def test_malformed_worker_notes_change_nothing(admin):
+def test_malformed_job_status_updates_from_a_worker_change_nothing(admin):
     name, member = holding(admin, b"a", b"b")
     for wrong in (
         {"worker": "x"},
@@ -100,7 +100,7 @@ def test_malformed_worker_notes_change_nothing(admin):
     assert member.progress() == (0, 2)
 
 
-def test_worker_note_needs_read_on_the_group_and_the_topic(broker, admin):
+def test_worker_job_status_update_needs_read_on_the_group_and_the_topic(broker, admin):
     (name, member), account = holding(admin, b"a"), admin.create_user()
     with Client(broker.connection(account=account)) as client:
         assert note(client, name, "accept") == E.GROUP_AUTHORIZATION_FAILED
@@ -110,7 +110,7 @@ def test_worker_note_needs_read_on_the_group_and_the_topic(broker, admin):
         assert (note(client, name, "accept"), member.progress()) == (0, (1, 0))
 
 
-def test_worker_notes_affect_only_their_own_namespace(broker, admin):
+def test_worker_job_status_updates_affect_only_their_own_namespace(broker, admin):
     acme, zeta = make_tenant(broker, "acme"), make_tenant(broker, "zeta")
     with Client(acme.connection()) as owner, Client(zeta.connection()) as other:
         name, member = holding(owner, b"a")
@@ -127,7 +127,7 @@ def test_worker_notes_affect_only_their_own_namespace(broker, admin):
 
 
 @pytest.mark.parametrize("guard", ["", "no copy", "mask on the source", "mask on the target", "too large"])
-def test_worker_error_text_reaches_a_dead_letter_only_with_the_record_copy(broker, admin, guard):
+def test_worker_error_text_is_put_in_a_dead_letter_only_if_the_record_is_copied_too(broker, admin, guard):
     card = fresh("card")
     value = json.dumps({"card": card, "filler": "x" * 3000}).encode()
     target = {"errors_deadletterqueue_group_enable": "true"}

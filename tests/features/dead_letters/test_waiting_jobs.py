@@ -103,7 +103,7 @@ def test_waiting_jobs_that_are_trimmed_away_leave_dead_letters(wire):
     assert [each["error"] for each in letters(wire, name)] == ["RecordGone"] * 2 and b"5001" in bytes(batches)
 
 
-def test_offset_reset_forgets_waiting_jobs_and_finds_them_again(wire):
+def test_share_group_offset_reset_drops_delayed_jobs_and_rediscovers_those_after_the_new_offset(wire):
     name, member = job_queue(wire)
     put(wire, name, (b"later", now_ms() + HOUR_MS), (b"plain", None))
     for offset, lag in (1, 2), (3, 0):

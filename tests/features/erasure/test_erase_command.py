@@ -57,7 +57,7 @@ def traces(desk, person):
     return [file for form in forms for file in holding(desk.broker.directory, form)]
 
 
-def test_erase_from_search_to_certificate_leaves_no_trace_of_the_person(desk, rivven, monkeypatch):
+def test_erase_command_from_search_to_certificate_leaves_no_trace_of_the_person(desk, rivven, monkeypatch):
     ann, topic = fresh("ann-the-customer"), desk.topic(partitions=2, settings=ERASABLE)
     desk.send(topic, {"who": ann}, {"who": "bob"}, (ann, "{}"), "no JSON", {"who": [ann]}, partition=0)
     desk.send(topic, {"who": "eve"}, partition=1)
@@ -104,7 +104,7 @@ def test_erase_from_search_to_certificate_leaves_no_trace_of_the_person(desk, ri
     assert "was changed" in rivven("erase verify erased.json --public-key key", Exit.REFUSED)
 
 
-def test_erase_reports_a_missing_right_or_setting_before_searching(desk, rivven):
+def test_erase_command_reports_a_missing_right_or_setting_before_searching(desk, rivven):
     topic = desk.topic(("ann", "v"))
     printed = rivven(f"erase {topic} --key ann --yes", Exit.REFUSED)
     assert "--set erasure.enable=true" in printed and "SEARCHED" not in printed
@@ -115,7 +115,7 @@ def test_erase_reports_a_missing_right_or_setting_before_searching(desk, rivven)
     assert "would be refused" in printed and "would erase 1 records" in printed
 
 
-def test_erase_writes_tombstones_only_for_listed_keys_with_matching_values(desk, rivven, monkeypatch):
+def test_erase_command_writes_tombstones_only_for_listed_keys_with_matching_values(desk, rivven, monkeypatch):
     ann = fresh("ann-the-customer")
     topic, hers, his = desk.topic(settings=COMPACTED), {"who": ann}, {"who": "bob"}
     desk.send(topic, (ann, his), *((key, hers) for key in (ann, "aborted", "sold", "again")), ("bob", his))
@@ -162,7 +162,7 @@ def test_repeated_erase_recognises_tombstones_whose_records_were_compacted_away(
 
 
 @pytest.mark.nightly
-def test_erase_writes_no_tombstone_through_a_mask_that_changes_keys(desk):
+def test_erase_command_writes_no_tombstone_through_a_mask_that_changes_keys(desk):
     topic = desk.topic(("ann", {"card": "1"}), settings=COMPACTED)
     desk.admin.add_data_rules([mask(topic, fresh("m"), when="write")])
     plan = desk.find(topic, keys=["ann"])
@@ -175,7 +175,7 @@ def test_erase_writes_no_tombstone_through_a_mask_that_changes_keys(desk):
 
 
 @pytest.mark.nightly
-def test_erase_removes_a_cache_entry_in_a_tenants_namespace(desk):
+def test_erase_command_removes_a_cache_entry_in_a_tenants_namespace(desk):
     account = make_tenant(desk.broker, "acme", ("prod",)).account("prod")
 
     def typed(line):
@@ -197,7 +197,7 @@ def test_erase_removes_a_cache_entry_in_a_tenants_namespace(desk):
 
 
 @pytest.mark.nightly
-def test_erase_writes_no_tombstone_to_a_recreated_topic_and_continues_with_others(desk, rivven):
+def test_erase_command_writes_no_tombstone_to_a_recreated_topic_and_continues_with_others(desk, rivven):
     first, second = (desk.topic(("ann", "v"), settings=COMPACTED) for _ in range(2))
     order = rivven(f"erase {first} {second} --key ann --yes -o json")["orders"][0]["id"]
     reaches(desk, order, "needs_tombstones")

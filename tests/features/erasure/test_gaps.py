@@ -183,7 +183,7 @@ def test_redrive_never_silently_resends_the_copy_of_an_erased_record(broker, cli
     assert (plan["counts"], len(plan["notes"])) == ({"sent": 2, "gone": 1}, 2)
 
 
-def test_a_tenant_erases_only_by_a_grant_and_never_an_imported_topic(broker):
+def test_tenant_needs_an_explicit_grant_to_erase_records_and_cannot_erase_an_imported_topic(broker):
     owner, importer = (make_tenant(broker, fresh()) for _ in range(2))
     with Client(owner.connection()) as client, Client(importer.connection()) as reader:
         client.produced(client.create_topic("orders", **ERASABLE), CANARY, b"kept")
@@ -223,7 +223,7 @@ def is_grant_of_erase(event):
 
 
 @pytest.mark.nightly
-def test_erasure_gaps_are_not_treated_as_damage_after_a_crash_or_loss_of_their_notes(tmp_path):
+def test_offset_gaps_from_erasure_are_not_reported_as_damage_after_a_crash_or_a_lost_gap_list(tmp_path):
     with ShippedBroker(tmp_path, settings=SETTINGS, extra={"storage": {"check_interval_secs": 1}}) as broker:
         let_erase(api_of(broker), broker.admin.user)
         with Client(broker.connection()) as client:

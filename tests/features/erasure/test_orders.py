@@ -46,7 +46,7 @@ def planned(client, name=None, **configs):
     return {"id": secrets.token_hex(16), "ticket": "DPO-1", "topics": [searched(client, topic)]}
 
 
-def test_erasure_order_is_visible_during_its_day_of_waiting_and_can_be_cancelled(broker, client, http):
+def test_erasure_order_is_listed_during_its_one_day_waiting_period_and_can_be_cancelled(broker, client, http):
     body = planned(client)
     order, at = http.post(ORDERS, json=body).json(), f"{ORDERS}/{body['id']}"
     assert (order["state"], order["starts_ms"] - order["requested_ms"]) == ("waiting", 86_400_000)
@@ -75,7 +75,9 @@ def test_erasure_order_is_visible_during_its_day_of_waiting_and_can_be_cancelled
     assert (audited["principal"], audited["details"]["ticket"]) == ("user:admin", "DPO-1")
 
 
-def test_erasure_order_for_two_topics_is_visible_to_the_owner_of_the_first(broker, client, http):
+def test_erasure_order_for_two_topics_is_visible_to_a_user_with_rights_on_only_the_first(
+    broker, client, http
+):
     body, [own] = planned(client), planned(client)["topics"]
     hidden, at = body["topics"][0]["topic"], f"{ORDERS}/{body['id']}"
     body["topics"].append(own)

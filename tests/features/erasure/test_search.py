@@ -141,7 +141,7 @@ def test_erasure_search_reports_a_mistyped_field_and_undecodable_records(desk):
         assert offsets(plan) == {topic: listed} and next(plan.bodies(""))["undecodable"] == left
 
 
-def test_erasure_search_of_sealed_values_needs_keys_unless_the_field_is_unencrypted(desk, tmp_path):
+def test_erasure_search_of_encrypted_values_needs_keys_unless_the_field_is_unencrypted(desk, tmp_path):
     topic, keyring = desk.topic(), keyring_at(tmp_path / "keyring")
     keyring.create()
     for fields in {}, {topic: ["/customer"]}, {topic: ["/name"]}:

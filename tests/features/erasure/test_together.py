@@ -56,7 +56,7 @@ def desk(tmp_path_factory):
         yield desk
 
 
-def test_applied_file_enables_erasure_and_tombstones_pass_its_validate_rule(desk):
+def test_erasure_works_on_a_topic_declared_by_apply_and_its_tombstones_pass_the_validation_rule(desk):
     broker, topic = desk.broker, {"name": "t-valid", "partitions": 1, "config": COMPACTED}
     rule = {"name": "valid", "topics": ["t-valid"], "type": "Validate", "config": {"action": "reject"}}
     typed(broker, "apply -f -", input=json.dumps({"topics": [topic], "rules": [rule]}))

@@ -203,7 +203,7 @@ def test_console_uses_and_lists_only_schemas_that_the_caller_may_read(admin, ana
     assert admin.ask("PUT", "/v1/rules", rules=[]).status == 405
 
 
-def test_console_decodes_with_namespace_schema_ids_and_imports_with_the_exporters(broker, kafka):
+def test_console_decodes_each_topic_with_the_schemas_of_the_namespace_that_owns_it(broker, kafka):
     tenants, webs = {name: make_tenant(broker, name) for name in ("acme", "zeta")}, {}
     for name, tenant in tenants.items():
         webs[name] = web_of(broker).as_user(tenant.account())
@@ -228,7 +228,7 @@ def test_console_decodes_with_namespace_schema_ids_and_imports_with_the_exporter
         assert values(Visitor(webs["acme"]), "orders", member=stranger) == []
 
 
-def test_console_view_as_another_reader_applies_the_masks_of_both_users(broker, kafka):
+def test_console_preview_as_another_user_applies_the_masks_of_both_users(broker, kafka):
     tenant = make_tenant(broker, "viewed")
     web = web_of(broker).as_user(tenant.account())
     owner, people = Visitor(web), {}
@@ -323,7 +323,7 @@ def test_console_checks_and_registers_a_schema_and_produces_its_sample(
     assert analyst.ask("POST", "/subject/versions", **draft | {"name": "orders-value"}).status == 403
 
 
-def test_console_view_as_another_reader_stays_within_the_token_scope(broker, admin):
+def test_console_preview_as_another_user_is_limited_by_the_callers_token_scope(broker, admin):
     scope = ["topic:orders:consume", "cluster:alter"]
     token = admin.do("POST", "/v1/tokens", name="viewing", scope=scope)["token"]
     scoped = Visitor(replace(web_of(broker), authorization=f"Bearer {token}"))

@@ -239,7 +239,7 @@ def test_tenant_schema_quota_covers_all_its_namespaces(broker):
         assert default.register("s", large) == 1
 
 
-def test_an_imported_topic_is_read_with_the_exporters_schemas_although_ids_collide(broker):
+def test_imported_topic_is_decoded_with_the_exporting_tenants_schemas_although_schema_ids_collide(broker):
     acme, zeta = make_tenant(broker, "acme"), make_tenant(broker, "zeta")
     value = {"to": {"city": "Bonn"}}
     with confluent_client(broker, acme.account()) as client:

@@ -52,7 +52,9 @@ def denied(call, *arguments):
     return failure.value.kind is FailureKind.DENIED
 
 
-def test_tenant_audit_events_carry_their_realm_and_unprefixed_names(broker, acme, zeta):
+def test_tenant_audit_events_carry_tenant_and_namespace_and_names_without_the_internal_prefix(
+    broker, acme, zeta
+):
     for tenant, name in (acme, "orders"), (zeta, "secret-orders"):
         for wanted in {"event_type": "topic_create", "result": "success"}, {"action": "produce"}:
             event = own_event(tenant, **wanted)
@@ -91,7 +93,9 @@ def test_tenant_verifies_its_audit_trail_and_a_changed_line_is_detected(acme, tm
     assert "was changed" in rivven_audit("verify", log, code=7)
 
 
-def test_tenant_gets_its_own_audit_trail_even_next_to_the_brokers_audit_files(broker, acme, tmp_path):
+def test_tenant_audit_export_fetches_the_tenants_trail_even_if_local_broker_audit_files_exist(
+    broker, acme, tmp_path
+):
     (tmp_path / "data").symlink_to(broker.data)  # As in the directory of `rivven server --dev`.
     assert (tmp_path / "data/audit/audit.log").exists()
     shown = acme.rivven("audit", "export", cwd=tmp_path).stdout.splitlines()

@@ -74,7 +74,7 @@ async def connect(s, user):
 
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("count", [100, 1000])
-async def test_idle_tenants_build_no_realm_and_use_little_memory(tmp_path, count):
+async def test_idle_tenants_load_no_authorization_state_and_use_little_memory(tmp_path, count):
     async with running(tmp_path) as s:
         await create(s, "first")
         tracemalloc.start()
@@ -133,7 +133,7 @@ async def test_request_begun_before_the_first_tenant_existed_cannot_read_tenant_
         assert not s.kafka._gate.access(Self_(""), namesake, "test").allowed(READ, TOPIC, "orders")
 
 
-async def test_rights_change_invalidates_only_cached_decisions_of_its_own_realm(tmp_path):
+async def test_rights_change_invalidates_cached_decisions_only_in_its_own_namespace(tmp_path):
     async with running(tmp_path) as s:
         await create(s, "acme", "zeta")
         acme, zeta = s.realms.of("acme/prod"), s.realms.of("zeta/prod")
@@ -183,7 +183,7 @@ async def test_erasing_a_tenant_ends_its_sessions_at_once(tmp_path):
             assert await asyncio.to_thread(staying.create_topic)
 
 
-async def test_tenant_realms_follow_metadata_that_a_snapshot_has_replaced(tmp_path):
+async def test_tenant_authorization_state_follows_a_metadata_snapshot_install(tmp_path):
     async with running(tmp_path) as s:
         await create(s, "acme", "zeta")
         acme, zeta, runner = s.realms.of("acme/prod"), s.realms.of("zeta/prod"), s.metadata._runner
@@ -202,7 +202,7 @@ async def test_tenant_realms_follow_metadata_that_a_snapshot_has_replaced(tmp_pa
         assert s.realms.of("zeta/prod") is None and s.realms.of("zeta") is not zeta.tenant
 
 
-async def test_a_tenants_token_outlives_rotations_of_the_hash_key(tmp_path):
+async def test_tenant_api_token_stays_valid_across_hash_key_rotations(tmp_path):
     async with running(tmp_path) as s:
         await create(s, "acme")
         realm, alice = s.realms.of("acme/prod"), Principal("User", "alice", "acme/prod")

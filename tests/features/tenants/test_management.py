@@ -74,7 +74,7 @@ def may(web, action, resource, place="/v1", who=""):
     return ok(web.get(f"{place}/authz/explain?{query}"))["allowed"]
 
 
-def test_admin_api_path_addresses_the_callers_realm_unless_it_names_a_tenant(broker, alice, zeta):
+def test_admin_api_path_addresses_the_callers_own_namespace_unless_it_names_a_tenant(broker, alice, zeta):
     me = ok(alice.get("/v1/whoami"))
     assert (me["principal"], me["tenant"], me["namespace"]) == ("User:alice", "acme", "prod")
     assert "tenant" not in ok(web_of(broker).get("/v1/whoami"))
@@ -127,7 +127,7 @@ def test_every_tenant_management_route_refuses_unauthorized_callers(broker, acme
 
 
 @pytest.mark.parametrize(("name", "text", "in_dev"), [("nora", "acme/prod", 403), ("nick", "acme/*", 200)])
-def test_the_administrator_of_namespaces_cannot_touch_users_or_tokens(alice, name, text, in_dev):
+def test_namespace_administrator_cannot_manage_the_tenants_users_or_tokens(alice, name, text, in_dev):
     web, _ = user_with(alice, name, ("ns.manage", f"namespace:{text}"))
     everything = {"name": f"{name}-all", "permissions": [{"resource": "*", "actions": ["*"]}]}
     ok(web.post("/v1/roles", everything))
@@ -146,7 +146,7 @@ def test_the_administrator_of_namespaces_cannot_touch_users_or_tokens(alice, nam
     assert not may(web, "create", "user:User:alice")
 
 
-def test_management_token_works_only_in_the_realm_it_was_created_for(alice):
+def test_admin_api_token_works_only_in_the_tenant_or_namespace_it_was_created_for(alice):
     of_prod, of_tenant = (ok(alice.post(f"{place}/tokens", {"name": "t"})) for place in ("/v1", ACME))
     assert of_prod["info"]["namespace"] == "acme/prod"
     narrow, wide = alice.with_token(of_prod["token"]), alice.with_token(of_tenant["token"])
@@ -160,7 +160,7 @@ def test_management_token_works_only_in_the_realm_it_was_created_for(alice):
     assert narrow.get("/v1/whoami").status == 401
 
 
-def test_tenant_sessions_are_visible_only_in_their_realm_and_to_root_users_with_alter(
+def test_tenant_sessions_are_visible_only_to_that_tenant_and_to_operators_with_cluster_alter(
     broker, acme, alice, zeta
 ):
     operator = web_of(broker)
@@ -302,7 +302,7 @@ def test_root_roles_refuse_tenant_permission_names(broker):
         assert web_of(broker).post("/v1/roles", role).status == 422
 
 
-def test_the_name_of_a_deleted_role_gives_nobody_a_right(alice):
+def test_members_of_a_deleted_tenant_role_gain_nothing_from_a_new_role_of_that_name(alice):
     places = [("stream.publish", f"stream:acme/{name}/x") for name in ("prod", "dev")]
     web, _ = user_with(alice, "gone", *places)
     ok(alice.ask("DELETE", f"{PROD}/roles/gone"))

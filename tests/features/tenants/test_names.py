@@ -160,7 +160,7 @@ def test_topic_id_of_another_namespace_is_unknown_even_with_every_right(clients,
     assert own.values(name) == [b"of acme/prod"]
 
 
-def test_name_that_imitates_a_tenant_prefix_cannot_leave_its_realm(clients, own, name):
+def test_topic_or_group_name_that_imitates_a_tenant_prefix_reaches_no_other_namespace(clients, own, name):
     for number in range(1, 10):
         spelled = f"@acme/prod.{number}/{name}"
         for client in clients[""], clients["zeta/prod"]:
@@ -266,7 +266,7 @@ def test_describe_log_dirs_in_a_namespace_shows_a_fixed_path_sized_by_the_quota(
     assert (free.log_dir, free.total_bytes, free.usable_bytes) == ("/data", -1, -1)
 
 
-def test_permission_on_a_namespaces_cluster_does_not_list_the_tenants_audit_topic(logins):
+def test_cluster_permission_in_one_namespace_does_not_reveal_the_tenants_audit_topic(logins):
     login = logins["acme/prod"]
     with Client(login.as_user(replace(login.account, user="alice@acme/default"))) as alice:
         until(lambda: "__rivven_audit" in str(ask(alice, m.DescribeLogDirsRequest(topics=None))))

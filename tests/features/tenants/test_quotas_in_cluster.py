@@ -58,7 +58,7 @@ def write(cluster, account, node, size):
 
 
 @pytest.mark.nightly
-def test_each_node_starts_with_a_third_of_a_tenant_rate_and_gains_the_unused_rest(cluster):
+def test_tenant_rate_quota_is_split_evenly_over_three_nodes_and_unused_parts_go_to_the_busy_node(cluster):
     account = spread(cluster, "rated", producer_byte_rate=100_000)
     assert write(cluster, account, 2, 80_000)[1] > 0, "one node took the whole rate for its own"
 
@@ -69,7 +69,7 @@ def test_each_node_starts_with_a_third_of_a_tenant_rate_and_gains_the_unused_res
     cluster.until(unthrottled_after_a_rest)
 
 
-def test_tenant_quotas_sum_one_replica_over_all_nodes_and_survive_controller_failover(cluster):
+def test_tenant_quotas_count_usage_across_nodes_once_per_partition_and_survive_controller_failover(cluster):
     account = spread(cluster, "summed", storage=100_000)
     for node in 1, 2:
         assert write(cluster, account, node, 40_000) == (0, 0)

@@ -50,7 +50,7 @@ def test_token_to_manage_one_namespace_cannot_read_the_tenants_audit_trail(w):
         assert reading(narrow) == E.TOPIC_AUTHORIZATION_FAILED
 
 
-def test_delegate_gets_the_grants_and_denials_of_its_identity_provider_role(w):
+def test_delegated_admin_can_grant_only_what_its_identity_provider_roles_allow(w):
     def gives(user, groups, topic):
         token, body = w.issuer.token(user, groups=groups), policy(f"for-{user}", "stream.subscribe", topic)
         return http(w.broker, "POST", f"{ACME}/rbac/policies", token, json=body).status_code

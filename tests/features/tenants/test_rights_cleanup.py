@@ -90,7 +90,7 @@ def test_creating_a_user_reports_existing_rights_that_already_apply_to_the_name(
     assert rivven_as(broker, None, "user", "create", fresh(), "--generate", check=True).stderr == ""
 
 
-def test_apply_prunes_a_user_together_with_its_role_membership(broker, tmp_path):
+def test_apply_command_prunes_a_user_together_with_its_role_membership(broker, tmp_path):
     name, file = fresh("sam"), tmp_path / "set.yaml"
     apply = "apply", "-f", file, "--name", name, "--prune"
     role = {"name": "consumer", "members": [f"user:{name}"]}
@@ -101,7 +101,9 @@ def test_apply_prunes_a_user_together_with_its_role_membership(broker, tmp_path)
 
 
 @pytest.mark.parametrize("holds", [True, False])
-def test_an_exchanged_token_unmasks_only_if_it_asks_and_its_subject_may(broker, acme, holds):
+def test_exchanged_token_sees_unmasked_data_only_if_requested_and_its_user_has_the_unmask_right(
+    broker, acme, holds
+):
     name, api = fresh("app"), acme.api()
     secret = name, new_user(api, name)["password"]
     give(api, name, f"user:{name}", READ, UNMASK if holds else ("rule:other", "unmask"))

@@ -233,7 +233,7 @@ def test_api_token_can_be_revoked_by_giving_the_token_itself(broker):
         assert web_of(broker).with_token(token).get("/v1/whoami").status == 401
 
 
-def test_doctor_reports_valid_tokens_found_in_old_audit_lines(broker, acme):
+def test_doctor_command_reports_valid_tokens_found_in_old_audit_lines(broker, acme):
     def doctor(account):
         found = json.loads(rivven_as(broker, account, "doctor", "-o", "json").stdout)
         return [(each["result"], each["found"]) for each in found if each["check"] == "audit"]

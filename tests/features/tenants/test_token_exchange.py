@@ -243,7 +243,7 @@ def test_token_exchange_refuses_an_invalid_or_entirely_denied_scope(w, body, sta
     assert exchange(w.broker, w.issuer.token("bob"), **body).status_code == status
 
 
-def test_token_exchanged_without_hints_covers_the_tenant_and_login_selects_the_namespace(w):
+def test_token_exchanged_without_a_namespace_is_valid_in_any_namespace_of_its_tenant(w):
     headers = {"Content-Type": "application/json"}
     answer = http(w.broker, "POST", "/v1/tenants/acme/token/exchange", w.issuer.token("bob"), headers=headers)
     token = answer.json()["access_token"]

@@ -88,7 +88,7 @@ def test_clean_stop_uploads_what_the_backup_lacks(seaweed, tmp_path):
 
 
 @pytest.mark.nightly
-def test_backed_up_group_offset_does_not_outlive_its_topic(seaweed, tmp_path):
+def test_restore_from_backup_gives_a_recreated_topic_no_group_offset_of_the_deleted_one(seaweed, tmp_path):
     extra = backed_up(seaweed.settings(backup=True, backup_interval=600))
     with ShippedBroker(tmp_path, settings=FEW_PARTITIONS, extra=extra) as node:
         with admin_of(node) as admin:
@@ -118,7 +118,9 @@ def test_backed_up_group_offset_does_not_outlive_its_topic(seaweed, tmp_path):
 
 
 @pytest.mark.nightly
-def test_disabling_tiering_keeps_the_old_bucket_folder_and_stop_logs_what_was_left(seaweed, tmp_path):
+def test_disabling_tiering_keeps_the_old_backup_objects_and_shutdown_logs_what_was_not_uploaded(
+    seaweed, tmp_path
+):
     refusing = threading.Event()
     with throttling_proxy(seaweed, lambda path: refusing.is_set() and f"{folder}." in path) as url:
         remote = seaweed.settings(backup=True, backup_interval=0.5, endpoint_url=url)

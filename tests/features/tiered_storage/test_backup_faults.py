@@ -77,7 +77,9 @@ def test_restore_refuses_a_prefix_in_use_and_force_fences_the_writing_cluster(
         assert consume(new.connection(), "orders") == {0: list(enumerate(ORDERS))}
 
 
-def test_open_transaction_raises_backup_age_and_earlier_ones_restore_as_decided(node, tmp_path):
+def test_open_transaction_delays_the_backup_and_finished_ones_keep_their_outcome_after_a_restore(
+    node, tmp_path
+):
     committed, aborted, hanging = (transactional(node, name) for name in ("committed", "aborted", "hanging"))
     for producer, value in ((committed, b"committed"), (aborted, b"aborted"), (hanging, b"hanging")):
         send(producer, "stock", value)

@@ -74,7 +74,9 @@ def delete_topic(node, name):
 
 
 @pytest.mark.nightly
-def test_node_started_from_an_old_disk_leaves_the_newer_backup_intact(seaweed, remote, tmp_path):
+def test_node_started_from_an_old_disk_copy_does_not_overwrite_its_newer_bucket_backup(
+    seaweed, remote, tmp_path
+):
     with ShippedBroker(tmp_path / "node", settings=FEW_PARTITIONS, extra=backed_up(remote)) as node:
         add_topic(node, "orders")
         node.signal(signal.SIGSTOP)
@@ -130,7 +132,7 @@ def test_cloned_node_deletes_nothing_in_the_bucket_and_a_moved_disk_is_not_a_clo
 
 
 @pytest.mark.nightly
-def test_an_old_key_store_does_not_replace_the_backup_of_a_newer_one(remote, tmp_path):
+def test_outdated_key_store_does_not_overwrite_the_bucket_backup_of_a_newer_one(remote, tmp_path):
     with ShippedBroker(tmp_path / "node", settings=FEW_PARTITIONS, extra=backed_up(remote)) as node:
         add_topic(node, "orders")
         old = copy_disks(node, tmp_path / "old")
@@ -145,7 +147,9 @@ def test_an_old_key_store_does_not_replace_the_backup_of_a_newer_one(remote, tmp
 
 @pytest.mark.nightly
 @pytest.mark.cluster
-def test_old_disks_of_one_or_all_cluster_nodes_do_not_change_the_backup(seaweed, remote, tmp_path):
+def test_cluster_nodes_started_from_old_disk_copies_do_not_change_the_bucket_backup(
+    seaweed, remote, tmp_path
+):
     with ShippedCluster(tmp_path / "cluster", settings=FEW_PARTITIONS, extra=backed_up(remote)) as cluster:
         nodes = list(cluster.nodes.values())
 
@@ -190,7 +194,9 @@ def test_old_disks_of_one_or_all_cluster_nodes_do_not_change_the_backup(seaweed,
 
 @pytest.mark.nightly
 @pytest.mark.cluster
-def test_upgraded_cluster_gets_its_bucket_fence_when_the_cluster_level_is_raised(seaweed, tmp_path):
+def test_upgraded_cluster_writes_the_bucket_fencing_object_once_the_cluster_level_is_raised(
+    seaweed, tmp_path
+):
     with Features(tmp_path, seaweed).unpack(THIRD_RELEASE).running() as features:
         cluster, key = features.cluster, f"{PREFIX}fence"
         wait_for_backup(cluster[1])

@@ -238,7 +238,7 @@ def test_tenant_erasure_covers_its_objects_in_the_bucket(place, tmp_path):
 
 
 @pytest.mark.nightly
-def test_plain_or_altered_bucket_head_is_refused_and_reencryption_survives_a_crash(tmp_path, seaweed):
+def test_tampered_bucket_manifest_is_refused_and_reencrypting_tiered_data_survives_a_crash(tmp_path, seaweed):
     place = Place(tmp_path, seaweed)
     place.storage["encryption"]["reencrypt_bytes_per_second"] = 65_536
     place.broker.change(storage=place.storage | {"remote": place.remote})
@@ -272,7 +272,7 @@ def test_plain_or_altered_bucket_head_is_refused_and_reencryption_survives_a_cra
 
 
 @pytest.mark.nightly
-def test_replicas_share_the_remote_key_and_a_cluster_reencrypts_and_shreds_tiered_data(tmp_path, seaweed):
+def test_tiered_data_of_a_replicated_topic_can_be_reencrypted_and_shredded_in_a_cluster(tmp_path, seaweed):
     remote = seaweed.settings()
     extra = {"storage": {"encryption": {"enabled": True}, "remote": remote}}
     with ShippedCluster(tmp_path / "nodes", settings=QUICK, extra=extra) as cluster:
@@ -315,7 +315,9 @@ def test_replicas_share_the_remote_key_and_a_cluster_reencrypts_and_shreds_tiere
 
 
 @pytest.mark.nightly
-def test_offline_replica_blocks_no_upload_and_gets_the_remote_key_before_it_leads(tmp_path, seaweed):
+def test_offline_replica_blocks_no_upload_and_gets_the_bucket_encryption_key_before_it_leads(
+    tmp_path, seaweed
+):
     extra = {"storage": {"encryption": {"enabled": True}, "remote": seaweed.settings()}}
     with ShippedCluster(tmp_path, settings=QUICK, extra=extra) as cluster:
         topic = cluster.create_topic(replicas=[[1, 3, 2]], segment_bytes=20_000)
@@ -334,7 +336,9 @@ def test_offline_replica_blocks_no_upload_and_gets_the_remote_key_before_it_lead
 
 
 @pytest.mark.nightly
-def test_no_restore_undoes_a_shredding_and_the_certificate_names_the_keks_of_the_lost_node(tmp_path, seaweed):
+def test_restore_from_backup_cannot_undo_shredding_and_certificates_name_the_lost_nodes_keks(
+    tmp_path, seaweed
+):
     remote = seaweed.settings(backup=True, backup_interval=0.5)
     prefix, settings = remote["prefix"], {"offsets.topic.num.partitions": 1}
     with ShippedBroker(tmp_path, settings=settings, extra=backed_up(remote)) as node:
@@ -366,9 +370,7 @@ def test_no_restore_undoes_a_shredding_and_the_certificate_names_the_keks_of_the
 
 
 @pytest.mark.nightly
-def test_a_cluster_with_a_backup_reencrypts_a_compacted_topic_and_shreds_it_while_a_node_is_away(
-    tmp_path, seaweed
-):
+def test_backed_up_cluster_reencrypts_and_shreds_a_compacted_topic_while_a_node_is_down(tmp_path, seaweed):
     remote = seaweed.settings(backup=True, backup_interval=0.5)
     with ShippedCluster(tmp_path, extra=backed_up(remote)) as cluster:
         keys, topic = KeysCommand(cluster[1]), cluster.create_topic(factor=3, cleanup_policy="compact")

@@ -33,7 +33,9 @@ def uploaded_topic(broker):
     return topic, topic_id
 
 
-def test_lost_bucket_head_is_not_replaced_and_only_deleted_topics_are_swept(tmp_path, seaweed):
+def test_lost_bucket_manifest_is_not_recreated_and_cleanup_removes_only_objects_of_deleted_topics(
+    tmp_path, seaweed
+):
     remote = seaweed.settings()
     stranger = f"{remote['prefix']}{uuid4()}/0/head"
     seaweed.write(stranger, b"of nobody")

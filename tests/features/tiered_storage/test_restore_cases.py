@@ -119,7 +119,7 @@ def test_bridge_from_a_restored_node_sees_every_partly_backed_up_transaction_as_
     wait_for_backup(node)
 
 
-def test_a_restored_mirror_follows_on_from_the_end_of_its_backup(seaweed, node, tmp_path):
+def test_mirror_restored_from_a_backup_resumes_copying_where_the_backup_ends(seaweed, node, tmp_path):
     with ShippedBroker(tmp_path / "source", settings=FEW_PARTITIONS) as source:
         here, there = Site(node), Site(source)
         create_topics(source)
@@ -176,7 +176,7 @@ def test_restored_share_group_resumes_and_skips_no_new_record(node, tmp_path):
             assert got == [*left, b"new"]
 
 
-def test_groups_return_through_an_index_that_lists_capped_deleted_and_split_offsets(node, tmp_path):
+def test_restore_from_backup_loads_correct_group_offsets_through_the_offsets_index(node, tmp_path):
     groups = ("idle", "ahead", "deleted", "committed", "aborted", "hanging")
     # Group ids in one partition, so that one index lists them all and one transaction holds back the upload.
     named = {group: next(in_first_shard(group)) for group in (*groups, "busy")}
@@ -220,7 +220,9 @@ def in_first_shard(prefix):
     return (name for name in names if shard_of(name, shards) == 0)
 
 
-def test_a_restore_after_a_rotation_needs_the_new_keyring_and_may_change_the_region(remote, tmp_path):
+def test_restore_from_backup_after_key_rotation_needs_the_new_keyring_and_may_change_the_region(
+    remote, tmp_path
+):
     extra = backed_up(remote | {"region": "eu-central-1"}) | {"cluster": {"region": "eu-central-1"}}
     with ShippedBroker(tmp_path / "old", settings=FEW_PARTITIONS, extra=extra).unharmed() as node:
         create_topics(node)
@@ -316,7 +318,9 @@ def test_node_is_restored_with_kms_keys_after_a_key_rotation(remote, tmp_path):
 
 
 @pytest.mark.cluster
-def test_a_shredding_that_waited_for_a_node_ends_after_the_restore_and_names_its_kek(remote, tmp_path):
+def test_shredding_pending_on_an_absent_node_completes_after_a_restore_and_names_that_nodes_kek(
+    remote, tmp_path
+):
     with ShippedCluster(tmp_path, settings=FEW_PARTITIONS, extra=backed_up(remote)) as cluster:
         for topic in ("gone", "orders"):
             cluster.create_topic(name=topic, factor=3)
@@ -438,7 +442,7 @@ def test_remote_verify_spans_many_responses_and_unknown_objects_hide_no_damage(s
     assert missing == [key.removeprefix(remote["prefix"]) for key in (first, last)]
 
 
-def test_restore_does_not_bring_back_a_key_deleted_while_the_backup_was_off(remote, node, tmp_path):
+def test_restore_does_not_bring_back_a_record_tombstoned_while_the_backup_was_off(remote, node, tmp_path):
     with admin_of(node) as admin:
         admin.create_topic("stock", partitions=1, settings=EAGER)
     produce(node.connection(), "stock", ORDERS, key=b"apples")
@@ -457,7 +461,7 @@ def test_restore_does_not_bring_back_a_key_deleted_while_the_backup_was_off(remo
 
 
 @pytest.mark.cluster
-def test_nodes_joining_a_restored_cluster_get_end_markers_of_partly_backed_up_transactions(remote, tmp_path):
+def test_nodes_joining_a_restored_cluster_see_partly_backed_up_transactions_as_ended(remote, tmp_path):
     with ShippedCluster(tmp_path, settings=FEW_PARTITIONS, extra=backed_up(remote)) as cluster:
         create_topics(cluster[1])
         wait_for_backup(cluster[1])

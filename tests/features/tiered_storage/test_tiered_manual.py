@@ -45,7 +45,7 @@ def types(broker, script):
     return done.stdout
 
 
-def test_a_topic_is_tiered_described_and_made_local_again(broker, seaweed, remote):
+def test_documented_commands_turn_tiered_storage_on_and_off_for_a_topic(broker, seaweed, remote):
     _, (_, turn_on) = blocks(PAGE, "Turn it on")
     (_, stop_uploads), (_, turn_off) = blocks(PAGE, "Turn it off")
     with Client(broker.connection()) as client:
@@ -66,7 +66,7 @@ def test_a_topic_is_tiered_described_and_made_local_again(broker, seaweed, remot
     broker.until(lambda: not seaweed.keys(folder))
 
 
-def test_the_storage_of_a_tenant_counts_both_tiers_once(broker):
+def test_tenant_storage_usage_counts_data_that_is_both_local_and_in_the_bucket_once(broker):
     tenant = make_tenant(broker, "tiered")
     with Client(tenant.connection()) as client:
         topic_id = client.topic_id(client.create_topic("orders", **TIERED))

@@ -204,7 +204,7 @@ def test_transform_deployment_is_signed_with_the_cluster_key(place):
     assert claims.items() >= wanted.items() and claims["deployer"].startswith("User:")
 
 
-def test_a_transform_keeps_its_partitioner_and_older_runners_refuse_murmur2(place):
+def test_redeployed_transform_keeps_its_partitioner_and_older_runners_refuse_murmur2(place):
     def told(job):
         key = public_key(place.admin.wasm_key().pem)
         claims = verify_statement(job.assigned()["statement"], "deployment", [key])
@@ -228,7 +228,7 @@ def test_a_transform_keeps_its_partitioner_and_older_runners_refuse_murmur2(plac
     assert told(job) == ("murmur2", False)
 
 
-def test_transform_regression_reported_after_a_success_stops_no_runner(place):
+def test_transform_failure_reported_after_a_successful_commit_causes_no_rollback(place):
     job = place.job()
     serial = job.deploy()
     job.report(serial, "committed")
@@ -436,7 +436,7 @@ def test_transform_deployment_rolls_back_when_a_runner_refuses_its_signature(roo
     assert len(job.audited("rollback")) == 1
 
 
-def test_a_revoked_module_ends_its_transform(broker, root):
+def test_revoking_a_wasm_module_stops_the_transform_that_uses_it(broker, root):
     job = root.job()
     import_module(root.admin, guests.drop(job.name.encode()), job.name)
     job.deploy(module=job.name)

@@ -67,7 +67,7 @@ def masked(masks, kind, text, name="secret"):
         ("text[]", f"{{{{{CARD},NULL}}}}", [["#1111", None]]),
     ],
 )
-def test_source_mask_covers_a_column_of_any_type_in_before_and_after_images(kind, text, expected):
+def test_cdc_source_mask_covers_a_column_of_any_type_in_before_and_after_images(kind, text, expected):
     assert masked(masking(fields=["secret"], mask_patterns={"secret": "#{last4}"}), kind, text) == expected
 
 
@@ -83,29 +83,29 @@ def test_source_mask_covers_a_column_of_any_type_in_before_and_after_images(kind
         ("hstore", '"ssn"=>"1", "b"=>"2"', '{"ssn":"****","b":"2"}'),
     ],
 )
-def test_source_mask_names_and_json_pointers_reach_into_json_columns(kind, text, expected):
+def test_cdc_source_mask_names_and_json_pointers_reach_into_json_columns(kind, text, expected):
     pointer = "/secret/*/phone" if kind == "jsonb[]" else "/secret/phone"
     assert masked(masking(fields=["ssn", pointer]), kind, text) == expected
 
 
 @pytest.mark.parametrize("kind", ["text", "point", "text[]", "jsonb[]"])
-def test_source_mask_pointer_that_cannot_reach_into_its_column_is_refused(kind):
+def test_cdc_source_mask_pointer_that_cannot_reach_into_its_column_is_refused(kind):
     with pytest.raises(Unwritable, match="cannot reach /secret/x"):
         table(masking(fields=["/secret/x"]), kind)
 
 
-def test_source_mask_patterns_match_in_text_json_and_number_columns():
+def test_cdc_source_mask_patterns_match_in_text_json_and_number_columns():
     masks = masking(patterns=["credit_card"])
     assert masked(masks, "text", f"pay {CARD} now") == "pay **** now"
     assert masked(masks, "jsonb", f'"{CARD}"') == '"****"'
     assert [masked(masks, "int8", text) for text in ("4111111111111111", "7")] == [0, 7]
 
 
-def test_source_mask_with_except_covers_every_column_not_listed():
+def test_cdc_source_mask_with_except_covers_every_column_not_listed():
     assert masked(masking(**{"except": ["id"]}), "text", CARD, name="added_later") == "****"
 
 
-def test_source_mask_skips_the_unchanged_value_placeholder_but_masks_the_old_value():
+def test_cdc_source_mask_skips_the_unchanged_value_placeholder_but_masks_the_old_value():
     envelope = table(masking(fields=["secret"]))
     assert written(envelope, "u", None, ["1", UNCHANGED])[0][1]["after"]["secret"] == PLACEHOLDER
     assert written(envelope, "u", ["1", CARD], ["1", UNCHANGED])[0][1]["after"]["secret"] == "****"
@@ -113,7 +113,7 @@ def test_source_mask_skips_the_unchanged_value_placeholder_but_masks_the_old_val
 
 @pytest.mark.parametrize("kind", ["text", "int8", "numeric"])
 @pytest.mark.parametrize("config", [{"fields": ["id"]}, {"patterns": ["credit_card"]}])
-def test_source_mask_turns_different_keys_into_different_tokens(kind, config):
+def test_cdc_source_mask_turns_different_keys_into_different_tokens(kind, config):
     old, new = ["4111111111111111", "a"], ["4012888888881881", "a"]
     envelope = table(masking(**config, **SECRET), key=kind)
     deletion, tombstone, creation = records = written(envelope, "u", old, new)
@@ -123,13 +123,13 @@ def test_source_mask_turns_different_keys_into_different_tokens(kind, config):
     assert old[0] not in repr(records) and new[0] not in repr(records)
 
 
-def test_source_mask_gives_a_column_the_same_token_in_key_and_value():
+def test_cdc_source_mask_gives_a_column_the_same_token_in_key_and_value():
     masks = masking(fields=["id"], mask_patterns={"id": "{token}"}, **SECRET)
     ((key, value, _),) = written(table(masks, key="text"), "c", None, [CARD, "a"])
     assert key["id"] == value["after"]["id"] != CARD
 
 
-def test_source_mask_on_a_key_needs_a_secret_unless_the_key_may_stay_clear():
+def test_cdc_source_mask_on_a_key_needs_a_secret_unless_the_key_may_stay_clear():
     with pytest.raises(Unwritable, match=r"id is in the key of public\.people.*token_key"):
         table(masking(fields=["id"]))
     with pytest.raises(Unwritable, match="token_key"):
@@ -138,19 +138,19 @@ def test_source_mask_on_a_key_needs_a_secret_unless_the_key_may_stay_clear():
     assert (key["id"], value["after"]["id"]) == (7, 0)
 
 
-def test_source_mask_errors_contain_no_column_value():
+def test_cdc_source_mask_errors_contain_no_column_value():
     with pytest.raises(Unwritable, match=r"column secret of public\.people") as raised:
         masked(Masking([]), "int8", CARD)
     assert raised.value.__context__ is None
     assert CARD not in "".join(traceback.format_exception(raised.value))
 
 
-def test_source_mask_refuses_a_delete_event_without_its_key():
+def test_cdc_source_mask_refuses_a_delete_event_without_its_key():
     with pytest.raises(Unwritable, match="lacks the key's column id"):
         written(table(Masking([])), "d", [None, "a"], None)
 
 
-def test_source_mask_reports_fields_that_match_no_column():
+def test_cdc_source_mask_reports_fields_that_match_no_column():
     masks = masking(fields=["ssn", "SSN", "/a~1b/c", "/profil/ssn", "/*/phone"])
     assert masks.unknown_fields(["ssn", "a/b", "profile"]) == ["SSN", "/profil/ssn"]
 
@@ -177,16 +177,16 @@ def test_invalid_source_mask_settings_are_refused(config, said):
 
 
 @pytest.mark.parametrize("transform", [{"type": "Filter", "config": {}}, {"type": "MaskField"}])
-def test_source_refuses_unsupported_transform_types(transform):
+def test_cdc_source_refuses_unsupported_transform_types(transform):
     with pytest.raises(ValueError, match=r"transforms\.0"):
         Masking([transform])
 
 
-def test_source_topic_name_contains_only_characters_that_kafka_allows():
+def test_cdc_source_topic_name_contains_only_characters_that_kafka_allows():
     assert topic_of("shop", "public", "größe 1") == "shop.public.gr__e_1"
 
 
-def test_source_mask_field_name_reaches_into_json_stored_in_a_text_column():
+def test_cdc_source_mask_field_name_reaches_into_json_stored_in_a_text_column():
     masks, document = masking(fields=["card"]), json.dumps({"card": CARD})
     assert masked(masks, "text", document) == '{"card": "****"}'
     assert masked(masks, "text", document[:-1]) == "****"

@@ -263,7 +263,7 @@ def test_dead_letter_topic_does_not_prevent_rollback_of_a_broken_transform_versi
 
 
 @nightly
-def test_new_transform_version_is_kept_when_the_broker_refused_the_old_ones_output_too(pipe):
+def test_new_transform_version_is_not_rolled_back_if_the_old_one_failed_on_the_same_record(pipe):
     pipe.send(b"one", b"x" * 3000, b"two")
     pipe.deploy(guests.copy())
     pipe.becomes("stopped", "refused")

@@ -157,7 +157,7 @@ def test_documented_format_leads_from_the_keyring_to_a_data_key() -> None:
     assert data_key.hex() == DATA_KEY
 
 
-def test_only_sealed_mark_is_stored_where_the_format_documentation_says() -> None:
+def test_encrypted_only_flag_is_stored_in_the_topic_key_file_as_documented() -> None:
     assert json.loads(payload("only-sealed.keys", b"RVKT")[1])["only_sealed"] is True
     assert "only_sealed" not in json.loads(payload(f"{TOPIC}.keys", b"RVKT")[1])
 

@@ -16,7 +16,9 @@ from tests.shipped.earlier import RELEASED
 @pytest.mark.slow
 @pytest.mark.parametrize("commit", [RELEASED, pytest.param(FIRST_WRITER, marks=pytest.mark.nightly)])
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_start_serves_the_records_that_only_the_write_ahead_log_has(commit, kind, tmp_path):
+def test_broker_replays_a_released_versions_wal_and_serves_records_missing_from_segments(
+    commit, kind, tmp_path
+):
     broker = restored(commit, kind, tmp_path)
     segments = broker.data.glob("partitions/*/*.log")
     assert [len(list(dump_segment(OsFiles(), str(path)))) for path in segments] == [1, 1]

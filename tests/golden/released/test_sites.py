@@ -111,7 +111,7 @@ def test_share_group_delivers_only_unaccepted_records_after_an_upgrade(site):
 
 
 @since_86ef8d14
-def test_topic_deleted_under_a_release_is_restored_beside_its_successor(site):
+def test_topic_soft_deleted_by_a_released_version_is_restored_beside_a_new_topic_of_its_name(site):
     api, client = api_of(site.brokers[0]), site.client
     kept = [each["topic"] for each in deleted_topics(api)]
     assert kept == ["kept"]
@@ -146,7 +146,7 @@ def test_delayed_and_retrying_jobs_of_a_release_are_delivered_when_due(site):
 
 
 @since_baa3ebb4
-def test_erasure_certificate_is_kept_and_an_open_order_is_finished_after_an_upgrade(site):
+def test_erasure_certificates_and_pending_erasure_orders_survive_an_upgrade(site):
     unfinished.assert_erasures_go_on(api_of(site.brokers[0]), site.notes["erasures"])
     assert site.client.values("people") == [b"stays", b"stays too"]
     for segment in site.directory.glob("node-*/broker-data/**/*.log"):

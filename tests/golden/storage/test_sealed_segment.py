@@ -68,12 +68,12 @@ class VectorKeys:
         return self._id
 
 
-def test_golden_sealed_segment_exists_for_each_algorithm() -> None:
+def test_golden_encrypted_segment_exists_for_each_algorithm() -> None:
     assert [vector(path)["algorithm"] for path in VECTORS] == ["aes-256-gcm", "chacha20-poly1305"]
 
 
 @pytest.mark.parametrize("path", VECTORS, ids=lambda path: path.stem)
-def test_golden_sealed_segment_decrypts_by_the_documented_format_alone(path: Path) -> None:
+def test_golden_encrypted_segment_decrypts_by_the_documented_format_alone(path: Path) -> None:
     fields = vector(path)
     found = open_by_the_page(bytes.fromhex(fields["segment"]), bytes.fromhex(fields["topic_key"]))
     assert [batch.hex() for batch in found] == fields["batches"]
@@ -82,7 +82,7 @@ def test_golden_sealed_segment_decrypts_by_the_documented_format_alone(path: Pat
 
 
 @pytest.mark.parametrize("path", VECTORS, ids=lambda path: path.stem)
-def test_golden_sealed_segment_decrypts_with_the_current_code(path: Path) -> None:
+def test_golden_encrypted_segment_decrypts_with_the_current_code(path: Path) -> None:
     fields = vector(path)
     segment = memoryview(bytes.fromhex(fields["segment"]))
     header = parse_segment_header(segment)
@@ -101,7 +101,7 @@ def test_golden_sealed_segment_decrypts_with_the_current_code(path: Path) -> Non
 
 
 @pytest.mark.parametrize("path", VECTORS, ids=lambda path: path.stem)
-def test_broker_recovers_and_serves_a_golden_sealed_segment(path: Path) -> None:
+def test_broker_recovers_and_serves_a_golden_encrypted_segment(path: Path) -> None:
     fields = vector(path)
     topic_id, partition = UUID(fields["topic_id"]), fields["partition"]
     files = CrashFiles()

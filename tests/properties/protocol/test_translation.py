@@ -90,7 +90,7 @@ def test_resource_type_decides_whether_its_name_gets_the_namespace_prefix():
     assert [each.resource_name for each in parsed] == ["@zeta/prod.9/orders", "partner", PREFIX + "partner"]
 
 
-def test_shared_topic_entry_is_written_with_its_owners_name_or_the_importers_alias():
+def test_metadata_of_a_shared_topic_has_the_real_name_for_its_owner_and_the_alias_for_importers():
     shared = SharedTopic(m.MetadataResponse.MetadataResponseTopic(name="@zeta/prod.9/orders"))
 
     def shown(translation):

@@ -180,7 +180,7 @@ def play(seed):
 
 
 @pytest.mark.slow
-def test_no_delegation_yields_a_right_that_the_delegate_lacked():
+def test_delegated_admin_can_never_grant_a_right_that_it_lacks():
     delegated = 0
     for seed in SEEDS:
         print("seed", seed)
@@ -204,7 +204,7 @@ SWITCHES = {
         for number, name in enumerate(SWITCHES)
     ],
 )
-def test_delegation_property_fails_when_any_of_its_checks_is_switched_off(monkeypatch, switch):
+def test_delegated_admin_property_test_fails_when_any_permission_check_is_disabled(monkeypatch, switch):
     monkeypatch.setattr(*SWITCHES[switch])
     with pytest.raises(AssertionError, match=r" moved | has no say "):
         for seed in range(300):

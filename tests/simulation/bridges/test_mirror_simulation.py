@@ -612,7 +612,7 @@ def simulate(scenario, seed):
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("scenario", SCENARIOS)
-def test_a_mirror_equals_its_source_or_stops_for_a_true_reason(scenario, seed):
+def test_mirror_topic_equals_its_source_or_stops_with_a_correct_reason_under_random_faults(scenario, seed):
     simulate(scenario, seed)
 
 
@@ -623,7 +623,9 @@ def test_late_command_of_a_former_leader_does_not_shrink_a_recorded_mirror_gap(m
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("seed", [194, 334])
-def test_promotion_waits_until_all_replicas_hide_what_the_source_had_deleted(seed, monkeypatch):
+def test_bridge_promotion_waits_until_all_mirror_replicas_apply_the_sources_log_start_offset(
+    seed, monkeypatch
+):
     monkeypatch.setattr(MirrorWorld, "wanders", False)
     simulate("promotion", seed)
 

@@ -189,11 +189,15 @@ def live(world, seed, monkeypatch):
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.slow
-def test_erasure_certificate_is_true_in_a_cluster_under_random_faults(seed, monkeypatch):
+def test_erasure_certificate_is_issued_only_once_no_copy_remains_in_a_cluster_under_random_faults(
+    seed, monkeypatch
+):
     live(ErasingWorld(seed, backup=seed % 3 == 1), seed, monkeypatch)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.slow_variants
-def test_erasure_certificate_is_true_on_a_single_node_under_random_faults(seed, monkeypatch):
+def test_erasure_certificate_is_issued_only_once_no_copy_remains_on_one_node_under_random_faults(
+    seed, monkeypatch
+):
     live(SingleErasingWorld(seed, backup=seed % 3 == 1), seed, monkeypatch)

@@ -194,7 +194,7 @@ async def nodes_are_replaced_and_removed(world):
     ],
 )
 @pytest.mark.slow
-def test_erasure_order_finishes_in_each_ordinary_situation(story, backup, monkeypatch):
+def test_erasure_order_completes_in_each_scripted_cluster_scenario(story, backup, monkeypatch):
     monkeypatch.setattr(eraser, "TOGETHER_MS", 1000)
     ErasingWorld(size=4, backup=backup).prepare(monkeypatch).run(story)
 

@@ -118,7 +118,7 @@ def test_deleted_topic_offsets_simulation_detects_each_disabled_safety_rule(monk
         run(range(25))
 
 
-def test_offsets_simulation_fails_if_a_move_keeps_the_offsets_of_a_purged_topic(monkeypatch):
+def test_group_offsets_simulation_fails_if_offsets_of_a_purged_topic_are_kept(monkeypatch):
     monkeypatch.setattr(GroupMachine, "_matched", lambda *_: ())
     with pytest.raises(AssertionError, match="wrong offsets"):
         run(range(25))

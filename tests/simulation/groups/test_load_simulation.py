@@ -161,7 +161,7 @@ class World:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-async def test_indexed_offsets_load_equals_a_replay_of_all_history(seed, monkeypatch):
+async def test_loading_group_offsets_through_the_index_equals_replaying_the_entire_log(seed, monkeypatch):
     monkeypatch.setattr(live_records, "OFFSETS_PER_STEP", 3)  # So commits go on while an index is encoded.
     world = await World(seed).run()
     if seed < USUAL_SEEDS:  # Among the soak's many seeds, a rare history never gets an index.

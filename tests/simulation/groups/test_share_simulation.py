@@ -477,7 +477,7 @@ def test_share_simulation_detects_each_disabled_rule_of_waiting_jobs(
             WaitingWorld(seed).run()
 
 
-def test_worker_notes_finish_only_their_own_delivery():
+def test_worker_status_update_finishes_only_the_job_delivery_that_it_names():
     for seed in SEEDS:
         print("seed", seed)
         JobWorld(seed).run()
@@ -506,7 +506,9 @@ def even_if_free(note, run, holder, is_about=notes.is_about):
         (delivery, "TAKEN_LOCKS", 1, "wrong|held twice|needless"),
     ],
 )
-def test_share_simulation_detects_each_disabled_rule_of_worker_notes(monkeypatch, module, rule, broken, harm):
+def test_share_group_simulation_detects_each_disabled_check_of_worker_status_updates(
+    monkeypatch, module, rule, broken, harm
+):
     monkeypatch.setattr(module, rule, broken)
     with pytest.raises(AssertionError, match=harm):
         for seed in range(60):

@@ -116,7 +116,7 @@ def test_streams_group_simulation_detects_each_disabled_safety_rule(monkeypatch,
         run(range(2_000), Application)
 
 
-def test_streams_assignor_is_even_and_moves_only_a_newcomers_share():
+def test_streams_assignor_balances_tasks_and_moves_only_those_that_a_new_member_needs():
     luck = random.Random(1)
 
     def assigned(sizes, standbys, members):

@@ -180,7 +180,7 @@ SEEN: Counter[str] = Counter()
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_only_sealed_mark_stays_correct_through_random_power_cuts(seed: int) -> None:
+def test_encrypted_only_topic_flag_stays_correct_through_random_power_cuts(seed: int) -> None:
     print(f"seed {seed}")
     site = Site(seed)
     for number in range(LIVES):
@@ -190,7 +190,7 @@ def test_only_sealed_mark_stays_correct_through_random_power_cuts(seed: int) -> 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("first", SEEDS[::SEEDS_PER_TEST])
-def test_only_sealed_mark_stays_correct_through_random_power_cuts_with_a_wal(
+def test_encrypted_only_topic_flag_stays_correct_through_random_power_cuts_with_a_wal(
     first: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     replays = 0
@@ -203,7 +203,7 @@ def test_only_sealed_mark_stays_correct_through_random_power_cuts_with_a_wal(
     assert replays
 
 
-def test_only_sealed_simulation_reached_every_state_and_many_power_cuts() -> None:
+def test_encrypted_only_flag_simulation_covers_every_state_and_many_power_cuts() -> None:
     """Every state was met, and most lives ended in the middle of something."""
     if SEEN:
         print(dict(SEEN))

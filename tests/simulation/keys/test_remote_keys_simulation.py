@@ -30,7 +30,7 @@ def run(numbers):
 
 
 @pytest.mark.slow
-def test_every_in_sync_replica_has_the_remote_keys_and_no_other_node_keeps_them():
+def test_every_in_sync_replica_has_the_bucket_encryption_keys_and_no_other_node_keeps_them():
     wanted = {"two leaders made a key", "a piece was replaced", "a disk was lost"}
     assert run(SEEDS).keys() >= wanted
 

@@ -202,7 +202,7 @@ RARE = {
 
 
 @pytest.mark.parametrize("seed", RARE, ids=RARE.get)
-def test_follower_log_survives_the_power_losses_of_known_rare_seeds(seed: int) -> None:
+def test_follower_log_survives_power_loss_in_simulation_seeds_that_once_found_bugs(seed: int) -> None:
     simulate(range(seed, seed + 1))
 
 

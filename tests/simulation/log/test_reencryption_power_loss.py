@@ -63,7 +63,7 @@ def test_reencryption_with_a_wal_survives_a_power_cut_at_every_operation(
     assert replayed
 
 
-def test_reencryption_simulation_finds_plaintext_without_the_wait_for_the_wal(
+def test_reencryption_simulation_finds_plaintext_in_the_wal_if_the_wait_for_it_is_disabled(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     with_wal_everywhere(monkeypatch)

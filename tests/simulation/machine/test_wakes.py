@@ -35,6 +35,6 @@ async def history(seed):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_runner_wakes_its_state_machine_on_time_whatever_the_wall_clock_does(seed):
+def test_state_machine_timer_fires_on_time_despite_wall_clock_jumps(seed):
     with asyncio.Runner(loop_factory=Loop) as runner:
         runner.run(history(seed))

@@ -48,7 +48,7 @@ def said(world, words):
 
 
 @simulated
-async def test_cluster_founder_waits_until_all_named_nodes_have_answered(world):
+async def test_first_node_bootstraps_a_cluster_only_after_all_listed_nodes_have_answered(world):
     first, second, third = pods(world)
     first.start()
     second.start()
@@ -59,13 +59,13 @@ async def test_cluster_founder_waits_until_all_named_nodes_have_answered(world):
 
 
 @simulated
-async def test_cluster_founder_that_lists_only_itself_waits_for_no_other_node(world):
+async def test_first_node_that_lists_only_itself_bootstraps_a_cluster_without_waiting(world):
     pods(world, 1)[0].start()
     await world.whole()
 
 
 @simulated
-async def test_founder_counts_one_empty_node_under_two_names_as_one_answer(world):
+async def test_cluster_bootstrap_counts_one_empty_node_reached_under_two_addresses_once(world):
     first, second, third = pods(world)
     first.start()
     second.start()
@@ -76,7 +76,7 @@ async def test_founder_counts_one_empty_node_under_two_names_as_one_answer(world
 
 
 @pytest.mark.parametrize("fault", ["down", "cut off", "slow"])
-def test_a_founder_on_a_new_disk_founds_no_second_cluster(fault):
+def test_first_node_with_a_wiped_disk_does_not_bootstrap_a_second_cluster(fault):
     async def scenario(world):
         first, *others = await founded(world)
         cluster_id, member = first.image.cluster_id, first.image.nodes.by_id[0].member
@@ -104,7 +104,7 @@ def test_a_founder_on_a_new_disk_founds_no_second_cluster(fault):
 
 
 @simulated
-async def test_two_empty_nodes_found_no_new_cluster_beside_the_third(world):
+async def test_two_wiped_nodes_bootstrap_no_new_cluster_while_the_third_has_data(world):
     first, second, _ = await founded(world)
     empty(first)
     empty(second)
@@ -113,7 +113,7 @@ async def test_two_empty_nodes_found_no_new_cluster_beside_the_third(world):
 
 
 @simulated
-async def test_node_with_the_only_replica_is_replaced_only_by_force(world):
+async def test_replacing_the_node_that_holds_the_only_in_sync_replica_needs_force(world):
     first, second, _ = await founded(world, replicas=(1,))
     empty(second)
     await world.until(lambda: said(world, "node 1 has the only in-sync replica of records-0"))
@@ -148,7 +148,7 @@ def test_member_with_an_empty_disk_is_refused_unless_it_may_be_replaced_automati
     "step", [pytest.param(1, marks=pytest.mark.nightly), pytest.param(11, marks=pytest.mark.slow)]
 )
 @pytest.mark.parametrize("beside_a_cluster", [False, True])
-def test_a_power_cut_in_the_founders_first_start_leaves_one_cluster(beside_a_cluster, step):
+def test_power_cut_during_cluster_bootstrap_results_in_exactly_one_cluster(beside_a_cluster, step):
     async def scenario(world):
         nonlocal was_cut
         first, *_ = await founded(world) if beside_a_cluster else pods(world)

@@ -75,7 +75,7 @@ NARROW, WIDE = ({3}, None), ({5}, "3")
 
 
 @simulated
-async def test_internal_topics_grow_and_shrink_with_the_voters_and_ignore_failures(world):
+async def test_replica_count_of_internal_topics_follows_the_voter_count_but_not_node_failures(world):
     hosts = await begin(world, 5, 3)
     assert await settled(world) == [NARROW, NARROW]
     await restart_with(world, 5)
@@ -97,7 +97,7 @@ async def test_internal_topics_grow_and_shrink_with_the_voters_and_ignore_failur
 
 
 @simulated
-async def test_internal_topics_do_not_keep_a_node_from_leaving(world):
+async def test_replicas_of_internal_topics_do_not_block_draining_and_removing_a_node(world):
     hosts = await begin(world, 5, 5)
     assert await settled(world) == [WIDE, WIDE]
     await hosts[0].submit(DrainNode(4))
@@ -130,7 +130,7 @@ async def test_operators_replica_count_for_an_internal_topic_stays_until_it_is_r
     assert (await settled(world))[0] == NARROW
 
 
-def test_internal_topics_follow_the_voters_after_an_upgrade_unless_set_by_hand_before(monkeypatch):
+def test_upgrade_adapts_internal_topic_replicas_to_the_voter_count_unless_they_were_set_by_hand(monkeypatch):
     from rivven.app import cluster_setup
 
     async def scenario(world):

@@ -51,14 +51,14 @@ async def lose_the_majority_for_a_while(world):
 
 @pytest.mark.slow
 @simulated
-async def test_nodes_without_a_lease_do_not_all_ask_each_other(world):
+async def test_losing_the_quorum_in_a_large_cluster_causes_no_all_to_all_messages(world):
     await world.grow(NODES)
     await lose_the_majority_for_a_while(world)
 
 
 @pytest.mark.slow
 @simulated
-async def test_removed_node_that_reaches_only_one_learner_exits(world):
+async def test_removed_node_exits_even_if_it_can_reach_only_one_non_voting_node(world):
     await world.grow(8)
     removed, witness, *_ = learners(world)
     removed.may_fail = True
@@ -84,7 +84,7 @@ async def test_outdated_clone_of_a_node_exits_soon_after_it_reaches_the_voters(w
 
 @pytest.mark.slow
 @simulated
-async def test_cluster_reforms_when_all_addresses_change_and_the_join_target_starts_last(world):
+async def test_cluster_reconnects_when_all_addresses_change_and_the_seed_node_starts_last(world):
     hosts = await world.grow(NODES)
     named = learners(world)[-1]
     for host in hosts:
@@ -101,7 +101,7 @@ async def test_cluster_reforms_when_all_addresses_change_and_the_join_target_sta
 
 @pytest.mark.slow
 @simulated
-async def test_many_lost_nodes_are_fenced_a_few_at_a_time(world):
+async def test_controller_fences_many_failed_nodes_in_small_batches(world):
     await world.grow(NODES)
     leader, commits = world.leader, []
     leader.log.on_commit.append(lambda _events: commits.append(world.loop.now))

@@ -42,7 +42,7 @@ async def backup_of(world, host):
 
 
 @simulated
-async def test_two_voters_removed_at_once_still_leave_a_majority(world):
+async def test_concurrent_removal_of_two_voters_leaves_a_working_quorum(world):
     first, *others = await world.grow(3)
     for host in others:
         host.may_fail = True
@@ -55,7 +55,7 @@ async def test_two_voters_removed_at_once_still_leave_a_majority(world):
 
 
 @simulated
-async def test_a_voter_is_not_removed_when_another_is_silent_but_not_yet_fenced(world):
+async def test_voter_removal_is_refused_while_another_voter_is_unreachable_but_not_yet_fenced(world):
     first, second, third = await world.grow(3)
     world.cut(second)
     await world.wait(1)
@@ -64,7 +64,7 @@ async def test_a_voter_is_not_removed_when_another_is_silent_but_not_yet_fenced(
 
 
 @simulated
-async def test_a_needed_voter_is_not_replaced_while_it_starts(world):
+async def test_replacing_a_starting_voter_is_refused_if_the_quorum_needs_it(world):
     first, second, third = await world.grow(3)
     await replace(world, second)
     await world.wait(1)
@@ -76,7 +76,7 @@ async def test_a_needed_voter_is_not_replaced_while_it_starts(world):
 
 
 @simulated
-async def test_metadata_leader_can_be_removed_by_a_request_sent_to_itself(world):
+async def test_controller_node_can_be_removed_by_a_request_sent_to_itself(world):
     first, *_ = await world.grow(3)
     first.may_fail = True
     assert await first.submit(RemoveNode(first.id)) is None
@@ -85,7 +85,7 @@ async def test_metadata_leader_can_be_removed_by_a_request_sent_to_itself(world)
 
 
 @simulated
-async def test_a_draining_leader_fences_the_successor_that_does_not_answer(world):
+async def test_draining_controller_fences_a_chosen_successor_that_does_not_answer(world):
     first, second, third = await world.grow(3)
     await first.submit(DrainNode(third.id))
     world.cut(second)
@@ -97,7 +97,7 @@ async def test_a_draining_leader_fences_the_successor_that_does_not_answer(world
 
 
 @simulated
-async def test_a_deposed_leader_that_wakes_gets_no_lease(world):
+async def test_deposed_controller_gets_no_lease_when_it_resumes_after_a_pause(world):
     first, *_ = await world.grow(3)
     world.cut(first)
     first.process.paused = True
@@ -110,7 +110,7 @@ async def test_a_deposed_leader_that_wakes_gets_no_lease(world):
 
 
 @simulated
-async def test_a_suspended_machine_has_no_lease_although_its_monotonic_clock_stood_still(world):
+async def test_node_loses_its_lease_after_a_system_suspend_although_its_monotonic_clock_stood_still(world):
     _, second, _ = await world.grow(3)
     second.membership._heartbeats.send(second.membership.epoch, 0)  # Its answers wait in the socket.
     informed = world.loop.now
@@ -142,7 +142,7 @@ async def test_resumed_node_counts_as_up_to_date_only_once_it_has_the_changes_it
 
 
 @simulated
-async def test_late_answer_gives_no_lease_to_a_leaving_node(world):
+async def test_late_heartbeat_response_gives_no_lease_to_a_node_that_is_shutting_down(world):
     _, second, _ = await world.grow(3)
     second.membership._heartbeats.send(second.membership.epoch, 0)
     await second.process.spawn(second.membership.leave)
@@ -172,7 +172,7 @@ async def test_faulty_metadata_command_does_not_pass_its_exception_to_other_comm
 
 
 @pytest.mark.parametrize(("node_id", "path"), [(0, "quorum"), (1, "quorum"), (1, "member"), (1, "partition")])
-def test_node_with_a_dead_disk_hands_over_and_exits(node_id, path):
+def test_node_with_a_dead_disk_gives_up_leadership_and_exits(node_id, path):
     async def scenario(world):
         host = (await world.grow(3))[node_id]
         host.may_fail = True
@@ -189,7 +189,7 @@ def test_node_with_a_dead_disk_hands_over_and_exits(node_id, path):
 
 
 @simulated
-async def test_a_node_whose_disk_hangs_is_fenced_until_it_answers(world):
+async def test_node_with_a_hanging_disk_is_fenced_until_the_disk_responds(world):
     _, second = await world.grow(2)
     second.process.disk_hangs = True
     await fenced(world, second, 20)
@@ -198,7 +198,7 @@ async def test_a_node_whose_disk_hangs_is_fenced_until_it_answers(world):
 
 
 @simulated
-async def test_the_controller_knows_that_a_disk_hangs_for_as_long_as_it_hears_the_node(world):
+async def test_controller_reports_a_hanging_disk_only_while_that_nodes_heartbeats_arrive(world):
     hosts = await world.grow(3)
 
     async def reported(host):
@@ -226,7 +226,7 @@ async def test_the_controller_knows_that_a_disk_hangs_for_as_long_as_it_hears_th
 
 
 @simulated
-async def test_learner_removed_while_it_starts_exits(world):
+async def test_non_voting_node_that_is_removed_during_its_start_exits(world):
     first, second = await world.grow(2)
     await second.stop()
     second.opening_seconds, second.may_fail = 2, True
@@ -237,7 +237,7 @@ async def test_learner_removed_while_it_starts_exits(world):
 
 
 @simulated
-async def test_cluster_reforms_when_all_addresses_change_and_only_a_learner_is_the_join_target(world):
+async def test_cluster_reconnects_when_all_addresses_change_and_the_only_seed_node_is_a_non_voter(world):
     await world.grow(3)
     hosts = await world.grow(4)
     for host in hosts:
@@ -292,7 +292,7 @@ def test_first_start_of_a_node_survives_a_power_cut_at_any_step(prepare, stride)
 
 
 @simulated
-async def test_founder_restored_from_a_backup_of_when_it_was_alone_exits(world):
+async def test_first_node_restored_from_a_backup_that_predates_the_other_nodes_exits_as_outdated(world):
     [first] = await world.grow(1)
     backup = first.disk.copy()
     await world.grow(2)
@@ -306,7 +306,7 @@ async def test_founder_restored_from_a_backup_of_when_it_was_alone_exits(world):
 
 
 @simulated
-async def test_founder_restored_from_an_early_backup_exits_even_after_it_was_replaced(world):
+async def test_first_node_restored_from_an_early_backup_exits_as_outdated_even_after_its_replacement(world):
     [first] = await world.grow(1)
     backup = first.disk.copy()
     await world.grow(3)
@@ -318,7 +318,7 @@ async def test_founder_restored_from_an_early_backup_exits_even_after_it_was_rep
 
 
 @simulated
-async def test_one_of_two_clones_of_a_node_that_start_together_exits(world):
+async def test_one_of_two_cloned_nodes_exits_when_both_start_together(world):
     *_, third = await world.grow(3)
     await third.stop()
     twin = Host(world, third.id, [])
@@ -332,7 +332,7 @@ async def test_one_of_two_clones_of_a_node_that_start_together_exits(world):
 
 
 @simulated
-async def test_node_that_has_begun_to_join_never_founds_a_cluster(world):
+async def test_node_with_an_interrupted_join_never_bootstraps_its_own_cluster(world):
     second = await joining(world)
     second.disk.faults.append(Fault("open", errno.EIO, "member"))
     second.may_fail = True
@@ -357,7 +357,7 @@ async def test_node_restored_from_a_backup_exits_when_the_only_voter_with_newer_
 
 
 @simulated
-async def test_greeting_with_only_the_cluster_secret_cannot_mark_a_founder_as_outdated(world):
+async def test_non_member_that_knows_the_cluster_secret_cannot_make_the_first_node_exit_as_outdated(world):
     [first] = await world.grow(1)
     stranger = Peer(9, "key", "", msgpack.encode(Hello(99 << 32 | 9)), "")
     greeting = msgpack.encode({"levels": LEVELS, "seen": {1 << 32: ("process", 999, "a guess")}})
@@ -405,7 +405,7 @@ async def test_node_id_too_large_for_partition_rows_is_refused(world):
 
 
 @simulated
-async def test_old_majority_exits_when_it_meets_the_recovered_node(world):
+async def test_former_voters_exit_when_they_meet_a_node_that_ran_disaster_recovery(world):
     *old, survivor = await world.grow(3)
     survivor.kill()
     world.one_history = False
@@ -462,7 +462,7 @@ def test_cluster_recovery_survives_a_power_cut_at_any_step(stride):
 
 
 @simulated
-async def test_a_controller_with_a_full_disk_hands_over_but_not_to_another_full_one(world):
+async def test_controller_with_a_full_disk_resigns_only_in_favour_of_a_node_with_free_space(world):
     def fill(host, full=True):
         host.disk.capacity_bytes = host.disk._used_bytes + (1 << 20 if full else 1 << 40)
 

@@ -101,7 +101,7 @@ async def test_metadata_command_whose_answer_is_lost_succeeds_once(world):
 
 
 @simulated
-async def test_a_repeated_creation_does_not_bring_back_the_id_of_a_deleted_topic(world):
+async def test_retried_create_topic_command_does_not_reuse_the_id_of_a_deleted_topic(world):
     first, second, _ = await world.grow(3)
     handlers, decided = first.process.cluster.links.handlers, []
     decide = handlers[Call.SUBMIT]
@@ -128,7 +128,7 @@ async def test_a_repeated_creation_does_not_bring_back_the_id_of_a_deleted_topic
         for column, seconds in enumerate([0.8, 4.5, 20])
     ],
 )
-def test_a_stall_of_all_nodes_changes_no_leader_and_fences_nobody(order, seconds):
+def test_pause_of_all_nodes_causes_no_election_and_no_fencing(order, seconds):
     async def scenario(world):
         hosts = await world.grow(3)
         before = hosts[0].log.member.term, [host.membership.epoch for host in hosts]
@@ -145,7 +145,7 @@ def test_a_stall_of_all_nodes_changes_no_leader_and_fences_nobody(order, seconds
 
 
 @simulated
-async def test_a_leader_that_stalls_again_and_again_still_fences_a_silent_node(world):
+async def test_repeatedly_stalling_controller_still_fences_an_unresponsive_node(world):
     first, _, third = await world.grow(3)
     third.process.paused = True
     for _ in range(20):
@@ -158,7 +158,7 @@ async def test_a_leader_that_stalls_again_and_again_still_fences_a_silent_node(w
 
 
 @simulated
-async def test_a_node_that_the_metadata_leader_cannot_connect_to_gives_up_its_session(world):
+async def test_node_that_the_controller_cannot_connect_to_is_fenced_and_loses_its_lease(world):
     first, second, _ = await world.grow(3)
     handlers = second.process.cluster.links.handlers
     stepped = handlers.pop(Call.STEP)

@@ -91,7 +91,7 @@ def tap(world: World) -> list[tuple[int, bytes]]:
     return sent
 
 
-async def test_quorum_start_applies_committed_entries_and_a_lone_voter_leads_without_a_tick(
+async def test_single_raft_voter_applies_committed_entries_at_start_and_becomes_leader_at_once(
     world: World,
 ) -> None:
     [host] = await grow(world, 1)
@@ -102,14 +102,14 @@ async def test_quorum_start_applies_committed_entries_and_a_lone_voter_leads_wit
     assert (host.topics, host.member.leader, world.log) == ({"t1"}, 1, {})
 
 
-async def test_empty_quorum_member_waits_for_a_leader(world: World) -> None:
+async def test_empty_raft_member_waits_for_a_leader(world: World) -> None:
     host = await world.add(2)
     await world.step(50)
     assert host.member.status() == (0, 0, 0, 0, 0, set(), set(), False, {})
     assert isinstance(world.create(host).exception(), NotLeading)
 
 
-async def test_overwritten_quorum_entries_are_never_applied_even_after_a_restart(world: World) -> None:
+async def test_overwritten_raft_entries_are_never_applied_even_after_a_restart(world: World) -> None:
     old, *_ = await grow(world, 3)
     lost = [world.create(old) for _ in range(9)]
     await depose(world, old)
@@ -123,7 +123,7 @@ async def test_overwritten_quorum_entries_are_never_applied_even_after_a_restart
     assert old.member.status().last_index == world.leader.member.status().last_index
 
 
-async def test_new_quorum_member_gets_a_snapshot_that_names_it_and_applies_it_once_durable(
+async def test_new_raft_member_gets_a_snapshot_that_names_it_and_applies_it_once_durable(
     world: World,
 ) -> None:
     await grow(world, 1)
@@ -157,14 +157,14 @@ async def test_a_voter_does_not_campaign_while_it_stores_a_snapshot(
     assert world.counts["snapshots"] >= 3
 
 
-async def test_quorum_snapshot_that_failed_to_send_is_sent_again(world: World) -> None:
+async def test_raft_snapshot_that_failed_to_send_is_sent_again(world: World) -> None:
     refusals = [True, True]
     world.refuses = lambda to, message, is_snapshot: is_snapshot and refusals and refusals.pop()
     await grow(world, 1, 1)
     assert not refusals
 
 
-async def test_quorum_entries_are_not_streamed_to_an_unreachable_member(world: World) -> None:
+async def test_raft_entries_are_not_streamed_to_an_unreachable_member(world: World) -> None:
     await grow(world, 1, 1)
     tried = []
     world.refuses = lambda to, message, is_snapshot: tried.append(message) or True
@@ -172,7 +172,7 @@ async def test_quorum_entries_are_not_streamed_to_an_unreachable_member(world: W
     assert b'"t1"' in b"".join(tried) and b'"t9"' not in b"".join(tried)
 
 
-async def test_only_a_learner_that_answers_and_has_caught_up_is_promoted(world: World) -> None:
+async def test_raft_learner_is_promoted_to_voter_only_when_reachable_and_caught_up(world: World) -> None:
     leader, second, third = await grow(world, 1, 2)
     assert not leader.member.change_members({1, 2, 4}, set())
     assert not second.member.change_members({1, 2, 3}, set())
@@ -191,14 +191,14 @@ async def test_only_a_learner_that_answers_and_has_caught_up_is_promoted(world: 
     assert third.member.status().voters == {1, 2, 3}
 
 
-async def test_quorum_leader_that_removes_itself_hands_over_leadership(world: World) -> None:
+async def test_raft_leader_that_removes_itself_hands_over_leadership(world: World) -> None:
     old, *_ = await grow(world, 3, 1)
     await world.until(lambda: world.arrange({2, 3, 4}))
     assert not old.runner.leads
     await answer(world, world.create(world.leader))
 
 
-async def test_quorum_leadership_is_handed_over_or_kept_if_nobody_takes_it(world: World) -> None:
+async def test_raft_leadership_is_handed_over_or_kept_if_nobody_takes_it(world: World) -> None:
     first, second, third = await grow(world, 3)
     third.kill()
     first.member.transfer_to(3)
@@ -210,7 +210,7 @@ async def test_quorum_leadership_is_handed_over_or_kept_if_nobody_takes_it(world
     assert (await answer(world, decided)).name == "t1"
 
 
-async def test_a_lone_voter_sends_nothing_in_a_term_that_it_could_forget(world: World) -> None:
+async def test_single_raft_voter_sends_no_message_before_its_term_is_durable(world: World) -> None:
     leader, learner = await grow(world, 1, 1)
     term = learner.member.status().term
     await restart(leader)
@@ -219,7 +219,7 @@ async def test_a_lone_voter_sends_nothing_in_a_term_that_it_could_forget(world: 
     assert (leader.member.status().term, learner.member.status().term) == (term + 1, term)
 
 
-async def test_quorum_commands_of_one_event_loop_turn_share_a_write_and_a_message(world: World) -> None:
+async def test_raft_commands_of_one_event_loop_turn_share_a_write_and_a_message(world: World) -> None:
     leader, *_ = await grow(world, 3)
     sent, end = tap(world), leader.files.size(PATH)
     for _ in range(500):
@@ -230,7 +230,9 @@ async def test_quorum_commands_of_one_event_loop_turn_share_a_write_and_a_messag
     assert b'"t1"' in message and b'"t1"' in frame and b'"t500"' in frame
 
 
-async def test_quorum_replies_without_events_share_one_entry_and_need_a_majority(world: World) -> None:
+async def test_raft_commands_that_change_nothing_share_one_log_entry_and_still_need_a_majority(
+    world: World,
+) -> None:
     leader, *_ = await grow(world, 3)
     commands = [CreateTopic(name, UUID(int=9, version=4), validate_only=True) for name in ("fine", "no good")]
     before = leader.runner.applied_index
@@ -258,7 +260,7 @@ async def test_snapshot_installed_over_a_waiting_command_leaves_its_outcome_unkn
     assert "t1" in old.topics
 
 
-async def test_quorum_journal_rewrite_under_load_keeps_concurrent_appends(
+async def test_raft_journal_rewrite_under_load_keeps_concurrent_appends(
     world: World, early_rewrites: None
 ) -> None:
     [host] = await grow(world, 1)
@@ -273,7 +275,7 @@ async def test_quorum_journal_rewrite_under_load_keeps_concurrent_appends(
         await world.settle()
 
 
-async def test_sealed_quorum_journal_is_rewritten_when_its_key_nears_the_use_limit(
+async def test_encrypted_raft_journal_is_rewritten_when_its_key_nears_the_use_limit(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(journal_sealing, "SEALS_MAX", 120)
@@ -289,7 +291,7 @@ async def test_sealed_quorum_journal_is_rewritten_when_its_key_nears_the_use_lim
     assert not host.files.content(PATH).startswith(header) and b'"t100"' not in host.files.content(PATH)
 
 
-async def test_damage_in_a_rewritten_quorum_journal_is_refused(
+async def test_damage_in_a_rewritten_raft_journal_is_refused(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     [host] = await grow(world, 1)
@@ -305,7 +307,7 @@ async def test_damage_in_a_rewritten_quorum_journal_is_refused(
         await host.start()
 
 
-async def test_quorum_snapshot_larger_than_a_frame_is_stored_sent_and_read_back(world: World) -> None:
+async def test_raft_snapshot_larger_than_a_frame_is_stored_sent_and_read_back(world: World) -> None:
     world.machine = Blobs
     blobs = [bytes([n]) * (1 << 20) for n in range(17)]
     assert sum(map(len, blobs)) > journal_frames.PAYLOAD_BYTES_MAX
@@ -317,7 +319,7 @@ async def test_quorum_snapshot_larger_than_a_frame_is_stored_sent_and_read_back(
     assert host.runner.committed.blobs == blobs
 
 
-async def test_quorum_snapshots_are_encoded_and_decoded_in_time_slices(world: World) -> None:
+async def test_raft_snapshots_are_encoded_and_decoded_in_time_slices(world: World) -> None:
     steps: list[int] = []
 
     class Watched(Blobs):
@@ -338,7 +340,7 @@ async def test_quorum_snapshots_are_encoded_and_decoded_in_time_slices(world: Wo
     assert max(map(steps.count, set(steps))) <= 3 * journal_frames.SNAPSHOT_SLICE  # A step has three turns.
 
 
-async def test_new_quorum_leader_copies_its_state_in_time_slices(
+async def test_new_raft_leader_copies_its_state_in_time_slices(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(replicated, "LOAD_SLICE", 2)
@@ -350,7 +352,7 @@ async def test_new_quorum_leader_copies_its_state_in_time_slices(
     assert await answer(world, host.runner.submit(b"y")) == 50
 
 
-async def test_oversized_quorum_entry_is_refused_and_changes_nothing(world: World) -> None:
+async def test_oversized_raft_entry_is_refused_and_changes_nothing(world: World) -> None:
     world.machine = Blobs
     [host] = await grow(world, 1)
     first, large, last = map(host.runner.submit, (b"a", bytes(replicated.ENTRY_BYTES_MAX), b"b"))
@@ -360,7 +362,7 @@ async def test_oversized_quorum_entry_is_refused_and_changes_nothing(world: Worl
 
 
 @pytest.mark.parametrize("disk", ["full", "hanging"])
-async def test_quorum_leader_that_cannot_write_steps_down_and_rejoins_later(world: World, disk: str) -> None:
+async def test_raft_leader_that_cannot_write_steps_down_and_rejoins_later(world: World, disk: str) -> None:
     old, *_ = await grow(world, 3)
     old.files.capacity_bytes, old.speed = (0, 1) if disk == "full" else (ROOM, 0)
     waiting = world.create(old)
@@ -400,7 +402,7 @@ async def test_slow_disks_cause_no_election(world: World) -> None:
     assert world.leader is leader and len(world.leaders) == 1 and not world.acknowledged
 
 
-async def test_dead_disk_stops_the_quorum_member(world: World) -> None:
+async def test_dead_disk_stops_the_raft_member(world: World) -> None:
     [host] = await grow(world, 1)
     host.files.faults.append(Fault("sync"))
     waiting = world.create(host)
@@ -410,7 +412,7 @@ async def test_dead_disk_stops_the_quorum_member(world: World) -> None:
     assert isinstance(waiting.exception(), CommitUnknown) and not host.runner.leads
 
 
-async def test_quorum_member_that_lost_acknowledged_entries_stops(world: World) -> None:
+async def test_raft_member_that_lost_acknowledged_entries_stops(world: World) -> None:
     _, host, _ = await grow(world, 3)
     backup = host.files.content(PATH)
     await load(world, 10)
@@ -422,7 +424,7 @@ async def test_quorum_member_that_lost_acknowledged_entries_stops(world: World) 
         await world.step(10)
 
 
-async def test_unreadable_quorum_entry_stops_the_member_and_is_not_skipped(world: World) -> None:
+async def test_unreadable_raft_entry_stops_the_member_and_is_not_skipped(world: World) -> None:
     world.machine = Blobs
     leader, learner = await grow(world, 1, 1)
     for blob in (b"a", b"new", b"b"):
@@ -435,7 +437,7 @@ async def test_unreadable_quorum_entry_stops_the_member_and_is_not_skipped(world
         await restart(leader)
 
 
-async def test_quorum_listener_that_raises_does_not_affect_others(
+async def test_raft_listener_that_raises_does_not_affect_others(
     world: World, caplog: pytest.LogCaptureFixture
 ) -> None:
     [leader] = await grow(world, 1)
@@ -449,7 +451,7 @@ async def test_quorum_listener_that_raises_does_not_affect_others(
     assert caplog.text.count("a listener failed") == 3
 
 
-async def test_malformed_and_misdirected_quorum_messages_are_dropped(world: World) -> None:
+async def test_malformed_and_misdirected_raft_messages_are_dropped(world: World) -> None:
     leader, second, third = await grow(world, 3)
     sent = tap(world)
     world.isolate(leader)
@@ -465,7 +467,7 @@ async def test_malformed_and_misdirected_quorum_messages_are_dropped(world: Worl
     assert second.member.status().last_index == before[0].last_index + 1
 
 
-async def test_waiting_for_a_quorum_index_ends_when_it_is_applied_or_the_member_closes(world: World) -> None:
+async def test_waiting_for_a_raft_index_ends_when_it_is_applied_or_the_member_closes(world: World) -> None:
     leader, learner = await grow(world, 1, 1)
     index = leader.runner.applied_index
     soon, never = (asyncio.ensure_future(learner.runner.reached(index + n)) for n in (1, 2))
@@ -477,7 +479,7 @@ async def test_waiting_for_a_quorum_index_ends_when_it_is_applied_or_the_member_
         await never
 
 
-async def test_recovered_quorum_member_keeps_all_entries_and_ignores_the_old_members(world: World) -> None:
+async def test_recovered_raft_member_keeps_all_entries_and_ignores_the_old_members(world: World) -> None:
     host, *others = await grow(world, 3)
     before = host.member.status()
     world.create(host)

@@ -82,7 +82,7 @@ class Sharing:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_one_busy_node_of_three_gets_nine_tenths_of_a_quota_which_follows_the_load(seed):
+def test_only_busy_node_of_three_gets_most_of_a_cluster_wide_quota_even_when_the_load_moves(seed):
     sharing = Sharing(seed)
     sharing.wants |= {0: 5000, 1: 25, 2: 25}
     sharing.run(20)
@@ -126,7 +126,7 @@ def test_tenant_never_gets_much_more_than_its_quota_under_random_faults(seed):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_client_gets_its_quota_whatever_the_wall_clock_does(seed):
+def test_client_quota_rate_is_unaffected_by_wall_clock_jumps(seed):
     now_ms, served = 0, Counter()
     clock = RestlessClock(lambda: now_ms, seed)
     quotas = Quotas(lambda: (1, {(("user", "alice"),): {FETCH_BYTES: QUOTA}}), RequestRates())
@@ -169,7 +169,7 @@ def test_node_that_is_down_loses_its_quota_share_and_its_usage_totals():
     assert sharing.part(13, 30, 0) > 0.95 and sharing.meters[0].refusal("connections") is None
 
 
-def test_quota_report_names_only_the_active_realms():
+def test_quota_usage_report_lists_only_active_tenants_and_namespaces():
     sharing = Sharing(0)
     for number in range(10, 1010):
         sharing.nodes[0].open(f"idle-{number}", number, {"consumer_byte_rate": QUOTA}, None).add("storage", 9)

@@ -137,7 +137,7 @@ def test_outage_simulation_loses_a_committed_record_with_a_safety_rule_disabled(
         simulate(range(100))
 
 
-def test_crashed_leader_yields_to_an_isr_member_that_stopped_cleanly():
+def test_after_an_outage_a_cleanly_stopped_isr_member_is_elected_over_the_crashed_leader():
     async def scenario(world):
         await world.begin((1, 2))
         await world.lose_power([1], damaged=[1])
@@ -152,7 +152,7 @@ def test_crashed_leader_yields_to_an_isr_member_that_stopped_cleanly():
     Doubting().run(scenario)
 
 
-def test_two_of_three_nodes_serve_after_a_wait_although_the_third_never_returns():
+def test_after_a_full_outage_two_of_three_replicas_elect_a_leader_although_the_third_never_returns():
     async def scenario(world):
         await world.begin((1, 2, 3))
         await world.lose_power(world.ids, damaged=[1])
@@ -166,7 +166,7 @@ def test_two_of_three_nodes_serve_after_a_wait_although_the_third_never_returns(
     Doubting().run(scenario)
 
 
-def test_the_only_node_that_returns_leads_after_a_wait_and_warns(caplog):
+def test_after_a_full_outage_the_only_returning_replica_leads_after_a_wait_and_logs_a_warning(caplog):
     async def scenario(world):
         await world.begin((1, 2))
         await world.lose_power([1, 2], damaged=[])
@@ -208,7 +208,7 @@ def test_election_after_an_outage_does_not_wait_for_a_member_whose_replica_is_of
     Doubting().run(scenario)
 
 
-def test_a_longer_replica_that_has_missed_a_deletion_does_not_lead():
+def test_after_an_outage_a_longer_replica_that_missed_a_record_deletion_is_not_elected():
     async def scenario(world):
         await world.begin((1, 2, 3))
         await world.write()
@@ -239,7 +239,7 @@ def test_a_longer_replica_that_has_missed_a_deletion_does_not_lead():
     Doubting().run(scenario)
 
 
-def test_isr_member_with_a_full_disk_is_trusted_again_once_it_has_caught_up():
+def test_crashed_isr_member_with_a_full_disk_is_electable_again_once_it_has_caught_up():
     async def scenario(world):
         await world.begin((1, 2))
         world.kill(2)
@@ -252,7 +252,7 @@ def test_isr_member_with_a_full_disk_is_trusted_again_once_it_has_caught_up():
     Doubting().run(scenario)
 
 
-def test_the_last_member_that_is_offline_names_the_intact_replica_of_a_late_node(caplog):
+def test_offline_last_isr_member_is_reported_with_the_node_that_has_an_intact_replica(caplog):
     async def scenario(world):
         await world.begin((1, 2, 3))
         segments = {node: world.segments(node)[0] for node in (1, 2)}

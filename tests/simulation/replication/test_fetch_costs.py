@@ -216,7 +216,7 @@ def test_share_group_members_share_the_periodic_check_for_expired_locks(monkeypa
     ("verdict", "fields", "value"),
     [(RELEASE, {}, b"first"), (None, {"epoch": sessions.CLOSE}, b"first"), (ACCEPT, {}, b"second")],
 )
-def test_released_record_or_room_in_the_window_wakes_another_share_group_member(verdict, fields, value):
+def test_releasing_or_acknowledging_a_record_wakes_another_waiting_share_group_member(verdict, fields, value):
     async def scenario(world):
         await world.share([(2,)] * 2, partition_max_record_locks=1)
         holder, other = [await world.member(name, node=2) for name in "ab"]

@@ -138,7 +138,7 @@ def test_replica_about_to_be_purged_does_not_join_the_isr_of_the_restored_topic(
     Disks().run(scenario)
 
 
-def test_full_disk_does_not_purge_a_deleted_topic_too_small_to_matter():
+def test_full_disk_does_not_purge_a_soft_deleted_topic_that_would_free_little_space():
     async def scenario(world):
         await world.deleted(size=10)
         world.full |= {1, 2, 3}
@@ -148,7 +148,7 @@ def test_full_disk_does_not_purge_a_deleted_topic_too_small_to_matter():
     Disks().run(scenario)
 
 
-def test_purge_of_the_last_replica_of_a_deleted_topic_ends_its_undo_and_is_audited(caplog):
+def test_purging_the_last_replica_of_a_soft_deleted_topic_makes_it_unrestorable_and_is_audited(caplog):
     async def scenario(world):
         await world.deleted()
         world.full |= {1, 2, 3}
@@ -160,7 +160,7 @@ def test_purge_of_the_last_replica_of_a_deleted_topic_ends_its_undo_and_is_audit
     Disks().run(scenario)
 
 
-def test_replica_of_a_deleted_topic_is_not_purged_while_the_other_is_down(caplog):
+def test_full_disk_purges_no_replica_of_a_soft_deleted_topic_while_its_other_replica_is_down(caplog):
     async def scenario(world):
         await world.deleted((1, 2), min_insync_replicas=1)
         await world.stop(2)
@@ -175,7 +175,7 @@ def test_replica_of_a_deleted_topic_is_not_purged_while_the_other_is_down(caplog
     Disks().run(scenario)
 
 
-def test_replicas_of_a_deleted_topic_are_not_purged_beside_older_nodes(caplog):
+def test_full_disk_purges_no_replica_of_a_soft_deleted_topic_in_a_mixed_version_cluster(caplog):
     async def scenario(world):
         await world.deleted()
         world.full.add(1)
@@ -187,7 +187,7 @@ def test_replicas_of_a_deleted_topic_are_not_purged_beside_older_nodes(caplog):
     Disks(level=PURGED_REPLICAS_LEVEL - 1).run(scenario)
 
 
-def test_a_purged_replica_wins_no_unclean_election_until_the_others_are_removed():
+def test_purged_replica_wins_no_unclean_election_until_the_other_replicas_are_removed():
     async def scenario(world):
         await world.deleted((1, 2), unclean_leader_election_enable="true")
         world.full.add(1)
@@ -220,7 +220,7 @@ def test_reassignment_waits_for_no_purged_replica_and_keeps_the_records():
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_undo_of_a_topic_deletion_survives_crashes_races_and_two_full_disks(seed):
+def test_soft_deleted_topic_stays_restorable_through_crashes_races_and_two_full_disks(seed):
     async def scenario(world):
         random, roomy = world.random, seed % 3 + 1
         await world.deleted((1, 2, 3), (3, 2, 1), encryption_enabled=str(seed % 2 == 1).lower())

@@ -53,7 +53,7 @@ def gauges(world, node):
 
 
 @simulated
-async def test_followers_sync_beside_the_leader_and_share_one_read(world):
+async def test_followers_fsync_in_parallel_with_the_leader_and_share_one_read_of_its_log(world):
     await world.topic()
     await world.produce(A)
     copy, heard, reads = world.copy(1), [], calls_of(world, LogReader, "read")
@@ -93,7 +93,7 @@ async def test_large_batches_reach_the_followers_without_a_disk_read_while_memor
 
 
 @simulated
-async def test_a_large_batch_that_the_disk_refused_reaches_no_follower(world):
+async def test_large_batch_that_the_leader_fails_to_write_reaches_no_follower(world):
     large, copy = await large_batches_wait_for_a_thread(world), world.copy(1)
     with world.monkeypatch.context() as patch:
         full = WriteFailed(OSError(errno.ENOSPC, "full"), 0, False)
@@ -105,7 +105,7 @@ async def test_a_large_batch_that_the_disk_refused_reaches_no_follower(world):
 
 
 @simulated
-async def test_a_leader_without_its_lease_acknowledges_nothing_alone(world):
+async def test_partition_leader_without_a_lease_acknowledges_no_write_that_followers_lack(world):
     await world.topic()
     world.cut, copy, heard, roles = {(2, 1), (3, 1)}, world.copy(1), [], []
     world.up[1].replicas.on_role.append(lambda partition: roles.append(partition.leads))
@@ -122,7 +122,9 @@ async def test_a_leader_without_its_lease_acknowledges_nothing_alone(world):
 
 
 @simulated
-async def test_isolated_leader_gives_up_leadership_it_cannot_commit_under_and_regains_it_later(world):
+async def test_isolated_leader_resigns_from_partitions_it_cannot_commit_to_and_leads_again_after_healing(
+    world,
+):
     for name, replicas in (("t", (1, 2, 3)), ("pair", (1, 2)), ("single", (1,))):
         await world.topic(replicas, name=name)
     copy, pair, single = (world.copy(1, name=name) for name in ("t", "pair", "single"))
@@ -144,7 +146,7 @@ async def test_isolated_leader_gives_up_leadership_it_cannot_commit_under_and_re
 
 
 @simulated
-async def test_a_follower_that_knows_a_newer_leader_keeps_no_client_at_the_old_one(world):
+async def test_old_leader_refuses_clients_once_a_follower_tells_it_of_a_newer_leader(world):
     await world.topic((1, 2), min_insync_replicas=1)
     await world.topic((1,), name="single")
     world.up[1].leased, world.up[1].deaf = False, True
@@ -168,7 +170,7 @@ async def test_stalled_leader_drops_no_follower_from_the_isr(world):
     assert (copy.leads, world.row().synced) == (True, (1, 2, 3))
 
 
-def test_a_leader_that_only_the_voters_reach_hands_over(monkeypatch):
+def test_partition_leader_that_its_followers_cannot_reach_gives_up_leadership(monkeypatch):
     async def scenario(world):
         await world.topic()
         await world.topic((1, 2), name="pair")
@@ -297,7 +299,7 @@ async def test_follower_with_a_full_disk_leaves_the_isr_and_rejoins(world):
 
 
 @simulated
-async def test_a_leader_with_a_full_disk_hands_over_if_enough_others_have_room(world):
+async def test_leader_with_a_full_disk_gives_up_leadership_if_enough_followers_have_space(world):
     full, directory = set(), type(world.up[1].directory)
     world.monkeypatch.setattr(directory, "accepting", property(lambda it: it.identity.node_id not in full))
     await world.topic()
@@ -310,7 +312,7 @@ async def test_a_leader_with_a_full_disk_hands_over_if_enough_others_have_room(w
 
 
 @simulated
-async def test_replica_roles_do_not_wait_for_keys_and_no_stale_replica_is_hosted(world):
+async def test_pending_encryption_keys_delay_no_leader_change_and_stale_metadata_opens_no_replica(world):
     topic_id = await world.topic()
     replicas, stale = world.up[2].replicas, world.up[2].metadata.image.topics["t"]
     world.keys[2].answering.clear()
@@ -334,7 +336,7 @@ async def test_replica_roles_do_not_wait_for_keys_and_no_stale_replica_is_hosted
 
 
 @simulated
-async def test_moved_replicas_are_deleted_but_their_keys_only_with_the_topic(world):
+async def test_reassigned_replica_is_deleted_but_its_encryption_keys_stay_until_the_topic_is_deleted(world):
     topic_id = await world.topic(encryption_enabled="true")
     await world.produce(A)
     await world.stop(3)
@@ -347,7 +349,7 @@ async def test_moved_replicas_are_deleted_but_their_keys_only_with_the_topic(wor
 
 
 @pytest.mark.parametrize("first", [1, pytest.param(2, marks=pytest.mark.slow)])
-def test_replica_moves_away_and_back_with_a_power_cut_at_each_step(first):
+def test_reassigning_a_replica_away_and_back_survives_a_power_cut_at_each_step(first):
     async def scenario(world):
         topic_id = await world.topic((1, 2))
         await world.produce(A, B)
@@ -405,7 +407,7 @@ async def test_leader_loses_leadership_when_a_follower_finds_damage_in_its_log(w
 
 
 @simulated
-async def test_node_with_a_dead_disk_hands_over_and_the_last_replica_is_never_dropped(world):
+async def test_leader_with_a_dead_disk_gives_up_leadership_and_the_last_replica_keeps_its_data(world):
     await world.topic((1, 2))
     await world.produce(A)
     world.up[1].directory.committer.fail(OSError(errno.EIO, "dead"))
@@ -452,7 +454,7 @@ async def test_follower_that_missed_several_unclean_elections_counts_its_lost_re
 
 
 @simulated
-async def test_an_unclean_election_truncates_into_a_gap_of_a_topic_that_is_not_compacted(world):
+async def test_unclean_election_can_truncate_into_an_offset_gap_of_a_formerly_compacted_topic(world):
     topic_id = await world.topic((1, 2), cleanup_policy="compact", min_insync_replicas=1)
     await world.produce(A)
     await world.produce(B)
@@ -475,7 +477,7 @@ async def test_an_unclean_election_truncates_into_a_gap_of_a_topic_that_is_not_c
 
 
 @simulated
-async def test_follower_that_missed_a_tombstone_resyncs_and_reaches_the_end_of_the_gap(world):
+async def test_follower_that_missed_a_compacted_tombstone_resyncs_and_reaches_the_log_end(world):
     await world.topic(cleanup_policy="compact")
     await world.produce(A, B)
     await world.stop(3)
@@ -492,7 +494,9 @@ async def test_follower_that_missed_a_tombstone_resyncs_and_reaches_the_end_of_t
 
 
 @simulated
-async def test_tombstone_below_an_inherited_removal_mark_is_kept_until_the_mark_can_rise(world):
+async def test_compaction_keeps_a_tombstone_until_its_removal_can_raise_the_inherited_tombstone_watermark(
+    world,
+):
     await world.topic((1,), cleanup_policy="compact")
     await world.produce((b"a", None))
     log = world.copy(1).log
@@ -517,7 +521,7 @@ async def test_compaction_waits_for_a_follower_only_while_it_makes_progress(worl
 
 
 @simulated
-async def test_follower_reaches_a_log_end_that_a_repair_gave_up(world):
+async def test_follower_reaches_the_log_end_although_log_repair_dropped_the_last_offsets(world):
     await world.topic((1, 2))
     await world.produce(A)
     path, end = world.copy(1).log.path, 2**32
@@ -536,7 +540,9 @@ async def test_follower_reaches_a_log_end_that_a_repair_gave_up(world):
 
 
 @simulated
-async def test_files_of_truncated_bytes_are_limited_and_deleted_with_their_segment(world):
+async def test_files_that_keep_truncated_log_bytes_are_limited_in_number_and_deleted_with_their_segment(
+    world,
+):
     topic_id = await world.topic()
     for _ in range(EARLIER_FILES_MAX + 3):
         await world.produce(A)
@@ -567,7 +573,7 @@ async def test_malformed_and_repeated_replication_messages_are_refused(world):
 
 
 @simulated
-async def test_batches_whose_epochs_go_back_are_copied_under_the_leaders_epochs(world):
+async def test_follower_copies_batches_with_a_corrupt_leader_epoch_under_the_leaders_recorded_epoch(world):
     topic_id = await world.topic((1,))
     for record in (A, B):
         await world.produce(record)
@@ -578,7 +584,7 @@ async def test_batches_whose_epochs_go_back_are_copied_under_the_leaders_epochs(
 
 
 @simulated
-async def test_wrong_timestamps_of_an_old_version_are_corrected_for_followers(world):
+async def test_wrong_batch_timestamps_stored_by_an_old_version_are_corrected_when_replicated(world):
     topic_id, now = await world.topic((1,)), world.now_ms()
     log = world.copy(1).log
     for number, claimed in enumerate((-1, 0, now + 99)):

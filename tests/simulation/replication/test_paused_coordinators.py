@@ -54,7 +54,7 @@ async def replaced_during_a_pause(world):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_replaced_coordinator_gives_no_stale_answer(seed):
+def test_group_coordinator_replaced_during_a_pause_gives_no_stale_answer(seed):
     Coordinators(seed).run(replaced_during_a_pause)
 
 
@@ -84,7 +84,7 @@ def test_paused_coordinator_simulation_detects_each_disabled_safety_rule(rule, m
 
 
 @pytest.mark.parametrize("replicas", [(1,), (1, 2, 3)])
-def test_without_a_quorum_a_coordinator_answers_at_once_while_its_followers_fetch(replicas):
+def test_group_coordinator_answers_without_a_quorum_as_long_as_its_followers_fetch(replicas):
     async def scenario(world):
         node = await world.begin(replicas)
         for each in world.up.values():
@@ -97,7 +97,7 @@ def test_without_a_quorum_a_coordinator_answers_at_once_while_its_followers_fetc
     Coordinators().run(scenario)
 
 
-def test_coordinator_read_waits_for_the_next_controller_if_the_old_one_was_a_follower():
+def test_group_offset_read_waits_for_a_new_controller_when_the_lost_one_was_also_its_follower():
     async def scenario(world):
         node = await world.begin()
         world.kill(2)

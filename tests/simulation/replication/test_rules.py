@@ -168,7 +168,7 @@ def test_replication_keeps_its_invariants_in_known_rare_histories(history):
 
 
 @pytest.mark.parametrize("seed", [5415, 6183, 11847, 16119])
-def test_in_sync_follower_that_lost_its_tail_keeps_no_deleted_value(seed):
+def test_in_sync_follower_that_lost_its_log_tail_does_not_keep_a_tombstoned_value(seed):
     assert simulate([seed])["restarts"]
 
 

@@ -46,7 +46,7 @@ async def arrived(world, seconds):
     await world.until(lambda: not any(row.moving for row in world.image.topics["t"].rows), seconds)
 
 
-def test_throttle_allowance_accrues_for_a_second_and_debt_is_paid_at_the_newest_rate():
+def test_replication_throttle_allows_a_one_second_burst_and_repays_overuse_at_the_current_rate():
     allowances, slow, fast = ByteAccounts(), [ByteRate("a", 100)], [ByteRate("a", 1000)]
     assert [allowances.grant(slow, 70, now) for now in (0, 0.5, 9, 9, 9)] == [0, 50, 70, 30, 0]
     allowances.charge(slow, 1100)
@@ -60,7 +60,7 @@ def test_throttle_allowance_accrues_for_a_second_and_debt_is_paid_at_the_newest_
 
 
 @pytest.mark.parametrize("kind", ["move", "leader", "follower"])
-def test_throttled_moves_take_turns_within_the_rate_and_other_traffic_passes(kind):
+def test_throttled_reassignments_share_the_rate_and_do_not_delay_other_replication(kind):
     async def scenario(world):
         topic_id = await filled(world, (1,), (1,))
         await world.topic((1, 2), name="other")
@@ -79,7 +79,7 @@ def test_throttled_moves_take_turns_within_the_rate_and_other_traffic_passes(kin
 
 
 @simulated
-async def test_leaders_share_the_throttle_rate_of_their_follower(world):
+async def test_follower_throttle_rate_is_shared_among_all_leaders_it_fetches_from(world):
     topic_id = await filled(world, (1,), (2,))
     limit(world, "follower", "0:3,1:3", "3", 2 * BATCH)
     move(world, topic_id, (3,), (3,))
@@ -88,7 +88,7 @@ async def test_leaders_share_the_throttle_rate_of_their_follower(world):
 
 
 @simulated
-async def test_only_the_listed_replicas_are_throttled(world):
+async def test_replication_throttle_applies_only_to_the_listed_replicas(world):
     topic_id = await filled(world, (1,), (1,), batches=3)
     limit(world, "leader", "0:1,1:2", "1", 0)
     move(world, topic_id, (2,), (2,))

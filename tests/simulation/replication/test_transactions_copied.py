@@ -26,7 +26,7 @@ async def assert_all_show(world, *keys):
 
 
 @simulated
-async def test_transaction_marker_that_only_the_old_leader_had_decides_nothing(world):
+async def test_uncommitted_transaction_marker_of_a_former_leader_does_not_end_the_transaction(world):
     await world.topic()
     await write(world, data(7, b"a"))
     world.cut = {(2, 1), (3, 1)}
@@ -55,7 +55,7 @@ async def test_every_replica_syncs_a_transaction_whatever_flush_messages_is(worl
 
 
 @simulated
-async def test_transaction_guard_from_an_earlier_leader_epoch_is_invalid(world):
+async def test_transaction_verification_from_an_earlier_leader_epoch_is_no_longer_valid(world):
     await world.topic()
     await world.whole()
     copy = world.copy(1)
@@ -87,7 +87,9 @@ def test_follower_that_missed_a_removed_transaction_marker_resyncs_its_log(monke
 
 
 @pytest.mark.parametrize("sealed", ["true", "false"])
-def test_replica_of_a_log_whose_marker_a_repair_gave_up_shows_no_aborted_record(monkeypatch, sealed):
+def test_follower_shows_no_aborted_record_after_log_repair_dropped_the_leaders_abort_marker(
+    monkeypatch, sealed
+):
     async def copy_after_repair(world):
         await world.topic((1, 2), min_insync_replicas=1, encryption_enabled=sealed)
         await world.stop(2)

@@ -51,7 +51,9 @@ def test_bucket_throttling_is_never_mistaken_for_an_honoured_write_condition():
 
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("seed", range(4))
-def test_three_busy_leaders_share_the_bucket_fence_object_without_a_fault(seed, monkeypatch):
+def test_three_busy_leaders_share_one_bucket_fencing_object_on_a_rate_limited_store_without_errors(
+    seed, monkeypatch
+):
     reported = []
     monkeypatch.setattr(Faults, "report", lambda _, *fault: reported.append(fault))
 

@@ -30,7 +30,7 @@ def _no_real_threads(monkeypatch):
 @pytest.mark.nightly_variants
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
-def test_no_operator_mistake_with_cluster_copies_loses_a_record_confirmed_in_the_bucket(seed):
+def test_starting_old_copies_of_a_cluster_never_loses_a_record_already_uploaded_to_the_bucket(seed):
     Operator(seed).run()
 
 

@@ -34,7 +34,7 @@ def test_lookup_by_time_finds_a_record_whose_segment_is_deleted_during_the_searc
     SingleWorld(0, backup=False).run(scenario)
 
 
-def test_lookup_by_time_finds_nothing_below_the_remote_start_while_the_disk_lags():
+def test_lookup_by_time_skips_records_below_the_tiered_log_start_that_are_still_on_disk():
     async def scenario(world):
         leader, handle = await uploaded_log(world)
         world.up[1].tiering.led[leader].retry_at = float("inf")

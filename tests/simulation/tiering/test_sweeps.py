@@ -13,7 +13,9 @@ from tests.simulation.tiering.uploads import TIERED, objects_in, uploaded
 from tests.simulation.tiering.world import TieredWorld
 
 
-def test_abandoned_bucket_folder_is_swept_twice_and_its_successor_is_kept(monkeypatch):
+def test_bucket_folder_abandoned_by_disabling_tiering_is_cleaned_twice_and_the_new_folder_is_kept(
+    monkeypatch,
+):
     monkeypatch.setattr("rivven.cluster.metadata.remote_folders.SECOND_SWEEP_MS", 20_000)
 
     async def scenario(world):
@@ -56,7 +58,7 @@ def test_emptied_bucket_folder_that_is_still_listed_is_not_reported_as_unknown()
     world.run(scenario)
 
 
-def test_cluster_that_was_restored_elsewhere_deletes_nothing_from_the_bucket():
+def test_original_cluster_deletes_nothing_from_the_bucket_after_a_restore_elsewhere():
     async def scenario(world):
         topic_id = await world.topic(**TIERED)
         folder = await uploaded(world)

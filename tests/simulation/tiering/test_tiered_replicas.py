@@ -391,7 +391,7 @@ def test_new_replica_skipping_to_the_remote_end_survives_a_power_cut_at_each_ste
         TieredWorld(operations).run(scenario)
 
 
-def test_tiered_topic_without_a_cleanup_policy_bounds_its_disks_but_not_its_log():
+def test_tiered_topic_without_a_cleanup_policy_frees_local_disk_but_keeps_all_records():
     async def scenario(world):
         await world.topic(**TIERED, cleanup_policy="", retention_bytes=0)
         await fill(world)
@@ -409,7 +409,7 @@ def test_tiered_topic_without_a_cleanup_policy_bounds_its_disks_but_not_its_log(
     TieredWorld().run(never_uploaded)
 
 
-def test_node_of_level_5_ignores_the_tiering_fields_of_replication_messages():
+def test_older_node_ignores_the_tiering_fields_of_replication_messages():
     def earlier(kind, added):
         fields = [(name, object, None) for name in kind.__struct_fields__[:-added]]
         return msgspec.defstruct("Earlier", fields, array_like=True)
@@ -425,7 +425,7 @@ def test_node_of_level_5_ignores_the_tiering_fields_of_replication_messages():
         assert not any(msgspec.structs.astuple(back)[-added:])
 
 
-def test_purged_replica_of_a_soft_deleted_topic_leaves_the_bucket_alone():
+def test_purging_one_replica_of_a_soft_deleted_topic_deletes_nothing_from_the_bucket():
     async def scenario(world):
         topic_id = await world.topic(**TIERED)
         await fill(world)

@@ -76,7 +76,9 @@ def test_transaction_simulation_detects_each_disabled_safety_rule(rule, monkeypa
         (Scripted.verdict_of_a_replaced_coordinator, (TransactionCoordinator, "epoch_of", lambda *_: 999)),
     ],
 )
-def test_rare_transaction_history_passes_only_with_its_safety_rule(script, replacement, monkeypatch):
+def test_scripted_transaction_race_passes_with_its_safety_rule_and_fails_without_it(
+    script, replacement, monkeypatch
+):
     Scripted(script).run()
     monkeypatch.setattr(*replacement)
     with pytest.raises(Broken):

@@ -237,7 +237,7 @@ WITHOUT = {
 
 
 @pytest.mark.parametrize("rule", WITHOUT)
-def test_transaction_power_cut_simulation_fails_without_each_sync(rule, monkeypatch):
+def test_transaction_power_cut_simulation_fails_when_any_fsync_is_left_out(rule, monkeypatch):
     monkeypatch.setattr(*WITHOUT[rule])
     # A producer may notice the loss before the judge does.
     with pytest.raises(

@@ -101,7 +101,7 @@ class World:
         return await self.token(client_final(ScramMechanism.SCRAM_SHA_256, password, first, challenge)[0])
 
 
-async def test_a_login_gives_the_session_its_identity() -> None:
+async def test_successful_sasl_login_sets_the_sessions_principal_and_lifetime() -> None:
     world = World(max_reauth_ms=60_000)
     answer = await world.login("alice", "secret")
     assert answer.error_code == 0

@@ -31,7 +31,7 @@ def test_only_apis_needed_for_login_are_open_before_authentication(table: Any) -
         assert all(isinstance(rule, kinds) for rule in row.rules)
 
 
-def test_only_the_listed_apis_have_namespace_tenant_or_operator_reach(table):
+def test_exactly_the_expected_kafka_apis_are_scoped_to_namespace_tenant_or_operator(table):
     keys = {reach: {key for key, row in table.rows.items() if row.reach is reach} for reach in Reach}
     assert keys[Reach.NAMESPACE] == {29, 30, 31, 48, 49}
     assert keys[Reach.TENANT] == {38, 39, 40, 41, 50, 51}
@@ -56,7 +56,7 @@ def test_every_api_can_build_an_error_response(table: Any) -> None:
             write_response(key, version, answer)
 
 
-def test_offered_api_without_a_row_in_the_api_table_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_advertised_api_without_a_registered_handler_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(catalogue, "_cluster_rows", lambda handlers: [])
     with pytest.raises(ValueError, match="DESCRIBE_CLUSTER"):
         build_table(Handlers())  # type: ignore[arg-type]

@@ -141,7 +141,7 @@ async def test_describe_cluster_lists_fenced_brokers_on_request(node):
         assert {each.broker_id: each.is_fenced for each in answer.brokers} == {1: False, 3: False} | more
 
 
-async def test_the_directory_of_a_draining_node_is_cordoned(node):
+async def test_describe_log_dirs_reports_the_directory_of_a_draining_node_as_cordoned(node):
     for draining in (True, False):
         await node.metadata.submit(DrainNode(1, draining))
         answer = await node.call(ApiKey.DESCRIBE_LOG_DIRS, 5, m.DescribeLogDirsRequest(topics=[]))
@@ -225,7 +225,7 @@ async def test_cluster_level_rises_only_if_all_feature_updates_are_valid(node):
     assert await update(1) == (E.INVALID_UPDATE_VERSION, 2)
 
 
-async def test_the_quorum_is_described_while_it_has_a_leader(node):
+async def test_describe_quorum_lists_the_members_or_fails_when_there_is_no_leader(node):
     answers = [Quorum(2, 7, 50, (QuorumMember(2, True, 50, -1, (), 0), QuorumMember(3, False, 40, 9, (), 0)))]
 
     async def quorum():

@@ -154,7 +154,7 @@ async def test_leader_without_a_lease_does_not_report_the_log_end_offset(served,
     assert [(await served.fetch(offset)).error_code for offset in (3, 4)] == [0, E.NOT_LEADER_OR_FOLLOWER]
 
 
-async def test_a_former_leader_that_cuts_its_log_reports_no_storage_error(served):
+async def test_fetch_during_a_former_leaders_truncation_gets_not_leader_instead_of_a_storage_error(served):
     served.copy.commit()
     parked = await served.waiting(served.fetch(0, max_wait_ms=300_000, min_bytes=100_000))
     served.copy.take(replace(served.copy.row, leader=2))
@@ -225,12 +225,16 @@ async def test_producer_with_expired_state_is_accepted_on_its_first_retry(served
     assert [(await served.produce(numbered(number))).base_offset for number in (7, 8, 7, 8)] == [-1, -1, 3, 4]
 
 
-async def test_an_unknown_producer_that_does_not_retry_is_not_refused_for_long(served, monkeypatch):
+async def test_unknown_producer_with_a_nonzero_sequence_is_refused_only_for_a_limited_time(
+    served, monkeypatch
+):
     monkeypatch.setattr("rivven.api.sequence_gaps.PATIENCE_MS", 0)
     assert [(await served.produce(numbered(number))).base_offset for number in (7, 8)] == [-1, 3]
 
 
-async def test_too_many_unknown_producers_do_not_lock_each_other_out(served, monkeypatch):
+async def test_unknown_producers_are_accepted_once_the_table_of_refused_producers_is_full(
+    served, monkeypatch
+):
     monkeypatch.setattr("rivven.api.sequence_gaps.REMEMBERED", 1)
     batches = numbered(7), batch_of(b"x", producer_id=1, producer_epoch=0, base_sequence=7), numbered(7)
     assert [(await served.produce(batch)).base_offset for batch in batches] == [-1, 3, 4]

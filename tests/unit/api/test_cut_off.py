@@ -74,7 +74,7 @@ async def test_isolated_node_disconnects_a_client_that_keeps_asking_for_metadata
     assert cut_off.context.session.closing
 
 
-async def test_isolated_node_keeps_clients_that_ask_rarely_or_for_served_topics(cut_off):
+async def test_isolated_node_keeps_connections_that_request_metadata_rarely_or_for_topics_it_serves(cut_off):
     for _ in range(5):
         await cut_off.metadata("single", "kept", "lone")
     for _ in range(5):

@@ -116,7 +116,9 @@ async def test_fetch_that_never_waited_is_authorised_only_once(fetched: Fetched)
     assert rights.asked == 1
 
 
-async def test_fetch_memory_is_accounted_exactly_even_beyond_its_share(fetched: Fetched) -> None:
+async def test_fetch_response_is_fully_charged_to_the_memory_budget_even_if_it_exceeds_its_grant(
+    fetched: Fetched,
+) -> None:
     partition = await fetched.plane.partition()
     append(partition, b"v" * 5000)
     append(partition, b"v" * 5000)
@@ -149,7 +151,7 @@ async def test_topic_deletion_answers_parked_fetches(fetched: Fetched) -> None:
     assert entry.error_code == E.UNKNOWN_TOPIC_OR_PARTITION
 
 
-async def test_a_cancelled_fetch_is_forgotten_by_its_partitions(fetched: Fetched) -> None:
+async def test_cancelled_fetch_is_removed_from_the_waiters_of_its_partitions(fetched: Fetched) -> None:
     partition = await fetched.plane.partition()
     task = fetched.begin(fetch("t", 0, max_wait_ms=60_000))
     await parked(partition)
@@ -301,7 +303,7 @@ def wide(count: int, **fields: Any) -> Any:
 
 
 @pytest.mark.parametrize("in_session", [True, False])
-async def test_unchanged_partitions_cost_an_incremental_fetch_no_call(in_session: bool) -> None:
+async def test_incremental_fetch_does_no_work_for_unchanged_partitions(in_session: bool) -> None:
     calls = []
     for size in (10, 60):
         fetched, asking = Fetched(), context(12)

@@ -13,14 +13,14 @@ from tests.unit.api.requests import context
 NAMES = [f"topic-{number}" for number in range(5 * NAMES_AT_ONCE)]
 
 
-async def test_visible_names_checks_all_names_over_several_event_loop_turns() -> None:
+async def test_listing_filter_authorizes_all_names_over_several_event_loop_turns() -> None:
     turn = Scheduler(seconds=0).begin()
     access = context(authorizer=AllowAll()).access
     assert await visible_names(access, Operation.DESCRIBE, ResourceType.TOPIC, NAMES) == set(NAMES)
     assert turn.pieces == 5
 
 
-async def test_visible_names_is_empty_under_deny_all_and_an_empty_list_counts_as_checked() -> None:
+async def test_listing_filter_hides_denied_names_and_counts_an_empty_list_as_checked() -> None:
     access = context(authorizer=DenyAll()).access
     assert await visible_names(access, Operation.DESCRIBE, ResourceType.TOPIC, NAMES) == set()
     access.used = False

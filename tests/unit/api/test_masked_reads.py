@@ -40,7 +40,7 @@ async def test_only_small_uncompressed_batches_are_masked_on_the_event_loop(site
         assert CANARY not in read_all(masked)[0].value and site.jobs.pop() == "apply_rules"
 
 
-async def test_masking_plan_that_was_slow_on_the_event_loop_moves_to_the_workers(site, monkeypatch):
+async def test_masking_that_was_slow_on_the_event_loop_moves_to_worker_processes(site, monkeypatch):
     monkeypatch.setattr(enforcer, "LOOP_SECONDS_MAX", 0)
     await site.topic("t", order(1))
     assert await site.read("t") == await site.read("t") and site.jobs == ["apply_rules"]
@@ -90,7 +90,7 @@ async def test_unexpected_masking_error_quotes_no_record(site, monkeypatch, capl
     assert "ValueError" in caplog.text and CANARY.decode() not in caplog.text + capsys.readouterr().err
 
 
-async def test_node_refreshes_its_metadata_before_it_withholds_masked_records(site):
+async def test_masked_read_refreshes_metadata_before_withholding_a_record_with_an_unknown_schema_id(site):
     def no_quorum():
         raise RivvenError("no quorum", E.NOT_CONTROLLER)
 
@@ -142,7 +142,7 @@ async def test_masking_reports_are_aggregated_and_bounded(site, monkeypatch):
     assert sum(count for _, count in lines) == 14
 
 
-async def test_one_metadata_catch_up_serves_all_masked_reads_that_waited_before_it_began():
+async def test_concurrent_masked_reads_share_one_metadata_refresh():
     sent = []
 
     def submit(_command):

@@ -5,7 +5,7 @@ import pytest
 from rivven.api.memory import Lease, MemoryBudget
 
 
-def test_memory_share_is_at_most_a_quarter_of_the_free_budget() -> None:
+def test_one_memory_grant_is_at_most_a_quarter_of_the_free_budget() -> None:
     budget = MemoryBudget(1000)
     lease = budget.take_share(900, floor=10)
     assert lease.granted == 250
@@ -15,7 +15,7 @@ def test_memory_share_is_at_most_a_quarter_of_the_free_budget() -> None:
     assert budget.used_bytes == 0
 
 
-def test_a_hundred_stalled_50_mib_fetches_stay_within_the_memory_budget_plus_floors() -> None:
+def test_hundred_stalled_large_fetches_stay_within_the_memory_budget_plus_their_minimum_grants() -> None:
     total, floor = 256 << 20, 1 << 20
     budget = MemoryBudget(total)
     leases = [budget.take_share(50 << 20, floor) for _ in range(100)]
@@ -23,7 +23,7 @@ def test_a_hundred_stalled_50_mib_fetches_stay_within_the_memory_budget_plus_flo
     assert all(lease.granted >= floor for lease in leases)
 
 
-def test_memory_floor_is_granted_from_an_empty_budget_but_never_more_than_requested() -> None:
+def test_exhausted_memory_budget_still_grants_the_minimum_but_never_more_than_requested() -> None:
     budget = MemoryBudget(100)
     budget.take_whole(100, lambda lease: None)
     assert budget.take_share(500, floor=40).granted == 40
@@ -31,7 +31,7 @@ def test_memory_floor_is_granted_from_an_empty_budget_but_never_more_than_reques
 
 
 @pytest.mark.parametrize("used", [0, 50, 200, 1500])
-def test_settled_memory_lease_holds_exactly_what_was_used_even_beyond_the_grant(used: int) -> None:
+def test_memory_lease_is_adjusted_to_the_bytes_actually_used_even_beyond_its_grant(used: int) -> None:
     budget = MemoryBudget(1000)
     lease = budget.take_share(200, floor=1)
     lease.settle(used)
@@ -76,7 +76,7 @@ def test_principal_whose_frames_wait_for_memory_does_not_block_other_principals(
     assert (len(greedy), len(other)) == (9, 2)
 
 
-def test_unread_responses_leave_other_clients_more_than_the_memory_floor() -> None:
+def test_one_clients_unread_responses_leave_others_more_than_the_minimum_memory_grant() -> None:
     budget = MemoryBudget(256 << 20)
     for _ in range(1000):
         budget.take_share(50 << 20, 1 << 20, "greedy")

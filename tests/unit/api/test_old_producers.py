@@ -239,7 +239,9 @@ async def test_retention_expires_the_producers_of_one_large_log_per_event_loop_t
     assert await most_in_one_turn(lambda: -remembered(plane), expiring) == PRODUCERS
 
 
-async def test_new_producer_of_a_user_at_its_limit_evicts_from_only_one_large_log(monkeypatch: Any) -> None:
+async def test_user_at_the_producer_limit_triggers_eviction_from_only_one_large_partition_per_request(
+    monkeypatch: Any,
+) -> None:
     monkeypatch.setattr("rivven.api.producer_shares.ENTRIES_MAX", PARTITIONS * PRODUCERS * 10 // 9 + 1)
     plane = await aged()
     shares, partitions = ProducerShares(plane.replicas), list(plane.replicas)

@@ -72,7 +72,7 @@ def test_additional_allowed_address_counts_as_access_gained_by_a_topic_restore()
     assert gains(survey(acl("User:ann")), local) == {}
 
 
-def test_deleted_topic_with_too_many_readers_keeps_only_a_digest_of_them(monkeypatch):
+def test_soft_deleted_topic_with_very_many_readers_stores_only_a_digest_of_the_reader_list(monkeypatch):
     many = [acl(f"User:{sha256(bytes(n)).hexdigest()}") for n in range(400)]
     assert gains(survey(*many), survey(*many)) == {}
     assert set(gains(survey(*many), survey(*many, acl("User:eve")))) == {UNKNOWN}
@@ -97,7 +97,7 @@ UNRELATED = (
         (IN_CLEAR, UNRELATED, "payroll", {UNKNOWN}),
     ],
 )
-def test_topic_restore_checks_policies_for_every_way_that_a_request_can_arrive(
+def test_topic_restore_detects_access_gained_through_cedar_policies_under_any_request_context(
     tmp_path, then, now, name, expected
 ):
     before, after = (survey(acl("User:*"), cedar=authorizer(tmp_path, text)) for text in (then, now))

@@ -36,20 +36,20 @@ async def send(monkeypatch):
     return send
 
 
-async def test_new_producers_beyond_a_users_share_are_refused_while_known_ones_continue(send):
+async def test_new_producer_ids_beyond_the_per_user_limit_are_refused_while_known_ones_continue(send):
     assert [await send("greedy", number) for number in range(20)] == [0] * 18 + [E.POLICY_VIOLATION] * 2
     assert await send("greedy", 0, sequence=1) == 0
     assert await send("other", 100) == 0
 
 
-async def test_idle_producers_are_evicted_when_a_user_reaches_its_share(send):
+async def test_idle_producer_ids_are_evicted_when_a_user_reaches_the_producer_limit(send):
     assert [await send("greedy", number) for number in range(18)] == [0] * 18
     assert await send("greedy", 0, sequence=1, later_ms=IDLE_MS) == 0
     assert [await send("greedy", number, later_ms=IDLE_MS + 1) for number in range(20, 37)] == [0] * 17
     assert await send("greedy", 0, sequence=5, later_ms=IDLE_MS + 1) == E.OUT_OF_ORDER_SEQUENCE_NUMBER
 
 
-async def test_producer_share_evicts_nobody_as_idle_while_the_clock_is_in_doubt(send):
+async def test_producer_limit_evicts_no_idle_producer_after_a_suspicious_clock_jump(send):
     assert [await send("greedy", number) for number in range(18)] == [0] * 18
     assert await send("greedy", 20, ahead_ms=2 * IDLE_MS) == E.POLICY_VIOLATION
 

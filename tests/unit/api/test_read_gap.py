@@ -31,7 +31,9 @@ async def read(site, partition, offset, *, at_least_one=True):
 
 @pytest.mark.parametrize("masked", [False, True])
 @pytest.mark.parametrize("bound", [3, 5])
-async def test_read_in_a_gap_that_reaches_the_bound_returns_an_empty_batch_at_its_end(masked, bound):
+async def test_fetch_in_an_offset_gap_up_to_the_high_watermark_returns_an_empty_batch_at_the_gaps_end(
+    masked, bound
+):
     site, partition = await gapped(masked=masked)
     partition.high_watermark = bound
     assert await read(site, partition, 1) == gap_batch(bound - 1, 0)
@@ -39,13 +41,13 @@ async def test_read_in_a_gap_that_reaches_the_bound_returns_an_empty_batch_at_it
     assert await read(site, partition, bound) == b""
 
 
-async def test_read_in_a_gap_does_not_skip_a_batch_that_reaches_across_the_bound():
+async def test_fetch_in_an_offset_gap_does_not_skip_a_batch_that_spans_the_high_watermark():
     site, partition = await gapped()
     partition.high_watermark = 6
     assert await read(site, partition, 1) == b""
 
 
-async def test_read_in_a_gap_before_readable_records_returns_only_those():
+async def test_fetch_in_an_offset_gap_returns_the_following_records_without_a_filler_batch():
     site, partition = await gapped()
     partition.high_watermark = 7
     [(_, header)] = iterate_batches(await read(site, partition, 1))

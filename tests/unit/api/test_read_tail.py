@@ -27,7 +27,7 @@ async def followed(*, masked=False):
 
 @pytest.mark.parametrize("most", [0, 100, 1 << 20, 1 << 30])
 @pytest.mark.parametrize("one", [False, True])
-async def test_read_tail_returns_the_same_as_a_read_from_disk(most, one):
+async def test_in_memory_fetch_fast_path_returns_the_same_as_a_read_from_disk(most, one):
     _, handle, partition = await followed()
     found = [handle.read_tail(partition, offset, most, True, one) for offset in (1, 2)]
     assert handle.read_tail(partition, 0, most, False, one) is None
@@ -38,12 +38,12 @@ async def test_read_tail_returns_the_same_as_a_read_from_disk(most, one):
         assert (b"".join(buffers), size) == (b"".join(stored[0]), stored[1])
 
 
-async def test_read_tail_declines_a_topic_with_masks():
+async def test_in_memory_fetch_fast_path_is_not_used_for_a_masked_topic():
     _, handle, partition = await followed(masked=True)
     assert handle.read_tail(partition, 1, 1000, False, True) is None
 
 
-async def test_read_tail_declines_read_committed_on_a_log_with_transactions():
+async def test_in_memory_fetch_fast_path_is_not_used_for_read_committed_on_a_log_with_transactions():
     site, handle, partition = await followed()
     partition.append_marker(7, 0, COMMIT, NOW)
     await site.plane.settle()
@@ -51,7 +51,7 @@ async def test_read_tail_declines_read_committed_on_a_log_with_transactions():
     assert handle.read_tail(partition, 1, 1000, False, True) is not None
 
 
-async def test_read_tail_declines_a_read_longer_than_one_time_slice(monkeypatch):
+async def test_in_memory_fetch_fast_path_is_not_used_for_a_large_read(monkeypatch):
     _, handle, partition = await followed()
     monkeypatch.setattr(topic_handle, "TURN_BYTES", 100)
     assert handle.read_tail(partition, 1, 1000, False, True) is None
@@ -59,7 +59,7 @@ async def test_read_tail_declines_a_read_longer_than_one_time_slice(monkeypatch)
 
 
 @pytest.mark.parametrize("change", ["soft delete", "delete", "offline", "export withdrawn"])
-async def test_read_tail_declines_requests_that_read_refuses(change):
+async def test_in_memory_fetch_fast_path_is_not_used_for_deleted_offline_or_foreign_partitions(change):
     _, handle, partition = await followed()
     if change == "soft delete":
         partition.rename(kept_name("t", partition.topic_id))

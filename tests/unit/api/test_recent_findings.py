@@ -11,7 +11,7 @@ def found(field):
     return {Finding("rule", field, "ssn", "high", "warn"): 1}
 
 
-def test_flood_of_findings_evicts_only_that_writers_own_and_all_findings_expire():
+def test_flood_of_data_rule_findings_evicts_only_that_producers_own_and_all_findings_expire():
     clock = SimpleNamespace(now_ms=lambda: 0, monotonic=lambda: 0)
     recent = RecentFindings(clock)
     recent.add(Principal("User", "quiet"), "orders", found("/early"))

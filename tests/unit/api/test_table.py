@@ -34,7 +34,7 @@ REQUIRE = Require(Operation.READ, ResourceType.GROUP, denied=_denied)
         (Row(m.ApiVersionsRequest, Reach.OPEN, (Open(),), _handler), "does not say how it fails"),
     ],
 )
-def test_api_table_refuses_an_incomplete_row(row: Row, reason: str) -> None:
+def test_api_handler_registration_is_refused_if_its_declaration_is_incomplete(row: Row, reason: str) -> None:
     with pytest.raises(ValueError, match=reason):
         Table([row])
 
@@ -45,7 +45,7 @@ def test_api_key_can_be_registered_only_once() -> None:
         Table([row, row])
 
 
-def test_error_response_of_an_api_with_per_item_checks_names_every_item() -> None:
+def test_error_response_of_an_api_with_per_item_authorization_lists_every_requested_item() -> None:
     entry = m.DeleteGroupsResponse.DeletableGroupResult
 
     def deny(response, item, version, code):
@@ -58,7 +58,7 @@ def test_error_response_of_an_api_with_per_item_checks_names_every_item() -> Non
     assert [(result.group_id, result.error_code) for result in answer.results] == [("a", -1), ("b", -1)]
 
 
-def test_null_list_in_a_request_has_no_items_to_authorise() -> None:
+def test_null_topic_list_in_a_metadata_request_yields_no_names_to_authorise() -> None:
     assert entity_field(m.MetadataRequest, "topicName").items(m.MetadataRequest(topics=None)) == []
 
 
@@ -72,7 +72,9 @@ def test_null_list_in_a_request_has_no_items_to_authorise() -> None:
         (ApiKey.HEARTBEAT, Split(Operation.READ, ResourceType.GROUP, _denied), "needs Require"),
     ],
 )
-def test_api_table_refuses_a_permission_rule_that_could_miss_a_name(key: ApiKey, rule, reason: str) -> None:
+def test_api_handler_registration_is_refused_if_its_permission_rule_could_miss_a_resource_name(
+    key: ApiKey, rule, reason: str
+) -> None:
     with pytest.raises(ValueError, match=reason):
         Row(m.REQUESTS[key], Reach.DATA, (rule,), _handler)
 
@@ -90,18 +92,22 @@ def test_api_table_refuses_a_permission_rule_that_could_miss_a_name(key: ApiKey,
         (m.MetadataRequest, Reach.DATA, (DESCRIBE_TOPIC, Each(Operation.DESCRIBE)), "does not mark"),
     ],
 )
-def test_api_table_refuses_a_row_whose_rules_do_not_fit_its_reach(request_type, reach, rules, reason):
+def test_api_handler_registration_is_refused_if_its_permission_rules_do_not_fit_its_tenant_scope(
+    request_type, reach, rules, reason
+):
     with pytest.raises(ValueError, match=reason):
         Table([Row(request_type, reach, rules, _handler, failed=_denied)])
 
 
-def test_api_table_row_cannot_be_created_without_a_reach():
+def test_api_handler_cannot_be_registered_without_a_tenant_scope():
     with pytest.raises(TypeError, match="reach"):
         Row(request=m.HeartbeatRequest, rules=(REQUIRE,), handler=_handler)
 
 
 @pytest.mark.parametrize("struct", [m.LeaveGroupRequest, m.LeaveGroupResponse.MemberResponse])
-def test_api_table_refuses_a_string_field_not_classified_as_name_or_not(monkeypatch, struct):
+def test_api_handler_registration_is_refused_if_a_string_field_is_not_classified_for_tenant_isolation(
+    monkeypatch, struct
+):
     fields = [replace(each, entity=None) if each.name == "member_id" else each for each in struct.__fields__]
     monkeypatch.setattr(struct, "__fields__", tuple(fields))
     with pytest.raises(ValueError, match=f"whether {struct.__qualname__}.member_id is a name"):

@@ -80,7 +80,7 @@ def test_overlong_topic_names_are_charged_together_and_to_no_topic_quota() -> No
     assert world.throttling.charge_produced(context, usage, request) == 0
 
 
-def test_a_topics_quota_counts_that_topic_only() -> None:
+def test_topic_quota_is_charged_only_with_the_bytes_produced_to_that_topic() -> None:
     world = World((("topic", "a"),), **{PRODUCE_BYTES: 100.0})
     request, context = produce(150, "a", "b"), world.context(ApiKey.PRODUCE)
     usage = world.throttling.begin(request)

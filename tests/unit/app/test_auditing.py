@@ -90,7 +90,7 @@ async def test_audit_log_signed_across_a_key_rotation_verifies_with_the_keys_bes
     assert not alone.intact
 
 
-async def test_unreadable_audit_signing_key_does_not_keep_the_broker_waiting(
+async def test_unreadable_audit_signing_key_fails_fast_and_is_not_replaced(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     trail, secrets = made(config(tmp_path)), kept(tmp_path)

@@ -35,7 +35,7 @@ def test_describe_configs_reports_broker_addresses_that_clients_can_use() -> Non
     assert found["listeners"].source is ConfigSource.STATIC_BROKER
 
 
-def test_read_only_broker_facts_never_overlap_with_changeable_settings() -> None:
+def test_read_only_broker_configs_never_share_a_name_with_changeable_settings() -> None:
     found = facts()
     assert not found.keys() & BROKER_SETTINGS.keys()
     assert all(entry.read_only and entry.setting.doc for entry in found.values())

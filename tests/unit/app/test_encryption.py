@@ -165,7 +165,7 @@ async def test_substituted_plaintext_journal_is_still_refused_with_encryption_sw
     assert "encryption.key: is missing, and by the key store" in failure.reason
 
 
-async def test_plaintext_journal_starts_with_a_key_store_that_never_encrypted_a_journal(
+async def test_plaintext_journal_is_accepted_if_the_key_store_never_encrypted_a_journal(
     home: Home,
 ) -> None:
     await home.open()

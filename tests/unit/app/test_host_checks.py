@@ -38,7 +38,9 @@ def test_host_check_warns_of_a_clock_that_is_unset_or_went_back(tmp_path):
 
 
 @pytest.mark.parametrize(("processes", "warns"), [(1, False), (2, True)])
-def test_the_memory_of_all_processes_must_fit_the_limit(tmp_path, monkeypatch, caplog, processes, warns):
+def test_host_check_warns_when_all_broker_processes_together_exceed_the_memory_limit(
+    tmp_path, monkeypatch, caplog, processes, warns
+):
     listener = {"name": "a", "bind": "127.0.0.1:0", "protocol": "sasl_plaintext"}
     config = validate({"data_dir": str(tmp_path), "listeners": [listener], "insecure": True}, "test")
     budgets = config.limits.request_memory_bytes + config.limits.response_memory_bytes

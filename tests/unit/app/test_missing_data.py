@@ -47,5 +47,5 @@ def test_missing_data_check_passes_a_directory_that_has_data(tmp_path, names):
     assert require_data(config_with(tmp_path, names)) is None
 
 
-def test_keyring_alone_does_not_count_as_a_used_key_store(tmp_path):
+def test_empty_data_directory_is_accepted_if_the_key_store_holds_only_a_keyring(tmp_path):
     assert require_data(config_with(tmp_path, "", store="keyring")) is None

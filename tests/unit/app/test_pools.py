@@ -81,7 +81,7 @@ def test_every_shared_resource_pool_has_a_bound_and_a_per_user_share(pool):
         )
 
 
-def test_every_ledger_queue_and_worker_set_belongs_to_a_declared_resource_pool():
+def test_every_shared_queue_or_ledger_in_the_source_is_declared_as_a_bounded_resource_pool():
     listed = {name for pool in ROWS for name in pool.kept_in.split()}
     words = re.compile("|".join([*SHARING, *QUEUES, r"\.worker\("]))  # Parsing every module takes long.
     building = {
@@ -90,7 +90,7 @@ def test_every_ledger_queue_and_worker_set_belongs_to_a_declared_resource_pool()
     assert building - listed == NOT_FOR_USERS.keys(), "describe the pool as CONTRIBUTING.md shows"
 
 
-def test_every_limit_named_like_a_resource_pool_is_declared_as_one():
+def test_every_limit_constant_named_like_a_shared_pool_is_in_the_list_of_resource_pools():
     listed = {pool.source for pool in ROWS}
     listed |= {limit.source for area in WITHOUT_PRINCIPALS for limit in LIMITS[area]}
     names = {source for source in limits_of_the_code() if POOL_WORDS.search(source.partition(":")[2])}
@@ -98,7 +98,7 @@ def test_every_limit_named_like_a_resource_pool_is_declared_as_one():
     assert unlisted == NO_POOLS.keys(), "describe the pool as CONTRIBUTING.md shows"
 
 
-def test_every_non_pool_limit_states_the_single_item_it_applies_to():
+def test_every_documented_limit_that_is_no_shared_pool_names_the_one_item_it_applies_to():
     rows = [limit.what for area in LIMITS.keys() - WITHOUT_PRINCIPALS for limit in LIMITS[area]]
     assert [what for what in rows if not is_of_one_thing(what)] == [], "is it a pool?"
 

@@ -68,14 +68,14 @@ def test_config_check_finds_process_layout_errors_that_a_start_would_refuse(proc
     assert any(words in problem.reason for problem in start_problems(machine(processes, **more)))
 
 
-def test_process_directory_with_partitions_is_never_set_aside(tmp_path):
+def test_directory_of_a_surplus_broker_process_is_not_moved_away_while_it_has_partitions(tmp_path):
     (partition := tmp_path / "processes/1001/partitions/some-0").mkdir(parents=True)
     with pytest.raises(OSError, match="has partitions"):
         set_aside(machine(data_dir=str(tmp_path)), 1001, 5)
     assert partition.exists()
 
 
-def test_broker_process_whose_partitions_are_unreadable_is_not_set_aside(tmp_path):
+def test_directory_of_a_surplus_broker_process_is_not_moved_away_if_its_partitions_are_unreadable(tmp_path):
     config = machine({}).model_copy(update={"data_dir": tmp_path})
     (folder := tmp_path / "processes/1001").mkdir(parents=True)
     (folder / "partitions").symlink_to(tmp_path / "volume/partitions")

@@ -64,7 +64,7 @@ def test_start_raises_the_file_descriptor_limit_to_the_hard_limit() -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
-def test_settling_after_start_freezes_gc_objects_and_sets_the_switch_interval() -> None:
+def test_startup_tuning_freezes_gc_objects_and_sets_the_thread_switch_interval() -> None:
     before, frozen = sys.getswitchinterval(), gc.get_freeze_count()
     try:
         settle()
@@ -86,7 +86,7 @@ async def test_gc_freezes_objects_at_a_full_collection_only_after_enough_growth(
     assert frozen_at == [OBJECTS_TO_SETTLE + 1]
 
 
-def test_an_allocator_without_mallopt_is_left_alone(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_allocator_tuning_is_skipped_when_libc_has_no_mallopt(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ctypes, "CDLL", lambda _name: object())
     bound_allocator()
 
@@ -94,5 +94,5 @@ def test_an_allocator_without_mallopt_is_left_alone(monkeypatch: pytest.MonkeyPa
 @pytest.mark.parametrize(
     ("limit", "files"), [(0, 4096), (256, 64), (1024, 128), (20_000, 2500), (1 << 20, 4096)]
 )
-def test_log_leaves_file_descriptors_for_connections(limit: int, files: int) -> None:
+def test_limit_on_open_log_files_leaves_file_descriptors_for_connections(limit: int, files: int) -> None:
     assert open_files(limit) == files

@@ -21,7 +21,7 @@ def total(events) -> int:
     return sum(event.details["count"] for event in events)
 
 
-def test_audit_records_the_first_use_as_an_event_and_counts_the_rest() -> None:
+def test_audit_logs_the_first_allowed_access_as_an_event_and_only_counts_repeats() -> None:
     decisions = Decisions(each=False)
     events = [decisions.decided(ALICE, WRITE, ALLOW) for _ in range(1000)]
     assert events[0] is not None and events[1:] == [None] * 999
@@ -48,7 +48,7 @@ def test_denials_are_audited_singly_up_to_a_rate_and_counted_beyond_it() -> None
     assert (rest.result, rest.details["count"]) == ("denied", 40)
 
 
-def test_audit_aggregation_keeps_no_more_of_a_name_than_a_line_shows() -> None:
+def test_audit_aggregation_truncates_long_resource_names_to_the_logged_length() -> None:
     decisions, name = Decisions(each=False), "n" * TEXT_CHARS_MAX
     for end in ("", "a", "b"):
         for _ in range(2):
@@ -91,7 +91,7 @@ def test_audit_aggregation_tests_cover_every_attribute_of_a_subject() -> None:
     assert {field.name for field in fields(Subject) if field.init} == set(OTHERS)
 
 
-def test_audit_counts_differ_by_reason_and_are_shared_by_equal_subjects() -> None:
+def test_audit_aggregation_counts_separately_per_reason_and_together_for_equal_subjects() -> None:
     decisions = Decisions(each=False)
     for reason in ("a", "b", "a"):
         decisions.decided(ALICE, WRITE, Decision.allow(reason))
@@ -101,7 +101,7 @@ def test_audit_counts_differ_by_reason_and_are_shared_by_equal_subjects() -> Non
     assert sorted(event.details["count"] for event in decisions.counts()) == [2]
 
 
-def test_audit_event_names_the_request_if_it_stands_for_one_decision() -> None:
+def test_audit_event_of_a_single_decision_carries_the_request_id() -> None:
     event = Decisions(each=False).decided(ALICE, WRITE, DENY, lambda: "req-1")
     assert event is not None and event.request_id == "req-1"
 
@@ -146,7 +146,7 @@ def test_audit_line_limit_is_not_reset_by_a_new_client_id_but_by_a_new_anonymous
     assert decisions.decided(replace(nobody, host="10.9.9.9"), WRITE, DENY) is not None
 
 
-def test_audit_limit_for_allowed_access_has_room_for_all_topics_of_a_broker() -> None:
+def test_audit_rate_limit_lets_one_user_access_twenty_thousand_topics_with_an_event_each() -> None:
     decisions = Decisions(each=False)
     events = [decisions.decided(ALICE, about(f"topic-{number}"), ALLOW) for number in range(20_000)]
     assert None not in events

@@ -160,7 +160,7 @@ def test_audit_verify_finds_damage_and_an_index_that_would_hide_lines(damage: st
     assert report.findings[0].file == FIRST + COMPRESSED
 
 
-def test_audit_size_limit_removes_the_oldest_files_after_a_signed_line_that_verify_shows() -> None:
+def test_audit_size_limit_removes_the_oldest_files_and_records_that_in_a_signed_line() -> None:
     trail = Written(empty_disk())
     for _ in range(10):
         trail.add(100)
@@ -188,7 +188,7 @@ def test_audit_size_limit_removes_the_oldest_files_after_a_signed_line_that_veri
     assert "no record says" in Verifier(files, PUBLIC).verify(paths[1:]).findings[0].reason
 
 
-def test_closed_audit_file_with_a_wrong_number_is_reported_because_searches_skip_it() -> None:
+def test_audit_verify_reports_a_rotated_file_renamed_to_a_wrong_sequence_number() -> None:
     trail = trail_with_closed_file(5)
     compress_all(compressing_sink(trail.files))
     trail.files.rename(FIRST + COMPRESSED, f"{LOG}.{999:020d}{COMPRESSED}")

@@ -111,7 +111,7 @@ def test_other_users_and_all_changes_are_audited_in_full_during_a_flood(flood: s
 
 
 @pytest.mark.parametrize("flood", ["new client ids", "denials", "logins"])
-def test_audit_flood_does_not_hide_which_topic_the_flooder_reads_next(flood: str) -> None:
+def test_audit_flood_does_not_hide_which_topic_the_flooding_user_reads_next(flood: str) -> None:
     trail = GuardedTrail()
     for number in range(1_000):
         trail.offer(FLOODS[flood](number))
@@ -119,7 +119,7 @@ def test_audit_flood_does_not_hide_which_topic_the_flooder_reads_next(flood: str
     assert trail.offer(read) is read
 
 
-def test_coarse_audit_counting_is_announced_at_once_and_ends_after_the_flood() -> None:
+def test_aggregated_auditing_of_a_flooding_user_begins_with_an_event_and_ends_after_the_flood() -> None:
     trail = GuardedTrail()
     for number in range(1_000):
         trail.offer(FLOODS["denials"](number))
@@ -136,7 +136,7 @@ def test_coarse_audit_counting_is_announced_at_once_and_ends_after_the_flood() -
     assert trail.offer(denial) is denial
 
 
-def test_restarts_give_a_flooding_user_no_new_share_of_the_audit_trail() -> None:
+def test_restarts_do_not_reset_the_audit_write_limit_of_a_flooding_user() -> None:
     trail = GuardedTrail()
     for _ in range(25):
         for number in range(300):
@@ -153,7 +153,7 @@ def test_audit_flood_by_a_tenants_many_users_does_not_affect_root_users() -> Non
     assert [trail.offer(read) for read in reads] == reads
 
 
-async def test_user_whose_changes_filled_the_audit_trail_waits_and_others_do_not() -> None:
+async def test_changes_of_a_user_over_its_audit_write_limit_are_refused_and_others_proceed() -> None:
     world = await memory_world((MemorySink(), True))
     change = AuditEvent("config_change", "alter", "topic:t", "intent", "user:eve")
     world.trail.guard.measured(TrailBudget(BOUND, 0, HOURS * HOUR_MS))
@@ -165,7 +165,7 @@ async def test_user_whose_changes_filled_the_audit_trail_waits_and_others_do_not
     await world.done(world.trail.intent(replace(change, principal="user:admin")))
 
 
-async def test_frequent_audit_reports_can_neither_flood_the_trail_nor_use_others_shares() -> None:
+async def test_frequent_audit_report_requests_neither_flood_the_trail_nor_use_up_other_users_limits() -> None:
     sink = MemorySink()
     world = await memory_world((sink, True))
     world.trail.guard.measured(TrailBudget(BOUND // 8, 0, HOURS * HOUR_MS))
@@ -180,7 +180,7 @@ async def test_frequent_audit_reports_can_neither_flood_the_trail_nor_use_others
     assert sink.events[-1]["resource"] == "topic:other"
 
 
-def test_flooder_among_thousands_of_users_does_not_coarsen_the_audit_of_later_users() -> None:
+def test_one_flooding_user_among_thousands_does_not_force_aggregated_auditing_on_later_users() -> None:
     guard = FloodGuard(lambda: 0)
     guard.measured(TrailBudget(64 * BOUND, 0, HOURS * HOUR_MS))
     for number in range(ACCOUNTS_MAX):
@@ -207,7 +207,7 @@ def test_changes_of_one_user_leave_audit_space_for_the_reads_of_others() -> None
     assert [trail.offer(read) for read in reads] == reads
 
 
-def test_changes_of_many_users_evict_no_audit_events_and_a_further_user_can_still_act() -> None:
+def test_changes_by_many_users_evict_no_audit_events_and_do_not_block_a_further_user() -> None:
     trail = GuardedTrail()
     for number in range(60):
         change_until_refused(trail, f"user:eve{number}")
@@ -215,7 +215,7 @@ def test_changes_of_many_users_evict_no_audit_events_and_a_further_user_can_stil
     assert not trail.guard.must_wait(AuditEvent("user_change", "delete", "user:eve0", "intent", "user:admin"))
 
 
-def test_large_series_of_changes_through_one_of_many_audit_writers_passes_while_there_is_room() -> None:
+def test_bulk_changes_through_one_node_are_not_limited_while_the_shared_audit_trail_has_room() -> None:
     guard = FloodGuard(lambda: 0)
     change = AuditEvent("topic_create", "create", "topic:t", "intent", "user:ci")
     for _ in range(BOUND // 600):
@@ -232,7 +232,7 @@ def fail_until_refused(trail: GuardedTrail, who: str) -> None:
         trail.measure()
 
 
-def test_failed_changes_take_no_more_of_the_audit_trail_than_denials_and_stop_nobody_else() -> None:
+def test_failed_changes_use_no_more_audit_space_than_denials_and_block_no_other_user() -> None:
     trail = GuardedTrail()
     fail_until_refused(trail, "user:eve")
     assert trail.size < BOUND // 6
@@ -243,7 +243,7 @@ def test_failed_changes_take_no_more_of_the_audit_trail_than_denials_and_stop_no
 
 
 @pytest.mark.parametrize("flood", [fail_until_refused, change_until_refused])
-def test_restarts_with_stored_shares_let_a_refused_user_write_nothing_more(
+def test_user_over_its_audit_write_limit_stays_blocked_across_restarts(
     flood: Callable[[GuardedTrail, str], None],
 ) -> None:
     trail, files = GuardedTrail(), CrashFiles()
@@ -259,7 +259,9 @@ def test_restarts_with_stored_shares_let_a_refused_user_write_nothing_more(
     assert trail.size == size
 
 
-def test_damaged_file_of_audit_shares_is_logged_and_counts_as_empty(caplog: pytest.LogCaptureFixture) -> None:
+def test_damaged_file_of_per_user_audit_limits_is_logged_and_treated_as_empty(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     files = CrashFiles()
     files.make_directory("/audit")
     files.open("/audit/shares", "create").write([b"no shares" * 10], 0)

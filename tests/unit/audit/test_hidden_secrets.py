@@ -81,7 +81,7 @@ def test_metric_labels_hide_secrets_and_stay_distinct(kind: str) -> None:
     assert one != other and not any(piece in one for piece in pieces(secret))
 
 
-def test_name_digest_depends_on_key_and_tenant_but_not_on_the_namespace() -> None:
+def test_audit_digest_of_a_login_name_depends_on_key_and_tenant_but_not_on_the_namespace() -> None:
     digest = Decoys(b"k" * 32).name_digest
     assert digest("bob@acme/prod") == Decoys(b"k" * 32).name_digest("bob@acme")
     assert len({digest("bob"), digest("bob@acme"), Decoys(b"j" * 32).name_digest("bob")}) == 3

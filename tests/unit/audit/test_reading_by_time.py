@@ -131,7 +131,7 @@ def test_audit_search_patterns_match_names_that_are_stored_escaped(pattern: str)
 
 
 @pytest.mark.parametrize(("until_minute", "found"), [(30, 1), (5, 0)])
-def test_audit_search_within_an_hour_finds_the_count_written_at_its_end(
+def test_audit_search_for_part_of_an_hour_finds_the_hourly_count_written_at_its_end(
     until_minute: int, found: int
 ) -> None:
     times = {"counted_since": timestamp(START_MS + 600_000), "counted_until": timestamp(START_MS + HOUR)}

@@ -49,7 +49,7 @@ def report(world: World, since_ms: int, until_ms: int) -> dict:
     return draft.finish({}, {})
 
 
-async def test_steady_use_gets_one_audit_line_an_hour_and_a_stop_loses_no_count() -> None:
+async def test_continuous_access_is_audited_as_one_count_per_hour_and_shutdown_loses_no_count() -> None:
     world = await started()
     await run(world, 150)
     await world.done(world.trail.close())
@@ -59,7 +59,7 @@ async def test_steady_use_gets_one_audit_line_an_hour_and_a_stop_loses_no_count(
     assert hour == (timestamp(NEXT_HOUR), timestamp(NEXT_HOUR + HOUR_MS))
 
 
-async def test_first_use_denial_and_use_after_a_pause_are_audited_without_waiting_for_the_hour() -> None:
+async def test_first_access_denials_and_access_after_a_pause_are_audited_without_the_hourly_delay() -> None:
     world = await started()
     await run(world, 5)
     world.trail.decided(ALICE, WRITE._replace(resource_name="new"), ALLOW)
@@ -82,7 +82,7 @@ async def test_audit_report_of_full_hours_is_exact_and_a_partial_hour_is_flagged
     assert "estimates" in cut["note"]
 
 
-async def test_audit_report_counts_a_use_in_its_own_period_and_not_in_that_of_its_line() -> None:
+async def test_audit_report_dates_an_access_by_when_it_happened_and_not_when_its_count_was_written() -> None:
     world = await started()
     await run(world, 25)
     await run(world, 60, uses=0)
@@ -100,7 +100,7 @@ async def test_audit_report_includes_the_unwritten_count_of_the_current_hour() -
     assert sum(event["details"]["count"] for event in decisions(world)) == 250
 
 
-async def test_audit_gap_after_a_crash_reaches_back_to_the_hour_of_unwritten_counts() -> None:
+async def test_audit_report_after_a_crash_shows_a_gap_from_the_start_of_the_unwritten_hourly_counts() -> None:
     world = await started()
     await run(world, 50)
     world.trail.decided(ALICE, WRITE, DENY)
@@ -111,7 +111,7 @@ async def test_audit_gap_after_a_crash_reaches_back_to_the_hour_of_unwritten_cou
     assert (gap["since"], gap["reason"]) == (timestamp(NEXT_HOUR), "the node did not stop in order")
 
 
-async def test_audit_report_states_when_a_flood_was_counted_without_names() -> None:
+async def test_audit_report_states_when_flood_events_were_aggregated_without_resource_names() -> None:
     world = await started()
     world.trail.guard.measured(TrailBudget(1 << 20, 0, DAY_MS))
     for number in range(500):

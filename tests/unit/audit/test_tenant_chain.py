@@ -30,7 +30,7 @@ def report_of(lines):
     return verifier.reports(from_beginning=True)[1]
 
 
-def test_tenant_audit_backlog_of_hours_is_signed_to_its_end_and_counts_its_losses():
+def test_tenant_audit_backlog_is_fully_signed_and_records_how_many_events_were_dropped():
     report = report_of(written([0] * 250 + list(range(0, 7_200_000, 30_000)), lost=7))
     assert (report.findings, report.dropped_events, report.signed_below) == ([], 7, report.lines)
 

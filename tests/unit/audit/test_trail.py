@@ -70,7 +70,7 @@ async def test_stored_audit_head_survives_a_power_failure() -> None:
     assert len(world.events()) == head.next_sequence == 1
 
 
-async def test_stored_audit_head_names_no_line_that_a_required_sink_lacks() -> None:
+async def test_stored_audit_chain_head_never_passes_a_line_that_a_required_sink_failed_to_write() -> None:
     sink = MemorySink()
     world = await memory_world((sink, True))
     world.trail.event(LOGIN)

@@ -158,7 +158,7 @@ def test_audit_verify_names_an_unfinished_line_and_foreign_lines() -> None:
     assert (report.findings[0].line, report.findings[0].reason) == (3, "this is not an audit line")
 
 
-def test_audit_chain_that_begins_late_must_record_why() -> None:
+def test_audit_verify_accepts_missing_first_lines_only_with_a_matching_retention_record() -> None:
     made = lines(10, head=Head(5, "ab" * 32))
     assert "no record says" in verify(made).findings[0].reason
     chain = Chain(Head(5, "ab" * 32))
@@ -263,7 +263,9 @@ def test_audit_verify_treats_endlessly_nested_json_as_an_invalid_line() -> None:
 
 
 @pytest.mark.parametrize("action", ["truncated", "file_changed"])
-def test_loss_that_the_broker_has_noticed_is_a_finding_although_the_chain_is_unbroken(action: str) -> None:
+def test_audit_verify_reports_lines_that_the_broker_recorded_as_lost_although_the_chain_is_intact(
+    action: str,
+) -> None:
     chain = Chain(Head())
     noticed = chain.append(AuditEvent("audit", action, "file", "failure"), 1000)
     (finding,) = verify([noticed.data, chain.checkpoint(1000, KEY.sign, "k").data]).findings

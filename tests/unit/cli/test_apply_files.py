@@ -44,7 +44,7 @@ def read(tmp_path, content):
     ],
     ids=["plain", "windows", "utf-16", "documents", "json"],
 )
-def test_apply_reads_names_as_typed_however_the_file_is_saved(tmp_path, content):
+def test_apply_command_reads_names_as_typed_however_the_file_is_saved(tmp_path, content):
     found = [(each.entry.name, each.entry.partitions) for each in read(tmp_path, content)]
     assert found == [("no", 3), ("010", None), ("1e3", None)]
 
@@ -96,14 +96,14 @@ def test_apply_reads_names_as_typed_however_the_file_is_saved(tmp_path, content)
         (STREAM + "  retention: {time: 7}\n", "needs a unit"),
     ],
 )
-def test_apply_file_error_is_reported_with_its_location(tmp_path, content, reason):
+def test_apply_command_file_error_is_reported_with_its_location(tmp_path, content, reason):
     with pytest.raises(CommandFailed) as refused:
         read(tmp_path, content)
     assert reason in refused.value.reason
     assert "Canary" not in refused.value.reason
 
 
-def test_apply_reads_a_directory_as_kubernetes_mounts_it(tmp_path):
+def test_apply_command_reads_a_directory_as_kubernetes_mounts_it(tmp_path):
     (tmp_path / "..data").mkdir()
     with pytest.raises(CommandFailed, match="holds no file"):
         read_entries([tmp_path])
@@ -113,7 +113,7 @@ def test_apply_reads_a_directory_as_kubernetes_mounts_it(tmp_path):
     assert [each.entry.name for each in read_entries([tmp_path])] == ["a.yml", "b.json"]
 
 
-def test_apply_either_reads_subfolders_or_reports_them(tmp_path, capsys):
+def test_apply_command_either_reads_subfolders_or_reports_them(tmp_path, capsys):
     (tmp_path / "team" / "deep").mkdir(parents=True)
     (tmp_path / "team" / "circle").symlink_to(tmp_path)
     (tmp_path / "a.yaml").write_text("topics: [{name: a}]")
@@ -124,7 +124,7 @@ def test_apply_either_reads_subfolders_or_reports_them(tmp_path, capsys):
     assert f"{tmp_path / 'team'}; --recursive" in capsys.readouterr().err
 
 
-def test_apply_treats_a_json_file_as_a_schema_only_if_an_entry_names_it(tmp_path):
+def test_apply_command_treats_a_json_file_as_a_schema_only_if_an_entry_names_it(tmp_path):
     (tmp_path / "a.json").write_text('{"type": "object"}')
     with pytest.raises(CommandFailed, match="no key 'type'"):
         read_entries([tmp_path])
@@ -132,13 +132,13 @@ def test_apply_treats_a_json_file_as_a_schema_only_if_an_entry_names_it(tmp_path
     assert [each.section for each in read_entries([tmp_path])] == ["schemas"]
 
 
-def test_apply_expands_yaml_aliases_and_explicit_keys_override_merged_ones(tmp_path):
+def test_apply_command_expands_yaml_aliases_and_explicit_keys_override_merged_ones(tmp_path):
     anchors = "x-a: &a {partitions: 3, replicas: 2}\nx-b: &b {<<: *a, partitions: 4}\n"
     found = read(tmp_path, anchors + "topics: [{name: a, replicas: 1, <<: *a}, {<<: [*b, *a], name: b}]")
     assert [(each.entry.partitions, each.entry.replicas) for each in found] == [(3, 1), (4, 2)]
 
 
-def test_apply_reads_strimzi_resources_as_kubectl_prints_them(tmp_path):
+def test_apply_command_reads_strimzi_resources_as_kubectl_prints_them(tmp_path):
     topic = {
         "apiVersion": "kafka.strimzi.io/v1beta2",
         "kind": "KafkaTopic",
@@ -159,7 +159,7 @@ def test_apply_reads_strimzi_resources_as_kubectl_prints_them(tmp_path):
         *((most, 2**63 - 1) for most in ("9.223372036854776e+18", "9223372036854776000")),
     ],
 )
-def test_apply_accepts_an_integer_written_as_a_float(tmp_path, written, meant):
+def test_apply_command_accepts_an_integer_written_as_a_float(tmp_path, written, meant):
     spec = f"partitions: 1.2e1, replicas: 3.0, config: {{retention.ms: {written}}}"
     [(_, topic, _, _)] = read(tmp_path, TOPIC % ("a", spec))
     assert (topic.partitions, topic.replicas) == (12, 3)
@@ -169,12 +169,12 @@ def test_apply_accepts_an_integer_written_as_a_float(tmp_path, written, meant):
 @pytest.mark.parametrize(
     "written", ["604800000.5", "1.5e+00", "1e-1", "1e19", "1e999999999", "9223372036854775808", "nan", ".inf"]
 )
-def test_apply_never_rounds_a_fractional_number(written):
+def test_apply_command_never_rounds_a_fractional_number(written):
     with pytest.raises(ValueError, match=r"retention\.ms: .*(is not a whole number|does not fit)"):
         setting_text("retention.ms", written)
 
 
-def test_apply_skips_strimzi_documents_for_internal_topics(tmp_path, capsys):
+def test_apply_command_skips_strimzi_documents_for_internal_topics(tmp_path, capsys):
     unmanaged = "consumer-offsets---84e7, annotations: {strimzi.io/managed: 'false'}"
     documents = [
         TOPIC % (unmanaged, "topicName: __consumer_offsets, config: {message.format.version: 2.8}"),
@@ -212,12 +212,12 @@ def test_strimzi_kafka_user_maps_to_its_certificate_name_or_its_secret(tmp_path)
         (("compact", "7", "-1"), ("compact,delete", "7", "-1"), ["cleanup.policy"]),
     ],
 )
-def test_apply_counts_a_retention_change_as_data_loss_only_if_it_removes_more(old, new, losing):
+def test_apply_command_counts_a_retention_change_as_data_loss_only_if_it_removes_more(old, new, losing):
     names = ("cleanup.policy", "retention.ms", "retention.bytes")
     assert keeping_less(dict(zip(names, old, strict=True)), dict(zip(names, new, strict=True))) == losing
 
 
-def test_apply_reads_json_files_with_any_character_escaped(tmp_path):
+def test_apply_command_reads_json_files_with_any_character_escaped(tmp_path):
     name = "\U0001f600 \\ud83d\\ude00"
     [user] = read(tmp_path, json.dumps({"users": [{"name": name}]}))
     assert user.entry.name == name

@@ -83,7 +83,7 @@ def test_audit_verify_checks_each_nodes_chain_separately(trails, audit):
     assert "was changed" in audit("verify", *(trail.directory for trail in trails), code=7).out
 
 
-def test_one_audit_chain_may_span_two_directories(trails, audit, tmp_path):
+def test_audit_verify_and_export_accept_one_chain_split_over_two_directories(trails, audit, tmp_path):
     one, archived = trails[0], tmp_path / "archived.log"
     one.log.rename(archived)
     one.add(7)

@@ -16,7 +16,7 @@ from rivven_cli.bench.commands import _percentiles
         (1000, {"p50": 500.0, "p90": 900.0, "p99": 990.0, "p99.9": 999.0, "max": 1000.0}),
     ],
 )
-def test_bench_reports_only_percentiles_that_the_sample_size_supports(
+def test_bench_command_reports_only_percentiles_that_the_sample_size_supports(
     count: int, expected: dict[str, float]
 ) -> None:
     assert _percentiles([float(value) for value in range(count, 0, -1)]) == expected

@@ -93,7 +93,7 @@ def test_cli_alias_acts_like_its_command_and_is_hidden_from_help():
 @pytest.mark.parametrize(
     "line", ["--input a --output b --format json", "--input-topic a --output=json --output-topic b"]
 )
-def test_transform_output_option_means_a_topic_only_in_its_released_spelling(line):
+def test_transform_create_still_accepts_its_released_output_option_for_the_output_topic(line):
     given = TREE["transform create"].make_context("create", ["t", *line.split()]).params
     assert (given["input"], given["outputs"], given["form"]) == ("a", ("b",), "json")
 
@@ -124,7 +124,7 @@ def test_cli_tables_show_values_as_commands_accept_them_and_json_stays_raw(capsy
         assert Size(0).convert(size_text(size, exact=True), None, None) == size
 
 
-def test_the_quota_for_acls_keeps_its_stored_key():
+def test_tenant_acls_quota_is_stored_under_its_released_key_rules():
     assert quota_changes({"acls": "5"}) == quota_changes({"rules": "5"}) == (("rules", 5),)
     with pytest.raises(InvalidRequest, match="same quota"):
         quota_changes({"acls": 5, "rules": None})

@@ -39,7 +39,7 @@ def finding(*phases, files=1, wal="unused"):
         pytest.param([HOUR, (60, 8, 0)], "warning", id="one stall after another"),
     ],
 )
-def test_doctor_blames_the_disk_only_for_sustained_delays(phases, result):
+def test_doctor_command_blames_the_disk_only_for_sustained_delays(phases, result):
     assert finding(*phases).result == result
 
 
@@ -53,7 +53,7 @@ def test_doctor_disk_figures_match_the_latency_histogram():
     ("wal", "files", "words"),
     [("off", 50, "log.wal.enable"), ("no_room", 50, "512 MiB"), ("off", 1, ""), ("used", 50, "")],
 )
-def test_doctor_advises_the_write_ahead_log_only_where_it_would_help(wal, files, words):
+def test_doctor_command_advises_the_write_ahead_log_only_where_it_would_help(wal, files, words):
     cure = finding((60, 0.1, 0), files=files, wal=wal).cure
     assert words in cure and ("write-ahead" in cure) == bool(words) and "3,000 writes" in cure
 

@@ -88,7 +88,7 @@ def last(place: ServerAddress, **settings: object) -> CheckFinding:
     return [*examine(place, texts, TIMEOUT_S)][-1]
 
 
-def test_doctor_parses_bootstrap_servers_like_librdkafka() -> None:
+def test_doctor_command_parses_bootstrap_servers_like_librdkafka() -> None:
     assert places("a, b:1,[::1]:2,SASL_SSL://c:3,[::1]") == [
         ("a", 9092),
         ("b", 1),
@@ -99,7 +99,7 @@ def test_doctor_parses_bootstrap_servers_like_librdkafka() -> None:
     assert str(ServerAddress("::1", 2)) == "[::1]:2"
 
 
-def test_doctor_distinguishes_a_closed_port_from_one_that_answers(listen: Listen) -> None:
+def test_doctor_command_distinguishes_a_closed_port_from_one_that_answers(listen: Listen) -> None:
     assert last(listen(None)).result == OK
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
@@ -120,7 +120,7 @@ def test_doctor_distinguishes_a_closed_port_from_one_that_answers(listen: Listen
     ],
     ids=str,
 )
-def test_doctor_diagnoses_each_server_certificate_problem(
+def test_doctor_command_diagnoses_each_server_certificate_problem(
     listen: Listen, certificates: Certificates, made: dict[str, int], result: str, words: str
 ) -> None:
     place = listen(certificates.context(**made))
@@ -129,7 +129,9 @@ def test_doctor_diagnoses_each_server_certificate_problem(
     assert words in f"{found.found} {found.cure}"
 
 
-def test_doctor_reports_an_unknown_certificate_authority(listen: Listen, certificates: Certificates) -> None:
+def test_doctor_command_reports_an_unknown_certificate_authority(
+    listen: Listen, certificates: Certificates
+) -> None:
     place = listen(certificates.context())
     found = last(place, security_protocol="SASL_SSL")
     assert "CN=Doctor CA" in found.found
@@ -139,7 +141,7 @@ def test_doctor_reports_an_unknown_certificate_authority(listen: Listen, certifi
     assert missing.code == Exit.CONFIG
 
 
-def test_doctor_distinguishes_tls_from_plaintext_listeners(
+def test_doctor_command_distinguishes_tls_from_plaintext_listeners(
     listen: Listen, certificates: Certificates
 ) -> None:
     plain, encrypted = listen(None), listen(certificates.context())

@@ -23,7 +23,7 @@ def lines(text, encoding="utf-8", newline="\n"):
 
 @pytest.mark.parametrize(("encoding", "newline"), SAVED)
 @pytest.mark.parametrize("indent", [None, 2])
-def test_produce_splits_json_into_elements_wherever_its_input_chunks_end(encoding, newline, indent):
+def test_produce_command_splits_json_into_elements_wherever_its_input_chunks_end(encoding, newline, indent):
     saved = json.dumps(ORDERS, indent=indent).replace("\n", newline).encode(encoding)
     text = b"".join(chunks_of_text(BytesIO(saved)))
     for size in (1, 2, 7, len(text)):
@@ -31,7 +31,7 @@ def test_produce_splits_json_into_elements_wherever_its_input_chunks_end(encodin
         assert list(map(json.loads, flat(json_values(chunks, "f")))) == ORDERS
 
 
-def test_produce_streams_json_values_with_their_original_spelling():
+def test_produce_command_streams_json_values_with_their_original_spelling():
     chunks = iter([b'{\n "a": 1.10\n}\n{"b": "x  y"} [{}, ', b"never read"])
     assert next(json_values(chunks, "f")) == [b'{"a":1.10}', b'{"b":"x  y"}', b"{}"]
     assert next(chunks) == b"never read"
@@ -40,7 +40,7 @@ def test_produce_streams_json_values_with_their_original_spelling():
 @pytest.mark.parametrize(
     "text", [b"[1", b"[1,]", b"[1 2]", b'[1,{"a":', b"[1]]", b'[1,"a', b"[1," + b"[" * 10**5]
 )
-def test_produce_refuses_broken_json_after_yielding_the_complete_elements(text):
+def test_produce_command_refuses_broken_json_after_yielding_the_complete_elements(text):
     blocks = json_values(iter([text]), "f")
     written = []
     with pytest.raises(click.UsageError, match="f is not JSON after 1 values"):
@@ -51,7 +51,7 @@ def test_produce_refuses_broken_json_after_yielding_the_complete_elements(text):
 @pytest.mark.parametrize(("encoding", "newline"), [*SAVED, ("utf-8", "\r")])
 @pytest.mark.parametrize("separator", ",;\t")
 @pytest.mark.parametrize("first", ["", "sep=|\n"])
-def test_produce_converts_csv_rows_to_json_objects(encoding, newline, separator, first):
+def test_produce_command_converts_csv_rows_to_json_objects(encoding, newline, separator, first):
     text = f'{first}id|note|\n007|"ä,;\n\n""b"""|\n\n||\n2|5" disk|\n'.replace("|", separator)
     rows = flat(csv_rows(lines(text, encoding, newline), "f"))
     assert list(map(json.loads, rows)) == [
@@ -63,7 +63,7 @@ def test_produce_converts_csv_rows_to_json_objects(encoding, newline, separator,
 @pytest.mark.parametrize(
     "text", ["a,a\n1,2", "# Exported\na,b", "a,b\n1", "a,b\n1,2,3", 'a,b\n1,"2\n3', "a,b\n1,ä", 'a,b\n"1"x,2']
 )
-def test_produce_refuses_broken_csv_with_its_line_number(text):
+def test_produce_command_refuses_broken_csv_with_its_line_number(text):
     with pytest.raises(click.UsageError, match=r"f, line \d"):
         flat(csv_rows(lines(text, "cp1252"), "f"))
 
@@ -97,7 +97,7 @@ def test_produce_refuses_broken_csv_with_its_line_number(text):
     ],
     ids=["json", "csv", "lines"],
 )
-def test_produce_detects_json_or_csv_documents_before_sending_their_first_line(capsys, cure, texts):
+def test_produce_command_detects_json_or_csv_documents_before_sending_their_first_line(capsys, cure, texts):
     for text in texts:
         blocks = with_notice(lines(text), "f", keyed=False)
         passed = next(blocks, [])

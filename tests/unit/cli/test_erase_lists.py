@@ -18,7 +18,7 @@ from rivven_cli.main import run
         '="4711";;\n;;\n""\n"Zoë Day",\t\n'.encode(),
     ],
 )
-def test_erase_reads_identifier_lists_in_common_file_formats(content):
+def test_erase_command_reads_identifier_lists_in_common_file_formats(content):
     assert identifiers_in(content, "list") == ["4711", "Zoë Day"]
 
 
@@ -36,12 +36,12 @@ def test_erase_reads_identifier_lists_in_common_file_formats(content):
         ("Zoë".encode("latin-1"), "not UTF-8"),
     ],
 )
-def test_erase_refuses_an_ambiguous_identifier_list(content, why):
+def test_erase_command_refuses_an_ambiguous_identifier_list(content, why):
     with pytest.raises(click.UsageError, match=why):
         identifiers_in(content, "list")
 
 
-def test_erase_unescapes_quotes_and_at_signs_in_identifiers(tmp_path):
+def test_erase_command_unescapes_quotes_and_at_signs_in_identifiers(tmp_path):
     (tmp_path / "list").write_text('"Day, Zoë"\n"null"\n')
     people = people_of(["@@ann", "a@b"], [f"who=@{tmp_path / 'list'}"], ["token=a=b"], [])
     assert people.identifiers == {"@ann", "a@b", "Day, Zoë", "null", "a=b"}
@@ -59,7 +59,7 @@ def test_erase_unescapes_quotes_and_at_signs_in_identifiers(tmp_path):
         (["describe", "4711"], "32 hex digits"),
     ],
 )
-def test_erase_usage_errors_do_not_quote_any_identifier(words, why, capsys):
+def test_erase_command_usage_errors_do_not_quote_any_identifier(words, why, capsys):
     assert run(["--bootstrap-server", "127.0.0.1:1", "erase", *words]) == Exit.USAGE
     printed = capsys.readouterr().err
     assert why in printed and "4711" not in printed

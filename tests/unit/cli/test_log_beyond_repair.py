@@ -44,7 +44,7 @@ def verified(data, capsys, code):
 
 @pytest.mark.parametrize("key", [None, KEY], ids=["plain", "sealed"])
 @pytest.mark.parametrize("torn_end", [b"", b"unfinished write"])
-async def test_verify_accepts_a_sound_journal_without_its_key(data, capsys, key, torn_end):
+async def test_log_verify_accepts_a_sound_journal_without_its_key(data, capsys, key, torn_end):
     (data / "metadata.journal").write_bytes(await journal_bytes(key) + torn_end)
     assert verified(data, capsys, Exit.OK) == []
 
@@ -60,7 +60,7 @@ async def test_verify_accepts_a_sound_journal_without_its_key(data, capsys, key,
     ],
     ids=["empty", "shortened", "overwritten"],
 )
-async def test_verify_and_repair_report_a_damaged_journal(data, capsys, key, name, damaged, reason):
+async def test_log_verify_and_repair_report_a_damaged_journal(data, capsys, key, name, damaged, reason):
     files, identity = OsFiles(), f"{data}/identity.json"
     if name == "quorum.journal":
         become_member(files, str(data), read_identity(files, identity))
@@ -75,11 +75,13 @@ async def test_verify_and_repair_report_a_damaged_journal(data, capsys, key, nam
     assert reason in refusal and "restoring-files.md" in refusal
 
 
-def test_verify_reports_a_missing_journal_beside_partitions(data, capsys):
+def test_log_verify_reports_a_missing_journal_beside_partitions(data, capsys):
     assert verified(data, capsys, Exit.STORAGE) == [(str(data / "metadata.journal"), "is missing")]
 
 
-async def test_repair_names_a_missing_folder_and_its_hint_leads_to_a_sound_directory(data, capsys):
+async def test_log_repair_reports_a_missing_partition_folder_and_succeeds_after_following_its_hint(
+    data, capsys
+):
     (data / "metadata.journal").write_bytes(await journal_bytes())
     [folder] = (data / "partitions").iterdir()
     shutil.rmtree(folder)

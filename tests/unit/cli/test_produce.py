@@ -17,7 +17,7 @@ from rivven_cli.produce.lines import blocks_of_lines, with_warnings
     ("typed", "meant"),
     [(r"\t", "\t"), ("::", "::"), (r"\x1f", "\x1f"), (r"a\\t", r"a\t"), (r"\q", r"\q"), ("\t", "\t")],
 )
-def test_produce_unescapes_a_separator_as_shells_pass_it(typed: str, meant: str) -> None:
+def test_produce_command_unescapes_a_separator_as_shells_pass_it(typed: str, meant: str) -> None:
     assert _without_escapes(typed) == meant
 
 
@@ -39,20 +39,24 @@ def lines_of(content: bytes, size: int = 1 << 20) -> list[bytes]:
 @pytest.mark.parametrize("size", [1, 2, 3, 5, 1 << 20])
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-32"])
 @pytest.mark.parametrize("text", ["", "größe\r\n", "a\n\nऊ\nlast", "\n", "a\r\nb\r\n\r\nc\rd\r"])
-def test_produce_converts_text_with_any_byte_order_mark_to_utf_8(encoding: str, text: str, size: int) -> None:
+def test_produce_command_converts_text_with_any_byte_order_mark_to_utf_8(
+    encoding: str, text: str, size: int
+) -> None:
     expected = [line.removesuffix("\r").encode() for line in text.removesuffix("\n").split("\n")]
     assert lines_of(text.encode(encoding), size) == (expected if text else [])
 
 
-def test_produce_leaves_bytes_without_a_byte_order_mark_unchanged() -> None:
+def test_produce_command_leaves_bytes_without_a_byte_order_mark_unchanged() -> None:
     assert lines_of(b"\x00\xff\n\xff\xfe\n") == [b"\x00\xff", b"\xff\xfe"]
 
 
-def test_produce_yields_each_input_line_before_the_next_one_arrives() -> None:
+def test_produce_command_yields_each_input_line_before_the_next_one_arrives() -> None:
     assert next(blocks_of_lines(Pipe(b"a\nb\n", 2))) == [b"a"]
 
 
-def test_produce_refuses_a_truncated_character_and_an_endless_line(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_produce_command_refuses_a_truncated_character_and_an_endless_line(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     with pytest.raises(click.UsageError, match="begins as UTF-16"):
         lines_of(b"\xff\xfea\0b")
     monkeypatch.setattr(lines, "LINE_BYTES_MAX", 3)
@@ -83,7 +87,7 @@ def test_produce_refuses_a_truncated_character_and_an_endless_line(monkeypatch: 
         (b"\xff", "is not JSON"),
     ],
 )
-def test_produce_names_an_input_line_that_is_not_a_valid_record(line: bytes, reason: str) -> None:
+def test_produce_command_names_an_input_line_that_is_not_a_valid_record(line: bytes, reason: str) -> None:
     with pytest.raises(click.UsageError, match=f"^line 7.*{reason}"):
         record_from_json(line, "line 7", partition=-1, keep_partition=True)
 
@@ -91,7 +95,7 @@ def test_produce_names_an_input_line_that_is_not_a_valid_record(line: bytes, rea
 @pytest.mark.parametrize(
     "written", [b'{"id":1}', '[1.10, 1e400, "ä"]'.encode(), b"12345678901234567890.10", b"false"]
 )
-def test_produce_writes_a_non_string_json_key_or_value_verbatim(written: bytes) -> None:
+def test_produce_command_writes_a_non_string_json_key_or_value_verbatim(written: bytes) -> None:
     line = b'{"key": %s, "value": %s}' % (written, written)
     assert record_from_json(line, "line 1", partition=-1, keep_partition=False)[:2] == (written, written)
 
@@ -105,7 +109,9 @@ def test_produce_writes_a_non_string_json_key_or_value_verbatim(written: bytes) 
         (b'"topic": "t", "partition": 1, "offset": 2', ""),
     ],
 )
-def test_produce_reports_an_ignored_json_field_unless_consume_added_it(fields, warning, capsys) -> None:
+def test_produce_command_reports_an_ignored_json_field_unless_consume_added_it(
+    fields, warning, capsys
+) -> None:
     record_from_json(b'{"value": "a", %s}' % fields, "line 1", partition=-1, keep_partition=False)
     said = capsys.readouterr().err
     assert warning in said if warning else not said
@@ -128,7 +134,7 @@ def test_produce_reports_an_ignored_json_field_unless_consume_added_it(fields, w
         (b"a\r\n\x1a", 2, "Ctrl-Z"),
     ],
 )
-def test_produce_warns_once_about_input_that_may_not_be_meant_as_a_record(
+def test_produce_command_warns_once_about_suspicious_input_lines(
     content, records, warning, size, capsys
 ) -> None:
     assert sum(map(len, with_warnings(blocks_of_lines(Pipe(content, size)), "file"))) == records

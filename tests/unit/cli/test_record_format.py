@@ -22,11 +22,11 @@ RECORD = Received("t", 3, 42, 1700000000000, b"k\x1b[2J", None, (("a", b"1"), ("
         ("", b""),
     ],
 )
-def test_consume_format_string_expands_tokens_and_escapes(form: str, printed: bytes) -> None:
+def test_consume_command_format_string_expands_tokens_and_escapes(form: str, printed: bytes) -> None:
     assert RecordFormat(form, escaped=False)(RECORD) == printed
 
 
-def test_consume_format_escapes_terminal_control_codes_in_records() -> None:
+def test_consume_command_format_escapes_terminal_control_codes_in_records() -> None:
     assert b"\x1b" not in RecordFormat("%k", escaped=True)(RECORD)
     assert RecordFormat("%k", escaped=False)(RECORD) == b"k\x1b[2J"
 

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 from rivven_client.data_rules import replace_rules
 
 
-def test_rules_change_on_an_older_node_warns_which_masks_may_be_lifted():
+def test_data_rule_change_through_an_older_node_warns_which_masks_may_have_been_removed():
     def warnings(**members):
         answer = {"revision": 2, "added": ["new"], "changed": [], "removed": [], "warnings": [], **members}
         return replace_rules(SimpleNamespace(put=lambda route, body: answer), [])["warnings"]

@@ -141,7 +141,7 @@ def test_sdk_admin_refuses_a_string_where_a_list_is_expected(login):
 
 
 @pytest.mark.parametrize("wrong", [{"plain": "orders"}, {"trusted": "arn"}, {"fields": "/name"}])
-def test_payloads_refuse_a_string_where_a_list_is_expected(wrong):
+def test_payload_encryption_refuses_a_string_where_a_list_is_expected(wrong):
     with pytest.raises(PayloadRefused, match=next(iter(wrong))):
         Payloads(None, **wrong)
 

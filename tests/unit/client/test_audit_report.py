@@ -218,7 +218,7 @@ def test_audit_report_treats_an_unmask_event_without_a_topic_as_only_possible():
     )
 
 
-def test_audit_report_counts_a_grant_as_used_if_it_covers_a_request_another_rule_decided():
+def test_audit_report_counts_an_acl_as_used_if_it_matches_a_request_that_another_rule_allowed():
     trail = MadeUp().does(2_000, "ann", "consume", "topic:eu-orders", groups=["staff"], engine="super-users")
     trail.does(2_000, "ann", "consume", "topic:denied", "denied")
     used = [acl(name=name) for name in ("eu-orders", "eu-", "*")]
@@ -231,7 +231,7 @@ def test_audit_report_counts_a_grant_as_used_if_it_covers_a_request_another_rule
     assert states(trail, acl(name="*", host="10.0.0.9")) == ["cannot tell"]
 
 
-def test_audit_report_counts_describe_as_use_only_of_a_grant_that_it_needs():
+def test_audit_report_counts_a_describe_request_as_use_only_of_an_acl_that_it_needed():
     read, write = acl(), acl(operation=Operation.WRITE)
     trail = MadeUp().does(2_000, "ann", "describe", "topic:orders", rule=read["name"])
     assert states(trail, read) == ["used"]
@@ -385,7 +385,7 @@ def test_audit_report_keeps_namespaces_apart_and_tenant_use_out_of_the_root():
 
 
 @pytest.mark.parametrize(("details", "until"), [({"until": at(9_000)}, at(9_000)), ({}, UNTIL)])
-def test_audit_report_ends_a_tenants_gap_according_to_its_gap_event(details, until):
+def test_audit_report_takes_the_end_of_a_tenants_logging_gap_from_the_gap_event(details, until):
     trail = MadeUp().add(5_000, "audit", "gap", realm="acme", details={"count": 1, **details})
     assert [gap["until"] for gap in report(trail, tenant="acme")["gaps"]] == [until]
 
@@ -417,14 +417,14 @@ def test_audit_pages_follow_rotations_and_hide_tenants_without_breaking_the_chai
     assert [each["name"] for each in found["left_out"]] == ["topics of tenants"]
 
 
-def test_audit_file_with_a_wrong_date_makes_no_page_skip_the_files_before_it(tmp_path):
+def test_audit_paging_skips_no_earlier_file_because_of_a_file_with_a_wrong_date(tmp_path):
     trail = MadeUp().does(2_000, "ann", "consume", "topic:t").does(-9_000, "x", "a", "b")
     for name, line in zip((f".{0:020}", f".{1:020}", ""), trail.lines, strict=True):
         (tmp_path / f"audit.log{name}").write_bytes(line + b"\n")
     assert jobs.read_trail(str(tmp_path / "audit.log"), SINCE, "", False)["lines"].encode() == trail.lines[0]
 
 
-def test_early_audit_counts_cover_one_tenant_and_cannot_flood_the_trail():
+def test_flushing_audit_counts_early_for_a_report_affects_one_tenant_and_is_rate_limited():
     decisions, other = (
         Decisions(each=False),
         replace(ALICE, principal=Principal("User", "alice", "acme/prod")),
@@ -513,13 +513,13 @@ def counted_without_names(**details):
     return MadeUp().add(2_000, *fields, details=line.details)
 
 
-def test_audit_count_without_names_leaves_group_grants_of_the_user_undecided():
+def test_audit_report_cannot_tell_if_group_acls_are_used_when_events_lack_resource_names():
     trail = counted_without_names(engine="acl", groups=("analysts",))
     assert states(trail, acl("Group:analysts"), acl("Group:others")) == ["cannot tell", "unused"]
 
 
 @pytest.mark.parametrize(("engine", "state"), [("cedar", "cannot tell"), ("acl", "unused")])
-def test_audit_count_without_names_leaves_roles_undecided_if_a_policy_decided(engine, state):
+def test_audit_report_cannot_tell_if_roles_are_used_when_policy_decisions_lack_resource_names(engine, state):
     membership = grant("role", "", "user:ann", "role:readers")
     assert states(counted_without_names(engine=engine), membership) == [state]
 
@@ -544,24 +544,24 @@ def states_of_tokens_and_users(trail):
 
 
 @pytest.mark.parametrize("ended", [2_000, 200_000], ids=["in the period", "after it"])
-def test_session_counted_without_its_token_leaves_the_tokens_of_its_user_undecided(ended):
+def test_audit_report_cannot_tell_if_a_users_tokens_are_used_when_its_session_lacks_a_token_id(ended):
     found = states_of_tokens_and_users(session_counted_without_names(ended))
     assert found["token", "user:ann"] == "cannot tell"
     assert found["token", "user:bob"] == found["user", "user:bob"] == "unused"
 
 
 @pytest.mark.parametrize("ended", [2_000, 200_000], ids=["in the period", "after it"])
-def test_session_counted_without_its_user_leaves_all_tokens_and_users_undecided(ended):
+def test_audit_report_cannot_tell_if_any_token_or_user_is_used_when_a_session_lacks_its_user(ended):
     found = states_of_tokens_and_users(session_counted_without_names(ended, others=16))
     assert set(found.values()) == {"cannot tell"}
 
 
-def test_session_counted_without_names_that_began_after_the_period_leaves_tokens_unused():
+def test_audit_report_marks_tokens_unused_if_the_only_unattributed_session_began_after_the_period():
     found = states_of_tokens_and_users(session_counted_without_names(200_000, connected=150_000))
     assert set(found.values()) == {"unused"}
 
 
-def test_loss_that_the_trail_states_is_noted_and_does_not_void_the_other_times():
+def test_audit_report_notes_a_recorded_loss_of_lines_without_invalidating_the_rest_of_the_period():
     gaps = TrailGaps()
     finding = {"file": "audit.log", "line": 7, "reason": f"{LOST_LINES} at {at(500)}"}
     verdict = ChainReading("node 1", gaps, lambda _: None).verdict([finding])

@@ -33,13 +33,13 @@ def connection(timeout_s: float = 15.0) -> Connection:
     return Connection(Profile("test", {"bootstrap.servers": "localhost:1"}), timeout_s)
 
 
-def test_librdkafka_wait_slices_grow_until_the_answer_is_returned() -> None:
+def test_blocking_librdkafka_call_is_retried_with_doubling_timeouts_until_it_answers() -> None:
     silent = Silent(6, "answer")
     assert connection().call(silent) == "answer"
     assert silent.slices == [0.2, 0.4, 0.8, 1.6, 3.2, 6.4]
 
 
-def test_no_librdkafka_wait_slice_is_longer_than_the_timeout() -> None:
+def test_no_single_librdkafka_wait_exceeds_the_overall_client_timeout() -> None:
     silent = Silent(2, "answer")
     assert connection(0.3).call(silent) == "answer"
     assert silent.slices == [0.2, 0.3]
@@ -65,7 +65,7 @@ def failed(code):
     return future
 
 
-def test_read_request_is_retried_when_librdkafka_gives_up_its_node() -> None:
+def test_admin_read_is_retried_when_librdkafka_drops_its_broker_connection() -> None:
     answered = Future()
     answered.set_result("answer")
     futures = iter([failed(KafkaError._DESTROY_BROKER), answered])
@@ -86,7 +86,7 @@ def test_librdkafka_error_other_than_a_timeout_ends_the_wait_at_once() -> None:
     assert len(silent.slices) == 1
 
 
-def test_refused_login_ends_the_librdkafka_wait_after_the_current_slice() -> None:
+def test_refused_login_fails_a_librdkafka_call_without_waiting_for_the_full_timeout() -> None:
     asked = connection()
 
     def refused(*, timeout: float) -> str:

@@ -42,7 +42,7 @@ def failure_for(document: dict[str, Any]) -> ClientFailed:
 
 
 @pytest.mark.parametrize("code", PROBLEMS)
-def test_reworded_problem_and_older_nodes_problem_give_the_same_code(code: str) -> None:
+def test_client_failure_code_is_the_same_for_reworded_errors_and_errors_of_older_brokers(code: str) -> None:
     reworded = json.loads(PROBLEMS[code].body())
     reworded["detail"] = "other words"
     for field in reworded.get("fields", ()):
@@ -64,7 +64,7 @@ def test_failure_code_distinguishes_unknown_field_from_invalid_value() -> None:
     assert failure.fields == {"body.lift": "UNKNOWN_FIELD", "body.rules": "INVALID_VALUE"}
 
 
-def test_api_problem_with_a_code_is_not_recognised_by_its_text() -> None:
+def test_admin_api_error_that_has_a_code_is_not_classified_by_its_message_text() -> None:
     assert failure_for(json.loads(Problem(404, "there is no such page").body())).code == "HTTP_404"
 
 
@@ -98,7 +98,7 @@ def test_client_failure_code_survives_pickling() -> None:
     assert (copy.code, copy.facts, copy.fields) == ("A", {"topic": "t"}, {"body.a": "B"})
 
 
-def test_audit_count_without_names_is_recognised_by_detail_or_in_older_trails_by_reason() -> None:
+def test_aggregated_audit_event_is_recognised_by_its_flag_or_in_older_trails_by_its_reason_text() -> None:
     assert is_counted_together("other words", {"counted_together": True})
     assert is_counted_together("counted together: more names", {})
     assert not is_counted_together("a role permits it", {"count": 2})

@@ -47,22 +47,22 @@ def test_properties_file_is_read_in_any_common_encoding(read, encoding):
     assert read(text, encoding) == expected
 
 
-def test_a_password_is_unescaped_as_a_property_and_then_as_a_jaas_text(read):
+def test_password_in_a_properties_file_is_unescaped_by_properties_rules_and_then_jaas_rules(read):
     found = read(SCRAM + r'username="a\\"b" password="c\\\\d; username=e //f";')
     assert found == {"sasl.username": 'a"b', "sasl.password": r"c\d; username=e //f"}
 
 
 @pytest.mark.parametrize("line", ["'M required username=a password=b=;'", 'M username="a", password="b="'])
-def test_a_jaas_line_that_java_refuses_still_gives_its_login(read, line):
+def test_credentials_are_read_from_a_jaas_config_line_that_java_would_reject(read, line):
     assert read(f"sasl.jaas.config={line}") == {"sasl.username": "a", "sasl.password": "b="}
 
 
-def test_a_jaas_line_may_have_comments():
+def test_jaas_config_parser_ignores_comments():
     module = login_module("a.B /* x=1 */ REQUIRED c = d e='\\101' ; // f=2")
     assert module == ("B", {"c": "d", "e": "A"})
 
 
-def test_a_file_for_librdkafka_has_no_escapes_and_keeps_its_other_settings(read):
+def test_librdkafka_properties_file_is_read_without_unescaping_and_keeps_unrelated_settings(read):
     found = read("sasl.password=a\\tb\\u\nssl.key.password=c\\d\nlinger.ms=5")
     assert found == {"sasl.password": "a\\tb\\u", "ssl.key.password": "c\\d", "linger.ms": "5"}
     assert read("bootstrap.servers=h:1\nlinger.ms=5") == {"bootstrap.servers": "h:1", "linger.ms": "5"}

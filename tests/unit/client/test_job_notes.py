@@ -57,7 +57,7 @@ def wired(line):
     assert not failures
 
 
-def test_refused_batch_of_worker_notes_costs_only_the_stale_jobs_their_locks(wired):
+def test_refused_batch_of_job_lock_renewals_loses_only_the_locks_of_stale_jobs(wired):
     lost = []
     locks = [JobLock("t", index, at, 1 + (at in (7, 500))) for index in (0, 1) for at in range(600)]
     for lock in locks:
@@ -67,14 +67,14 @@ def test_refused_batch_of_worker_notes_costs_only_the_stale_jobs_their_locks(wir
     assert sorted(lost) == [7, 7, 500, 500] and sum(lock.state == "taken" for lock in locks) == 1196
 
 
-def test_worker_repeats_a_job_outcome_note_until_it_is_answered(wired, line):
+def test_job_worker_resends_a_job_outcome_until_the_broker_answers(wired, line):
     line.answers_to_lose = 1
     wired.keep(JobLock("t", 0, 0, 1, JobEnding("accept")))
     until(lambda: not wired.busy)
     assert line.windows[0].start == 1 and len(line.warnings) == 1
 
 
-def test_worker_note_with_the_longest_failure_cause_is_accepted_by_the_broker(wired, line):
+def test_broker_accepts_a_job_rejection_with_the_longest_possible_failure_cause(wired, line):
     ending = failed("reject", 0, type("é" * 200, (), {}), "\U0001f600" * 5000)
     for offset in range(3):
         wired.keep(JobLock("t", 0, offset, 1, ending))
@@ -82,7 +82,7 @@ def test_worker_note_with_the_longest_failure_cause_is_accepted_by_the_broker(wi
     assert line.windows[0].runs[0] == (0, 3, 1, "", delivery.REJECTED)
 
 
-def test_reused_offset_ends_the_workers_earlier_delivery_of_that_job(wired, line):
+def test_job_worker_abandons_an_earlier_delivery_when_the_same_offset_is_delivered_again(wired, line):
     wired.keep(former := JobLock("t", 0, 0, 1))
     until(lambda: former.state == "taken")
     wired.keep(later := JobLock("t", 0, 0, 1))

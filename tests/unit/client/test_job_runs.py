@@ -40,18 +40,18 @@ def bench(monkeypatch):
     return Bench(monkeypatch)
 
 
-def test_redelivered_job_gets_the_outcome_of_its_existing_run(bench):
+def test_job_redelivered_while_still_running_is_not_run_twice_and_gets_that_runs_outcome(bench):
     first, second = bench.deliver(), bench.deliver()
     bench.finish()
     assert bench.told == [(first, LockExpired), (second, type(None))] and len(bench.started) == 1
 
 
-def test_different_job_at_the_same_offset_is_run_by_the_worker(bench):
+def test_job_worker_runs_a_different_job_that_arrives_at_the_offset_of_a_running_one(bench):
     bench.deliver(), bench.deliver(b"of a topic that was made anew")
     assert len(bench.started) == 2 and not bench.told
 
 
-def test_a_cancelled_job_has_failed_even_if_it_returns(bench):
+def test_job_cancelled_at_its_time_limit_counts_as_failed_even_if_its_handler_returns(bench):
     job = bench.deliver()
     bench.wait(9)
     assert not bench.cancelled
@@ -61,7 +61,7 @@ def test_a_cancelled_job_has_failed_even_if_it_returns(bench):
     assert (bench.told, bench.runs.hung) == ([(job, JobTimedOut)], 0)
 
 
-def test_a_job_that_ignores_its_cancellation_keeps_one_slot_until_it_ends(bench):
+def test_job_that_ignores_cancellation_occupies_one_worker_slot_until_it_ends(bench):
     first = bench.deliver()
     bench.wait(10)
     bench.wait(CANCEL_S)

@@ -28,7 +28,7 @@ shares = pytest.mark.skipif(
         ({"settings": {"share.acknowledgement.mode": "implicit"}}, "by itself"),
     ],
 )
-def test_worker_refuses_invalid_arguments(kind, wrong, text):
+def test_job_worker_refuses_invalid_arguments(kind, wrong, text):
     with pytest.raises(Refused, match=text):
         kind("t", **GOOD | wrong)
 
@@ -38,14 +38,14 @@ def test_threaded_worker_refuses_an_async_handler():
         sync.Worker("t", **GOOD | {"handler": asyncio.sleep})
 
 
-def test_worker_refuses_a_confluent_kafka_version_without_share_consumers(monkeypatch):
+def test_job_worker_refuses_a_confluent_kafka_version_without_share_consumers(monkeypatch):
     monkeypatch.delattr("confluent_kafka.ShareConsumer", raising=False)
     with pytest.raises(Refused, match=r"confluent-kafka>=2\.15"):
         Worker("t", **GOOD)
 
 
 @shares
-def test_worker_honours_a_stop_before_its_start_and_runs_only_once():
+def test_job_worker_honours_a_stop_before_its_start_and_runs_only_once():
     worker = sync.Worker("t", **GOOD)
     worker.stop()
     worker.run()

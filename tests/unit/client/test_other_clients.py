@@ -41,7 +41,7 @@ def test_profile_is_translated_to_faststream_broker_arguments(monkeypatch: pytes
         settings_for("faststream", Profile("p", SCRAM))
 
 
-def test_faststream_on_aiokafka_takes_a_login_as_an_object() -> None:
+def test_faststream_settings_for_aiokafka_carry_the_login_as_a_security_object() -> None:
     security = pytest.importorskip("faststream.security")
     given = settings_for("faststream", Profile("p", SCRAM))
     assert isinstance(given["security"], security.SASLScram512)

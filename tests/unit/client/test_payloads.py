@@ -29,7 +29,7 @@ def payloads(keyring: Path) -> Iterator[Payloads]:
         yield made
 
 
-def test_encrypted_payload_is_decrypted_by_another_payloads_instance(
+def test_client_encrypted_payload_is_decrypted_by_another_client_with_the_same_keyring(
     payloads: Payloads, keyring: Path
 ) -> None:
     with Payloads(keyring_at(keyring), fields={"customers": ["/name"]}, plain=["news"]) as reader:
@@ -45,7 +45,7 @@ def test_encrypted_payload_is_decrypted_by_another_payloads_instance(
     )
 
 
-def test_payloads_accept_headers_in_the_form_of_each_client_library(payloads: Payloads) -> None:
+def test_payload_decryption_accepts_headers_in_the_form_of_each_client_library(payloads: Payloads) -> None:
     for given in (None, [], (), {}, {"a": "b"}, [("a", None)], iter([("a", b"b")])):
         value, headers = payloads.seal("t", b"x", given)
         assert payloads.open("t", value, tuple(headers)) == b"x"
@@ -59,7 +59,7 @@ def test_payload_encryption_leaves_a_tombstone_as_a_tombstone(payloads: Payloads
     assert value and payloads.open("t", value, headers) == b""
 
 
-def test_payloads_can_seal_and_open_without_waiting_once_the_key_is_cached(
+def test_payload_encryption_reports_readiness_once_its_data_key_is_cached(
     payloads: Payloads, keyring: Path
 ) -> None:
     assert payloads.can_seal("news") and not payloads.can_seal("t")
@@ -133,12 +133,12 @@ def test_payload_encryption_fails_when_no_key_is_available(payloads: Payloads, k
         payloads.prepare("t")
 
 
-def test_payloads_accept_a_single_field_name_without_a_list(keyring: Path) -> None:
+def test_payload_encryption_accepts_a_single_field_path_instead_of_a_list(keyring: Path) -> None:
     value, _ = Payloads(keyring_at(keyring), fields={"t": "/name"}).seal("t", RECORD)
     assert value is not None and value.startswith(b'{"id": 7') and SECRET.encode() not in value
 
 
-def test_payloads_refuse_invalid_field_selections_at_construction(keyring: Path) -> None:
+def test_payload_encryption_refuses_an_invalid_field_path_at_construction(keyring: Path) -> None:
     with pytest.raises(PayloadRefused, match=r"^fields of t: 'name' is no path of a field"):
         Payloads(keyring_at(keyring), fields={"t": ["name"]})
 

@@ -27,7 +27,7 @@ def stored(tmp_path: Path, text: str) -> dict[str, str]:
     return {"XDG_CONFIG_HOME": str(tmp_path / "config")}
 
 
-def test_a_properties_file_is_read_and_shows_no_secret(tmp_path: Path) -> None:
+def test_profile_read_from_a_properties_file_hides_the_password_in_its_repr(tmp_path: Path) -> None:
     path = tmp_path / "client.properties"
     path.write_text(PROPERTIES)
     profile = find_profile(command_config=path, env={})
@@ -195,7 +195,7 @@ def test_named_profile_stores_its_token_as_a_secret_reference(tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("quote", ['"', "'", ""])
-def test_a_jaas_line_may_quote_as_java_allows(tmp_path: Path, quote: str) -> None:
+def test_jaas_config_values_may_use_single_or_double_quotes(tmp_path: Path, quote: str) -> None:
     path = tmp_path / "client.properties"
     path.write_text("sasl.jaas.config=Module required username='ann' password='pw';".replace("'", quote))
     assert read_properties(path).settings == {"sasl.username": "ann", "sasl.password": "pw"}

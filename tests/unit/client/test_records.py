@@ -20,7 +20,7 @@ def test_garbage_collector_does_not_track_records_with_bytes_values() -> None:
     assert not gc.is_tracked(record_of(MESSAGE, None))
 
 
-def test_a_value_that_refers_to_its_record_is_freed() -> None:
+def test_record_and_decoded_value_in_a_reference_cycle_are_garbage_collected() -> None:
     record = record_of(MESSAGE, Order)
     assert isinstance(record, Record)
     assert repr(record) == "<Record orders-1@2>"

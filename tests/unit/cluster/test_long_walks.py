@@ -27,13 +27,17 @@ from tests.unit.turns import counting, most_in_one_turn
 from tests.unit.waiting import until
 
 
-async def test_creation_of_a_large_topic_makes_its_partitions_in_slices(monkeypatch: Any) -> None:
+async def test_creating_a_large_topic_opens_its_partitions_over_several_event_loop_turns(
+    monkeypatch: Any,
+) -> None:
     plane, made = DataPlane(), counting(monkeypatch, Partition, "__init__")
     assert await most_in_one_turn(made, plane.topic("t", 600)) == 512
     assert len(plane.replicas.partitions_of("t")) == 600
 
 
-def test_audit_of_a_deletion_of_many_acls_names_only_those_that_it_lists(monkeypatch: Any) -> None:
+def test_audit_of_a_bulk_acl_deletion_lists_a_limited_number_of_acls_and_counts_the_rest(
+    monkeypatch: Any,
+) -> None:
     kind = m.DeleteAclsResponse
     gone = [kind.DeleteAclsMatchingAcl(resource_type=2, resource_name="t")] * 3_000
     request = m.DeleteAclsRequest(filters=[m.DeleteAclsRequest.DeleteAclsFilter()] * 2)
@@ -54,7 +58,7 @@ async def nothing(*_arguments: Any) -> dict[Any, Any]:
     return {}
 
 
-async def test_metrics_of_keys_go_through_the_topics_in_slices(monkeypatch: Any) -> None:
+async def test_encryption_key_metrics_scan_the_topics_over_several_event_loop_turns(monkeypatch: Any) -> None:
     ids = [UUID(int=number) for number in range(1, 601)]
     topics = {each: Topic(f"t{each.int}", each, 1, {}, False, 0) for each in ids}
     image = SimpleNamespace(topics_by_id=topics, remote_keys={}, of=MetadataImage().of)
@@ -71,7 +75,7 @@ async def test_metrics_of_keys_go_through_the_topics_in_slices(monkeypatch: Any)
     assert sized() == described() == len(ids)
 
 
-async def test_review_of_many_small_mirrors_pauses_by_their_partitions(monkeypatch: Any) -> None:
+async def test_periodic_check_of_many_small_mirror_topics_yields_to_the_event_loop(monkeypatch: Any) -> None:
     plane = DataPlane()
     views = [await plane.topic(name, 100) for name in "abc"]
     image = SimpleNamespace(
@@ -85,7 +89,9 @@ async def test_review_of_many_small_mirrors_pauses_by_their_partitions(monkeypat
     assert looked_at() == 300
 
 
-async def test_usage_of_tenants_is_reported_allocated_and_granted_in_separate_turns(monkeypatch: Any) -> None:
+async def test_tenant_usage_reporting_runs_its_three_steps_in_separate_event_loop_turns(
+    monkeypatch: Any,
+) -> None:
     metadata, metrics = SimpleNamespace(image=MetadataImage()), Metrics()
     usage = NodeUsage.__new__(NodeUsage)  # Its constructor hooks into a whole broker.
     usage._s = SimpleNamespace(membership=None, links=None, metadata=metadata, metrics=metrics)
@@ -114,7 +120,7 @@ def metadata_with_orders(count: int, state: str) -> Any:
     )
 
 
-async def test_round_of_erasure_goes_through_few_orders_in_a_turn(monkeypatch: Any) -> None:
+async def test_erasure_worker_handles_only_a_few_orders_per_event_loop_turn(monkeypatch: Any) -> None:
     rules = SimpleNamespace(nodes_of=lambda *_: [1], layout_of=lambda *_: "")
     monkeypatch.setattr(eraser, "erasure_rules", rules)
     monkeypatch.setattr(eraser.Eraser, "_clean_disk", nothing)
@@ -130,7 +136,9 @@ async def test_round_of_erasure_goes_through_few_orders_in_a_turn(monkeypatch: A
     assert placed() == laid_out() == 10
 
 
-async def test_schedule_of_erasure_compares_few_waiting_orders_in_a_turn(monkeypatch: Any) -> None:
+async def test_erasure_scheduler_compares_only_a_few_waiting_orders_per_event_loop_turn(
+    monkeypatch: Any,
+) -> None:
     monkeypatch.setattr(schedule, "LOOK_SECONDS", 0.001)
     monkeypatch.setattr(schedule, "queued_behind", lambda *_: True)
     metadata, compared = metadata_with_orders(40, "waiting"), counting(monkeypatch, schedule, "queued_behind")

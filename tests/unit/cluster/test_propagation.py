@@ -36,7 +36,7 @@ async def unheard(answers, stored, *, down=()):
     ).unheard()
 
 
-async def test_revocation_counts_as_received_if_the_node_or_the_leader_confirms_it(monkeypatch):
+async def test_node_counts_as_having_a_revocation_if_it_or_the_controller_confirms_that(monkeypatch):
     assert await unheard({2: "yes", 3: "yes"}, {}) == []
     assert await unheard({2: "yes"}, {}, down=[3]) == [3]
     assert await unheard({2: "unreachable", 3: "unreachable"}, {2: INDEX, 3: INDEX - 1}) == [3]

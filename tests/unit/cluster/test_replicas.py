@@ -15,7 +15,7 @@ from rivven.testing.files import Fault
 from tests.unit.cluster.data_plane import DataPlane, Image, View, append
 
 
-async def test_hosted_partitions_can_be_looked_up(plane: DataPlane) -> None:
+async def test_replica_manager_finds_its_partitions_by_topic_name_and_index(plane: DataPlane) -> None:
     await plane.topic("t", 3)
     await plane.topic("inner", internal=True)
     replicas = plane.replicas

@@ -10,7 +10,7 @@ def _recorder(log: list[tuple[str, RivvenError | None]], name: str):
     return lambda error: log.append((name, error))
 
 
-def test_waiters_are_released_up_to_the_high_watermark() -> None:
+def test_produce_waiters_are_released_once_the_high_watermark_passes_their_offset() -> None:
     waiters, log = CommitWaiters(), []
     waiters.add(4, _recorder(log, "a"))
     waiters.add(9, _recorder(log, "b"))
@@ -44,7 +44,7 @@ def test_partition_failure_reaches_every_high_watermark_waiter_once() -> None:
     assert log == [("a", error), ("b", error)]
 
 
-def test_only_waiters_for_rolled_back_appends_fail() -> None:
+def test_append_rollback_fails_only_the_produce_waiters_at_or_above_its_offset() -> None:
     waiters, log = CommitWaiters(), []
     for offset in (1, 5, 9):
         waiters.add(offset, _recorder(log, str(offset)))

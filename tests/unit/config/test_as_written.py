@@ -117,7 +117,7 @@ def test_config_file_in_an_unsupported_encoding_is_refused_with_its_line(tmp_pat
         ("a: 1\n---\nb: 2\n", "line 2 column 1: a second document"),
     ],
 )
-def test_typo_in_a_config_file_is_reported_as_its_writer_sees_it(text: str, reason: str) -> None:
+def test_yaml_syntax_error_in_a_config_file_is_reported_with_its_likely_cause(text: str, reason: str) -> None:
     with pytest.raises(YamlProblem) as refused:
         parse_mapping(text.encode())
     assert str(refused.value).startswith(reason)

@@ -16,7 +16,7 @@ def config(**sections: Any) -> Config:
     return Config.model_validate({"insecure": True, "listeners": [listener], **sections})
 
 
-def test_every_file_key_of_a_broker_setting_exists_and_has_its_default() -> None:
+def test_broker_settings_backed_by_a_config_file_key_have_matching_defaults() -> None:
     values = config().broker
     named = [setting for setting in BROKER_SETTINGS.values() if setting.file_key]
     assert len(named) >= 7
@@ -25,7 +25,7 @@ def test_every_file_key_of_a_broker_setting_exists_and_has_its_default() -> None
     assert config().broker_explicit == frozenset()
 
 
-def test_file_key_sets_its_broker_setting_in_kafkas_unit() -> None:
+def test_config_file_key_sets_its_kafka_broker_setting_converted_to_kafkas_unit() -> None:
     given = config(limits={"idle_timeout_secs": 90, "max_connections": 7})
     assert given.broker["connections.max.idle.ms"] == 90_000
     assert given.broker["max.connections"] == 7
@@ -42,10 +42,10 @@ def test_brokers_encryption_setting_is_the_default_that_a_topic_may_override() -
     assert topic_config({"encryption.key": "customer-7"}).encryption_key == "customer-7"
 
 
-def test_config_section_without_the_key_does_not_mark_the_broker_setting_as_set() -> None:
+def test_config_section_that_omits_a_key_does_not_mark_its_broker_setting_as_explicitly_set() -> None:
     assert config(storage={"encryption": {"algorithm": "chacha20-poly1305"}}).broker_explicit == frozenset()
 
 
-def test_broker_setting_with_a_file_key_cannot_be_set_elsewhere_in_the_file() -> None:
+def test_broker_setting_that_has_its_own_config_file_key_is_refused_under_its_kafka_name() -> None:
     with pytest.raises(ValueError, match=r"is set by the key storage\.encryption\.enabled"):
         config(broker={"log.encryption.enabled": "true"})

@@ -151,7 +151,7 @@ def test_oidc_prefixes_must_differ_from_that_of_certificate_names(asking: dict[s
     assert validate(given("a-", "x-"), "test").other_name_sources == {"auth.mtls_mapping": "x-"}
 
 
-def test_certificates_that_name_no_user_need_no_prefix_beside_oidc() -> None:
+def test_oidc_needs_no_name_prefix_if_client_certificates_are_not_used_for_logins() -> None:
     """Under SASL, without an Admin API, or with one that is off."""
     config = BASE | {"server": {"tls": ASKING}, "auth": {"oidc": {"issuers": [ISSUER]}}}
     for admin in (None, {"enabled": False}, {"tls": TLS}):

@@ -52,7 +52,7 @@ def test_shadow_authorizer_is_enabled_by_any_of_its_settings(shadow: dict[str, A
     assert authorization(shadow=shadow).shadow.given is given
 
 
-def test_shadow_authorizer_may_use_live_policies_or_ones_that_are_only_tried() -> None:
+def test_shadow_authorizer_accepts_the_live_policy_directory_or_one_that_is_not_enforced() -> None:
     both = authorization(authorizers=["acl", "cedar"], cedar=DIRECTORY, shadow={"authorizers": ["cedar"]})
     assert both.shadow.cedar.policy_dir is None
     tried = authorization(cedar=DIRECTORY, shadow={"authorizers": ["cedar"]})

@@ -122,7 +122,7 @@ def test_retention_time_comes_from_the_finest_unit_that_is_set(broker: dict[str,
     assert topic_defaults(parse_broker_settings(broker))["retention.ms"] == str(expected)
 
 
-def test_every_topic_setting_has_a_broker_setting_that_gives_its_default() -> None:
+def test_topic_settings_map_to_broker_settings_that_supply_their_defaults() -> None:
     without, fixed = {"encryption.key", *TIER_SETTINGS}, {"encryption.enabled"}
     for name, setting in TOPIC_SETTINGS.items():
         for synonym in synonyms_of(name):
@@ -154,7 +154,7 @@ def test_text_setting_must_be_short_and_printable(text: str) -> None:
     assert TOPIC_SETTINGS["encryption.key"].bounds == "at most 2048 characters"
 
 
-def test_a_topic_setting_without_a_broker_setting_has_no_synonym() -> None:
+def test_topic_setting_without_a_broker_default_reports_no_config_synonyms() -> None:
     assert synonyms_of("encryption.key") == ()
     assert "encryption.key" not in BROKER_SETTINGS
     assert not BROKER_SETTINGS["log.encryption.enabled"].mutable

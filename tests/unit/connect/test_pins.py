@@ -56,7 +56,9 @@ def restarted(pins, directory):
     ],
     ids=range(6),
 )
-def test_runner_refuses_a_deployment_that_does_not_verify_under_its_pinned_key(tmp_path, given, said):
+def test_transform_runner_refuses_a_deployment_that_does_not_verify_under_its_pinned_key(
+    tmp_path, given, said
+):
     with pytest.raises(SignatureRefused, match=said):
         pins_in(tmp_path).deployment("clean", 5, given)
 
@@ -73,7 +75,7 @@ def test_runner_refuses_a_deployment_that_does_not_verify_under_its_pinned_key(t
     ],
     ids=range(6),
 )
-def test_runner_refuses_a_module_that_does_not_match_its_signed_deployment(tmp_path, given, said):
+def test_transform_runner_refuses_a_module_that_does_not_match_its_signed_deployment(tmp_path, given, said):
     pins = pins_in(tmp_path)
     deployment = pins.deployment("clean", 5, statement())
     assert pins.code(deployment, module()) == CODE
@@ -81,7 +83,7 @@ def test_runner_refuses_a_module_that_does_not_match_its_signed_deployment(tmp_p
         pins.code(deployment, given)
 
 
-def test_runner_remembers_deployment_serials_and_successor_keys_across_a_restart(tmp_path):
+def test_transform_runner_remembers_deployment_serials_and_rotated_signing_keys_across_a_restart(tmp_path):
     first = pins_in(tmp_path)
     by_itself = signatures.succession(STRANGER, signatures.public_of(STRANGER))
     first.learn([by_itself, signatures.succession(KEY, signatures.public_of(NEXT))])
@@ -105,7 +107,7 @@ def test_damaged_runner_state_file_is_not_treated_as_empty(tmp_path):
         restarted(pins, tmp_path)
 
 
-def test_deployment_is_returned_only_after_the_rename_of_its_serial_is_synced(tmp_path, monkeypatch):
+def test_transform_runner_accepts_a_deployment_only_after_its_serial_is_durably_stored(tmp_path, monkeypatch):
     pins = pins_in(tmp_path)
     states_at_directory_syncs = []
     fsync = os.fsync

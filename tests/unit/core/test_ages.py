@@ -20,7 +20,7 @@ class Watch:
         return self.ages.of([date], min(self.world.ms, self.clock.now_ms()))[date]
 
 
-def test_stored_date_ages_by_the_time_that_was_certainly_reached():
+def test_forward_clock_jump_does_not_increase_the_age_of_a_stored_timestamp():
     watch = Watch()
     date = watch.clock.now_ms()
     watch.clock.leap(8 * DAY_MS)
@@ -29,7 +29,7 @@ def test_stored_date_ages_by_the_time_that_was_certainly_reached():
 
 
 @pytest.mark.parametrize("leap_ms", [8 * DAY_MS, -8 * DAY_MS])
-def test_stored_date_from_a_wrong_clock_ages_from_when_it_was_first_seen(leap_ms):
+def test_timestamp_stored_under_a_wrong_clock_ages_from_when_it_was_first_seen(leap_ms):
     watch = Watch()
     watch.clock.leap(leap_ms)
     date = watch.clock.now_ms()
@@ -40,7 +40,7 @@ def test_stored_date_from_a_wrong_clock_ages_from_when_it_was_first_seen(leap_ms
     assert watch.after(8 * DAY_MS, date) == 9 * DAY_MS
 
 
-def test_correct_stored_date_keeps_its_age_while_the_clock_is_behind():
+def test_correct_stored_timestamp_regains_its_age_after_a_backward_clock_jump_is_fixed():
     watch = Watch()
     date = watch.clock.now_ms()
     assert watch.after(DAY_MS, date) == DAY_MS
@@ -50,7 +50,7 @@ def test_correct_stored_date_keeps_its_age_while_the_clock_is_behind():
     assert watch.after(500, date) == DAY_MS + 500
 
 
-def test_date_stored_while_the_clock_was_in_doubt_ages_from_when_it_was_first_seen():
+def test_timestamp_stored_during_a_suspicious_clock_jump_ages_from_when_it_was_first_seen():
     world = ManualClock(1000 * DAY_MS)
     clock = WanderingClock(world)
     clock.leap(-8 * DAY_MS)

@@ -36,7 +36,7 @@ class Node:
     ("own", "others"),
     [(DAY, [0, 0]), (-DAY, [0, 0]), (0, [DAY, 0]), (0, [900, 900]), (-DAY, [0, 0, 0]), (0, [0, None])],
 )
-def test_agreed_clock_follows_the_majority_of_nodes(own, others):
+def test_cluster_time_follows_the_majority_of_node_clocks(own, others):
     node = Node(*others)
     node.own.leap(own)
     assert node.errors == (0, 0), "also before the leap was seen"
@@ -44,7 +44,7 @@ def test_agreed_clock_follows_the_majority_of_nodes(own, others):
     assert (node.errors, node.clock.doubt) == ((0, 0), "")
 
 
-def test_nearly_correct_clock_is_used_for_dates_but_expires_nothing_early():
+def test_slightly_fast_local_clock_is_used_for_timestamps_but_expires_nothing_early():
     node = Node(0, 0)
     node.own.leap(50_000)
     node.run(1)
@@ -52,7 +52,7 @@ def test_nearly_correct_clock_is_used_for_dates_but_expires_nothing_early():
     assert [node.clock.offset_ms(each) for each in (None, 0, 7)] == [50_000, 0, None]
 
 
-def test_agreed_clock_follows_a_majority_whose_clocks_move():
+def test_cluster_time_follows_when_a_majority_of_node_clocks_jump_together():
     node = Node(0, 0)
     node.others = [DAY, DAY]
     node.run(1)
@@ -60,7 +60,7 @@ def test_agreed_clock_follows_a_majority_whose_clocks_move():
 
 
 @pytest.mark.parametrize("others", [[None, None], [0, None], [0, -DAY], [DAY, 0, 0]])
-def test_without_a_clock_majority_expiry_pauses_until_one_returns(others):
+def test_expiry_pauses_while_no_majority_of_node_clocks_agree(others):
     node = Node(*[0] * len(others))
     node.others = others
     node.run(11)
@@ -76,14 +76,14 @@ def test_without_a_clock_majority_expiry_pauses_until_one_returns(others):
     assert (node.errors, node.clock.doubt) == ((0, 0), "")
 
 
-def test_agreed_clock_lets_nothing_expire_on_a_starting_node():
+def test_nothing_expires_on_a_starting_node_until_it_knows_the_cluster_time():
     clock = AgreedClock(ManualClock(10**12), clustered=True)
     clock.look()
     assert clock.expiry_ms() == 0
     assert Node(None, None).clock.expiry_ms() == 0
 
 
-def test_node_without_a_clock_majority_trusts_a_voter_that_has_one():
+def test_node_that_sees_no_clock_majority_takes_the_time_from_a_voter_that_does():
     node = Node(None, None, None, None)
     node.own.leap(DAY)
     node.clock.note_majority(node.true.ms)
@@ -92,7 +92,7 @@ def test_node_without_a_clock_majority_trusts_a_voter_that_has_one():
     assert node.clock.doubt == "dispute"
 
 
-def test_operators_choice_settles_a_clock_dispute_for_as_long_as_it_lasts():
+def test_time_chosen_by_the_operator_applies_until_a_majority_of_clocks_agree_again():
     node = Node(None, None)
     node.own.leap(DAY)
     node.clock.release(node.true.ms)
@@ -107,7 +107,7 @@ def test_operators_choice_settles_a_clock_dispute_for_as_long_as_it_lasts():
     assert node.clock.doubt == "dispute"
 
 
-def test_clock_reports_delayed_by_a_process_pause_form_no_majority():
+def test_clock_reports_delayed_by_a_process_pause_do_not_change_the_cluster_time():
     node = Node(0, 0)
     sent = node.true.ms
     node.true.ms += HOUR
@@ -117,7 +117,7 @@ def test_clock_reports_delayed_by_a_process_pause_form_no_majority():
     assert node.errors[0] == 0
 
 
-def test_member_refused_for_its_clock_is_reported_and_has_no_vote_on_the_time():
+def test_node_refused_for_clock_skew_is_reported_and_does_not_affect_the_cluster_time():
     node = Node(None, 0)
     node.own.leap(DAY)
     node.clock.note_refused(0, node.true.ms + DAY)
@@ -129,7 +129,7 @@ def test_member_refused_for_its_clock_is_reported_and_has_no_vote_on_the_time():
 
 
 @pytest.mark.parametrize("others", [(), (None,), (8 * DAY,)])
-def test_one_or_two_machines_accept_a_clock_jump_after_the_hold_time(others):
+def test_cluster_of_one_or_two_machines_accepts_a_clock_jump_after_a_waiting_period(others):
     node = Node(*others)
     node.own.leap(8 * DAY)
     assert node.errors == (8 * DAY, 0), "also before the leap was seen"
@@ -141,7 +141,7 @@ def test_one_or_two_machines_accept_a_clock_jump_after_the_hold_time(others):
     assert (node.errors, node.clock.state()) == ((8 * DAY, 8 * DAY), ClockState())
 
 
-def test_each_clock_jump_has_its_own_hold_time_so_that_a_laptop_is_never_stuck():
+def test_repeated_clock_jumps_are_each_accepted_after_their_own_waiting_period():
     node = Node()
     for nights in range(1, 6):
         node.own.leap(DAY)
@@ -149,7 +149,7 @@ def test_each_clock_jump_has_its_own_hold_time_so_that_a_laptop_is_never_stuck()
         assert node.errors == (nights * DAY, (nights - 1) * DAY)
 
 
-def test_racing_clock_is_distrusted_and_a_drifting_one_is_not():
+def test_much_too_fast_clock_is_distrusted_and_a_slightly_drifting_one_is_not():
     for drift, doubt in ((0.0005, ""), (5, "leap")):
         node = Node()
         node.own.drift = drift
@@ -165,7 +165,7 @@ def test_system_sleep_is_not_treated_as_a_clock_jump():
     assert (node.errors, node.clock.leaps) == ((0, 0), 0)
 
 
-def test_clock_jump_during_a_long_pause_gets_its_full_hold_time():
+def test_clock_jump_during_a_long_process_pause_still_gets_the_full_waiting_period():
     node = Node()
     node.true.ms += DAY
     node.own.leap(DAY)
@@ -180,7 +180,7 @@ def test_running_broker_counts_system_sleep_as_elapsed_time(monkeypatch):
     assert asked
 
 
-def test_corrected_clock_jump_needs_no_hold_and_a_manual_release_ends_one():
+def test_distrust_after_a_clock_jump_ends_when_the_clock_is_corrected_or_the_operator_accepts_it():
     node = Node()
     node.own.leap(DAY)
     node.run(5)
@@ -195,7 +195,7 @@ def test_corrected_clock_jump_needs_no_hold_and_a_manual_release_ends_one():
     assert node.errors == (2 * DAY, DAY), "the next leap is held again"
 
 
-def test_hold_after_a_clock_jump_continues_after_a_restart():
+def test_waiting_period_after_a_clock_jump_continues_across_a_restart():
     node = Node()
     node.own.leap(DAY)
     node.clock = AgreedClock(node.own)
@@ -206,14 +206,14 @@ def test_hold_after_a_clock_jump_continues_after_a_restart():
     assert node.errors == (DAY, DAY)
 
 
-def test_hold_time_of_zero_accepts_a_clock_jump_at_once():
+def test_clock_jump_is_accepted_at_once_if_the_waiting_period_is_zero():
     node = Node(hold_seconds=0)
     node.own.leap(DAY)
     node.run(1)
     assert node.errors == (DAY, DAY)
 
 
-def test_agreed_time_is_the_earlier_of_two_differing_clocks():
+def test_two_nodes_with_differing_clocks_expire_data_by_the_earlier_clock():
     node = Node(0)
     node.own.leap(DAY)
     node.run(7200)
@@ -226,7 +226,7 @@ def test_agreed_time_is_the_earlier_of_two_differing_clocks():
     assert (node.errors, node.clock.doubt) == ((DAY, DAY), "")
 
 
-def test_operator_settles_a_clock_dispute_of_two_nodes_for_either_side():
+def test_operator_can_choose_either_clock_when_two_nodes_disagree_on_the_time():
     for trusted, errors in ((0, (0, 0)), (DAY, (DAY, DAY))):
         node = Node(0)
         node.own.leap(DAY)

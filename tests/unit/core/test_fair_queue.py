@@ -10,7 +10,7 @@ from rivven.core.turns import Scheduler
 from rivven.workers.threads import LoopThreads, on_worker
 
 
-def test_long_queue_of_one_principal_delays_another_by_only_one_job():
+def test_fair_queue_delays_a_principal_by_only_one_job_of_another_with_a_long_backlog():
     queue = FairQueue(1)
     for number in range(100):
         queue.put("greedy", number)
@@ -26,7 +26,7 @@ def test_long_queue_of_one_principal_delays_another_by_only_one_job():
     assert order == ["x", 1, "y", 2, 3]
 
 
-def test_principal_at_its_share_of_the_fair_queue_waits_for_its_own_jobs():
+def test_fair_queue_starts_no_more_jobs_for_a_principal_at_its_concurrency_limit():
     queue = FairQueue(2)
     for number in range(3):
         queue.put(None, number)
@@ -38,7 +38,7 @@ def test_principal_at_its_share_of_the_fair_queue_waits_for_its_own_jobs():
     assert (queue.demand, queue.take(), queue.waiting.used) == (1, (None, 2), 0)
 
 
-async def test_a_principal_whose_jobs_hang_leaves_a_thread_for_another():
+async def test_hanging_jobs_of_one_principal_leave_a_worker_thread_for_another():
     threads, release = LoopThreads(asyncio.get_running_loop()), threading.Event()
     worker = threads.worker("test", 2)
 

@@ -53,7 +53,7 @@ def test_directory_of_every_symlink_on_a_path_is_watched(tmp_path: Path) -> None
     }
 
 
-def test_watched_directory_is_watched_along_with_its_parent(tmp_path: Path) -> None:
+def test_file_watcher_on_a_directory_also_watches_its_parent(tmp_path: Path) -> None:
     (tmp_path / "policies").mkdir()
     places = places_of([tmp_path / "policies"])
     assert places.telling

@@ -11,7 +11,7 @@ from rivven.http.exposition import Exposition
 from rivven.telemetry import Metrics
 
 
-def test_truncated_followed_file_is_refused_and_shown_in_a_metric(tmp_path: Path) -> None:
+def test_truncated_watched_config_file_is_refused_and_shown_in_a_metric(tmp_path: Path) -> None:
     path, metrics = tmp_path / "names", Metrics()
     file = FollowedFile("auth.names", path, 20, "`# none`", metrics)
     path.write_bytes(b"ann\nbobby\n")
@@ -26,7 +26,7 @@ def test_truncated_followed_file_is_refused_and_shown_in_a_metric(tmp_path: Path
     assert b'rivven_followed_file_refused{setting="auth.names"} 1' in shown.render()
 
 
-def test_unreadable_followed_file_is_reported_with_a_short_reason(tmp_path: Path) -> None:
+def test_unreadable_watched_config_file_is_reported_with_a_short_reason(tmp_path: Path) -> None:
     with pytest.raises(OSError, match="directory") as caught:
         FollowedFile("auth.names", tmp_path, 20, "", Metrics()).read()
     assert why(caught.value) == "Is a directory"

@@ -80,7 +80,7 @@ def test_policy_action_on_a_wider_object_grants_only_the_resources_it_applies_to
     assert within("tenant.manage", "namespace:t/*") == within("cache.read", "stream:t/p/x") == []
 
 
-def test_operation_all_excludes_rbac_unmask_and_erase_which_kafka_cannot_name():
+def test_acl_operation_all_does_not_grant_rbac_unmask_or_erase_operations():
     added = [each for each in Operation if each > Operation.ALL and each not in KAFKA_OPERATIONS]
     assert {each.name for each in added} == {
         "RBAC_VIEW",
@@ -95,7 +95,7 @@ def test_operation_all_excludes_rbac_unmask_and_erase_which_kafka_cannot_name():
         assert operation_of(each.name) is None
 
 
-def test_policy_for_every_namespace_leaves_out_users_and_tokens():
+def test_tenant_policy_on_all_namespaces_grants_no_rights_on_users_or_tokens():
     kinds = {grant.pattern.resource_type for grant in grants_of(Permit("namespace:*", ("*",)))}
     assert ResourceType.CLUSTER in kinds
     assert not kinds & {ResourceType.USER, ResourceType.DELEGATION_TOKEN}

@@ -15,19 +15,19 @@ def fill(ledger, who, bound, step=1):
     return ledger.held(who)
 
 
-def test_each_greedy_principal_gets_nine_tenths_of_the_free_pool():
+def test_each_principal_can_take_at_most_nine_tenths_of_what_is_free_in_a_shared_resource_pool():
     ledger = Ledger()
     assert [fill(ledger, who, 10_000) for who in "abcde"] == [9000, 900, 90, 9, 1]
     assert ledger.used == 10_000 and not ledger.fits("f", 1, 10_000)
 
 
 @pytest.mark.parametrize("bound", [1, 2, 9, 10, 11, 99, 1000])
-def test_taking_from_a_pool_at_once_gives_as_much_as_taking_one_by_one(bound):
+def test_resource_pool_grants_the_same_amount_to_one_large_request_as_to_many_small_ones(bound):
     assert room(0, 0, bound) == fill(Ledger(), "a", bound)
     assert (room(0, 0, bound) == bound) == (bound < 10)
 
 
-def test_returned_pool_share_can_be_taken_again_and_leaves_no_entry():
+def test_amount_returned_to_a_resource_pool_can_be_taken_again_and_leaves_no_ledger_entry():
     ledger = Ledger()
     fill(ledger, "a", 100)
     before = ledger.copy()
@@ -36,14 +36,14 @@ def test_returned_pool_share_can_be_taken_again_and_leaves_no_entry():
     assert (before.used, before.room("a", 100), before.room("b", 100)) == (90, 0, 9)
 
 
-def test_pool_above_its_limit_admits_nothing_but_accepts_returns():
+def test_resource_pool_above_its_limit_grants_nothing_but_accepts_returns():
     ledger = Ledger()
     ledger.add("a", 500)
     assert not ledger.fits("b", 1, 100)
     assert ledger.fits("a", 0, 100) and ledger.fits("a", -1, 100)
 
 
-def test_pool_fits_check_agrees_with_the_reported_room():
+def test_resource_pool_admits_an_amount_exactly_if_it_fits_the_reported_free_room():
     chance, holders = random.Random(1), ["a", "b", "@x/p/User:a", "@x/p/User:b", "@y/p/User:a", "@z/p/User:a"]
     for _ in range(3000):
         ledger, bound = Ledger(), chance.choice([1, 4, 5, 9, 40, 1000])

@@ -23,12 +23,12 @@ def fill(ledger, principals, bound=10_000):
         ledger.add(who, ledger.room(who, bound))
 
 
-def test_tenant_of_a_pool_holder_is_derived_from_its_principal_or_its_text():
+def test_resource_pool_finds_the_tenant_of_a_principal_object_or_principal_string():
     holders = LONE, LONE.qualified, Principal("User", "a/b", "zeta").qualified, ROOT, "User:@a/b", "::1", None
     assert list(map(tenant_of_holder, holders)) == ["zeta"] * 3 + [""] * 4
 
 
-def test_thousand_users_of_a_tenant_get_the_pool_share_of_one_root_principal():
+def test_thousand_users_of_a_tenant_together_get_as_much_of_a_resource_pool_as_one_global_user():
     of_tenant, of_root = Ledger(), Ledger()
     fill(of_tenant, CROWD)
     fill(of_root, [ROOT])
@@ -36,14 +36,14 @@ def test_thousand_users_of_a_tenant_get_the_pool_share_of_one_root_principal():
     assert of_tenant.room(LONE, 10_000) > 800
 
 
-def test_user_leaves_room_in_a_pool_for_the_other_users_of_its_tenant():
+def test_one_user_cannot_take_its_tenants_entire_share_of_a_resource_pool():
     ledger = Ledger()
     fill(ledger, CROWD[:1])
     assert ledger.room(CROWD[0], 10_000) == 0 and ledger.room(CROWD[1], 10_000) > 800
 
 
 @pytest.mark.parametrize(("others", "share"), [([LONE], 5000), ([LONE, ROOT], 4998)])
-def test_tenant_beside_others_fills_a_pool_to_half_or_to_an_equal_share(others, share):
+def test_tenant_gets_at_most_half_or_an_equal_share_of_a_resource_pool_used_by_others(others, share):
     ledger = Ledger()
     for who in others:
         ledger.add(who)
@@ -53,7 +53,7 @@ def test_tenant_beside_others_fills_a_pool_to_half_or_to_an_equal_share(others, 
     assert 2900 < ledger.held(LONE) <= 10_000 // (len(others) + 1)
 
 
-def test_returned_pool_shares_leave_no_tenant_entry_behind():
+def test_resource_pool_forgets_a_tenant_that_has_returned_everything():
     ledger = Ledger()
     ledger.add(LONE, 5)
     copy = ledger.copy()
@@ -61,7 +61,7 @@ def test_returned_pool_shares_leave_no_tenant_entry_behind():
     assert (ledger.tenants, ledger.of_tenants, copy.tenants, copy.of_tenants) == ({}, 0, {"zeta": 5}, 5)
 
 
-def test_shards_of_a_node_share_one_limit_per_tenant():
+def test_coordinator_shards_of_a_node_share_one_memory_limit_per_tenant():
     ledgers = [ShardLedger(), ShardLedger()]
     ledgers[1].add(LONE.qualified)
     for n, who in enumerate(CROWD[:50]):
@@ -70,7 +70,7 @@ def test_shards_of_a_node_share_one_limit_per_tenant():
     assert room_on_node(ledgers, LONE.qualified, 10_000) > 4000
 
 
-def test_fair_queue_serves_tenants_in_turn_and_their_users_in_turn():
+def test_fair_queue_serves_tenants_round_robin_and_their_users_round_robin():
     queue, served = FairQueue[int](1), []
     for who in [*CROWD[:50], *CROWD[:50], *[LONE] * 10]:
         queue.put(who, 0)
@@ -85,7 +85,7 @@ def test_fair_queue_serves_tenants_in_turn_and_their_users_in_turn():
     assert queue.demand == 1
 
 
-async def test_event_loop_gives_time_slices_to_tenants_in_turn():
+async def test_event_loop_scheduler_gives_time_slices_to_tenants_round_robin():
     scheduler, order = Scheduler(), []
 
     async def work(who):
@@ -97,7 +97,7 @@ async def test_event_loop_gives_time_slices_to_tenants_in_turn():
     assert Counter(order[:40]) == {"acme": 20, "zeta": 20}
 
 
-def test_memory_that_becomes_free_goes_to_tenants_in_turn():
+def test_freed_request_memory_goes_to_waiting_tenants_round_robin():
     budget, leases, order = MemoryBudget(100), [], []
     budget.take_whole(100, leases.append, ROOT)
     for who in [*CROWD[:20], *[LONE] * 3]:

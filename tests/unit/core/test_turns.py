@@ -17,7 +17,7 @@ async def work(turns: Scheduler, whose: str, done: list[str], pieces: int = PIEC
         done.append(whose)
 
 
-async def test_scheduler_runs_one_piece_per_event_loop_turn_and_alternates_principals() -> None:
+async def test_scheduler_runs_one_time_slice_per_event_loop_turn_and_alternates_principals() -> None:
     turns, done, seen = Scheduler(seconds=0), list[str](), list[int]()
     many = [asyncio.ensure_future(work(turns, "greedy", done)) for _ in range(20)]
     one = asyncio.ensure_future(work(turns, "modest", done))
@@ -52,7 +52,7 @@ async def test_scheduler_time_slice_ends_only_when_used_up_and_restarts_after_an
     assert hurried.pieces == 2, "others were not waited for"
 
 
-async def test_scheduled_generator_runs_to_its_return_value_and_slices_keep_their_order() -> None:
+async def test_scheduler_runs_a_generator_to_its_return_value_and_splits_a_sequence_in_order() -> None:
     turn = Scheduler(seconds=0).begin()
 
     def steps():

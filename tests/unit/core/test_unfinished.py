@@ -10,13 +10,13 @@ BEFORE = b"denied:\n  - ann\n  - bobby\n"
 
 
 @pytest.mark.parametrize("content", [b"", b" \r\n", b"\xef\xbb\xbf", b"\xff\xfe\n\0", b"\0" * 4096])
-def test_empty_followed_file_is_refused_as_unfinished(content: bytes) -> None:
+def test_empty_watched_config_file_is_refused_as_half_written(content: bytes) -> None:
     with pytest.raises(Unfinished, match="is empty; if that is meant, write none"):
         check_finished(content, BEFORE, "none")
 
 
 @pytest.mark.parametrize("end", [1, 3, len(BEFORE) - 2, len(BEFORE) - 4])
-def test_followed_file_truncated_within_a_line_is_refused_as_unfinished(end: int) -> None:
+def test_watched_config_file_cut_off_within_a_line_is_refused_as_half_written(end: int) -> None:
     with pytest.raises(Unfinished, match="ends within a line"):
         check_finished(BEFORE[:end], BEFORE, "")
 
@@ -33,5 +33,5 @@ def test_followed_file_truncated_within_a_line_is_refused_as_unfinished(end: int
         b"# none",
     ],
 )
-def test_followed_file_saved_by_an_editor_is_accepted_as_finished(content: bytes) -> None:
+def test_watched_config_file_saved_by_an_editor_is_accepted_as_complete(content: bytes) -> None:
     check_finished(content, BEFORE, "")

@@ -47,7 +47,9 @@ async def loaded(store, tasks):
 
 
 @pytest.mark.parametrize("stored", [group_with_members, group_with_an_offset])
-async def test_estimate_after_a_load_is_near_the_objects_that_the_collector_tracks(tasks, stored):
+async def test_group_coordinators_estimate_of_its_long_lived_objects_is_near_the_garbage_collectors_count(
+    tasks, stored
+):
     store = MemoryStore()
     records = [stored_records.encode(stored(f"group-{number}")) for number in range(512)]
     await PartitionJournal(store, ManualClock()).append(records)
@@ -58,7 +60,7 @@ async def test_estimate_after_a_load_is_near_the_objects_that_the_collector_trac
     assert added / 3 < groups.lasting_objects < 3 * added
 
 
-def test_broker_counts_its_groups_among_the_lasting_objects():
+def test_loaded_groups_count_towards_the_brokers_long_lived_objects_for_gc_tuning():
     nothing = SimpleNamespace(lasting_objects=0)
     services = SimpleNamespace(
         replicas=SimpleNamespace(directory=nothing),

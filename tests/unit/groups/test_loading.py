@@ -54,7 +54,7 @@ def indexes(store):
     return [batch for batch in store.batches if next(read_records(batch, 0, parse_header(batch))).key == KEY]
 
 
-async def test_offsets_load_after_a_burst_reads_live_records_and_a_short_tail():
+async def test_loading_group_offsets_after_many_commits_reads_only_live_records_and_a_short_log_tail():
     store = MemoryStore()
     journal = (await opened(store)).journal
     await journal.append([charged(JournalRecord(b"old", b"value"), "User:ann", bytes(16))])
@@ -65,7 +65,7 @@ async def test_offsets_load_after_a_burst_reads_live_records_and_a_short_tail():
     assert load.read <= 11 + TAIL
 
 
-async def test_offsets_history_without_an_index_is_read_only_once():
+async def test_group_offsets_log_without_an_index_is_read_fully_only_on_the_first_load():
     store = MemoryStore()
     await commit((await opened(store, index_key=None)).journal, range(10), 100)
     first, second = await opened(store), await opened(store)
@@ -74,7 +74,7 @@ async def test_offsets_history_without_an_index_is_read_only_once():
     assert len(indexes(store)) == 1
 
 
-async def test_open_transaction_does_not_hold_back_the_offsets_index():
+async def test_open_transaction_does_not_prevent_indexing_the_group_offsets_log():
     store = MemoryStore()
     journal = (await opened(store)).journal
     await journal.append([JournalRecord(b"held", b"before")])
@@ -86,7 +86,7 @@ async def test_open_transaction_does_not_hold_back_the_offsets_index():
     assert load.records[1].part == PRODUCER
 
 
-async def test_offsets_load_skips_markers_and_tombstones_before_the_index():
+async def test_loading_group_offsets_skips_transaction_markers_and_tombstones_before_the_index():
     store = MemoryStore()
     journal = (await opened(store)).journal
     for number in range(200):
@@ -101,7 +101,7 @@ async def test_offsets_load_skips_markers_and_tombstones_before_the_index():
     assert load.records == [(b"kept", b"199")]
 
 
-async def test_offsets_index_is_written_sooner_for_large_records():
+async def test_index_of_the_group_offsets_log_is_written_sooner_when_records_are_large():
     store = MemoryStore()
     journal = (await opened(store)).journal
     for _ in range(20):
@@ -109,7 +109,7 @@ async def test_offsets_index_is_written_sooner_for_large_records():
     assert (await opened(store)).read <= 3
 
 
-async def test_large_group_state_is_indexed_once_per_as_many_writes_and_never_copied():
+async def test_index_of_a_large_group_offsets_log_is_rewritten_rarely_and_copies_no_records():
     store = MemoryStore()
     journal = (await opened(store)).journal
     await commit(journal, range(2_000), 1)
@@ -119,7 +119,7 @@ async def test_large_group_state_is_indexed_once_per_as_many_writes_and_never_co
     assert max(map(len, indexes(store))) < 2_000
 
 
-async def test_offsets_index_refused_by_a_full_disk_is_written_after_the_next_commit():
+async def test_group_offsets_index_refused_by_a_full_disk_is_written_after_the_next_commit():
     store = MemoryStore()
     await commit((await opened(store, index_key=None)).journal, range(10), 10)
     store.full = True
@@ -130,7 +130,7 @@ async def test_offsets_index_refused_by_a_full_disk_is_written_after_the_next_co
     assert len(indexes(store)) == 1
 
 
-async def test_committed_value_that_imitates_an_offsets_index_hides_no_record():
+async def test_committed_value_that_imitates_the_group_offsets_index_hides_no_record_at_load():
     store = MemoryStore()
     journal = (await opened(store)).journal
     await commit(journal, range(10), 10)
@@ -141,7 +141,7 @@ async def test_committed_value_that_imitates_an_offsets_index_hides_no_record():
 
 
 @pytest.mark.parametrize("stored", [b"\x01", b"\x02" + bytes(12), b"\x01" + bytes(12) + b"not zlib"])
-async def test_unreadable_offsets_index_is_ignored_with_a_warning(stored, caplog):
+async def test_unreadable_group_offsets_index_is_ignored_with_a_warning(stored, caplog):
     store = MemoryStore()
     await commit((await opened(store)).journal, range(10), 10)
     store.append_internal(build_batch([Record(0, 0, KEY, None, ((INDEX_HEADER, stored),))]), 0)
@@ -149,7 +149,7 @@ async def test_unreadable_offsets_index_is_ignored_with_a_warning(stored, caplog
     assert "an index of live records is ignored" in caplog.text
 
 
-async def test_offsets_load_uses_the_value_before_a_lost_record_after_a_repair():
+async def test_loading_group_offsets_falls_back_to_the_previous_value_if_log_repair_dropped_the_latest():
     store = MemoryStore()
     journal = (await opened(store)).journal
     await journal.append([JournalRecord(b"damaged", b"older")])
@@ -160,7 +160,7 @@ async def test_offsets_load_uses_the_value_before_a_lost_record_after_a_repair()
     assert (await opened(store)).records[0] == (b"damaged", b"older")
 
 
-async def test_offsets_record_of_another_writer_stops_the_indexing_and_is_loaded(caplog):
+async def test_unexpected_record_in_the_group_offsets_log_stops_indexing_and_is_still_loaded(caplog):
     store = MemoryStore()
     journal = (await opened(store)).journal
     store.append_internal(build_batch([Record(0, 0, b"foreign", b"value")]), 0)
@@ -169,7 +169,7 @@ async def test_offsets_record_of_another_writer_stops_the_indexing_and_is_loaded
     assert "indexing stops" in caplog.text
 
 
-async def test_fifty_offsets_loads_share_one_time_slice_per_event_loop_turn(monkeypatch):
+async def test_fifty_concurrent_group_offset_loads_share_one_time_slice_per_event_loop_turn(monkeypatch):
     stores = [MemoryStore() for _ in range(50)]
     for store in stores:
         await commit((await opened(store, index_key=None)).journal, range(100), 1)
@@ -197,6 +197,6 @@ async def test_fifty_offsets_loads_share_one_time_slice_per_event_loop_turn(monk
     assert max(after - before for before, after in itertools.pairwise(seen)) <= 2 * 20
 
 
-def test_offsets_index_is_a_harmless_tombstone_to_an_older_reader():
+def test_group_offsets_index_record_looks_like_a_harmless_tombstone_to_older_versions():
     assert group_records.decode(JournalRecord(group_records.INDEX_KEY, None)) == OffsetRemoved("", "", -1)
     assert transaction_records.decode(JournalRecord(transaction_records.INDEX_KEY, None)) == IdExpired("")

@@ -29,7 +29,7 @@ from tests.unit.moments import at
 PLACE = UUID(int=1), 0
 
 
-def test_share_group_job_opt_in_needs_its_cluster_level():
+def test_enabling_jobs_on_a_share_group_is_refused_below_its_cluster_level():
     def opt_in(level):
         cluster = Controller(1)
         cluster.register(1, levels=(1, level))

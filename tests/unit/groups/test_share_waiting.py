@@ -62,7 +62,7 @@ class Queue:
 
 
 @pytest.mark.parametrize("bound", ["count", "memory", "long name"])
-def test_full_share_group_takes_no_new_jobs_until_some_are_done(monkeypatch, bound):
+def test_share_group_at_its_limit_of_delayed_jobs_takes_no_more_until_some_finish(monkeypatch, bound):
     monkeypatch.setattr(jobs, "WAITING_MAX", 2000 if bound == "count" else 10**6)
     settings = {"offsets_bytes_max": 200_000} if bound == "memory" else {}
     queue = Queue("g" * (32_000 if bound == "long name" else 1), **settings)
@@ -77,7 +77,7 @@ def test_full_share_group_takes_no_new_jobs_until_some_are_done(monkeypatch, bou
     assert not queue.ask(Describe()).full
 
 
-def test_stepwise_share_group_deletion_frees_all_pages_of_waiting_jobs():
+def test_deleting_a_large_share_group_in_steps_frees_all_memory_of_its_delayed_jobs():
     queue = Queue("g" * 32_000)
     queue.fill()
     answers = [queue.do(DeleteGroup(queue.name, with_members=True)) for _ in range(3)]

@@ -175,7 +175,7 @@ KINDS = {
 
 
 @pytest.mark.parametrize("take", KINDS.values(), ids=KINDS)
-def test_one_user_gets_most_of_a_group_memory_pool_and_another_still_finds_room(take):
+def test_one_user_cannot_use_up_the_group_coordinators_memory_for_other_users(take):
     node = Node()
     node.fill(take)
     assert 0.8 * BOUND < max(node.held("greedy")) <= 1.125 * BOUND
@@ -212,7 +212,7 @@ def test_charged_group_memory_covers_the_memory_really_used(take):
 @pytest.mark.parametrize(
     "kind", ["classic groups", "subscriptions", "topologies", "share members", "offsets", "pending offsets"]
 )
-def test_users_group_memory_share_is_still_full_after_a_restart(kind):
+def test_users_group_coordinator_memory_limit_still_applies_after_a_restart(kind):
     node = Node()
     count = node.fill(KINDS[kind])
     node.restart()
@@ -220,7 +220,7 @@ def test_users_group_memory_share_is_still_full_after_a_restart(kind):
     assert KINDS[kind](node, "other", 0) == 0
 
 
-def test_existing_groups_of_a_user_far_above_its_share_keep_working_and_block_nobody():
+def test_existing_groups_keep_working_when_their_user_is_far_above_its_coordinator_memory_limit():
     node = Node(10 * BOUND)
     assert node.stable("greedy", "classic") == 0
     (classic,) = node.deciding[sum(b"classic") % 2].stored["classic"].members
@@ -250,7 +250,7 @@ def test_existing_groups_of_a_user_far_above_its_share_keep_working_and_block_no
     assert node.commit("other", "a") == node.stable("other", "b") == node.consumer("other", "c") == 0
 
 
-def test_user_above_its_offsets_share_can_rejoin_its_groups_but_not_create_one():
+def test_user_above_its_offset_storage_limit_can_rejoin_its_groups_but_not_create_one():
     node = Node(10 * BOUND)
     assert node.stable("greedy", "classic") == node.consumer("greedy", "new") == 0
     node.fill(KINDS["texts of offsets"])
@@ -282,7 +282,7 @@ def test_user_in_another_users_group_is_charged_for_its_own_members_and_offsets(
     assert node.commit("host", "g", topic="wide") == node.consumer("host", "h") == 0
 
 
-def test_group_state_without_a_principal_is_charged_at_its_first_use():
+def test_group_state_stored_without_an_owner_is_charged_to_the_first_user_that_uses_it():
     node = Node()
     assert node.commit("", "offsets") == node.consumer("", "g") == 0
     node.restart()

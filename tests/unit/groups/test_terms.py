@@ -67,7 +67,7 @@ async def test_waiting_group_requests_are_sent_to_the_new_coordinator(shard, com
     assert not [record for record in caplog.records if record.levelno >= logging.ERROR]
 
 
-async def test_new_coordinator_term_waits_for_the_records_of_the_old_one(shard):
+async def test_reelected_group_coordinator_loads_offsets_still_pending_from_its_previous_term(shard):
     waiting = await shard.waiting(COMMIT)
     shard.elect(1)
     with pytest.raises(CoordinatorUnavailable):
@@ -76,7 +76,7 @@ async def test_new_coordinator_term_waits_for_the_records_of_the_old_one(shard):
     assert await shard.loaded_offset() == 42
 
 
-async def test_shard_that_is_loaded_again_counts_as_new_lasting_objects(shard):
+async def test_reloaded_coordinator_shard_is_counted_again_as_long_lived_objects_for_gc_tuning(shard):
     committing = await shard.waiting(COMMIT)
     shard.copy.commit()
     await committing
@@ -87,7 +87,7 @@ async def test_shard_that_is_loaded_again_counts_as_new_lasting_objects(shard):
     assert shard.groups.lasting_objects == 2 * before > 0
 
 
-async def test_decision_of_an_old_coordinator_term_is_not_written_in_the_next(shard):
+async def test_offset_commit_decided_in_an_old_coordinator_term_is_not_written_in_the_next(shard):
     decided = asyncio.ensure_future(shard.groups.submit(COMMIT))
     await asyncio.sleep(0)
     shard.elect(1)

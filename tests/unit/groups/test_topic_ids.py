@@ -52,7 +52,7 @@ class Shard:
 
 
 @pytest.mark.parametrize("more", [{}, {"retention_ms": 5000}, {"producer": PRODUCER}])
-def test_offsets_load_removes_only_the_offsets_of_an_earlier_topic_of_the_same_name(more):
+def test_loading_group_offsets_drops_those_of_a_deleted_topic_with_the_same_name(more):
     shard = Shard()
     shard.commit(OLD, **more)
     assert shard.load(OLD) == ()
@@ -61,7 +61,7 @@ def test_offsets_load_removes_only_the_offsets_of_an_earlier_topic_of_the_same_n
 
 
 @pytest.mark.parametrize("namesake", [False, True])
-def test_offsets_load_moves_back_an_offset_that_is_ahead_of_a_restored_snapshot(namesake):
+def test_loading_group_offsets_maps_them_to_the_topic_name_in_an_older_restored_metadata_snapshot(namesake):
     """The topic `bills` was restored as `orders` after the last snapshot of the metadata."""
     shard = Shard()
     [stored] = shard.commit(OLD)
@@ -74,7 +74,7 @@ def test_offsets_load_moves_back_an_offset_that_is_ahead_of_a_restored_snapshot(
     assert shard.machine.offsets_of("billing") == {"bills": {0: stored.committed}}
 
 
-def test_offset_stored_by_an_older_version_gets_its_topic_id_once_and_keeps_its_time():
+def test_group_offset_stored_by_an_older_version_gets_its_topic_id_once_and_keeps_its_timestamp():
     shard = Shard()
     [stored] = shard.commit(None, principal="User:ann")
     assert len(shard.load(OLD)) == 1 and shard.load(OLD) == ()

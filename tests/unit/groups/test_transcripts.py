@@ -12,7 +12,7 @@ STORIES = sorted((Path(__file__).parent / "transcripts").glob("*.txt"))
 
 
 @pytest.mark.parametrize("story", STORIES, ids=lambda path: path.stem)
-def test_group_coordinator_replays_each_recorded_transcript_exactly(story: Path) -> None:
+def test_group_coordinator_reproduces_each_golden_request_transcript_exactly(story: Path) -> None:
     expected = story.read_text()
     assert Transcript().run(expected) == expected
 

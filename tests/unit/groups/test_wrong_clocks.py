@@ -64,7 +64,7 @@ class Shard:
 
 
 @pytest.mark.parametrize("retention", [{}, {"retention_ms": DAY_MS}])
-def test_no_offset_expires_while_the_clock_is_in_doubt(retention):
+def test_no_committed_offset_expires_after_a_suspicious_clock_jump(retention):
     shard = Shard()
     shard.visit()
     shard.commit(**retention)
@@ -87,7 +87,7 @@ def test_offset_commit_dated_in_the_future_is_kept_for_one_retention_time(ahead_
 
 
 @pytest.mark.parametrize(("wrong", "later"), [(Shard.commit, Shard.visit), (Shard.visit, Shard.commit)])
-def test_group_use_after_the_clock_is_corrected_restarts_offset_retention(wrong, later):
+def test_group_activity_after_a_wrong_clock_is_corrected_restarts_offset_retention(wrong, later):
     shard = Shard()
     shard.commit()
     shard.off_ms = YEAR_MS
@@ -98,7 +98,7 @@ def test_group_use_after_the_clock_is_corrected_restarts_offset_retention(wrong,
     assert [shard.expired_after(ms) for ms in (0, WEEK_MS - 1, 1)] == [0, 0, 1]
 
 
-def test_clock_that_is_behind_for_a_while_spoils_no_offset_date():
+def test_temporary_backward_clock_jump_does_not_backdate_committed_offsets():
     shard = Shard()
     shard.commit()
     shard.off_ms = -YEAR_MS
@@ -112,7 +112,7 @@ def test_clock_that_is_behind_for_a_while_spoils_no_offset_date():
 
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("leap_ms", [-YEAR_MS, -9_000, 9_000, YEAR_MS])
-def test_share_lock_lasts_its_duration_and_is_stored_as_a_date(leap_ms, restarts):
+def test_share_group_record_lock_lasts_its_duration_across_clock_jumps_and_restarts(leap_ms, restarts):
     shard = Shard()
     assert shard.acquires("a")
     assert shard.machine.decode(shard.log[-1]).value.runs[0].until_ms == TODAY_MS + 1 + LOCK_MS

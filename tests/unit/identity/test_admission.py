@@ -66,7 +66,7 @@ def test_addresses_of_one_ipv6_prefix_count_as_one_peer() -> None:
     assert door.admit("2001:db8:1:3::1") is None
 
 
-def test_peer_of_unmaps_ipv4_and_reduces_ipv6_to_its_64_bit_prefix() -> None:
+def test_connection_limit_key_unmaps_ipv4_and_reduces_ipv6_to_its_64_bit_prefix() -> None:
     assert peer_of("::ffff:10.0.0.1") == peer_of("10.0.0.1") == "10.0.0.1"
     assert peer_of("fe80::1%eth0") == "fe80::/64"
     assert peer_of("::1") == "::/64"

@@ -23,7 +23,7 @@ def test_bearer_token_is_refused_without_a_token_store_or_jwt_verifier(text: str
     assert isinstance(BearerAuthentication().verify(text, HOST, NOW), Rejected)
 
 
-def test_every_bearer_verdict_passes_through_the_callers_callback() -> None:
+def test_bearer_authentication_calls_its_callback_for_every_accepted_or_rejected_token() -> None:
     bearer = BearerAuthentication(Tokens(), World().verifier)
     seen: list[object] = []
     for text in ("rvn_good", "rvn_bad", token(), "garbage"):

@@ -19,7 +19,7 @@ def shape(one: ScramVerifier) -> VerifierShape:
     return VerifierShape(one.iterations, len(one.salt))
 
 
-def test_decoy_credentials_are_spread_over_all_shapes_of_the_table() -> None:
+def test_fake_scram_credentials_for_unknown_users_use_all_configured_salt_and_iteration_settings() -> None:
     table = (VerifierShape(4096, 26), VerifierShape(8192, 32), VerifierShape(600_000, 32))
     decoys = Decoys(KEY, table)
     shapes = [shape(decoys.verifier(f"user{i}", SHA_256)) for i in range(600)]
@@ -28,7 +28,7 @@ def test_decoy_credentials_are_spread_over_all_shapes_of_the_table() -> None:
     assert all(120 < count < 280 for count in counts.values())
 
 
-def test_new_decoy_shape_changes_only_the_decoys_that_take_it() -> None:
+def test_adding_a_salt_and_iteration_setting_changes_only_some_fake_credentials_of_unknown_users() -> None:
     table = (VerifierShape(8192, 32), VerifierShape(16384, 32))
     before = [Decoys(KEY, table).verifier(f"user{i}", SHA_256) for i in range(300)]
     larger = Decoys(KEY, (*table, VerifierShape(4096, 32)))
@@ -38,13 +38,13 @@ def test_new_decoy_shape_changes_only_the_decoys_that_take_it() -> None:
     assert {shape(new) for new in changed} == {VerifierShape(4096, 32)}
 
 
-def test_decoy_credential_depends_only_on_the_name_and_the_secret_key() -> None:
+def test_fake_scram_credential_for_an_unknown_user_depends_only_on_the_name_and_the_secret_key() -> None:
     first, again = Decoys(KEY).verifier("mallory", SHA_256), Decoys(KEY).verifier("mallory", SHA_256)
     assert first == again
     assert Decoys(b"o" * 32).verifier("mallory", SHA_256).salt[:8] != first.salt[:8]
 
 
-def test_decoy_has_one_shape_for_both_scram_mechanisms_but_different_salts() -> None:
+def test_fake_scram_credentials_share_iterations_across_mechanisms_but_have_different_salts() -> None:
     decoys = Decoys(KEY)
     for name in ("m", "n", "o"):
         short, long = decoys.verifier(name, SHA_256), decoys.verifier(name, SHA_512)
@@ -52,7 +52,7 @@ def test_decoy_has_one_shape_for_both_scram_mechanisms_but_different_salts() -> 
         assert short.salt != long.salt
 
 
-def test_default_decoy_table_has_the_shapes_of_rivvens_and_kafkas_tools() -> None:
+def test_fake_scram_credentials_by_default_mimic_those_created_by_rivven_and_kafka_tools() -> None:
     assert {(8_192, 32), (600_000, 32), (4_096, 26)} <= set(DEFAULT_SHAPES)
     assert {(user.GENERATED_ITERATIONS, 32), (user.TYPED_ITERATIONS, 32)} <= set(DEFAULT_SHAPES)
     configured = ScramConfig().decoy_shapes
@@ -61,12 +61,14 @@ def test_default_decoy_table_has_the_shapes_of_rivvens_and_kafkas_tools() -> Non
 
 
 @pytest.mark.parametrize("shapes", [(), tuple(VerifierShape(4096 + i, 32) for i in range(SHAPES_MAX + 1))])
-def test_table_of_decoy_shapes_is_bounded(shapes: tuple[VerifierShape, ...]) -> None:
+def test_number_of_salt_and_iteration_settings_for_fake_scram_credentials_is_bounded(
+    shapes: tuple[VerifierShape, ...],
+) -> None:
     with pytest.raises(ValueError, match="shapes"):
         Decoys(KEY, shapes)
 
 
-def test_no_password_matches_a_decoy_credential() -> None:
+def test_no_password_matches_the_fake_scram_credential_of_an_unknown_user() -> None:
     decoy = Decoys(KEY, (VerifierShape(4096, 32),)).verifier("mallory", SHA_256)
     for password in ("", "mallory", "k" * 32):
         guess = scram.derive_verifier(SHA_256, password, decoy.salt, decoy.iterations)
@@ -75,6 +77,6 @@ def test_no_password_matches_a_decoy_credential() -> None:
     assert decoy.stored_key != decoy.server_key
 
 
-def test_any_user_name_has_a_decoy_credential() -> None:
+def test_fake_scram_credential_can_be_derived_for_any_unknown_user_name() -> None:
     for name in ("", "\ud800", "\0", "x" * 10_000):
         assert Decoys(KEY).verifier(name, SHA_256).salt

@@ -26,14 +26,14 @@ NOT_PUBLIC = """0.0.0.0 0.1.2.3 10.0.0.1 100.64.0.1 100.100.100.200 127.0.0.1 16
 fec0::1 ff0e::1 2606:4700::1%1"""
 
 
-def test_issuer_guard_tells_public_from_private_addresses() -> None:
+def test_oidc_issuer_address_check_permits_public_and_refuses_private_addresses() -> None:
     guard = IssuerGuard([])
     assert [text for text in NOT_PUBLIC.split() if guard.permits(text)] == []
     assert all(guard.permits(text) for text in ("8.8.8.8", "::ffff:8.8.8.8", "2606:4700::1"))
     assert is_public(ip_address("64:ff9b::8.8.8.8"))
 
 
-def test_issuer_guard_permits_networks_that_the_operator_adds() -> None:
+def test_oidc_issuer_address_check_permits_private_networks_that_the_operator_lists() -> None:
     guard = IssuerGuard(["10.1.0.0/16"])
     assert [guard.permits(text) for text in ("10.1.2.3", "::ffff:10.1.2.3", "10.2.0.1")] == [
         True,
@@ -53,7 +53,7 @@ def source(issuer: ScriptedIssuer) -> KeySource:
     return KeySource(issuer.url, url, ca_pem=issuer.pki.ca.read_text())
 
 
-async def test_issuer_on_loopback_is_not_contacted_unless_the_operator_permits_it(issuer) -> None:
+async def test_tenant_oidc_issuer_on_loopback_is_not_contacted_unless_the_operator_permits_it(issuer) -> None:
     with pytest.raises(FetchFailed, match="has no address that is public"):
         await IssuerGuard([], lambda _host: [LOOPBACK]).for_tenant()(source(issuer))
     assert issuer.requests == []
@@ -61,7 +61,9 @@ async def test_issuer_on_loopback_is_not_contacted_unless_the_operator_permits_i
     assert [key.kid for key in keys.keys] == ["key-1"]
 
 
-async def test_issuer_guard_connects_to_the_address_that_it_checked(issuer, monkeypatch) -> None:
+async def test_oidc_key_fetch_connects_to_the_checked_address_without_a_second_dns_lookup(
+    issuer, monkeypatch
+) -> None:
     """Only the guard's resolver knows the name, and the server sees that name."""
     loop, connected, hosts = asyncio.get_running_loop(), [], []
 
@@ -75,21 +77,21 @@ async def test_issuer_guard_connects_to_the_address_that_it_checked(issuer, monk
     assert (connected, hosts) == ([], [issuer.url.removeprefix("https://")] * 2)
 
 
-async def test_issuer_host_name_that_changes_its_address_is_checked_again(issuer) -> None:
+async def test_oidc_issuer_host_name_is_resolved_and_checked_again_for_each_request(issuer) -> None:
     answers = iter([[LOOPBACK], []])
     with pytest.raises(FetchFailed, match="has no address"):
         await IssuerGuard([LOOPBACK], lambda _host: next(answers)).for_tenant()(source(issuer))
     assert issuer.requests == ["/.well-known/openid-configuration"]
 
 
-async def test_issuer_certificate_must_match_the_host_name_and_not_only_the_address(issuer) -> None:
+async def test_oidc_issuer_certificate_must_match_the_host_name_and_not_only_the_address(issuer) -> None:
     issuer.discovery = {"jwks_uri": issuer.url.replace("localhost", "keys.invalid") + "/keys"}
     with pytest.raises(FetchFailed, match="CERTIFICATE_VERIFY_FAILED"):
         await IssuerGuard([LOOPBACK], lambda _host: [LOOPBACK]).for_tenant()(source(issuer))
     assert "/keys" not in issuer.requests
 
 
-async def test_guarded_issuer_fetch_allows_no_redirects_proxies_or_large_responses(
+async def test_tenant_oidc_key_fetch_allows_no_redirects_proxies_or_large_responses(
     issuer, pki, monkeypatch
 ) -> None:
     fetch = IssuerGuard([LOOPBACK], lambda _host: [LOOPBACK]).for_tenant()
@@ -108,7 +110,7 @@ async def test_guarded_issuer_fetch_allows_no_redirects_proxies_or_large_respons
         await fetch(source(issuer))
 
 
-async def test_tenant_whose_issuer_names_never_resolve_holds_only_its_share_of_lookups(issuer) -> None:
+async def test_hanging_dns_lookups_for_one_tenants_oidc_issuers_do_not_block_other_tenants(issuer) -> None:
     asked, released = [], threading.Event()
 
     def resolver(host: str) -> list[str]:
@@ -130,7 +132,7 @@ async def test_tenant_whose_issuer_names_never_resolve_holds_only_its_share_of_l
     assert all(isinstance(outcome, FetchFailed) for outcome in await stuck)
 
 
-async def test_guarded_issuer_fetch_gives_up_on_a_silent_server(issuer) -> None:
+async def test_tenant_oidc_key_fetch_times_out_on_a_silent_server(issuer) -> None:
     released = threading.Event()
     issuer.script = lambda _handler: released.wait()
     try:

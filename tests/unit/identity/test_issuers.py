@@ -22,7 +22,7 @@ def issued_by(issuers: Issuers, issuer: TrustedIssuer) -> Credential:
     return Credential("jwt", issuer=issuer.issuer, version=found[1])
 
 
-def test_an_issuer_is_found_by_its_exact_name() -> None:
+def test_oidc_issuer_lookup_matches_only_the_exact_issuer_name() -> None:
     issuers = Issuers()
     issuers.replace([ONE, TWO])
     assert issuers.names() == [ONE.issuer, TWO.issuer]

@@ -60,7 +60,9 @@ def test_reprs_of_password_verifiers_contain_no_hash() -> None:
 class TestDecoys:
     """What an unknown user's password is checked against."""
 
-    def test_decoy_passwords_cost_as_much_as_scram_decoys_or_stored_argon2_hashes(self) -> None:
+    def test_fake_password_hashes_for_unknown_users_cost_as_much_as_stored_scram_or_argon2_hashes(
+        self,
+    ) -> None:
         decoys, shape = Decoys(b"k" * 32), Argon2Shape(64, 1, 1)
         without = [decoys.password(f"user{i}", ()) for i in range(50)]
         assert all(isinstance(item, ScramPassword) for item in without)
@@ -69,17 +71,17 @@ class TestDecoys:
         assert 60 < len(argon2) < 140
         assert {item.shape for item in argon2} == {shape}
 
-    def test_decoy_password_of_a_name_always_costs_the_same(self) -> None:
+    def test_fake_password_hash_for_an_unknown_user_is_the_same_on_every_login(self) -> None:
         shapes = (Argon2Shape(64, 1, 1),)
         assert Decoys(b"k" * 32).password("m", shapes) == Decoys(b"k" * 32).password("m", shapes)
 
-    def test_a_scram_decoy_shows_the_same_iterations_to_scram_and_to_plain(self) -> None:
+    def test_unknown_user_gets_the_same_fake_verifier_for_sasl_scram_and_sasl_plain(self) -> None:
         decoys = Decoys(b"k" * 32)
         plain = decoys.password("mallory", ())
         assert isinstance(plain, ScramPassword)
         assert plain.verifier == decoys.verifier("mallory", ScramMechanism.SCRAM_SHA_256)
 
-    def test_no_password_passes_a_decoy_password_check(self) -> None:
+    def test_no_password_matches_the_fake_password_hash_of_an_unknown_user(self) -> None:
         decoys = Decoys(b"k" * 32)
         names = [f"user{i}" for i in range(20)]
         kinds = {type(decoys.password(name, (Argon2Shape(64, 1, 1),))) for name in names}

@@ -87,7 +87,7 @@ def test_scram_with_the_right_password_authenticates_both_sides(mechanism: Scram
     assert step.credential == Credential("password", user, 2)
 
 
-def test_a_wrong_password_is_rejected_with_a_reason_for_the_operator_only() -> None:
+def test_scram_rejects_a_wrong_password_and_gives_the_reason_only_to_the_operator() -> None:
     step = log_in(conversation(Directory(("alice", verifier()))), "alice", "wrong")
     assert step == Rejected("client-final: wrong proof (user 'alice')")
 
@@ -103,7 +103,7 @@ def test_scram_does_not_accept_a_credential_of_the_other_mechanism() -> None:
     assert isinstance(step, Rejected)
 
 
-def test_a_disabled_user_is_rejected_as_an_unknown_one_is() -> None:
+def test_scram_rejects_a_disabled_user_like_an_unknown_one() -> None:
     directory = Directory(("alice", verifier()))
     directory.change("alice", enabled=False)
     step = log_in(conversation(directory), "alice", PASSWORD)
@@ -235,12 +235,12 @@ class TestUnknownUsers:
             != credentials.decoy_verifier("m", SHA_512).salt[:32]
         )
 
-    def test_scram_decoy_of_an_unknown_user_looks_like_a_stored_verifier(self) -> None:
+    def test_scram_challenge_for_an_unknown_user_looks_like_that_for_a_known_user(self) -> None:
         directory = Directory(("alice", verifier()))
         known, unknown = self.challenge(directory, "alice"), self.challenge(directory, "mallory")
         assert (len(unknown.salt), unknown.iterations) == (len(known.salt), known.iterations)
 
-    def test_decoy_for_a_users_missing_scram_mechanism_has_the_shape_of_the_other_one(self) -> None:
+    def test_scram_challenge_for_a_mechanism_that_a_user_lacks_mimics_its_other_credential(self) -> None:
         """Unknown users show one shape in both mechanisms, so a known one must not show two."""
         for salt_bytes in (18, 26, 40):
             known = ScramVerifier(SHA_512, b"s" * salt_bytes, 5000, b"a" * 64, b"b" * 64)

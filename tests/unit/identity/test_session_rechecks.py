@@ -54,19 +54,19 @@ class World:
         self.listeners[0](events)
 
 
-async def test_commit_that_withdraws_access_rechecks_sessions_at_once() -> None:
+async def test_metadata_change_that_withdraws_access_rechecks_open_sessions_at_once() -> None:
     world = World()
     world.commit(DELETED)
     assert world.rechecks == 1
 
 
-async def test_topic_and_acl_commits_trigger_no_session_recheck() -> None:
+async def test_topic_and_acl_changes_trigger_no_recheck_of_open_sessions() -> None:
     world = World()
     world.commit(AclsAdded(()), TopicCreated("t", UUID(int=1), 1, {}, False))
     assert world.rechecks == 0
 
 
-async def test_commits_in_quick_succession_share_one_session_recheck() -> None:
+async def test_rapid_user_changes_share_one_recheck_of_open_sessions() -> None:
     world = World()
     for _ in range(5):
         world.commit(DELETED)

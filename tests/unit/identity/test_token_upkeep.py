@@ -184,7 +184,9 @@ async def test_a_deleted_users_tokens_are_revoked_for_good(running: Running) -> 
     assert running.world.tokens.find(mine.token_id).state(0) == "revoked"  # type: ignore[union-attr]
 
 
-async def test_deleting_a_user_that_predates_the_token_service_revokes_its_tokens(running: Running) -> None:
+async def test_deleting_a_user_created_before_the_token_service_started_revokes_its_tokens(
+    running: Running,
+) -> None:
     await running.world.issue()
     again = Users(running.world.users)
     tokens = ApiTokens(

@@ -245,7 +245,7 @@ def test_token_check_ignores_credentials_that_are_no_tokens(store: Store) -> Non
         ("not an address", (), True),
     ],
 )
-def test_in_ranges_tells_whether_a_host_lies_in_the_cidr_ranges(
+def test_token_address_restriction_matches_hosts_against_cidr_ranges(
     host: str, ranges: tuple[str, ...], inside: bool
 ) -> None:
     assert in_ranges(host, ranges) is inside

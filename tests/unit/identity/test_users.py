@@ -95,7 +95,7 @@ def test_user_directory_finds_verifiers_by_mechanism_and_prefers_argon2id_for_pa
     assert users.argon2 == (Argon2Shape(64, 1, 1),)
 
 
-def test_an_identity_carries_groups_and_the_credentials_version(users: Users) -> None:
+def test_user_identity_carries_its_groups_and_its_credential_version(users: Users) -> None:
     identity, user = users.identity("fred"), users.find("fred")
     assert identity is not None
     assert user is not None

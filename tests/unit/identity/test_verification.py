@@ -147,7 +147,7 @@ async def test_password_guesses_at_many_names_of_one_tenant_evict_no_login_of_an
     await asyncio.gather(*busy, *guesses)
 
 
-async def test_unknown_user_is_rejected_even_if_the_password_matches_the_decoy(world: World) -> None:
+async def test_unknown_user_is_rejected_even_if_the_password_matches_its_fake_hash(world: World) -> None:
     assert isinstance(await world.verify("eve", "no password at all"), Rejected)
 
 
@@ -208,7 +208,7 @@ async def test_many_concurrent_identical_logins_share_one_key_derivation(world: 
     assert world.directory.gate.checked.count("right") == 1
 
 
-async def test_password_guesses_at_one_name_evict_each_other_but_not_another_users_login(
+async def test_queued_password_guesses_for_one_user_do_not_displace_another_users_login(
     world: World,
 ) -> None:
     busy = await world.occupied()

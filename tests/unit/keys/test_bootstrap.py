@@ -22,7 +22,7 @@ def loaded(files: CrashFiles, provider: ScriptedProvider, cluster: str = "c") ->
     return MetadataKey.load_or_create(files, PATH, provider, cluster, os.urandom)
 
 
-def test_bootstrap_file_returns_the_same_keys_again_and_a_distinct_one_per_purpose() -> None:
+def test_master_key_file_yields_the_same_keys_on_each_load_and_a_distinct_key_per_purpose() -> None:
     files, provider = CrashFiles(), ScriptedProvider()
     assert MetadataKey.load(files, PATH, provider, "c") is None
     first = loaded(files, provider)
@@ -41,7 +41,7 @@ JOURNAL = "092534623598e3cbdf1a315d658092e173cd27b060a5c0d219e46bab78973526"
 SECRETS = "fe035710abf202a1791e2bb5e733bb8741a4a0f9719f23f1321654dd14d2a2bf"
 
 
-def test_bootstrap_file_is_readable_but_reveals_no_key() -> None:
+def test_master_key_file_is_readable_json_but_reveals_no_key() -> None:
     files, provider, drawn = CrashFiles(), ScriptedProvider(), [b"m" * 31 + b"k"]
     key = MetadataKey.load_or_create(files, PATH, provider, "c", lambda _size: drawn[0])
     content = json.loads(files.content(PATH))
@@ -62,7 +62,7 @@ def test_rewrapped_metadata_key_is_the_same_key_under_another_kek() -> None:
     assert loaded(files, provider).journal_key() == key.journal_key()
 
 
-def test_provider_without_the_kek_neither_opens_nor_changes_the_bootstrap_file() -> None:
+def test_key_provider_without_the_kek_neither_opens_nor_changes_the_master_key_file() -> None:
     files = CrashFiles()
     loaded(files, ScriptedProvider())
     before = files.content(PATH)
@@ -71,7 +71,7 @@ def test_provider_without_the_kek_neither_opens_nor_changes_the_bootstrap_file()
     assert files.content(PATH) == before
 
 
-def test_bootstrap_file_of_another_cluster_or_provider_kind_is_refused() -> None:
+def test_master_key_file_of_another_cluster_or_key_provider_is_refused() -> None:
     files, provider = CrashFiles(), ScriptedProvider()
     loaded(files, provider)
     with pytest.raises(KeyFileRefused, match=r"^/encryption.key: belongs to cluster c, not to d"):
@@ -93,7 +93,9 @@ def test_bootstrap_file_of_another_cluster_or_provider_kind_is_refused() -> None
         (b'{"version": 1, "cluster": "c", "provider": "file", "kek": "k", "wrapped": "?"}', "is damaged"),
     ],
 )
-def test_altered_bootstrap_file_is_refused_by_name_and_left_unchanged(content: bytes, reason: str) -> None:
+def test_altered_master_key_file_is_refused_with_its_path_and_left_unchanged(
+    content: bytes, reason: str
+) -> None:
     files, provider = CrashFiles(), ScriptedProvider()
     files.put(PATH, content)
     with pytest.raises(KeyFileRefused, match=f"^{PATH}: {reason}"):
@@ -101,7 +103,7 @@ def test_altered_bootstrap_file_is_refused_by_name_and_left_unchanged(content: b
     assert files.content(PATH) == content
 
 
-def test_every_flipped_bit_of_the_bootstrap_file_is_detected() -> None:
+def test_flipped_bit_in_the_master_key_file_is_detected_or_harmless() -> None:
     files, provider = CrashFiles(), ScriptedProvider()
     key = loaded(files, provider)
     whole = files.content(PATH)
@@ -127,7 +129,7 @@ def test_unwrapped_metadata_key_of_the_wrong_length_is_refused() -> None:
 
 
 @pytest.mark.parametrize("change", ["create", "rewrap"])
-def test_power_cut_at_any_step_leaves_a_bootstrap_file_that_opens(change: str) -> None:
+def test_power_cut_at_any_step_leaves_a_master_key_file_that_opens(change: str) -> None:
     reached = 0
     for step in range(1, 8):
         files, provider = CrashFiles(), ScriptedProvider()
@@ -158,7 +160,7 @@ def test_failed_rewrap_leaves_the_metadata_key_unchanged() -> None:
     assert loaded(files, provider).kek_id == old
 
 
-def test_wiped_metadata_key_is_all_zeros() -> None:
+def test_wiping_the_metadata_encryption_key_zeroes_it_in_memory() -> None:
     key = loaded(CrashFiles(), ScriptedProvider())
     key.wipe()
     assert key._secret == bytes(32)

@@ -18,7 +18,7 @@ from rivven.keys.shredding.signing import ErasureSigning
 ORDER = KeyOrder(uuid4().hex, "shred", "orders", uuid4())
 
 
-def test_cluster_erasure_certificate_is_valid_only_if_each_part_is(tmp_path):
+def test_cluster_erasure_certificate_is_valid_only_if_every_nodes_certificate_in_it_is(tmp_path):
     one, two = (
         ErasureSigning(Secrets(PrivateOsFiles(), f"{tmp_path}/{key}", os.urandom), os.urandom) for key in "12"
     )

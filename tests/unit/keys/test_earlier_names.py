@@ -69,6 +69,6 @@ def test_key_provider_config_section_has_every_field_that_its_provider_reads(
         "rivven_keys.vault.VaultProvider",
     ],
 )
-def test_name_that_a_released_manual_gave_to_users_can_be_imported(path: str) -> None:
+def test_python_names_documented_in_released_manuals_can_still_be_imported(path: str) -> None:
     module, _, name = path.rpartition(".")
     assert callable(getattr(import_module(module), name))

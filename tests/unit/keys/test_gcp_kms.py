@@ -206,7 +206,7 @@ def test_gcp_kms_key_name_cannot_address_another_url_path(kms, connect):
     assert not kms.requests
 
 
-def test_all_versions_of_a_gcp_kms_key_are_claimed_by_one_node():
+def test_all_versions_of_a_gcp_kms_key_count_as_one_key_when_nodes_register_their_keks():
     assert claim_of("kms", FIRST) == claim_of("kms", SECOND) == KEY
 
 
@@ -242,7 +242,9 @@ def test_many_new_topics_share_one_check_of_their_gcp_kms_key(kms, connect):
     assert provider.current_id("") == SECOND
 
 
-def test_gcp_kms_avoids_a_stale_primary_version_for_hours_unless_the_new_one_is_disabled(kms, connect):
+def test_gcp_kms_wraps_with_the_rotated_key_version_although_the_service_still_reports_the_old_one(
+    kms, connect
+):
     provider = connect(clock=(clock := HandClock()))
     provider.rotate("")
     kms.primary[KEY] = FIRST

@@ -116,7 +116,7 @@ async def test_damaged_topic_key_file_keeps_one_topic_offline_and_is_never_repla
 # -- keys that are lost --------------------------------------------------------------------------------------
 
 
-async def test_topic_with_sealed_segments_and_lost_keys_gets_no_new_keys(world: World) -> None:
+async def test_topic_with_encrypted_segments_and_lost_keys_gets_no_new_keys(world: World) -> None:
     other = uuid4()
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
@@ -139,7 +139,9 @@ async def test_topic_with_sealed_segments_and_lost_keys_gets_no_new_keys(world: 
         assert opens(keys, segment) and keys.failure(TOPIC) == "", "restored while the broker ran"
 
 
-async def test_topic_whose_keys_are_lost_gets_new_ones_only_on_request(world: World) -> None:
+async def test_topic_whose_encryption_keys_are_lost_gets_new_ones_only_on_operator_request(
+    world: World,
+) -> None:
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
         old = sealed(keys)
@@ -159,7 +161,9 @@ async def test_topic_whose_keys_are_lost_gets_new_ones_only_on_request(world: Wo
         assert opens(keys, new)
 
 
-async def test_start_over_does_not_replace_a_topic_key_that_is_only_unavailable(world: World) -> None:
+async def test_replacing_lost_topic_keys_is_refused_while_the_key_is_only_temporarily_unavailable(
+    world: World,
+) -> None:
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
     before = world.files.content(PATH)
@@ -177,7 +181,7 @@ async def test_start_over_does_not_replace_a_topic_key_that_is_only_unavailable(
     assert before and world.files.content(PATH) == b"damaged"
 
 
-async def test_failed_scan_for_sealed_segments_is_retried_before_topic_keys_are_made(world: World) -> None:
+async def test_failed_scan_for_encrypted_segments_is_retried_before_topic_keys_are_made(world: World) -> None:
     class Broken(set):  # type: ignore[type-arg]
         def __and__(self, other: object) -> set[object]:
             raise OSError(5, "Input/output error", "/data/partitions")

@@ -66,7 +66,7 @@ async def test_provider_that_cannot_describe_keys_is_shown_with_its_current_kek(
 
 
 @pytest.mark.parametrize("failure", [ProviderUnavailable("down"), KeyRefused("denied")])
-async def test_a_rewrap_that_missed_a_key_is_a_failure(
+async def test_kek_rewrap_fails_if_any_topic_key_could_not_be_rewrapped(
     keks: Keks, world: World, failure: KeyProviderError
 ) -> None:
     await keks.rotate("")

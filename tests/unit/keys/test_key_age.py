@@ -96,7 +96,7 @@ async def test_failed_automatic_kek_rotation_is_retried_before_the_next_hourly_c
         following.cancel()
 
 
-async def test_a_tenants_key_has_an_age_limit_of_its_own(site: Site) -> None:
+async def test_tenant_kek_is_rotated_by_the_tenants_own_age_limit(site: Site) -> None:
     async with site.process() as operations:
         await operations.rotate("tenant-acme")
         await site.keys.prepare({LOGS: "tenant-acme"})

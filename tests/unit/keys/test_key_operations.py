@@ -36,7 +36,7 @@ class TestTheRest:
             found = await operations.inventory()
             assert (found.older_keys, found.plain.stored_bytes) == (0, 270)
 
-    async def test_rewrap_that_missed_keys_fails_and_reports_how_many(self, site: Site) -> None:
+    async def test_kek_rewrap_failure_reports_how_many_keys_were_not_rewrapped(self, site: Site) -> None:
         async with site.process() as operations:
             await operations.rotate("")
             site.fails("wrap", error=KeyProviderError("denied"))
@@ -48,7 +48,7 @@ class TestTheRest:
             with pytest.raises(StorageFailed, match="1 keys were rewrapped, 2 were not"):
                 await operations.rewrap()
 
-    async def test_start_over_is_allowed_only_for_a_topic_whose_keys_are_lost(self, site: Site) -> None:
+    async def test_replacing_topic_keys_is_allowed_only_if_the_old_keys_are_lost(self, site: Site) -> None:
         async with site.process() as operations:
             first = site.keys.newest(ORDERS)
             with pytest.raises(KeyOperationRefused, match="nothing to give up"):

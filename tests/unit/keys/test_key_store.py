@@ -144,7 +144,7 @@ def test_damaged_key_store_state_is_refused_by_name_and_never_replaced(content: 
     assert files.content("/keys/state") == content
 
 
-def test_key_store_remembers_an_operation_until_it_ends() -> None:
+def test_key_store_persists_a_running_key_operation_until_it_ends() -> None:
     files = CrashFiles()
     store = opened(files)
     assert store.operation() is None

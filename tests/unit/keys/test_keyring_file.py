@@ -218,7 +218,7 @@ def test_full_keyring_refuses_another_rotation(monkeypatch: pytest.MonkeyPatch) 
     assert provider.current_id("") == newest
 
 
-def test_the_bytes_of_a_destroyed_key_are_in_no_file_and_not_on_the_disk_under_it(private_path: Path) -> None:
+def test_destroyed_kek_is_overwritten_in_the_keyring_file_and_its_old_disk_blocks(private_path: Path) -> None:
     provider = KeyringFile(PrivateOsFiles(), str(private_path / "keyring"), None, lambda size: KEK[:size])
     provider.create()
     old = os.open(private_path / "keyring", os.O_RDONLY)

@@ -40,7 +40,7 @@ async def marked(world: World) -> None:
 # -- setting it ----------------------------------------------------------------------------------------------
 
 
-async def test_new_encrypted_topic_has_the_only_sealed_mark_from_its_first_keys_on(world: World) -> None:
+async def test_new_encrypted_topic_has_the_encrypted_only_flag_from_its_first_keys_on(world: World) -> None:
     async with world.broker() as keys:
         assert keys.may_begin_plain(TOPIC) and not keys.only_sealed(TOPIC)
         await keys.prepare({TOPIC: ""})
@@ -51,7 +51,7 @@ async def test_new_encrypted_topic_has_the_only_sealed_mark_from_its_first_keys_
 
 
 @pytest.mark.parametrize("seed", range(20))
-async def test_power_cut_never_leaves_a_new_topics_keys_without_the_only_sealed_mark(
+async def test_power_cut_never_leaves_a_new_topics_keys_without_the_encrypted_only_flag(
     world: World, seed: int
 ) -> None:
     """Wherever power goes while the first ones are made."""
@@ -66,7 +66,9 @@ async def test_power_cut_never_leaves_a_new_topics_keys_without_the_only_sealed_
     assert found is None or found.only_sealed
 
 
-async def test_topic_with_an_existing_directory_gets_no_only_sealed_mark_with_its_keys(world: World) -> None:
+async def test_topic_with_an_existing_directory_gets_no_encrypted_only_flag_with_its_keys(
+    world: World,
+) -> None:
     world.on_disk.add(TOPIC)
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
@@ -76,7 +78,7 @@ async def test_topic_with_an_existing_directory_gets_no_only_sealed_mark_with_it
         assert keys.only_sealed(TOPIC) and stored_mark(world) and not keys.unmarked()
 
 
-async def test_topic_written_while_waiting_for_its_keys_gets_no_only_sealed_mark(world: World) -> None:
+async def test_topic_written_while_waiting_for_its_keys_gets_no_encrypted_only_flag(world: World) -> None:
     """It may have been plain for a while."""
     async with world.broker() as keys:
         world.provider.failure = world.down
@@ -89,7 +91,7 @@ async def test_topic_written_while_waiting_for_its_keys_gets_no_only_sealed_mark
         assert not keys.only_sealed(TOPIC)
 
 
-async def test_plain_segments_are_held_back_while_the_disk_is_scanned_for_the_only_sealed_mark(
+async def test_no_plaintext_segment_starts_while_the_disk_is_scanned_to_mark_a_topic_encrypted_only(
     world: World,
 ) -> None:
     """Nor between the look and the mark."""
@@ -113,7 +115,9 @@ async def test_plain_segments_are_held_back_while_the_disk_is_scanned_for_the_on
         assert keys.may_begin_plain(other)
 
 
-async def test_failed_disk_scan_for_the_only_sealed_mark_does_not_block_plain_segments(world: World) -> None:
+async def test_failed_disk_scan_for_the_encrypted_only_flag_does_not_block_plaintext_segments(
+    world: World,
+) -> None:
     async with world.broker() as keys:
 
         def broken(_asked: Collection[UUID]) -> Traces:
@@ -126,7 +130,7 @@ async def test_failed_disk_scan_for_the_only_sealed_mark_does_not_block_plain_se
             keys.create(TOPIC, 0)
 
 
-async def test_only_sealed_mark_is_not_set_for_a_frozen_unencrypted_or_unknown_topic(world: World) -> None:
+async def test_encrypted_only_flag_is_not_set_for_a_frozen_unencrypted_or_unknown_topic(world: World) -> None:
     world.on_disk.add(TOPIC)
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
@@ -142,7 +146,7 @@ async def test_only_sealed_mark_is_not_set_for_a_frozen_unencrypted_or_unknown_t
             await keys.mark_only_sealed(uuid4())
 
 
-async def test_only_sealed_mark_that_could_not_be_stored_is_not_in_effect(world: World) -> None:
+async def test_encrypted_only_flag_that_could_not_be_stored_is_not_in_effect(world: World) -> None:
     world.on_disk.add(TOPIC)
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
@@ -155,7 +159,7 @@ async def test_only_sealed_mark_that_could_not_be_stored_is_not_in_effect(world:
 # -- keeping it ----------------------------------------------------------------------------------------------
 
 
-async def test_only_sealed_mark_survives_key_renewal_retirement_and_rewrap(world: World) -> None:
+async def test_encrypted_only_flag_survives_key_renewal_retirement_and_rewrap(world: World) -> None:
     await marked(world)
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
@@ -169,7 +173,7 @@ async def test_only_sealed_mark_survives_key_renewal_retirement_and_rewrap(world
         assert keys.only_sealed(TOPIC) and stored_mark(world)
 
 
-async def test_topic_not_hosted_on_this_node_keeps_its_only_sealed_mark(world: World) -> None:
+async def test_topic_not_hosted_on_this_node_keeps_its_encrypted_only_flag(world: World) -> None:
     """An older copy of the data is here, and the newer one may come back."""
     await marked(world)
     async with world.broker() as keys:
@@ -180,7 +184,7 @@ async def test_topic_not_hosted_on_this_node_keeps_its_only_sealed_mark(world: W
 # -- taking it away ------------------------------------------------------------------------------------------
 
 
-async def test_disabling_encryption_removes_the_only_sealed_mark_and_enabling_does_not_restore_it(
+async def test_disabling_encryption_removes_the_encrypted_only_flag_and_enabling_does_not_restore_it(
     world: World,
 ) -> None:
     await marked(world)
@@ -191,7 +195,7 @@ async def test_disabling_encryption_removes_the_only_sealed_mark_and_enabling_do
         assert not keys.only_sealed(TOPIC) and keys.unmarked() == {TOPIC}
 
 
-async def test_only_sealed_mark_is_removed_while_provider_is_down(world: World) -> None:
+async def test_encrypted_only_flag_is_removed_while_provider_is_down(world: World) -> None:
     await marked(world)
     async with world.broker() as keys:
         world.provider.failure = world.down
@@ -200,7 +204,7 @@ async def test_only_sealed_mark_is_removed_while_provider_is_down(world: World) 
         assert open_topics(keys) == 0, "the control: it gave nothing"
 
 
-async def test_only_sealed_marks_of_many_topics_are_removed_while_provider_is_down(world: World) -> None:
+async def test_encrypted_only_flags_of_many_topics_are_removed_while_provider_is_down(world: World) -> None:
     """The first that is not opened does not keep the others waiting for the provider's return."""
     topics = [uuid4() for _ in range(5 * CALLS_MAX)]
     async with world.broker() as keys:
@@ -213,7 +217,9 @@ async def test_only_sealed_marks_of_many_topics_are_removed_while_provider_is_do
         assert keys.waiting_topics == len(topics), "their sealed segments wait"
 
 
-async def test_no_plain_segment_is_begun_while_the_only_sealed_mark_cannot_be_removed(world: World) -> None:
+async def test_no_plaintext_segment_is_begun_while_the_encrypted_only_flag_cannot_be_removed(
+    world: World,
+) -> None:
     await marked(world)
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
@@ -230,7 +236,7 @@ async def test_no_plain_segment_is_begun_while_the_only_sealed_mark_cannot_be_re
 
 
 @pytest.mark.parametrize("seed", range(12))
-async def test_no_plain_segment_is_allowed_before_the_only_sealed_mark_is_durably_removed(
+async def test_no_plaintext_segment_is_allowed_before_the_encrypted_only_flag_is_durably_removed(
     world: World, seed: int
 ) -> None:
     await marked(world)
@@ -246,7 +252,7 @@ async def test_no_plain_segment_is_allowed_before_the_only_sealed_mark_is_durabl
     assert not (allowed and stored_mark(world))
 
 
-async def test_disabling_encryption_while_the_first_keys_are_made_leaves_no_only_sealed_mark(
+async def test_disabling_encryption_while_the_first_keys_are_made_leaves_no_encrypted_only_flag(
     world: World,
 ) -> None:
     async with world.broker() as keys:
@@ -282,7 +288,7 @@ async def test_unreadable_topic_key_file_blocks_plain_segments_until_it_can_be_r
         assert not stored_mark(world)
 
 
-async def test_topic_key_file_of_an_earlier_version_has_no_only_sealed_mark(world: World) -> None:
+async def test_topic_key_file_of_an_earlier_version_has_no_encrypted_only_flag(world: World) -> None:
     await marked(world)
     async with world.broker() as keys:
         stored = keys.stored()[TOPIC]
@@ -294,7 +300,7 @@ async def test_topic_key_file_of_an_earlier_version_has_no_only_sealed_mark(worl
 
 
 @pytest.mark.parametrize("failures", [0, 2])
-async def test_disabling_encryption_while_the_only_sealed_mark_is_written_removes_the_mark(
+async def test_disabling_encryption_while_the_encrypted_only_flag_is_written_removes_the_flag(
     world: World, failures: int
 ) -> None:
     """Who switches it off sees no mark yet; nothing plain would ever be begun if it stayed."""

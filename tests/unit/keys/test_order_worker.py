@@ -37,7 +37,7 @@ async def carry_out(keys, copies) -> list[str]:
 
 
 @pytest.mark.parametrize("returns", [False, True])
-async def test_reencryption_drops_the_old_key_unless_a_replica_returns_during_the_provider_call(
+async def test_reencryption_on_a_node_without_a_replica_drops_the_old_key_unless_a_replica_arrives(
     returns, monkeypatch
 ):
     world, segments = World(), []

@@ -67,7 +67,7 @@ def test_failed_read_back_of_a_wrapped_key_is_never_reported_as_a_destroyed_key(
         wrap(failing_to_unwrap(raised("no")))
 
 
-def test_only_a_producer_may_skip_the_key_read_back_when_decrypt_is_denied(caplog):
+def test_denied_unwrap_of_a_new_key_fails_the_broker_but_only_warns_an_encrypting_producer(caplog):
     provider = failing_to_unwrap(KeyRefused("no", access_denied=True))
     with pytest.raises(KeyRefused, match="does not open"):
         by_the_broker(provider)

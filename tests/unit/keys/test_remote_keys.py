@@ -28,7 +28,7 @@ from tests.unit.keys.key_world import PATH, TOPIC, World
 from tests.unit.waiting import until
 
 
-async def test_remote_key_encrypts_no_segment_and_survives_the_retirement_of_old_keys():
+async def test_bucket_encryption_key_encrypts_no_local_segment_and_survives_retiring_old_topic_keys():
     world, key = World(), new_remote_key(0, os.urandom)
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
@@ -50,7 +50,7 @@ async def test_remote_key_encrypts_no_segment_and_survives_the_retirement_of_old
         assert not world.files.exists(PATH)
 
 
-def test_signed_head_verifies_only_unchanged_and_at_its_own_location():
+def test_signed_bucket_manifest_verifies_only_unchanged_and_for_its_own_partition():
     key, other = new_remote_key(0, os.urandom), new_remote_key(0, os.urandom)
     stored = signed(b"head", TOPIC, 1, key.key_id, key.tag)
     assert checked(stored, TOPIC, 1, key.tag) == b"head"
@@ -124,7 +124,7 @@ async def test_kek_is_not_retirable_while_the_bucket_backup_needs_it(site):
         assert backup.versions[-1][LOGS].wrapped.key_id != old
 
 
-async def test_shredding_needs_accept_plaintext_if_the_bucket_once_had_plain_objects(site):
+async def test_shredding_needs_the_accept_plaintext_option_if_the_bucket_once_held_unencrypted_objects(site):
     Backup(site)
     site.image.remote_keys[ORDERS] = RemoteKeyState(ORDERS, was_plain=True)
     async with site.process() as operations:
@@ -135,7 +135,7 @@ async def test_shredding_needs_accept_plaintext_if_the_bucket_once_had_plain_obj
         ]
 
 
-def test_cluster_certificate_lists_the_keks_that_none_of_its_nodes_has_destroyed():
+def test_cluster_shredding_certificate_lists_the_keks_that_none_of_its_nodes_has_destroyed():
     order, parts = KeyOrder(uuid4().hex, "shred", "orders", uuid4()), []
     for node, others in (1, ["k2", "old"]), (2, ["k1", "old"]):
         remote = {

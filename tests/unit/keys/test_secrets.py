@@ -50,7 +50,7 @@ def test_broker_secret_is_created_only_once(name: str, encrypted: bool) -> None:
     assert world.files.exists(f"/data/{PLAIN_FILES[name]}") is not encrypted
 
 
-def test_sealed_secrets_appear_in_no_file_as_plaintext() -> None:
+def test_encrypted_secrets_appear_in_no_file_as_plaintext() -> None:
     world = World()
     secrets = world.sealed()
     secrets.load_or_create(TOKEN_HASH, lambda: SECRET)
@@ -89,7 +89,7 @@ def test_power_cut_at_any_step_of_sealing_a_plain_secret_file_keeps_the_secret()
     assert reached >= 20, "the power was cut nowhere"
 
 
-def test_plain_secret_file_that_differs_from_the_sealed_secret_is_refused() -> None:
+def test_plaintext_secret_file_that_differs_from_the_encrypted_secret_is_refused() -> None:
     world = World()
     world.sealed().load_or_create(TOKEN_HASH, lambda: SECRET)
     world.files.put(PLAIN, b"o" * 32)
@@ -108,7 +108,7 @@ def test_a_private_file_that_holds_no_secret_is_refused_by_name(content: bytes) 
     assert world.files.content(PLAIN) == content
 
 
-def test_sealed_secret_decrypts_only_with_its_key_and_under_its_name() -> None:
+def test_encrypted_secret_decrypts_only_with_its_key_and_under_its_name() -> None:
     world = World()
     world.sealed().load_or_create(TOKEN_HASH, lambda: SECRET)
     with pytest.raises(KeyFileRefused, match="token-hash key in the key store does not open"):

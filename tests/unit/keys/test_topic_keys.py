@@ -16,7 +16,7 @@ from tests.unit.keys.key_world import PATH, TOPIC, World, opens, sealed
 # -- one topic -----------------------------------------------------------------------------------------------
 
 
-async def test_sealed_segments_open_after_a_restart_with_one_provider_call(world: World) -> None:
+async def test_encrypted_segments_open_after_a_restart_with_one_provider_call(world: World) -> None:
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
         segments = [sealed(keys) for _ in range(5)]
@@ -47,7 +47,7 @@ async def test_start_asks_the_key_provider_once_for_each_topic(world: World) -> 
     assert world.provider.calls == {"unwrap": 101}, "and once for the metadata key"
 
 
-async def test_every_sealed_segment_has_its_own_data_key_and_incarnation(world: World) -> None:
+async def test_every_encrypted_segment_has_its_own_data_key_and_incarnation(world: World) -> None:
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
         headers = [keys.create(TOPIC, 3)[0] for _ in range(50)]
@@ -88,7 +88,7 @@ async def test_unprepared_topic_cannot_seal_and_an_unencrypted_topic_gets_no_key
         assert keys.newest(TOPIC) is None and keys.waiting_topics == 0
 
 
-async def test_sealed_segments_still_decrypt_after_topic_encryption_is_switched_off(world: World) -> None:
+async def test_encrypted_segments_still_decrypt_after_topic_encryption_is_switched_off(world: World) -> None:
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
         segment = sealed(keys)
@@ -136,7 +136,7 @@ async def test_new_topic_key_is_used_at_once_and_the_old_one_decrypts_until_it_i
         assert opens(keys, new)
 
 
-async def test_a_topic_has_no_more_keys_than_a_provider_can_wrap(world: World) -> None:
+async def test_topic_key_renewal_is_refused_at_the_maximum_number_of_keys_per_topic(world: World) -> None:
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
         for _ in range(KEYS_MAX - 1):
@@ -147,7 +147,9 @@ async def test_a_topic_has_no_more_keys_than_a_provider_can_wrap(world: World) -
         await keys.renew(TOPIC)
 
 
-async def test_forgotten_topic_keys_decrypt_nothing_even_from_their_file(world: World) -> None:
+async def test_destroyed_topic_keys_are_removed_from_memory_and_disk_and_decrypt_nothing(
+    world: World,
+) -> None:
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
         segment = sealed(keys)

@@ -249,7 +249,7 @@ def test_vault_key_version_that_may_not_be_trimmed_is_not_reported_destroyed(
     assert provider.destroy(old.key_id).complete
 
 
-def test_vault_trim_that_is_confirmed_but_not_done_is_detected(
+def test_vault_key_version_that_still_exists_after_a_confirmed_trim_is_not_reported_destroyed(
     server: TransitServer, provider: VaultProvider
 ) -> None:
     provider._settling._patience_s = 0.2  # A short `timeout_secs` would limit each request too.
@@ -292,7 +292,7 @@ def test_creating_the_vault_provider_opens_no_connection(server: TransitServer) 
 # -- servers that ignore, and servers that do not know yet ---------------------------------------------------
 
 
-def test_vault_that_ignores_the_context_wraps_nothing_new_but_still_unwraps(
+def test_vault_that_ignores_associated_data_is_refused_for_wrapping_but_still_unwraps(
     server: TransitServer, provider: VaultProvider, caplog: pytest.LogCaptureFixture
 ) -> None:
     server.ignores_associated_data = True
@@ -309,7 +309,7 @@ def test_vault_that_ignores_the_context_wraps_nothing_new_but_still_unwraps(
     again.close()
 
 
-def test_upgraded_vault_unwraps_keys_that_it_wrapped_without_the_context(
+def test_upgraded_vault_still_unwraps_keys_that_it_wrapped_without_associated_data(
     server: TransitServer, provider: VaultProvider, caplog: pytest.LogCaptureFixture
 ) -> None:
     """It no longer opens that with the context, which it had never seen."""

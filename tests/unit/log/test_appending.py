@@ -115,7 +115,7 @@ def test_encrypted_appends_fail_while_the_key_is_unavailable_and_resume_afterwar
         assert len(b.read_all()) == 2
 
 
-def test_a_broker_that_lost_its_keys_answers_a_storage_error_and_stays_online() -> None:
+def test_append_without_the_encryption_keys_gets_a_storage_error_and_the_log_stays_online() -> None:
     keys = StaticSegmentKeys()
     with broker(config=SEALED, keys=keys) as b:
         b.commit(batch_of(b"1"))
@@ -158,7 +158,7 @@ def test_append_is_refused_behind_a_segment_that_an_outdated_key_store_cannot_de
             b.read_all()
 
 
-def test_a_new_topic_key_begins_a_new_segment() -> None:
+def test_topic_key_rotation_rolls_a_new_segment() -> None:
     keys = StaticSegmentKeys()
     with broker(config=SEALED, keys=keys) as b:
         first = keys.renew(TOPIC)
@@ -190,7 +190,7 @@ def test_encrypted_segment_continues_under_its_key_after_a_restart() -> None:
         assert len(b.read_all()) == 6
 
 
-def test_log_with_encryption_switched_on_and_off_serves_plain_and_sealed_segments() -> None:
+def test_log_with_encryption_switched_on_and_off_serves_plaintext_and_encrypted_segments() -> None:
     keys = StaticSegmentKeys()
     files, sent = None, []
     for config in (PLAIN, SEALED, SEALED, PLAIN, SEALED):

@@ -58,7 +58,7 @@ with_and_without_indexes = pytest.mark.parametrize("indexes", [True, False], ids
 
 
 @with_and_without_indexes
-def test_segments_in_a_byte_source_serve_a_fetch_from_any_offset(sealed: bool, indexes: bool) -> None:
+def test_segments_without_local_files_serve_a_fetch_from_any_offset(sealed: bool, indexes: bool) -> None:
     with without_files(sealed, indexes=indexes) as (b, stored):
         for offset in reversed(range(CLOSED_END)):
             assert b.log.reader.read(offset, 1, CLOSED_END, at_least_one=True) is None, "a source may block"
@@ -68,7 +68,7 @@ def test_segments_in_a_byte_source_serve_a_fetch_from_any_offset(sealed: bool, i
 
 
 @with_and_without_indexes
-def test_segments_in_a_byte_source_answer_lookups_by_timestamp(sealed: bool, indexes: bool) -> None:
+def test_segments_without_local_files_answer_lookups_by_timestamp(sealed: bool, indexes: bool) -> None:
     with without_files(sealed, indexes=indexes) as (b, _):
         for offset in range(4, CLOSED_END):
             found = b.run(b.log.reader.offset_for_timestamp(NOW + offset, CLOSED_END))
@@ -78,14 +78,14 @@ def test_segments_in_a_byte_source_answer_lookups_by_timestamp(sealed: bool, ind
 
 
 @with_and_without_indexes
-def test_segments_in_a_byte_source_keep_aborted_records_hidden(sealed: bool, indexes: bool) -> None:
+def test_segments_without_local_files_keep_aborted_records_hidden(sealed: bool, indexes: bool) -> None:
     with without_files(sealed, indexes=indexes) as (b, _):
         visible = b.run(read_committed(b.log))
         assert list(visible) == [2, *range(4, CLOSED_END + 1)]
         assert visible[2] == b"committed"
 
 
-def test_unavailable_segment_byte_source_fails_only_the_read(sealed: bool) -> None:
+def test_unavailable_storage_of_a_non_local_segment_fails_only_the_read(sealed: bool) -> None:
     with without_files(sealed) as (b, stored):
         source = b.log.usable().segments[1].source
         source.away = True
@@ -97,7 +97,7 @@ def test_unavailable_segment_byte_source_fails_only_the_read(sealed: bool) -> No
         assert b.read_all() == stored
 
 
-def test_truncated_segment_byte_source_takes_the_partition_offline(sealed: bool) -> None:
+def test_truncated_non_local_segment_takes_the_partition_offline(sealed: bool) -> None:
     with without_files(sealed) as (b, _):
         source = b.log.usable().segments[1].source
         source.content = source.content[:-1]

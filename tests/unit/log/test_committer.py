@@ -53,7 +53,7 @@ class _Setup:
             self.committer.mark_dirty(self.members[number])
 
 
-def test_all_dirty_logs_share_one_commit_round() -> None:
+def test_all_dirty_logs_are_synced_in_one_group_commit() -> None:
     s = _Setup(3)
     s.write(0, 1, 2, 0)
     s.threads.run_until_idle()
@@ -61,7 +61,7 @@ def test_all_dirty_logs_share_one_commit_round() -> None:
     assert [member.ended for member in s.members] == [["synced"]] * 3
 
 
-def test_log_that_becomes_dirty_during_a_commit_round_is_synced_in_the_next() -> None:
+def test_log_written_during_a_group_commit_is_synced_in_the_next_one() -> None:
     s = _Setup(2)
     s.write(0)
     s.threads.step()
@@ -72,7 +72,7 @@ def test_log_that_becomes_dirty_during_a_commit_round_is_synced_in_the_next() ->
     assert s.members[0].ended == ["synced", "synced"]
 
 
-def test_committer_syncs_many_files_with_one_call() -> None:
+def test_group_commit_syncs_many_files_with_one_syncfs_call() -> None:
     s = _Setup(SYNCFS_FROM)
     s.write(*range(SYNCFS_FROM))
     before = s.files.operations
@@ -103,7 +103,7 @@ def test_failed_sync_fails_the_log_directory_once_and_is_not_retried() -> None:
     assert len(s.failures) == 1
 
 
-def test_failure_outside_the_committer_also_fails_the_running_commit_round() -> None:
+def test_disk_failure_elsewhere_also_fails_the_running_group_commit() -> None:
     s = _Setup(1)
     s.write(0)
     s.threads.step()
@@ -112,7 +112,7 @@ def test_failure_outside_the_committer_also_fails_the_running_commit_round() -> 
     assert s.members[0].ended == ["failed 5"]
 
 
-def test_committer_runs_its_jobs_before_it_syncs_files() -> None:
+def test_group_commit_runs_its_queued_jobs_before_it_syncs_files() -> None:
     s = _Setup(1)
     order: list[str] = []
 
@@ -126,7 +126,7 @@ def test_committer_runs_its_jobs_before_it_syncs_files() -> None:
     assert order == ["job"]
 
 
-def test_callbacks_of_a_commit_round_run_before_the_next_round_begins() -> None:
+def test_callbacks_of_a_group_commit_run_before_the_next_one_begins() -> None:
     s = _Setup(1)
     s.write(0)
     s.threads.step()
@@ -137,7 +137,7 @@ def test_callbacks_of_a_commit_round_run_before_the_next_round_begins() -> None:
     assert seen == [False] and s.rounds == [1, 1]
 
 
-def test_exception_from_one_member_of_a_commit_round_does_not_block_the_others(
+def test_exception_from_one_log_in_a_group_commit_does_not_block_the_others(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     s = _Setup(1)
@@ -153,7 +153,7 @@ def test_exception_from_one_member_of_a_commit_round_does_not_block_the_others(
     assert "a listener's bug" in caplog.text
 
 
-def test_commit_round_without_a_file_descriptor_waits_and_reruns_its_jobs() -> None:
+def test_group_commit_waits_and_retries_when_file_descriptors_run_out() -> None:
     """Nothing was synced when opening failed, so nothing is lost by trying again."""
     s = _Setup(1)
     member = s.members[0]
@@ -176,7 +176,7 @@ def test_commit_round_without_a_file_descriptor_waits_and_reruns_its_jobs() -> N
 @pytest.mark.parametrize(
     ("refusal", "ended"), [(None, "synced"), (errno.ENOSYS, "synced"), (errno.EIO, "failed 5")]
 )
-def test_committer_starts_write_back_of_all_files_before_the_first_sync(
+def test_group_commit_starts_write_back_of_all_files_before_the_first_fsync(
     tmp_path, monkeypatch, refusal, ended
 ):
     calls, start = [], files_module._SYNC_FILE_RANGE

@@ -194,7 +194,9 @@ def test_lost_leader_epoch_file_is_rebuilt_and_not_reported_as_damage(
 
 
 @pytest.mark.parametrize("checkpoint", [True, False])
-def test_leader_epoch_file_lost_one_batch_after_a_recovery_cut_is_not_damage(checkpoint: bool) -> None:
+def test_leader_epoch_file_lost_just_after_a_recovery_truncation_is_not_reported_as_damage(
+    checkpoint: bool,
+) -> None:
     files = written((0, 0), clean=False)
     files.put(segments(files)[0], files.content(segments(files)[0]) + b"torn")
     with broker(files=files, config=PLAIN) as b:
@@ -248,7 +250,7 @@ def test_repaired_range_below_the_log_start_is_not_reported_as_damage_again() ->
     assert sound(files) == [5, 6, 7]
 
 
-def test_offset_gaps_stay_in_the_partition_notes_when_a_segment_swap_fails(
+def test_recorded_offset_gaps_stay_valid_when_a_compaction_segment_swap_fails(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def full(*_: object) -> None:
@@ -264,7 +266,7 @@ def test_offset_gaps_stay_in_the_partition_notes_when_a_segment_swap_fails(
     assert len(sound(b.files)) == 8
 
 
-def test_damaged_header_of_a_sealed_segment_is_reported() -> None:
+def test_damaged_header_of_an_encrypted_segment_is_reported() -> None:
     config, keys = KINDS[1]
     with broker(config=config, keys=keys) as b:
         b.commit(*(batch_of(b"x" * 50) for _ in range(20)))

@@ -267,7 +267,7 @@ def test_partition_deletion_interrupted_after_the_rename_is_reported_at_the_next
         assert b.run(b.directory.retain_only({TOPIC} if known else {OTHER})) == [f"{TOPIC}-0"] * (not known)
 
 
-def test_retain_only_deletes_the_partitions_of_unknown_topics() -> None:
+def test_log_directory_cleanup_deletes_only_the_partitions_of_unknown_topics() -> None:
     with broker() as b:
         b.open(0)
         b.open(3, OTHER)

@@ -18,7 +18,7 @@ PATH = f"{ROOT}/{ENDS_NAME}"
 KEY = (TOPIC, 0)
 
 
-def test_durable_ends_cover_all_acknowledged_records_after_a_process_kill() -> None:
+def test_synced_offsets_file_covers_all_acknowledged_records_after_a_process_kill() -> None:
     with broker() as b:
         for number in range(5):
             b.commit(batch_of(b"x"))
@@ -26,7 +26,7 @@ def test_durable_ends_cover_all_acknowledged_records_after_a_process_kill() -> N
             assert load_or_begin(files, PATH, ()).get(KEY) == Noted(number + 1, 0)
 
 
-def test_durable_ends_may_be_stale_but_never_wrong_after_a_power_failure() -> None:
+def test_synced_offsets_file_may_be_stale_but_never_ahead_after_a_power_failure() -> None:
     for seed in range(examples(40)):
         with broker() as b:
             others = [b.open(partition) for partition in range(1, 80)]
@@ -55,7 +55,7 @@ def test_damage_to_acknowledged_records_is_refused_however_old_the_checkpoint_is
     assert files.content(path) == bytes(content)
 
 
-def test_durable_ends_file_reuses_slots_and_ignores_torn_entries() -> None:
+def test_synced_offsets_file_reuses_slots_and_ignores_torn_entries() -> None:
     with broker() as b:
         b.commit(batch_of(b"x"))
         b.run(b.directory.delete_partition(*KEY))
@@ -73,7 +73,7 @@ def test_durable_ends_file_reuses_slots_and_ignores_torn_entries() -> None:
         assert load_or_begin(files, PATH, ()).keys() == []
 
 
-def test_lost_durable_ends_file_makes_every_durable_end_unknown() -> None:
+def test_lost_synced_offsets_file_makes_every_partitions_synced_offset_unknown() -> None:
     with broker() as b:
         b.commit(batch_of(b"x"))
         files = b.stop(clean=False)
@@ -90,7 +90,7 @@ def test_lost_durable_ends_file_makes_every_durable_end_unknown() -> None:
         (b"RVDE\0\3" + bytes(58), FormatTooNew, DirectoryTooNew),
     ],
 )
-def test_malformed_durable_ends_file_is_refused(
+def test_malformed_synced_offsets_file_is_refused(
     content: bytes, refused: type[Exception], start_refused: type[Exception]
 ) -> None:
     with broker() as b:
@@ -102,7 +102,7 @@ def test_malformed_durable_ends_file_is_refused(
         pass
 
 
-def test_full_disk_only_delays_the_update_of_the_durable_ends_file() -> None:
+def test_full_disk_only_delays_the_update_of_the_synced_offsets_file() -> None:
     with broker() as b:
         b.commit(batch_of(b"x"))
         b.files.faults.append(Fault("write", errno.ENOSPC, ENDS_NAME))

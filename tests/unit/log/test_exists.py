@@ -29,7 +29,7 @@ def fail_lookups(monkeypatch: pytest.MonkeyPatch, folder: Path, code: int) -> No
 
 
 @both
-def test_exists_is_false_for_an_absent_file(files: KeyFileSystem, tmp_path: Path) -> None:
+def test_file_existence_check_is_false_for_an_absent_file(files: KeyFileSystem, tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     (tmp_path / "link").symlink_to(tmp_path)
     assert files.exists(f"{tmp_path}/file")
@@ -40,7 +40,7 @@ def test_exists_is_false_for_an_absent_file(files: KeyFileSystem, tmp_path: Path
 
 @both
 @pytest.mark.parametrize("code", [errno.EACCES, errno.EIO, errno.ESTALE])
-def test_exists_raises_when_the_file_lookup_fails(
+def test_file_existence_check_raises_when_the_lookup_fails(
     files: KeyFileSystem, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int
 ) -> None:
     fail_lookups(monkeypatch, tmp_path, code)
@@ -49,7 +49,9 @@ def test_exists_raises_when_the_file_lookup_fails(
 
 
 @both
-def test_exists_raises_for_a_path_behind_a_dangling_link(files: KeyFileSystem, tmp_path: Path) -> None:
+def test_file_existence_check_raises_for_a_path_behind_a_dangling_symlink(
+    files: KeyFileSystem, tmp_path: Path
+) -> None:
     (tmp_path / "link").symlink_to(tmp_path / "volume/folder")
     assert files.exists(f"{tmp_path}/link")
     with pytest.raises(OSError, match="may not be mounted") as raised:

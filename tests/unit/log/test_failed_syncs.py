@@ -51,7 +51,7 @@ def test_failed_sync_takes_the_directory_offline_even_if_the_caller_swallows_the
         assert not b.directory.online and b.log.durable_end == 1
 
 
-def test_commit_round_after_a_failed_sync_records_no_durable_end() -> None:
+def test_group_commit_after_a_failed_fsync_records_no_new_synced_offset() -> None:
     with broker() as b:
         b.commit(batch_of(b"stored"))
         noted = b.files.content(f"{ROOT}/{ENDS_NAME}")
@@ -77,7 +77,7 @@ def test_enospc_from_the_sync_of_leader_epochs_takes_the_directory_offline() -> 
         assert not b.directory.online
 
 
-def test_failed_periodic_sync_of_durable_ends_takes_the_directory_offline() -> None:
+def test_failed_periodic_sync_of_synced_offsets_takes_the_directory_offline() -> None:
     with broker() as b:
         b.commit(batch_of(b"stored"))
         b.files.faults.append(Fault("sync", path=ENDS_NAME))

@@ -27,7 +27,7 @@ from tests.unit.log.harness import Broker, batch_of
 MIB = 1 << 20
 
 
-def test_file_span_covers_the_same_batches_as_a_read_or_falls_back_to_the_read():
+def test_sendfile_range_covers_the_same_batches_as_a_normal_read_or_falls_back_to_it():
     chance, spans = random.Random(1), 0
     for _ in range(40):
         data, starts = bytearray(), []
@@ -113,13 +113,13 @@ def path_of(log):
 
 
 @pytest.mark.parametrize(("count", "size"), [(3, 20_000), (200, 1000)], ids=["few bytes", "small batches"])
-def test_small_fetches_are_read_into_memory_instead_of_sent_as_file_spans(on_disk, count, size):
+def test_small_fetches_are_read_into_memory_instead_of_using_sendfile(on_disk, count, size):
     b = on_disk()
     stored = fill(b, count=count, size=size)
     assert first_part(b.log) == stored
 
 
-def test_sealed_batches_are_read_into_memory_instead_of_sent_as_file_spans(on_disk):
+def test_encrypted_batches_are_read_into_memory_instead_of_using_sendfile(on_disk):
     b = on_disk(
         config=TopicConfig(encryption_enabled=True),
         keys=StaticSegmentKeys(1),
@@ -130,7 +130,7 @@ def test_sealed_batches_are_read_into_memory_instead_of_sent_as_file_spans(on_di
 
 
 @pytest.mark.parametrize("kept", [0, 1])
-def test_log_truncation_changes_neither_an_unsent_file_span_nor_bytes_in_a_socket(on_disk, sockets, kept):
+def test_log_truncation_does_not_change_the_bytes_of_a_pending_sendfile_response(on_disk, sockets, kept):
     b, (ours, theirs) = on_disk(), sockets
     stored = fill(b)
     sent, unsent = first_part(b.log), first_part(b.log)
@@ -142,7 +142,7 @@ def test_log_truncation_changes_neither_an_unsent_file_span_nor_bytes_in_a_socke
     assert b"".join(b.read_all()) == stored[: kept * len(stored) // 4] + later
 
 
-def test_truncation_under_a_file_span_fails_without_disk_space_and_leaves_the_log_intact(
+def test_truncation_under_a_pending_sendfile_fails_on_a_full_disk_and_leaves_the_log_intact(
     on_disk, monkeypatch
 ):
     b = on_disk()
@@ -158,7 +158,7 @@ def test_truncation_under_a_file_span_fails_without_disk_space_and_leaves_the_lo
     assert b.run(unsent.load()) == stored
 
 
-def test_truncation_above_all_file_spans_keeps_the_segment_file(on_disk, sockets):
+def test_truncation_beyond_all_pending_sendfile_ranges_keeps_the_segment_file(on_disk, sockets):
     b, (ours, theirs) = on_disk(), sockets
     stored = fill(b)
     first_part(b.log).send(ours.fileno())
@@ -170,7 +170,7 @@ def test_truncation_above_all_file_spans_keeps_the_segment_file(on_disk, sockets
     assert os.stat(path_of(b.log)).st_ino == before and received(theirs, len(stored)) == stored
 
 
-def test_files_held_by_spans_are_bounded_and_survive_cache_eviction_and_unlinking(on_disk, sockets):
+def test_files_held_open_for_sendfile_are_bounded_and_survive_cache_eviction_and_unlinking(on_disk, sockets):
     b, (ours, theirs) = on_disk(limits=LogLimits(open_files=4)), sockets
     logs = [b.open(number) for number in range(8)]
     stored = [fill(b, log, bytes([number])) for number, log in enumerate(logs)]
@@ -195,7 +195,7 @@ def test_segment_file_shorter_than_expected_takes_its_log_offline(on_disk):
 
 
 @pytest.mark.parametrize("fault", ["evicted", "no sendfile", "evicted and offline"])
-def test_file_span_that_sendfile_cannot_send_is_read_on_a_thread(on_disk, sockets, monkeypatch, fault):
+def test_file_range_that_sendfile_cannot_send_is_read_on_a_thread(on_disk, sockets, monkeypatch, fault):
     b, (ours, theirs), failures = on_disk(), sockets, []
     stored = fill(b)
     out = deque([memoryview(b"head"), first_part(b.log), memoryview(b"tail")])

@@ -31,7 +31,7 @@ def test_log_files_are_created_with_owner_only_permissions(tmp_path: Path) -> No
     assert stat.S_IMODE(os.stat(tmp_path / "d/f").st_mode) == 0o600
 
 
-def test_os_files_read_and_write_at_given_positions(tmp_path: Path) -> None:
+def test_file_wrapper_reads_and_writes_at_given_positions(tmp_path: Path) -> None:
     file = OsFiles().open(f"{tmp_path}/f", "create")
     assert file.write((b"abc", memoryview(b"def")), 2) == 6
     assert file.write((b"XY",), 0) == 2
@@ -48,7 +48,7 @@ def test_os_files_read_and_write_at_given_positions(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(not DIRECTORY.exists(), reason="looks for descriptors in /proc (Linux)")
-def test_os_file_is_closed_when_its_last_reference_is_dropped(tmp_path: Path) -> None:
+def test_file_wrapper_closes_its_descriptor_when_its_last_reference_is_dropped(tmp_path: Path) -> None:
     file = OsFiles().open(f"{tmp_path}/f", "create")
     assert f"{tmp_path}/f" in open_files()
     del file
@@ -93,7 +93,7 @@ def test_opening_a_missing_file_does_not_create_it(tmp_path: Path, mode: str) ->
         OsFiles().open(f"{tmp_path}/f", "new")
 
 
-def test_os_files_rename_list_and_remove_files_and_directories(tmp_path: Path) -> None:
+def test_file_system_wrapper_renames_lists_and_removes_files_and_directories(tmp_path: Path) -> None:
     files = OsFiles()
     files.open(f"{tmp_path}/a", "new").write((b"12",), 0)
     files.rename(f"{tmp_path}/a", f"{tmp_path}/b")

@@ -29,7 +29,7 @@ def test_append_stamps_offsets_and_leader_epoch_and_the_crc_still_matches() -> N
             assert crc_matches(data, 0, header)
 
 
-def test_append_is_not_acknowledgeable_before_its_commit_round_ends() -> None:
+def test_append_is_not_acknowledgeable_before_its_group_commit_ends() -> None:
     with broker() as b:
         moved: list[int] = []
         b.log.progress_listener = lambda log: moved.append(log.acknowledgeable_end)
@@ -40,7 +40,7 @@ def test_append_is_not_acknowledgeable_before_its_commit_round_ends() -> None:
         assert b.log.durable_end == 1 and moved == [1]
 
 
-def test_appends_of_one_event_loop_turn_share_a_commit_round() -> None:
+def test_appends_of_one_event_loop_turn_share_a_group_commit() -> None:
     with broker() as b:
         moved: list[int] = []
         b.log.progress_listener = lambda log: moved.append(log.acknowledgeable_end)
@@ -50,7 +50,7 @@ def test_appends_of_one_event_loop_turn_share_a_commit_round() -> None:
         assert moved == [10]
 
 
-def test_small_appends_during_a_commit_round_wait_for_its_end_and_share_the_next() -> None:
+def test_small_appends_during_a_group_commit_wait_for_its_end_and_share_the_next() -> None:
     with broker() as b:
         b.append(batch_of(b"a"))
         b.threads.step()  # the round begins: the sync is now running on its thread
@@ -209,7 +209,7 @@ def test_a_segment_is_rolled_by_age() -> None:
         assert len(b.log.usable().segments) == 2
 
 
-def test_a_compacted_topic_is_rolled_by_its_compaction_lag() -> None:
+def test_segment_of_a_compacted_topic_rolls_after_max_compaction_lag_ms() -> None:
     config = TopicConfig(cleanup_policy=frozenset({"compact"}), max_compaction_lag_ms=10)
     with broker(config=config) as b:
         b.commit(batch_of(b"a"))
@@ -218,7 +218,7 @@ def test_a_compacted_topic_is_rolled_by_its_compaction_lag() -> None:
         assert len(b.log.usable().segments) == 2
 
 
-def test_a_batch_larger_than_a_segment_gets_one_of_its_own() -> None:
+def test_batch_larger_than_segment_bytes_is_written_to_its_own_segment() -> None:
     with broker(config=TopicConfig(segment_bytes=100)) as b:
         b.commit(batch_of(b"x" * 500), batch_of(b"y" * 500))
         assert [segment.base_offset for segment in b.log.usable().segments] == [0, 1]
@@ -479,7 +479,7 @@ def test_disk_counts_as_slow_only_when_write_stalls_add_up(monkeypatch, writes, 
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports how often a thread has slept")
-def test_times_blocked_counts_a_sleep_in_the_kernel() -> None:
+def test_thread_blocking_counter_increases_after_a_sleep() -> None:
     before = times_blocked()
     time.sleep(0.005)
     assert times_blocked() > before

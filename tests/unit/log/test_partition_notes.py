@@ -24,7 +24,7 @@ def _segments(files: CrashFiles) -> list[str]:
     return sorted(name for name in files.list(DIRECTORY) if name.endswith(".log"))
 
 
-def test_partition_notes_are_read_back_and_garbage_is_refused() -> None:
+def test_partition_metadata_file_round_trips_and_is_refused_when_truncated() -> None:
     notes = PartitionNotes(
         7, 3, {0: 50, 100: 200}, (GivenUp(0, 10, 20, 30, 40, 99), GivenUp(NO_SEGMENT, 0, 0, 60, 70))
     )
@@ -35,7 +35,7 @@ def test_partition_notes_are_read_back_and_garbage_is_refused() -> None:
             decode("x", payload[:length])
 
 
-def test_partition_notes_explain_only_compacted_repaired_or_older_offset_gaps() -> None:
+def test_partition_metadata_accepts_only_offset_gaps_from_compaction_repair_or_older_versions() -> None:
     notes = PartitionNotes(0, 10, {20: 40}, (GivenUp(NO_SEGMENT, 0, 0, 40, 60),))
     assert notes.explains(0, 5, 10), "older than the notes"
     assert not notes.explains(10, 15, 20)
@@ -91,7 +91,7 @@ def test_partition_with_an_unknown_log_start_stays_offline_until_a_repair() -> N
             b.stop()
 
 
-def test_partition_of_an_older_version_gets_a_notes_file() -> None:
+def test_partition_written_by_an_older_version_gets_a_metadata_file_with_its_log_start() -> None:
     with broker() as b:
         b.commit(batch_of(b"x"), batch_of(b"y"))
         b.run(delete_records_before(b.log, 1))

@@ -425,7 +425,7 @@ def test_a_disk_without_room_for_indexes_takes_no_log_offline() -> None:
         assert len(b.read_all()) == 8
 
 
-def test_bytes_cut_from_a_sealed_segment_can_be_decrypted_later() -> None:
+def test_bytes_cut_from_an_encrypted_segment_can_be_decrypted_later() -> None:
     keys, config = StaticSegmentKeys(), TopicConfig(encryption_enabled=True)
     with broker(config=config, keys=keys) as b:
         b.commit(*(batch_of(b"%03d" % number) for number in range(5)))

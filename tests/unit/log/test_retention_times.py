@@ -50,7 +50,7 @@ def test_retention_dates_records_without_a_timestamp_by_their_file(sealed, resta
             assert [start_at(b, NOW + later) for later in (1000, 1001, 1500, 1501)] == [0, 1, 1, 2]
 
 
-def test_a_rewrite_does_not_make_a_segment_without_timestamps_younger():
+def test_rewriting_a_segment_without_timestamps_does_not_delay_its_retention():
     with broker(config=TopicConfig(retention_ms=1000)) as b:
         write(b, -1)
         b.clock.ms += 900
@@ -85,7 +85,7 @@ def test_retention_keeps_an_untiered_segment_with_a_future_timestamp():
         assert start_at(b, NOW + 5000) == 0
 
 
-def test_remote_retention_dates_untimed_pieces_by_their_object_and_keeps_future_ones():
+def test_remote_retention_ages_objects_without_timestamps_by_upload_time_and_keeps_future_ones():
     with tiers(retention_ms=1000) as t:
         write(t.broker, -1, NOW, FUTURE)
         t.upload()
@@ -99,7 +99,7 @@ def test_remote_retention_dates_untimed_pieces_by_their_object_and_keeps_future_
         assert t.remote.start == 2
 
 
-def test_remote_retention_deletes_an_empty_piece_only_together_with_the_next_one():
+def test_remote_retention_deletes_an_empty_object_only_together_with_the_next_one():
     with tiers(retention_ms=1000) as t:
         write(t.broker, NOW - 500, NOW - 500)
         rewrite(t.broker, 0, 1)

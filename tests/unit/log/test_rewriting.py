@@ -48,7 +48,7 @@ def read(files: CrashFiles, source: SourceSegment, position: int = 0) -> list[by
 
 
 @pytest.mark.parametrize("algorithm", [1, 2])
-def test_rewritten_sealed_segment_is_read_back_and_has_no_plaintext_on_disk(
+def test_rewritten_encrypted_segment_is_read_back_and_has_no_plaintext_on_disk(
     files: CrashFiles, algorithm: int
 ) -> None:
     content = batches(20)
@@ -97,7 +97,7 @@ def test_segment_reader_returns_the_same_batches_with_small_read_windows(
         assert read(files, source) == content
 
 
-def test_any_changed_byte_of_a_sealed_segment_is_damage_with_file_and_position(files: CrashFiles) -> None:
+def test_any_changed_byte_of_an_encrypted_segment_is_damage_with_file_and_position(files: CrashFiles) -> None:
     content = batches(3, size_max=20)
     source = write(files, content)
     stored = files.content("/d/s")
@@ -109,14 +109,16 @@ def test_any_changed_byte_of_a_sealed_segment_is_damage_with_file_and_position(f
             read(files, source)
 
 
-def test_sealed_segment_without_its_header_is_damage_and_not_a_plain_segment(files: CrashFiles) -> None:
+def test_encrypted_segment_without_its_header_is_damage_and_not_a_plaintext_segment(
+    files: CrashFiles,
+) -> None:
     source = write(files, batches(3))
     files.put("/d/s", bytes(4) + files.content("/d/s")[4:])
     with pytest.raises(CorruptMessage, match="header of an encrypted segment is gone"):
         read(files, source)
 
 
-def test_sealed_frames_that_were_moved_or_use_another_key_are_refused(files: CrashFiles) -> None:
+def test_encrypted_frames_that_were_moved_or_use_another_key_are_refused(files: CrashFiles) -> None:
     size = len(build_batch([Record(0, 0, b"k", b"v", [])])) + FRAME_OVERHEAD_BYTES
     content = [bytes(build_batch([Record(n, 0, b"k", b"v", [])])) for n in range(2)]
     source = write(files, content)
@@ -134,7 +136,7 @@ def test_sealed_frames_that_were_moved_or_use_another_key_are_refused(files: Cra
     assert read(files, source) == content
 
 
-def test_sealed_frame_whose_batch_fails_its_own_checksum_is_damage(files: CrashFiles) -> None:
+def test_encrypted_frame_whose_batch_fails_its_own_checksum_is_damage(files: CrashFiles) -> None:
     broken = bytearray(batches(1)[0])
     broken[-1] ^= 1
     source = write(files, [bytes(broken)])
@@ -142,7 +144,7 @@ def test_sealed_frame_whose_batch_fails_its_own_checksum_is_damage(files: CrashF
         read(files, source)
 
 
-def test_a_sealed_segment_is_not_read_without_its_key(files: CrashFiles) -> None:
+def test_encrypted_segment_is_not_read_without_its_key(files: CrashFiles) -> None:
     source = replace(write(files, batches(1)), key=None)
     with pytest.raises(KeyUnavailable, match="/d/s is encrypted"):
         read(files, source)

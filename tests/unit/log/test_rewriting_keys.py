@@ -38,7 +38,7 @@ def test_rewrite_job_for_a_plain_segment_needs_no_key(files: CrashFiles) -> None
     assert plain_target("/d/t") == ("/d/t", None, None)
 
 
-def test_rewrite_job_for_a_sealed_segment_carries_its_data_key(files: CrashFiles) -> None:
+def test_rewrite_job_for_an_encrypted_segment_carries_its_data_key(files: CrashFiles) -> None:
     keys = StaticSegmentKeys()
     header = header_of(keys)
     sealed = segment(files, header.encode() + b"frames")
@@ -54,7 +54,7 @@ def test_rewrite_target_gets_its_own_data_key() -> None:
     assert (header.topic_id, header.partition, keys.export(header)) == (TOPIC, 3, targets[0][2])
 
 
-def test_rewrite_job_for_a_sealed_segment_is_refused_without_keys(files: CrashFiles) -> None:
+def test_rewrite_job_for_an_encrypted_segment_is_refused_without_keys(files: CrashFiles) -> None:
     sealed = segment(files, header_of(StaticSegmentKeys()).encode())
     with pytest.raises(KeyUnavailable, match=r"/d/s needs a key"):
         source_fields(files, None, TOPIC, 3, [sealed])
@@ -86,7 +86,7 @@ def test_rewrite_job_reports_an_undecryptable_data_key_as_damage(files: CrashFil
         source_fields(files, keys, TOPIC, 3, [segment(files, header.encode())])
 
 
-def test_keys_used_by_a_topics_segment_files_are_found_whether_or_not_its_logs_are_open(
+def test_keys_used_by_a_topics_segment_files_are_found_even_if_its_logs_are_closed(
     files: CrashFiles,
 ) -> None:
     keys, other = StaticSegmentKeys(), UUID(int=8)

@@ -40,7 +40,7 @@ def written(count: int, *, checkpoint_after: int = 0, clean: bool = False, **con
 SIZE = len(batch_of(VALUE, producer_id=3)) + FRAME_OVERHEAD_BYTES
 
 
-def test_segment_reads_lazily_whether_it_is_plain_or_sealed() -> None:
+def test_segment_reads_its_encryption_header_only_when_first_needed() -> None:
     files = written(2)
     cache = FileCache(files, 10)
     segment = Segment(DIRECTORY, 0, files.size(SEGMENT))
@@ -67,7 +67,7 @@ def test_plain_segment_is_recognised_by_its_first_bytes() -> None:
 
 
 @pytest.mark.parametrize("changed", [{"topic_id": uuid4()}, {"partition": 1}])
-def test_sealed_segment_of_another_partition_is_refused_and_never_truncated(
+def test_encrypted_segment_of_another_partition_is_refused_and_never_truncated(
     changed: dict[str, object],
 ) -> None:
     files = written(2)
@@ -95,7 +95,7 @@ def test_segment_of_a_newer_format_is_refused_and_never_truncated(at: int, value
         assert files.content(SEGMENT) == bytes(content)
 
 
-def test_sealed_segment_torn_at_any_byte_is_recovered_without_a_key() -> None:
+def test_encrypted_segment_torn_at_any_byte_is_recovered_without_a_key() -> None:
     whole = written(4, checkpoint_after=2)
     content = whole.content(SEGMENT)
     assert len(content) == START + 4 * SIZE
@@ -117,7 +117,7 @@ def test_sealed_segment_torn_at_any_byte_is_recovered_without_a_key() -> None:
             assert len(b.read_all()) == kept
 
 
-def test_torn_first_write_of_a_sealed_segment_leaves_an_empty_segment_that_restarts() -> None:
+def test_torn_first_write_of_an_encrypted_segment_leaves_an_empty_segment_that_restarts() -> None:
     content = written(1).content(SEGMENT)
     for length in [*sample(range(START)), START, START + 1, START + 2, START + 70, START + SIZE - 1]:
         with broker(config=SEALED, keys=KEYS) as b:
@@ -135,7 +135,7 @@ def test_torn_first_write_of_a_sealed_segment_leaves_an_empty_segment_that_resta
             assert b.directory.was_clean and len(b.read_all()) == 1
 
 
-def test_recovery_removes_a_sealed_segment_header_that_has_no_batch() -> None:
+def test_recovery_removes_an_encrypted_segment_header_that_has_no_batch() -> None:
     content = written(1).content(SEGMENT)
     with broker(config=SEALED, keys=KEYS) as b:
         b.open(0)
@@ -148,7 +148,7 @@ def test_recovery_removes_a_sealed_segment_header_that_has_no_batch() -> None:
     assert not files.exists(SEGMENT)
 
 
-def test_damaged_durable_header_of_a_sealed_segment_is_refused() -> None:
+def test_damaged_durable_header_of_an_encrypted_segment_is_refused() -> None:
     content = written(2, checkpoint_after=2).content(SEGMENT)
     for at in range(0, START, 3):
         files = written(2, checkpoint_after=2)
@@ -161,7 +161,7 @@ def test_damaged_durable_header_of_a_sealed_segment_is_refused() -> None:
 
 
 @pytest.mark.parametrize("bit", [0, 7])
-def test_flipped_bit_of_a_sealed_segment_below_the_recovery_point_is_refused_with_its_position(
+def test_flipped_bit_of_an_encrypted_segment_below_the_recovery_point_is_refused_with_its_position(
     bit: int,
 ) -> None:
     content = written(4, checkpoint_after=4).content(SEGMENT)
@@ -176,7 +176,7 @@ def test_flipped_bit_of_a_sealed_segment_below_the_recovery_point_is_refused_wit
             assert f"{SEGMENT}, position {at}" in str(b.log.offline_reason)
 
 
-def test_flipped_bit_of_a_sealed_segment_above_the_recovery_point_truncates_there() -> None:
+def test_flipped_bit_of_an_encrypted_segment_above_the_recovery_point_truncates_there() -> None:
     content = written(5, checkpoint_after=2).content(SEGMENT)
     at = START + 3 * SIZE
     for position in range(at, at + SIZE, 5):
@@ -191,7 +191,7 @@ def test_flipped_bit_of_a_sealed_segment_above_the_recovery_point_truncates_ther
             assert len(b.read_all()) == 4
 
 
-def test_rebuilt_indexes_of_a_sealed_segment_point_to_frames() -> None:
+def test_rebuilt_indexes_of_an_encrypted_segment_point_to_frames() -> None:
     files = written(9, clean=True, segment_bytes=START + 3 * SIZE, index_interval_bytes=0)
     names = [name for name in files.list(DIRECTORY) if name.endswith("index")]
     before = {name: files.content(f"{DIRECTORY}/{name}") for name in names}
@@ -208,7 +208,7 @@ def test_rebuilt_indexes_of_a_sealed_segment_point_to_frames() -> None:
     assert not verify(files, ROOT).damaged
 
 
-def test_header_scan_of_a_sealed_segment_reports_a_damaged_frame() -> None:
+def test_header_scan_of_an_encrypted_segment_reports_a_damaged_frame() -> None:
     files = written(2)
     content = bytearray(files.content(SEGMENT))
     content[START + SIZE] ^= 1

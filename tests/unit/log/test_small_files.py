@@ -100,7 +100,7 @@ def test_log_checkpoint_with_contradicting_entries_is_refused() -> None:
         load_table("f", payload[:-1])
 
 
-def test_only_cluster_members_write_checkpoint_version_2_with_old_records_as_committed() -> None:
+def test_only_cluster_nodes_write_log_checkpoint_version_2_which_treats_old_records_as_committed() -> None:
     table = CheckpointTable()
     table.put(KEY, ENTRY)
     assert table.image(clean=True)[4:6] == b"\0\1"

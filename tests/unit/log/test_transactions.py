@@ -108,7 +108,7 @@ def test_old_producer_snapshot_does_not_reopen_a_transaction_whose_marker_is_gon
 
 @kinds
 @pytest.mark.parametrize("clean", [True, False])
-def test_transaction_stays_aborted_when_log_repair_gives_up_its_marker(config, keys, clean: bool) -> None:
+def test_transaction_stays_aborted_when_log_repair_drops_its_abort_marker(config, keys, clean: bool) -> None:
     with broker(config=config, keys=keys) as b:
         aborted_then_committed(b)
         files = b.stop(clean=clean)

@@ -26,7 +26,7 @@ def told(content: bytes | None, size: int = 1000) -> Segment:
     return segment
 
 
-def test_true_times_file_overrides_the_timestamps_of_its_segment() -> None:
+def test_corrected_timestamps_file_overrides_the_batch_timestamps_of_its_segment() -> None:
     segment = told(WHOLE)
     assert (segment.max_timestamp, segment.max_timestamp_offset, segment.first_timestamp) == (60, 105, 50)
     assert segment.index is not None
@@ -38,7 +38,9 @@ def test_true_times_file_overrides_the_timestamps_of_its_segment() -> None:
     ("content", "size"),
     [(None, 1000), (WHOLE, 1001), (WHOLE[:-1], 1000), (b"", 1000), (WHOLE[:20] + b"x" + WHOLE[21:], 1000)],
 )
-def test_unusable_true_times_file_falls_back_to_the_batch_headers(content: bytes | None, size: int) -> None:
+def test_unusable_corrected_timestamps_file_falls_back_to_the_batch_headers(
+    content: bytes | None, size: int
+) -> None:
     segment = told(content, size)
     assert segment.max_timestamp == -1
     assert not segment.wrong_timestamps

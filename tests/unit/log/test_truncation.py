@@ -67,7 +67,7 @@ def test_truncation_keeps_the_removed_bytes_and_blocks_appends_while_it_runs() -
         assert b.append(batch_of(b"c")).base_offset == 2
 
 
-def test_truncated_sealed_log_continues_under_a_new_data_key_even_after_a_restart() -> None:
+def test_truncated_encrypted_log_continues_under_a_new_data_key_even_after_a_restart() -> None:
     config, keys = TopicConfig(encryption_enabled=True), StaticSegmentKeys(1)
     with broker(config=config, keys=keys) as b:
         fill(b, 0)
@@ -80,13 +80,13 @@ def test_truncated_sealed_log_continues_under_a_new_data_key_even_after_a_restar
         assert len(b.read_all()) == 3
 
 
-def test_partition_notes_explain_no_offset_gap_after_a_truncation_point() -> None:
+def test_log_truncation_discards_recorded_offset_gaps_beyond_the_truncation_point() -> None:
     notes = PartitionNotes(reaches={0: 10, 10: 30}).ending_at(10, 15)
     assert notes.explains(0, 5, 10) and notes.may_skip(10, 11, 13)
     assert not notes.explains(10, 15, 20)
 
 
-def test_offset_gaps_of_a_follower_stay_in_the_notes_while_their_segment_exists() -> None:
+def test_recorded_offset_gaps_of_a_follower_are_kept_while_their_segment_exists() -> None:
     notes = PartitionNotes(reaches={0: 0, 4: 4, 8: 8})
     assert notes.starting_at(9, first_segment=4).reaches == {4: 4, 8: 8}
 

@@ -44,7 +44,7 @@ def examined(made: Broker) -> Examiner:
 
 
 @pytest.mark.parametrize("claimed", [-1, 0, NOW + 3_000_000])
-def test_retention_and_lookups_use_record_timestamps_after_the_upgrade_check(claimed: int) -> None:
+def test_retention_and_time_lookups_use_record_timestamps_once_old_segments_are_scanned(claimed: int) -> None:
     with broker(config=SMALL) as made:
         for number in range(40):
             stamp = NOW - 3 * DAY + number * 1000
@@ -71,7 +71,7 @@ def test_retention_and_lookups_use_record_timestamps_after_the_upgrade_check(cla
         ]
 
 
-def test_upgrade_check_reads_correct_segments_once_and_writes_no_times_file() -> None:
+def test_post_upgrade_segment_scan_reads_correct_segments_once_and_writes_no_corrections() -> None:
     with broker(config=SMALL) as made:
         made.commit(*(batch_of(b"v" * 100) for _ in range(40)))
         workers = Inline(made)
@@ -83,14 +83,16 @@ def test_upgrade_check_reads_correct_segments_once_and_writes_no_times_file() ->
         assert again.read == 0
 
 
-def test_upgrade_check_has_nothing_to_examine_in_a_new_directory() -> None:
+def test_post_upgrade_segment_scan_has_nothing_to_examine_in_a_new_data_directory() -> None:
     with broker() as made:
         examined(made)
         made.commit(batch_of(b"v"))
         assert not examiner_of(made).waits(made.log)
 
 
-def test_upgrade_check_logs_and_counts_an_unreadable_batch(caplog: pytest.LogCaptureFixture) -> None:
+def test_post_upgrade_segment_scan_logs_and_counts_an_unreadable_batch(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     with broker() as made:
         good, bad = batch_of(b"a"), batch_of(b"b", b"c")
         made.commit(good, memoryview(seal_batch(parse_header(bad)._replace(attributes=1), b"not gzip")))
@@ -117,7 +119,7 @@ def test_upgrade_check_logs_and_counts_an_unreadable_batch(caplog: pytest.LogCap
         assert examiner.unreadable() == 0
 
 
-def test_upgrade_check_examines_sealed_segments_with_their_keys() -> None:
+def test_post_upgrade_segment_scan_decrypts_encrypted_segments() -> None:
     keys = StaticSegmentKeys()
     config = TopicConfig(encryption_enabled=True, retention_ms=DAY)
     with broker(config=config, keys=keys) as made:
@@ -130,7 +132,7 @@ def test_upgrade_check_examines_sealed_segments_with_their_keys() -> None:
         assert made.log.log_start_offset == 1
 
 
-def test_upgrade_check_reads_a_damaged_segment_only_once_per_start() -> None:
+def test_post_upgrade_segment_scan_reads_a_damaged_segment_only_once_per_start() -> None:
     with broker() as made:
         made.commit(batch_of(b"v" * 100))
         path = made.log.segments_view()[0].path
@@ -142,7 +144,7 @@ def test_upgrade_check_reads_a_damaged_segment_only_once_per_start() -> None:
         assert examiner.waits(made.log), "the next start looks again"
 
 
-def test_upgrade_check_starts_over_when_its_state_file_is_damaged() -> None:
+def test_post_upgrade_segment_scan_starts_over_when_its_state_file_is_damaged() -> None:
     with broker() as made:
         made.commit(batch_of(b"v"))
         examined(made)

@@ -26,7 +26,7 @@ def stored(files: CrashFiles, *batches: memoryview) -> SourceSegment:
     return SourceSegment(100, 100 + len(batches), PATH, len(content))
 
 
-def test_upgrade_check_writes_a_times_file_only_if_batch_headers_have_wrong_timestamps() -> None:
+def test_post_upgrade_segment_scan_writes_corrections_only_for_wrong_batch_timestamps() -> None:
     files = CrashFiles()
     batches = [batch_of(b"v", timestamp=NOW + number) for number in range(5)]
     source = stored(files, *batches)
@@ -43,7 +43,7 @@ def test_upgrade_check_writes_a_times_file_only_if_batch_headers_have_wrong_time
     assert index.last_time() == (NOW + 4, 4)
 
 
-def test_upgrade_check_counts_every_unreadable_batch_and_lists_the_first_ones() -> None:
+def test_post_upgrade_segment_scan_counts_every_unreadable_batch_and_lists_the_first_ones() -> None:
     files = CrashFiles()
     header = parse_header(batch_of(b"v"))._replace(attributes=2, max_timestamp=-1)
     bad = [memoryview(seal_batch(header, b"\xff\xff")) for _ in range(UNREADABLE_LISTED_MAX + 5)]
@@ -55,7 +55,7 @@ def test_upgrade_check_counts_every_unreadable_batch_and_lists_the_first_ones() 
     assert "snappy" in reason
 
 
-def test_upgrade_check_reports_a_crc_failure_as_damage_not_as_an_unreadable_batch() -> None:
+def test_post_upgrade_segment_scan_reports_a_crc_failure_as_damage_not_as_an_unreadable_batch() -> None:
     files = CrashFiles()
     batch = batch_of(b"v")
     batch[-1] ^= 1

@@ -62,7 +62,7 @@ def test_deleted_segment_stays_on_disk_until_its_wal_frames_are_gone(life):
     assert not broker.files.exists(path) and not in_wal(broker.files, CANARY)
 
 
-def test_repeated_record_deletion_also_waits_for_the_wal_frames_to_go(life):
+def test_retried_partition_deletion_keeps_its_files_until_their_wal_frames_are_removed(life):
     broker = life.broker
     broker.files.faults.append(Fault("rename", errno.EACCES, str(TOPIC)))
     with pytest.raises(StorageFailed):
@@ -74,7 +74,7 @@ def test_repeated_record_deletion_also_waits_for_the_wal_frames_to_go(life):
     assert not broker.files.exists(f"{DIRECTORY}.deleted") and not in_wal(broker.files, CANARY)
 
 
-def test_reencryption_waits_for_the_wal_frames_of_deleted_segments_to_go(life):
+def test_reencryption_finishes_only_once_the_wal_frames_of_deleted_segments_are_removed(life):
     broker = life.broker
     broker.log.update_config(SEALED)
     broker.run(delete_records_before(broker.log, 2))

@@ -131,7 +131,9 @@ def test_bad_wal_frame_of_the_last_second_counts_as_torn_and_is_logged(caplog) -
     ],
     ids=["one bit", "two frames", "three zeroed", "all zeroed"],
 )
-def test_damaged_wal_end_is_detected_a_second_after_its_sync(harm, left: list[int]) -> None:
+def test_damage_at_the_wal_end_refuses_the_start_if_it_was_synced_over_a_second_before_the_crash(
+    harm, left: list[int]
+) -> None:
     files = crashed(seconds_later=1)
     files.crash(random.Random(1))
     harm(files)
@@ -202,7 +204,7 @@ def test_wal_frames_are_kept_while_their_segment_is_missing(path: str, written_b
     assert counts_after_start(files) == ALL
 
 
-def test_frames_are_kept_while_an_older_copy_of_their_segment_is_in_its_place() -> None:
+def test_wal_replay_is_refused_and_keeps_its_frames_if_a_segment_was_replaced_by_an_older_copy() -> None:
     files = crashed()
     right = copy_of(files, SEGMENT)
     files.put(SEGMENT, b"")
@@ -225,7 +227,7 @@ def test_wal_frames_are_kept_while_their_partition_folder_is_unreadable(folder: 
     assert contents(files) == before and counts_after_start(files) == ALL
 
 
-def test_wal_repair_gives_up_nothing_for_an_unmounted_volume() -> None:
+def test_wal_repair_discards_nothing_while_the_partitions_volume_is_unmounted() -> None:
     files = crashed()
     files.rename(PARTITIONS, "/volume")
     with pytest.raises(ValueError, match="is missing: mount its volume"):
@@ -240,7 +242,7 @@ def test_wal_repair_gives_up_nothing_for_an_unmounted_volume() -> None:
         assert not b.log.online
 
 
-def test_wal_repair_gives_up_only_the_records_of_a_missing_partition() -> None:
+def test_wal_repair_discards_only_the_records_of_a_missing_partition() -> None:
     files = crashed()
     files.rename(DIRECTORY, "/gone")
     with pytest.raises(ValueError, match=f"repair {ROOT} first"):
@@ -303,14 +305,14 @@ def test_partition_newer_than_the_checkpoint_is_not_recreated_while_its_folder_i
 # -- the small files beside the log --------------------------------------------------------------------------
 
 
-def test_removed_durable_ends_file_does_not_prevent_the_wal_replay() -> None:
+def test_removed_synced_offsets_file_does_not_prevent_the_wal_replay() -> None:
     files = crashed()
     files.remove(ENDS)
     assert counts_after_start(files) == ALL
 
 
 @pytest.mark.parametrize("written_by", [lambda files: files, as_written_by_0_5_0], ids=["now", "0.5.0"])
-def test_outdated_durable_ends_file_refuses_the_start_and_removing_it_loses_nothing(written_by) -> None:
+def test_outdated_synced_offsets_file_refuses_the_start_and_removing_it_loses_nothing(written_by) -> None:
     files = written_by(crashed())
     ends_without_a_log(files)
     assert "remove it" in refusal(files, "durable-ends: the file does not name the write-ahead log")
@@ -318,7 +320,7 @@ def test_outdated_durable_ends_file_refuses_the_start_and_removing_it_loses_noth
     assert counts_after_start(files) == ALL
 
 
-def test_flipped_bit_in_the_durable_ends_header_never_loses_a_record() -> None:
+def test_flipped_bit_in_the_synced_offsets_header_never_loses_a_record() -> None:
     for position, bit in itertools.product((0, 4, 5, 6, 21, 40), (1, 2)):
         files = crashed()
         content = bytearray(files.content(ENDS))
@@ -333,7 +335,7 @@ def test_flipped_bit_in_the_durable_ends_header_never_loses_a_record() -> None:
 
 
 @pytest.mark.parametrize("harm", [CrashFiles.remove, lambda files, path: flip(files, path, 30)])
-def test_wal_without_its_witness_file_is_replayed_only_by_a_repair(harm) -> None:
+def test_wal_whose_identity_file_is_missing_or_damaged_is_replayed_only_by_log_repair(harm) -> None:
     files = crashed()
     harm(files, WITNESS)
     assert "rivven log repair" in refusal(files, "log-witness: the file is missing or damaged")
@@ -408,7 +410,7 @@ def test_older_copy_of_the_current_wal_is_refused(seconds: int, said: str) -> No
     refusal(files, said)
 
 
-def test_older_copy_of_the_current_wal_is_refused_even_with_its_witness_file() -> None:
+def test_older_copy_of_the_current_wal_is_refused_even_with_its_matching_identity_file() -> None:
     with logging_broker() as b:
         b.commit(batch_of(b"synced"))
         want_wal(b)
@@ -437,7 +439,7 @@ def test_older_copy_of_the_current_wal_does_not_undo_a_truncation() -> None:
         assert b.read_all() == batches
 
 
-def test_log_repair_reports_a_missing_wal_that_durable_ends_refers_to() -> None:
+def test_log_repair_reports_possible_loss_when_the_wal_of_the_last_run_is_missing() -> None:
     files = crashed()
     earlier = copy_of(files, *WAL_PATHS, WITNESS)
     with logging_broker(files, seed=2) as b:

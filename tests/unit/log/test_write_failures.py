@@ -202,7 +202,7 @@ def test_low_disk_space_refuses_client_appends_but_allows_internal_ones() -> Non
         b.commit(batch_of(b"x"))
 
 
-def test_an_unsaved_index_keeps_the_recovery_point_below_its_segment() -> None:
+def test_recovery_point_does_not_advance_past_a_segment_whose_index_could_not_be_saved() -> None:
     with broker(config=TopicConfig(segment_bytes=100)) as b:
         b.files.faults.append(Fault("open", errno.ENOSPC, ".index"))
         b.commit(batch_of(b"x" * 50), batch_of(b"y" * 50))

@@ -60,7 +60,7 @@ def test_segment_without_timestamps_is_not_dated_by_a_wrong_machine_clock(wrong_
             assert (after(b, DAY), after(b, 1)) == (0, 1)
 
 
-def test_a_segment_that_began_in_the_future_rolls_after_segment_ms():
+def test_segment_created_under_a_clock_that_was_ahead_still_rolls_after_segment_ms():
     with doubted(segment_ms=1000) as b:
         b.clock.leap(8 * DAY)
         append(b)

@@ -27,7 +27,9 @@ async def closed(request: pytest.FixtureRequest) -> Disk:
     return disk
 
 
-async def test_intact_journal_is_accepted_after_a_clean_stop_and_its_end_note_removed(closed: Disk) -> None:
+async def test_intact_journal_opens_after_a_clean_stop_and_its_clean_stop_marker_is_removed(
+    closed: Disk,
+) -> None:
     assert await closed.reopen(crash=1) == records("a", "b", "c")
     assert not closed.files.exists(END)
     closed.files.put(PATH, closed.files.content(PATH)[:-3])
@@ -53,7 +55,7 @@ async def test_journal_shorter_than_at_its_clean_stop_is_refused_and_left_unchan
     assert await closed.reopen() == records("a", "b", "c")
 
 
-async def test_damaged_journal_end_note_is_refused_by_name(closed: Disk) -> None:
+async def test_damaged_clean_stop_marker_of_a_journal_is_refused_with_its_path(closed: Disk) -> None:
     content = closed.files.content(END)
     for damaged in (b"", content[:-1], content[:13] + b"\xff" + content[14:]):
         closed.files.put(END, damaged)

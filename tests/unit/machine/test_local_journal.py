@@ -291,7 +291,7 @@ async def sealed() -> Disk:
     return made
 
 
-async def test_sealed_journal_file_shows_no_record_and_a_plain_one_does(sealed: Disk) -> None:
+async def test_encrypted_journal_file_shows_no_record_and_a_plaintext_one_does(sealed: Disk) -> None:
     plain = Disk()
     await plain.open()
     for item in (plain, sealed):
@@ -300,7 +300,7 @@ async def test_sealed_journal_file_shows_no_record_and_a_plain_one_does(sealed: 
     assert b"marker" not in sealed.files.content(PATH)
 
 
-async def test_sealed_journal_is_refused_and_left_unchanged_without_its_key(sealed: Disk) -> None:
+async def test_encrypted_journal_is_refused_and_left_unchanged_without_its_key(sealed: Disk) -> None:
     await sealed.commit("a")
     content = sealed.files.content(PATH)
     for key, reason in (
@@ -315,7 +315,9 @@ async def test_sealed_journal_is_refused_and_left_unchanged_without_its_key(seal
 
 
 @pytest.mark.parametrize("algorithm", ["aes-256-gcm", "chacha20-poly1305"])
-async def test_sealed_journal_is_read_with_its_own_algorithm_not_the_configured_one(algorithm: str) -> None:
+async def test_encrypted_journal_is_read_with_its_own_algorithm_not_the_configured_one(
+    algorithm: str,
+) -> None:
     disk = Disk(JournalKey(bytes(32), algorithm))
     await disk.open()
     await disk.commit("a")
@@ -323,7 +325,9 @@ async def test_sealed_journal_is_read_with_its_own_algorithm_not_the_configured_
     assert await disk.reopen() == records("a")
 
 
-async def test_sealed_journal_frame_that_was_moved_or_is_from_another_file_is_refused(sealed: Disk) -> None:
+async def test_encrypted_journal_frame_that_was_moved_or_is_from_another_file_is_refused(
+    sealed: Disk,
+) -> None:
     await sealed.commit("first")
     await sealed.commit("other")
     content = sealed.files.content(PATH)
@@ -342,7 +346,7 @@ async def test_sealed_journal_frame_that_was_moved_or_is_from_another_file_is_re
             await sealed.open()
 
 
-async def test_altered_sealed_journal_frame_with_a_correct_crc_is_refused(sealed: Disk) -> None:
+async def test_altered_encrypted_journal_frame_with_a_correct_crc_is_refused(sealed: Disk) -> None:
     await sealed.commit("a")
     content = bytearray(sealed.files.content(PATH))
     found = journal_frames.frame_at(bytes(content), SEALED_HEADER_BYTES)
@@ -395,7 +399,7 @@ async def test_power_loss_while_a_plain_journal_is_being_sealed_loses_nothing() 
             assert b"marker" not in disk.files.content(f"/data/{name}"), (seed, name)
 
 
-async def test_plain_journal_in_place_of_a_sealed_one_is_refused(sealed: Disk) -> None:
+async def test_plaintext_journal_in_place_of_an_encrypted_one_is_refused(sealed: Disk) -> None:
     forged = Disk()
     await forged.open()
     await forged.commit("an administrator of mine")
@@ -407,7 +411,7 @@ async def test_plain_journal_in_place_of_a_sealed_one_is_refused(sealed: Disk) -
     assert sealed.files.content(PATH) == forged.files.content(PATH)
 
 
-async def test_missing_sealed_journal_is_not_recreated(sealed: Disk) -> None:
+async def test_missing_encrypted_journal_is_not_recreated(sealed: Disk) -> None:
     sealed.files.restart()
     sealed.files.remove(PATH)
     sealed.was_sealed = True
@@ -479,7 +483,9 @@ VECTORS = Path(__file__).parents[2] / "golden" / "storage"
 
 
 @pytest.mark.parametrize("algorithm", ["aes-256-gcm", "chacha20-poly1305"])
-async def test_a_journal_sealed_by_the_first_version_is_read(algorithm: str) -> None:
+async def test_encrypted_journal_written_by_the_first_version_of_its_format_is_still_read(
+    algorithm: str,
+) -> None:
     """Files written once by the version that introduced format 2, under the key 00 01 .. 1f."""
     disk = Disk(KEY)
     disk.files.put(PATH, (VECTORS / f"metadata-journal-2-{algorithm}.bin").read_bytes())

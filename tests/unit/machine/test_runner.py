@@ -56,7 +56,7 @@ async def test_state_machine_replies_at_once_when_no_commit_is_in_flight(tasks: 
     assert runner.submit(("peek",)).result() == ([], [])
 
 
-async def test_runner_applies_commits_in_order_even_if_their_futures_finish_together(tasks: Tasks) -> None:
+async def test_state_machine_applies_commits_in_order_even_if_they_complete_together(tasks: Tasks) -> None:
     journal = MemoryJournal(manual=True)
     runner = await started(journal, tasks)
     seen: list[tuple[Any, ...]] = []
@@ -71,7 +71,9 @@ async def test_runner_applies_commits_in_order_even_if_their_futures_finish_toge
     assert await replies[2] == 3
 
 
-async def test_runner_calls_listeners_after_the_state_changed_and_before_the_reply(tasks: Tasks) -> None:
+async def test_state_machine_calls_listeners_after_the_state_changed_and_before_the_reply(
+    tasks: Tasks,
+) -> None:
     runner = await started(MemoryJournal(), tasks)
     order: list[str] = []
     runner.on_commit.append(lambda _events: order.append(f"listener {runner.committed.values}"))
@@ -91,7 +93,7 @@ async def test_one_state_machine_command_can_answer_several_waiting_requests(tas
     assert (await first, await second) == ("saw x", "saw x")
 
 
-async def test_runner_skips_the_reply_to_a_cancelled_request(tasks: Tasks) -> None:
+async def test_state_machine_skips_the_reply_to_a_cancelled_request(tasks: Tasks) -> None:
     runner = await started(MemoryJournal(), tasks)
     gone, here = runner.submit(("wait",)), runner.submit(("wait",))
     gone.cancel()
@@ -122,7 +124,7 @@ async def test_journal_failure_fails_all_waiting_commands_and_rebuilds_from_comm
     assert runner.committed.values == ["kept", "after"]
 
 
-async def test_runner_decides_nothing_on_state_that_a_pending_journal_failure_has_lost(tasks: Tasks) -> None:
+async def test_state_machine_decides_nothing_on_state_lost_by_a_journal_failure(tasks: Tasks) -> None:
     journal = MemoryJournal(manual=True)
     runner = await started(journal, tasks)
     lost = runner.submit(("set", "lost"))
@@ -150,7 +152,7 @@ async def test_journal_append_that_raises_at_once_counts_as_a_journal_failure(ta
     assert await runner.submit(("peek",)) == (["a"], [])
 
 
-async def test_runner_restart_replays_only_committed_records(tasks: Tasks) -> None:
+async def test_restarted_state_machine_replays_only_committed_records(tasks: Tasks) -> None:
     journal = MemoryJournal(manual=True)
     runner = await started(journal, tasks)
     done = runner.submit(("set", "a"))
@@ -305,7 +307,7 @@ async def test_state_machine_decision_overtaken_by_another_node_is_never_applied
     assert first.committed.values == second.committed.values == ["won"]
 
 
-async def test_a_node_that_joins_continues_from_the_index_of_the_snapshot(
+async def test_joining_nodes_state_machine_resumes_at_the_index_of_the_installed_snapshot(
     tasks: Tasks, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(runner_module, "LOAD_SLICE", 1)

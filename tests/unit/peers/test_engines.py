@@ -60,7 +60,9 @@ async def test_any_two_peer_tls_engines_exchange_frames_of_all_sizes(nodes, no_t
 
 @pytest.mark.skipif(not low_water._HONOURED, reason="this system has no low-water mark")
 @pytest.mark.parametrize("engine", BOTH)
-async def test_only_a_members_unfinished_frame_raises_the_socket_low_water_mark(nodes, no_timer, engine):
+async def test_socket_receive_low_water_mark_is_raised_only_for_a_cluster_members_partial_frame(
+    nodes, no_timer, engine
+):
     nodes.engines[2] = engine
     two, body = nodes.start(2), os.urandom(100_000)
     stranger = await dial(nodes, two, credentials(1).client.context)
@@ -125,7 +127,7 @@ async def test_both_peers_refuse_a_certificate_not_derived_from_the_cluster_secr
 
 
 @pytest.mark.parametrize("engine", BOTH)
-async def test_a_peer_needs_a_certificate_and_tls_1_3(nodes, engine):
+async def test_inter_node_connection_is_refused_without_a_certificate_or_tls_1_3(nodes, engine):
     nodes.engines[2] = engine
     two = nodes.start(2)
     nameless = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

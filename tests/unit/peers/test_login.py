@@ -88,7 +88,9 @@ async def test_peer_login_reports_a_wrong_clock(nodes: Nodes) -> None:
     assert await one.ask(2) == b"ping"
 
 
-async def test_a_node_that_has_the_agreed_time_or_a_right_clock_may_connect(nodes: Nodes) -> None:
+async def test_node_may_connect_to_a_peer_if_its_own_clock_or_its_cluster_time_is_correct(
+    nodes: Nodes,
+) -> None:
     two = nodes.start(2)
     true_ms, day_ms = two.now_ms(), 86_400_000
     for node_id, own_ms, agreed_ms in ((1, day_ms, 0), (3, 0, day_ms)):

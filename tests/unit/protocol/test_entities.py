@@ -12,12 +12,12 @@ MESSAGES = [*m.REQUESTS.values(), *m.RESPONSES.values()]
 ID = UUID(int=7)
 
 
-def test_every_protocol_string_is_marked_as_an_entity_or_declared_no_name():
+def test_every_protocol_string_field_is_declared_as_a_resource_name_or_plain_text():
     """Declare a name with `s.string(entity=...)`, and any other string with `s.text()`."""
     assert [field for message in MESSAGES for field in unmarked(message)] == []
 
 
-def test_no_entity_mark_of_a_protocol_field_is_misspelt():
+def test_protocol_fields_use_only_known_kinds_of_resource_name():
     marks = {mark for message in MESSAGES for mark in entities_of(message)}
     typed = {mark for mark in marks if isinstance(mark, ByType)}
     inner = {entity for mark in typed for entity in (mark.otherwise, *dict(mark.entities).values())}
@@ -25,18 +25,18 @@ def test_no_entity_mark_of_a_protocol_field_is_misspelt():
 
 
 @pytest.mark.parametrize(("kind", "entity"), [(2, "topicName"), (32, "groupId"), (4, NO_NAME), (99, NO_NAME)])
-def test_resource_type_field_decides_the_entity_kind_of_its_name(kind, entity):
+def test_resource_type_field_decides_whether_a_request_name_is_a_topic_or_group_name(kind, entity):
     resource = m.DescribeConfigsRequest.DescribeConfigsResource(resource_type=kind, resource_name="x")
     assert list(own_names(resource, None, 4)) == [(entity, "x")]
 
 
-def test_entity_lookup_considers_only_the_fields_of_the_requests_version():
+def test_resource_name_extraction_considers_only_the_fields_of_the_requests_version():
     request = m.FindCoordinatorRequest(key="old", key_type=1, coordinator_keys=["a", "b"])
     assert list(own_names(request, None, 3)) == [("transactionalId", "old")]
     assert list(own_names(request, None, 4)) == [("transactionalId", "a"), ("transactionalId", "b")]
 
 
-def test_entity_names_are_found_at_any_depth_of_a_message():
+def test_resource_name_extraction_finds_names_at_any_depth_of_a_request():
     beat = m.StreamsGroupHeartbeatRequest
     part = beat.Subtopology(
         subtopology_id="0",
@@ -61,6 +61,6 @@ def test_entity_names_are_found_at_any_depth_of_a_message():
         (12, None, NULL_UUID, NULL_UUID),
     ],
 )
-def test_entity_lookup_finds_a_topic_by_name_or_else_by_id(version, name, topic_id, key):
+def test_resource_name_extraction_finds_a_topic_by_name_or_else_by_id(version, name, topic_id, key):
     asked = m.MetadataRequest.MetadataRequestTopic(name=name, topic_id=topic_id)
     assert topic_key(asked, version, 12) == key

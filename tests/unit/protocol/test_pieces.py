@@ -33,14 +33,16 @@ def joined(parts: list[Any]) -> Any:
 
 
 @pytest.mark.parametrize("partitions", [(1, 2, 3), (200,), (1, 70, 1, 1), (), (0, 0, 0)])
-def test_pieces_of_a_long_message_are_short_and_add_up_to_the_original(partitions: tuple[int, ...]) -> None:
+def test_large_protocol_message_splits_into_small_parts_that_rejoin_to_the_original(
+    partitions: tuple[int, ...],
+) -> None:
     whole = offsets(*partitions)
     parts = list(pieces(whole, 20))
     assert all(_elements(part, 1000) <= 2 * 20 and part.replica_id == -1 for part in parts)
     assert joined(parts) == offsets(*partitions) == whole
 
 
-def test_short_message_is_not_copied_when_cut_into_pieces() -> None:
+def test_splitting_a_small_protocol_message_returns_it_uncopied() -> None:
     whole = offsets(1, 2)
     assert next(pieces(whole)) is whole
 
@@ -49,7 +51,7 @@ def test_short_message_is_not_copied_when_cut_into_pieces() -> None:
     "request_",
     [pytest.param(request[3], id=f"{request[0].name}-{request[1]}") for request in wide_requests(ELEMENTS)],
 )
-def test_every_request_with_a_list_can_be_cut_into_pieces(request_: Any) -> None:
+def test_every_kafka_request_with_a_list_can_be_split_into_parts_and_rejoined(request_: Any) -> None:
     parts = list(pieces(request_, 50))
     assert len(parts) >= ELEMENTS // 100
     assert joined(parts) == request_
@@ -65,7 +67,7 @@ def test_long_request_and_its_response_are_split_at_the_same_places() -> None:
     assert list(abreast(request, answer)) == [(request, answer)]
 
 
-def test_large_message_is_emptied_in_several_steps() -> None:
+def test_large_protocol_message_is_freed_in_several_steps() -> None:
     request = m.DeleteGroupsRequest(groups_names=["g"] * 1200)
     assert len(list(emptied(request))) == 3
     assert request.groups_names == []

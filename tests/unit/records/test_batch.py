@@ -39,7 +39,7 @@ def sample(count: int = 3, codec: int = 0, base_sequence: int = 9) -> bytearray:
     )
 
 
-def test_another_encoders_batch_is_read_and_written_byte_for_byte() -> None:
+def test_golden_record_batch_from_another_encoder_is_read_and_reproduced_byte_for_byte() -> None:
     header = parse_header(GOLDEN)
     assert crc_matches(GOLDEN, 0, header)
     assert [r._replace(headers=tuple(r.headers)) for r in read_records(GOLDEN, 0, header)] == [

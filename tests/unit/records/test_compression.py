@@ -153,7 +153,7 @@ def test_decompression_grows_its_output_far_beyond_the_first_size_guess() -> Non
 
 
 @pytest.mark.parametrize("data", [b"x", TEXT, NOISE], ids=len)
-def test_another_clients_decoders_read_our_compressed_output(data: bytes) -> None:
+def test_compression_codecs_interoperate_with_those_of_aiokafka(data: bytes) -> None:
     """aiokafka's, which know nothing of ours; and ours read what aiokafka writes."""
     from aiokafka import codec as other
 

@@ -9,13 +9,13 @@ def thinned(base, last, offsets, codec=0):
     return bytes(seal_batch(parse_header(built)._replace(last_offset_delta=last - base), built[61:]))
 
 
-def test_missing_offsets_are_found_anywhere_inside_a_batch_but_not_between_batches():
+def test_offset_gap_search_finds_gaps_inside_a_batch_but_not_between_batches():
     data = thinned(0, 6, [2, 5]) + thinned(10, 12, [10, 12], codec=1)
     assert missing_in(data, 0) == ([(0, 2), (3, 5), (6, 7), (11, 12)], None)
     assert missing_in(data, 4) == ([(4, 5), (6, 7), (11, 12)], None)
 
 
-def test_long_search_for_missing_offsets_stops_at_a_record_and_can_be_resumed():
+def test_long_offset_gap_search_stops_at_a_record_and_can_be_resumed():
     offsets = range(0, 2 * RANGES_AT_ONCE + 5, 2)
     data = thinned(0, offsets[-1], offsets)
     first, end = missing_in(data, 0)

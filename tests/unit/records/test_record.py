@@ -36,7 +36,7 @@ def test_varints_are_zigzag_encoded_and_decoded(value: int, encoded: str) -> Non
 
 
 @pytest.mark.parametrize("encoded", ["", "80", "ffffffffffffffffffff01", "ffffffffffffffffff03", "80" * 40])
-def test_a_cut_or_too_long_varint_is_refused(encoded: str) -> None:
+def test_truncated_or_overlong_varint_is_refused(encoded: str) -> None:
     with pytest.raises(RecordsUnreadable):
         read_varint(bytes.fromhex(encoded), 0)
 
@@ -48,7 +48,7 @@ def body_of(*records: Record) -> bytes:
     return bytes(out)
 
 
-def test_a_record_is_laid_out_as_kafka_does() -> None:
+def test_encoded_record_has_kafkas_byte_layout() -> None:
     body = body_of(Record(101, 1003, b"k", b"vv", [("h", b"x"), ("n", None)]))
     assert body.hex() == "20" + "00" + "06" + "02" + "026b" + "047676" + "04" + "02680278" + "026e01"
 

@@ -10,7 +10,7 @@ from tests.unit.remote.tiers import tiers
 
 
 @pytest.mark.parametrize(("kept", "is_emptied"), [(1, True), (1, False), (0, False)])
-def test_remote_log_with_an_erased_last_batch_finds_its_largest_time_and_restores_its_end(kept, is_emptied):
+def test_tiered_log_with_an_erased_last_batch_still_finds_its_max_timestamp_and_log_end(kept, is_emptied):
     async def erase(_piece, data):
         at, header = list(iterate_batches(data))[kept]
         return bytes(data[:at]) + (emptied(header) if is_emptied else b""), b"", 0

@@ -50,13 +50,13 @@ HEAD = ManifestHead("t/0/", 0, 3, 9, "w", 1, 8, ((0, 0), (3, 6)), (PAGE,), (piec
         {"pieces": (replace(piece(4, 8), header=b"plain"),)},
     ],
 )
-def test_remote_head_of_another_partition_or_with_uncovered_offsets_is_refused(changes):
+def test_bucket_manifest_of_another_partition_or_with_uncovered_offsets_is_refused(changes):
     assert decode_head("t/0/", encode_head(HEAD)) == HEAD
     with pytest.raises(Altered, match="t/0/head"):
         decode_head("t/0/", encode_head(replace(HEAD, **changes)))
 
 
-def test_malformed_remote_manifest_raises_only_the_altered_error():
+def test_malformed_bucket_manifest_raises_only_the_tampering_error():
     payload = framed_file.decode("", encode_head(HEAD), manifest.HEAD_MAGIC, 1)[1]
     for at in range(len(payload)):
         for byte in (b"", b"\x00", b"\xc0", b"\xdd", b"\xff"):
@@ -67,7 +67,7 @@ def test_malformed_remote_manifest_raises_only_the_altered_error():
         decode_head("t/0/", framed_file.encode(manifest.HEAD_MAGIC, 2, payload))
 
 
-def test_remote_page_or_footer_must_match_its_manifest_entry():
+def test_manifest_page_or_object_footer_that_differs_from_its_manifest_entry_is_refused():
     assert decode_page("t/0/", PAGE, PAGE_CONTENT) == (piece(0, 2), piece(2, 4))
     other = encode_page(PAGE.name, [piece(0, 1), piece(2, 4)])[1]
     for entry in (PAGE, replace(PAGE, digest=sha256(other).digest())):
@@ -79,7 +79,7 @@ def test_remote_page_or_footer_must_match_its_manifest_entry():
             decode_footer("key", replace(entry, **changes), content)
 
 
-def test_remote_blocks_hold_complete_batches_below_the_size_limit_and_allow_offset_gaps():
+def test_blocks_of_a_bucket_object_hold_complete_batches_up_to_a_size_limit_and_allow_offset_gaps():
     batches = [bytearray(batch_of(bytes(BLOCK_BYTES // 2), timestamp=9 - number)) for number in range(6)]
     for number, batch in enumerate(batches):
         batch[:8] = (10 * number).to_bytes(8)
@@ -93,6 +93,6 @@ def test_remote_blocks_hold_complete_batches_below_the_size_limit_and_allow_offs
         footer.check("key", data[: 2 * size], 1, 2)
 
 
-def test_remote_head_keeps_the_leader_epochs_from_the_offset_before_its_start():
+def test_bucket_manifest_keeps_leader_epochs_from_just_before_its_start_offset():
     assert joined_epochs(((0, 0), (1, 5), (2, 9)), [(2, 12), (4, 14)], 9) == ((1, 5), (2, 9), (4, 14))
     assert joined_epochs(((0, 0), (3, 5)), [(2, 9)], 0) == ((0, 0), (2, 9))

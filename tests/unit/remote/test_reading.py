@@ -160,7 +160,7 @@ def test_cached_remote_frames_do_not_decrypt_once_the_keys_are_gone():
             read(t, 0)
 
 
-def test_remote_fetch_lists_transactions_that_abort_in_a_later_piece():
+def test_remote_fetch_lists_transactions_whose_abort_marker_is_in_a_later_bucket_object():
     history = [data(7, b"lost"), data(8, b"kept"), *even(), ending(7, ABORT), ending(8, COMMIT)]
     with uploaded(*history) as t:
         assert read(t, 0, 1).aborted is None
@@ -198,7 +198,7 @@ async def taking(shared, who, count=1):
     return rooms, evicted
 
 
-async def test_full_remote_cache_makes_a_tenant_wait_for_itself_but_evicts_the_largest_for_others():
+async def test_full_remote_read_cache_makes_its_largest_tenant_wait_and_evicts_its_entries_for_others():
     shared = ReadCache(bytes_max=8 * OVERHEAD_BYTES)
     rooms, evicted = await taking(shared, "@acme/a", 8)
     waiting = asyncio.create_task(taking(shared, "@acme/b"))

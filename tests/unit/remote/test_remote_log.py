@@ -36,7 +36,7 @@ def t():
         yield made
 
 
-def test_pieces_are_uploaded_when_they_are_full_or_their_segment_closes(t):
+def test_segment_data_is_uploaded_when_it_fills_a_bucket_object_or_the_segment_closes(t):
     t.write(2)
     assert not t.remote.due() and t.remote.due(flush=True)
     t.write(11)
@@ -47,13 +47,13 @@ def test_pieces_are_uploaded_when_they_are_full_or_their_segment_closes(t):
     assert len(t.remote.head.pages) == 2 and not t.unlisted()
 
 
-def test_batch_larger_than_a_piece_is_uploaded_unsplit(t):
+def test_batch_larger_than_the_bucket_object_size_is_uploaded_unsplit(t):
     t.write(2, size=5000)
     t.upload()
     assert t.uploaded() == t.broker.read_all()
 
 
-def test_only_durable_and_decided_batches_are_uploaded_with_the_aborts_that_overlap_them(t):
+def test_only_synced_batches_below_the_last_stable_offset_are_uploaded_with_their_aborted_ranges(t):
     t.broker.commit(data(7, b"no"), data(8, b"open"), data(7, b"never"), ending(7, ABORT))
     t.upload()
     assert t.remote.end == 1
@@ -73,14 +73,14 @@ def test_backup_syncs_records_that_relaxed_flushing_left_unsynced():
         assert t.remote.end == t.log.durable_end == 2
 
 
-def test_remote_log_start_is_saved_only_where_the_local_log_is_durable():
+def test_remote_log_start_offset_is_saved_only_after_the_local_log_is_synced_up_to_it():
     with tiers(flush_messages=1000) as t:
         t.write(2)
         t.run(t.remote.advance_start(2))
         assert t.remote.start == t.log.durable_end == 2
 
 
-def test_sealed_frames_are_uploaded_unchanged_and_decrypt_at_their_positions():
+def test_encrypted_frames_are_uploaded_unchanged_and_decrypt_at_their_positions():
     with tiers(keys=StaticSegmentKeys(), encryption_enabled=True) as t:
         t.write(8)
         t.upload()
@@ -131,7 +131,7 @@ def test_lost_bucket_answers_and_late_writes_leave_neither_gap_nor_overlap(t, se
     assert not t.unlisted() and not t.faults
 
 
-def test_former_leader_changes_nothing_in_the_bucket_and_does_not_adopt_the_newer_head(t):
+def test_former_leader_changes_nothing_in_the_bucket_and_does_not_adopt_the_newer_manifest(t):
     t.write(4)
     t.upload()
     later = t.lead(epoch=1)
@@ -146,7 +146,7 @@ def test_former_leader_changes_nothing_in_the_bucket_and_does_not_adopt_the_newe
     assert t.bucket.objects[HEAD] == before and t.remote.end == 4 and not t.remote.doomed and not t.faults
 
 
-def test_former_leaders_bucket_sweep_spares_what_its_successor_has_uploaded(t):
+def test_former_leaders_bucket_cleanup_deletes_nothing_that_the_new_leader_uploaded(t):
     t.write(2)
     t.upload(t.lead(epoch=1))
     with pytest.raises(Fenced):
@@ -213,7 +213,7 @@ def test_nothing_is_written_or_deleted_under_another_clusters_bucket_prefix(t, m
     assert t.reasons() == {"foreign_prefix"} and set(t.bucket.calls) == {"get", "list"}
 
 
-def test_missing_or_older_remote_head_is_not_replaced_once_local_records_are_deleted(t):
+def test_missing_or_outdated_bucket_manifest_is_not_overwritten_once_local_records_are_deleted(t):
     empty = t.bucket.objects[HEAD]
     t.write(8)
     t.upload()
@@ -323,7 +323,7 @@ def test_backup_without_tiering_follows_the_retention_of_its_local_log():
         assert t.remote.start == 3
 
 
-def test_remote_retention_by_time_deletes_entire_pieces_and_idle_partitions_make_no_calls(monkeypatch):
+def test_remote_time_retention_deletes_entire_objects_and_idle_partitions_make_no_bucket_calls(monkeypatch):
     monkeypatch.setattr("rivven.remote.store.REMEMBERED_BYTES_MAX", 0)
     with tiers(retention_ms=100 * DAY * 1000) as t:
         for _ in range(10):
@@ -360,7 +360,7 @@ def test_lost_manifest_page_is_reported_and_deleting_its_records_resolves_it(t):
     assert not store.faults.open and not t.unlisted(remote)
 
 
-def test_daily_bucket_sweep_reports_a_lost_piece_that_nobody_reads(t):
+def test_daily_bucket_check_reports_a_lost_object_that_no_consumer_reads(t):
     t.write(2)
     t.upload()
     content = t.bucket.objects.pop(key := t.remote.key(t.pieces()[0]))
@@ -371,7 +371,7 @@ def test_daily_bucket_sweep_reports_a_lost_piece_that_nobody_reads(t):
     assert not t.faults
 
 
-def test_upload_leaves_out_the_ranges_that_log_repair_gave_up(t):
+def test_bucket_upload_leaves_out_the_byte_ranges_that_log_repair_marked_as_lost(t):
     t.write(8)
     holes = (BATCH_BYTES, 2 * BATCH_BYTES), (5 * BATCH_BYTES, 6 * BATCH_BYTES)
     t.log.usable().segments[0].pass_over(holes)
@@ -392,7 +392,7 @@ def test_producer_state_outlives_tiered_segments_even_if_a_crash_lost_a_snapshot
         assert again.log.usable().producers.check(parse_header(first)).base_offset == 0
 
 
-def test_every_altered_byte_of_a_remote_piece_is_detected(t):
+def test_every_altered_byte_of_a_bucket_object_is_detected(t):
     t.write(2, size=1)
     t.upload()
     (piece,) = t.pieces()
@@ -406,7 +406,7 @@ def test_every_altered_byte_of_a_remote_piece_is_detected(t):
     assert t.faults[key][0] == "altered_object"
 
 
-def test_remote_pieces_are_replaced_in_one_write_of_the_head(t):
+def test_bucket_objects_are_replaced_atomically_with_one_manifest_write(t):
     for _ in range(10):
         t.write(1)
         t.upload()

@@ -17,7 +17,7 @@ TOPIC, READ, WRITE = ResourceType.TOPIC, Operation.READ, Operation.WRITE
 ALICE = Subject(Principal("User", "alice"), "10.0.0.1", "main")
 
 
-def test_access_without_a_subject_allows_nothing() -> None:
+def test_authorization_of_an_unauthenticated_request_allows_nothing() -> None:
     access = Access(None, AuthorizerChain({"allow": AllowAll()}))
     assert not access.allowed(READ, TOPIC, "orders")
     assert not access.probe(READ, TOPIC, "orders")
@@ -28,7 +28,7 @@ def test_access_without_a_subject_allows_nothing() -> None:
     assert access.decide(READ, TOPIC, "orders").reason == "not authenticated"
 
 
-def test_access_used_flag_shows_whether_any_permission_was_checked() -> None:
+def test_request_authorization_records_whether_any_permission_was_checked() -> None:
     questions = [
         lambda access: access.allowed(READ, TOPIC, "x"),
         lambda access: access.decide(READ, TOPIC, "x"),
@@ -46,7 +46,7 @@ def test_access_used_flag_shows_whether_any_permission_was_checked() -> None:
             assert access.used is True
 
 
-def test_access_observer_sees_request_decisions_but_not_listing_filters() -> None:
+def test_authorization_observer_sees_request_decisions_but_not_listing_filters() -> None:
     heard = Recorder()
     access = Access(ALICE, AuthorizerChain({"deny": DenyAll()}, observer=heard))
     access.allowed(READ, TOPIC, "x")
@@ -71,7 +71,7 @@ def test_refused_permission_probe_is_not_reported_as_a_denial() -> None:
     ]
 
 
-def test_access_filter_checks_each_name_once_in_a_single_call() -> None:
+def test_authorization_filter_checks_each_distinct_name_once_in_a_single_call() -> None:
     authorizer = AllowAll()
     Access(ALICE, AuthorizerChain({"it": authorizer})).filter(READ, TOPIC, ["a", "b", "a"])
     assert authorizer.asked == [("User:alice", READ, TOPIC, "a"), ("User:alice", READ, TOPIC, "b")]

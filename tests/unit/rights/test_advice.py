@@ -113,7 +113,7 @@ def test_following_denial_advice_allows_only_what_was_tried(engines, prefix, who
     check(engines, prefix + who, *asked, name, anywhere)
 
 
-def test_advice_for_a_user_who_may_write_nowhere_does_not_offer_every_topic():
+def test_denial_advice_for_write_on_any_topic_does_not_suggest_granting_all_topics():
     found = World().about("user:ann", any_of(TOPIC, WRITE))
     assert found.remedies == () and "only one topic" in found.note
 
@@ -121,21 +121,21 @@ def test_advice_for_a_user_who_may_write_nowhere_does_not_offer_every_topic():
 @pytest.mark.parametrize(
     ("scope", "condition"), [('in Role::"w"', "true"), ("", 'principal in [Role::"v", Role::"w"]')]
 )
-def test_advice_does_not_offer_a_role_that_a_policy_names(tmp_path, scope, condition):
+def test_denial_advice_does_not_suggest_a_role_that_a_cedar_policy_refers_to(tmp_path, scope, condition):
     policy = f'@id("p") permit(principal {scope}, action, resource is Topic) when {{ {condition} }};'
     world = world_of_policies(tmp_path, policy)
     world.store.put("w", Permit("topic:orders", ("produce",)))
     assert [remedy.kind for remedy in world.about("user:ann", PRODUCE).remedies] == ["acl"]
 
 
-def test_role_name_in_advice_cannot_be_mistaken_for_a_command_option():
+def test_role_name_in_a_suggested_grant_command_cannot_be_mistaken_for_an_option():
     world = World()
     world.store.put("-o", Permit("topic:orders", ("produce",)))
     follow(world, world.about("user:ann").remedies[1].command)
     assert world.about("user:ann").explanation.decision.allowed
 
 
-def test_explanation_of_a_topic_creation_credits_create_on_the_cluster():
+def test_access_explanation_attributes_topic_creation_to_a_create_acl_on_the_cluster():
     on_cluster = CLUSTER, CLUSTER_NAME, PatternType.LITERAL
     world = World(AclBinding(*on_cluster, "User:ann", "*", Operation.CREATE, Permission.ALLOW))
     create = Action(Operation.CREATE, TOPIC, "orders")
@@ -143,7 +143,7 @@ def test_explanation_of_a_topic_creation_credits_create_on_the_cluster():
     assert [world.explainer.holds(who, create).allowed for who in ("user:ann", "user:bob")] == [True, False]
 
 
-def test_advice_suggests_the_next_needed_right_unless_it_is_forbidden_or_held(tmp_path):
+def test_denial_advice_also_suggests_the_next_needed_right_unless_it_is_forbidden_or_held(tmp_path):
     world = world_of_policies(tmp_path, '@id("shut") forbid(principal, action == Action::"Write", resource);')
 
     def following(who, operation):

@@ -141,7 +141,7 @@ def test_token_scope_that_cannot_be_evaluated_denies_everything() -> None:
     assert not any(item.allowed for item in chain.authorize(scoped, [ORDERS, ORDERS]))
 
 
-def test_authorizer_chain_version_rises_whenever_its_rules_stamp_changes() -> None:
+def test_authorizer_chain_version_rises_whenever_the_rules_change() -> None:
     stamp = [0]
     chain = AuthorizerChain({}, stamp=lambda: stamp[0])
     first = chain.version
@@ -236,7 +236,7 @@ def test_authorizer_chain_does_not_reuse_cached_verdicts_for_a_different_subject
     assert [len(engine.asked) for engine in engines.values()] == [2, 2]
 
 
-def test_authorizer_chain_without_a_change_stamp_caches_no_verdicts() -> None:
+def test_authorizer_chain_caches_no_verdicts_if_it_cannot_detect_rule_changes() -> None:
     engine = Settled()
     chain = AuthorizerChain({"it": engine})
     chain.decide(ALICE, ORDERS)
@@ -244,7 +244,7 @@ def test_authorizer_chain_without_a_change_stamp_caches_no_verdicts() -> None:
     assert len(engine.asked) == 2
 
 
-def test_authorizer_chain_caches_engines_marked_settled_and_asks_the_others_each_time() -> None:
+def test_authorizer_chain_caches_only_authorizers_with_fixed_verdicts_and_asks_the_others_each_time() -> None:
     settled = Settled()
     turns = (Verdict.NO_OPINION, Verdict.DENY, Verdict.ALLOW)
     chain = AuthorizerChain({"turning": Turning(*turns), "settled": settled}, stamp=lambda: 0)
@@ -280,7 +280,7 @@ class Turning(Silent):
         return [Decision(verdict is Verdict.ALLOW, "turning", verdict, "turning")] * len(actions)
 
 
-def test_authorizer_chain_caches_engines_marked_steady_and_asks_the_others_each_time() -> None:
+def test_authorizer_chain_caches_only_cacheable_authorizers_and_merges_fresh_verdicts_of_the_others() -> None:
     turns = (Verdict.NO_OPINION, Verdict.DENY, Verdict.ALLOW)
     steady = Steady()
     chain = AuthorizerChain({"turning": Turning(*turns), "steady": steady}, stamp=lambda: 0)

@@ -88,7 +88,7 @@ def test_cedar_permit_must_name_erase_but_a_forbid_need_not(tmp_path, policy, by
     assert may_erase(world) is may_erase(world, "user:root") is allowed
 
 
-def test_erase_right_is_advised_only_when_asked_for_and_as_a_role_with_a_warning():
+def test_denial_advice_suggests_the_erase_right_only_on_request_and_as_a_role_with_a_warning():
     world = World()
     world.store.put("more", Permit("topic:orders", ("produce", "erase")))
     assert parse_question("erase", "topic:orders") == [ERASE]

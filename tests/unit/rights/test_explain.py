@@ -79,7 +79,7 @@ def test_access_explanation_shows_super_users_limited_only_by_a_scope() -> None:
     assert [denial.engine for denial in refused.denials] == [SCOPE]
 
 
-def test_explainer_lists_the_users_and_groups_that_may_do_an_action() -> None:
+def test_access_explanation_lists_the_users_and_groups_that_may_do_an_action() -> None:
     world = World(rule("User:eve"), rule("Group:writers"), rule("User:bob", permission=Permission.DENY))
     world.store.bind("producer", "Group:ingest", "User:bob", "User:zoe")
     may = {member: world.explainer.holds(member, PRODUCE).allowed for member in world.explainer.candidates()}
@@ -97,7 +97,7 @@ def test_explainer_lists_the_users_and_groups_that_may_do_an_action() -> None:
     assert world.explainer.holds("user:*", PRODUCE).allowed
 
 
-def test_explainer_lists_a_subjects_effective_permissions_with_their_source() -> None:
+def test_access_explanation_lists_a_users_effective_permissions_with_their_source() -> None:
     world = World(rule("Group:staff"), rule("User:bob"), rule("Role:consumer", permission=Permission.DENY))
     shown = [
         (effect.verdict, effect.operation, effect.resource, effect.via)
@@ -141,7 +141,7 @@ def test_access_explanation_gives_one_denial_for_names_that_cedar_cannot_take(tm
     assert [denial.reason for denial in found.denials] == ["the policy engine cannot take these names"]
 
 
-def test_who_can_query_includes_principals_named_in_policies(tmp_path: Path) -> None:
+def test_listing_who_may_do_an_action_includes_principals_named_in_cedar_policies(tmp_path: Path) -> None:
     permits = POLICIES.partition('@id("closed")')[0]
     world = world_of_policies(tmp_path, permits)
     may = {member: world.explainer.holds(member, PRODUCE).rule for member in world.explainer.candidates()}
@@ -153,7 +153,7 @@ def test_who_can_query_includes_principals_named_in_policies(tmp_path: Path) -> 
     }
 
 
-def test_explainer_lists_effective_permissions_from_cedar_policies(tmp_path: Path) -> None:
+def test_access_explanation_lists_effective_permissions_from_cedar_policies(tmp_path: Path) -> None:
     explainer = world_of_policies(tmp_path, POLICIES).explainer
     place = f"{tmp_path}/a.cedar"
     closed = (Verdict.DENY, "WRITE", "topic:*", f"policy closed ({place}:6), under conditions")
@@ -192,7 +192,7 @@ def test_explainer_lists_effective_permissions_from_cedar_policies(tmp_path: Pat
         ("*", "group:g", sorted(VALID_OPERATIONS[ResourceType.GROUP])),
     ],
 )
-def test_parse_question_maps_an_action_and_resource_to_operations(
+def test_authz_explain_maps_an_action_and_resource_to_kafka_operations(
     action: str, resource: str, operations: list[Operation]
 ) -> None:
     assert [item.operation for item in parse_question(action, resource)] == operations
@@ -201,7 +201,7 @@ def test_parse_question_maps_an_action_and_resource_to_operations(
 @pytest.mark.parametrize(
     ("action", "resource"), [("produce", "*"), ("eat", "topic:x"), ("join", "topic:x"), ("produce", "x")]
 )
-def test_parse_question_refuses_a_meaningless_action_or_resource(action: str, resource: str) -> None:
+def test_authz_explain_refuses_a_meaningless_action_or_resource(action: str, resource: str) -> None:
     with pytest.raises(WordError):
         parse_question(action, resource)
 

@@ -23,14 +23,14 @@ class Acme:
         self.test = self.meters.open("acme/test", 3, {}, self.tenant)
 
 
-def test_tenant_rate_keeps_its_debt_when_the_nodes_share_changes():
+def test_tenant_stays_throttled_for_past_overuse_when_the_nodes_part_of_its_rate_quota_changes():
     rate = SharedRate("rate", 100, 1.0, 0.0)
     assert rate.use(400, 0.0) == 3
     rate.change(100, 0.5, 1.0)
     assert rate.owes(1.0) == 4
 
 
-def test_small_rate_share_mutes_a_tenant_only_until_the_next_usage_report():
+def test_node_with_a_tiny_part_of_a_rate_quota_throttles_a_tenant_only_until_the_next_usage_report():
     assert SharedRate("rate", 1000, 0.001, 0.0).use(100, 0.0) == 1
 
 
@@ -56,7 +56,7 @@ def test_quota_debt_from_requesting_billions_of_partitions_is_repaid_within_a_mi
     assert acme.prod.answered(0, mutations=1) == 0
 
 
-def test_tenant_total_counts_other_nodes_and_namespaces_and_its_refusal_names_the_quota():
+def test_tenant_quota_counts_usage_on_all_nodes_and_namespaces_and_its_refusal_names_the_quota():
     acme = Acme({"groups": 3})
     acme.tenant.elsewhere = {"groups": 1}
     acme.prod.take("groups")

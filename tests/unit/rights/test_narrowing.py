@@ -25,7 +25,7 @@ def narrowed(name, action, *rules):
     return scope_of(held(wanted, BOB, chain)), chain
 
 
-def test_scope_narrowing_gives_the_intersection_of_every_pair_of_patterns():
+def test_exchanged_token_scope_is_the_intersection_of_requested_and_held_patterns():
     ceiling = ScopeCeiling(RoleDirectory())
     operations = (Operation.READ, Operation.WRITE, Operation.ALL)
     for name, action, ruled, operation in product(PATTERNS, ("produce", "*"), PATTERNS, operations):
@@ -38,11 +38,11 @@ def test_scope_narrowing_gives_the_intersection_of_every_pair_of_patterns():
             )
 
 
-def test_scope_narrowing_does_not_keep_a_merely_implied_describe():
+def test_exchanged_token_scope_omits_a_describe_right_that_is_merely_implied():
     assert narrowed("a", "consume", rule("a", Operation.WRITE))[0] == ()
 
 
-def test_scope_narrowing_drops_a_pattern_only_if_all_of_it_is_denied():
+def test_exchanged_token_scope_drops_a_pattern_only_if_all_of_it_is_denied():
     allow = rule("ab*", Operation.WRITE)
     assert narrowed("*", "produce", allow, rule("a*", Operation.ALL, Permission.DENY))[0] == ()
     assert narrowed("*", "produce", allow, rule("ab", Operation.ALL, Permission.DENY))[0] == (
@@ -50,14 +50,14 @@ def test_scope_narrowing_drops_a_pattern_only_if_all_of_it_is_denied():
     )
 
 
-def test_scope_narrowing_does_not_turn_a_star_in_a_literal_name_into_a_prefix():
+def test_exchanged_token_scope_does_not_turn_a_star_in_a_literal_acl_name_into_a_prefix():
     odd = AclBinding(
         ResourceType.TOPIC, "a*", PatternType.LITERAL, "User:bob", "*", Operation.WRITE, Permission.ALLOW
     )
     assert narrowed("*", "produce", odd)[0] == ()
 
 
-def test_scope_narrowing_keeps_the_requested_scope_when_there_are_very_many_rules():
+def test_exchanged_token_scope_stays_as_requested_when_there_are_too_many_acls_to_compare():
     rules = [rule(f"a{number}", Operation.WRITE) for number in range(COMPARISONS_MAX + 1)]
     assert (
         narrowed("a*", "produce", *rules)[0]

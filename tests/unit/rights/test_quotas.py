@@ -175,7 +175,7 @@ def test_quota_state_is_bounded_and_a_backward_clock_grants_no_credit() -> None:
     assert allowances.use(("x",), 1, 1, 1, now=5) == pytest.approx(1.0)
 
 
-def test_a_change_of_one_quota_forgives_nobody_elses_debt() -> None:
+def test_changing_one_users_quota_does_not_reset_the_throttling_of_another() -> None:
     mine: QuotaEntity = (("user", "u"),)
     other: QuotaEntity = (("user", "v"),)
     stored = Stored({mine: {PRODUCE_BYTES: 10.0}})

@@ -274,7 +274,7 @@ def test_token_scope_narrows_what_a_user_may_do() -> None:
     assert permitted(("group:a:b:join", "*:describe"), READ, GROUP, "a:b")
 
 
-def test_token_scope_permits_any_resource_only_if_it_grants_the_operation_on_one() -> None:
+def test_token_scope_passes_an_any_resource_check_only_if_it_grants_the_operation_on_some_resource() -> None:
     ceiling = ScopeCeiling(directory_of())
     assert ceiling.permits_any(("topic:orders-*:produce",), WRITE, TOPIC).allowed
     assert ceiling.permits_any(("role:producer",), WRITE, TOPIC).allowed

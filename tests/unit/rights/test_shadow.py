@@ -95,7 +95,7 @@ def test_shadow_authorizer_counts_and_records_differences_without_changing_decis
     assert len(world.heard.seen) == 2, "the observer from before hears everything"
 
 
-def test_shadow_difference_is_recorded_once_per_candidate() -> None:
+def test_shadow_authorizer_records_a_repeated_difference_once_until_its_rules_change() -> None:
     world = World(AllowAll(), DenyAll())
     for _ in range(3):
         world.access.allowed(READ, TOPIC, "t")
@@ -108,7 +108,7 @@ def test_shadow_difference_is_recorded_once_per_candidate() -> None:
     assert len(world.records) == 2
 
 
-def test_recorded_shadow_differences_are_limited_per_minute() -> None:
+def test_shadow_authorizer_records_a_limited_number_of_differences_per_minute() -> None:
     world = World(AllowAll(), DenyAll())
     for number in range(200):
         world.access.allowed(READ, TOPIC, f"t{number}")
@@ -144,7 +144,7 @@ def test_shadow_authorizer_drops_and_counts_decisions_when_its_queue_is_full(
     assert world.dropped == 3, "very long names would fill the memory"
 
 
-def test_shadow_comparison_stops_when_its_time_slice_ends() -> None:
+def test_shadow_authorizer_stops_comparing_when_its_time_slice_ends() -> None:
     world = World(AllowAll(), DenyAll(), Ticking(step=shadow_module.SLICE_S / 2))
     for _ in range(10):
         world.access.allowed(READ, TOPIC, "t")

@@ -93,20 +93,22 @@ def verdict(answer: TrialAnswer) -> Verdict | tuple[str, ...]:
         ("permit(principal, action, resource) when { principal has scope }", {}, Verdict.NO_OPINION),
     ],
 )
-def test_policy_trial_names_a_missing_fact_only_if_it_affects_the_verdict(
+def test_offline_policy_check_reports_a_missing_request_attribute_only_if_it_affects_the_verdict(
     tmp_path: Path, text: str, lacks: dict[str, object], expected: object
 ) -> None:
     question = Question(U, WRITE, **lacks)  # type: ignore[arg-type]
     assert verdict(candidate(tmp_path, f'@id("x") {text};').ask(question)) == expected
 
 
-def test_policy_trial_denies_by_a_matching_forbid_although_other_facts_are_missing(tmp_path: Path) -> None:
+def test_offline_policy_check_denies_by_a_matching_forbid_although_other_attributes_are_missing(
+    tmp_path: Path,
+) -> None:
     text = """@id("no") forbid(principal == User::"u", action, resource);
     @id("maybe") permit(principal in Group::"g", action, resource) when { context.tls };"""
     assert verdict(candidate(tmp_path, text).ask(Question(U, WRITE, groups=None))) is Verdict.DENY
 
 
-def test_policy_trial_of_describe_depends_on_the_operations_that_imply_it(tmp_path: Path) -> None:
+def test_offline_policy_check_of_describe_considers_the_operations_that_imply_it(tmp_path: Path) -> None:
     describe = Action(Operation.DESCRIBE, ResourceType.TOPIC, "t")
     text = '@id("x") {}(principal, action == Action::"Write", resource) when {{ context.tls }};'
     assert verdict(candidate(tmp_path, text.format("permit")).ask(Question(U, describe))) == ("context.tls",)
@@ -117,7 +119,7 @@ def test_policy_trial_of_describe_depends_on_the_operations_that_imply_it(tmp_pa
     assert verdict(candidate(tmp_path, text.format("permit")).ask(known)) is Verdict.ALLOW
 
 
-def test_policy_trial_answers_any_resource_questions_from_policies_and_roles(tmp_path: Path) -> None:
+def test_offline_policy_check_answers_any_resource_questions_from_policies_and_roles(tmp_path: Path) -> None:
     some = Action(Operation.WRITE, ResourceType.TOPIC, WILDCARD)
     text = '@id("x") permit(principal, action, resource == Topic::"t") when { context.hour == 9 };'
     assert verdict(candidate(tmp_path, text).ask(Question(U, some))) == ("context.hour",)
@@ -128,7 +130,7 @@ def test_policy_trial_answers_any_resource_questions_from_policies_and_roles(tmp
     assert verdict(roles.ask(Question(Principal("User", "v"), some))) is Verdict.NO_OPINION
 
 
-def test_policy_trial_takes_roles_from_the_roles_file_and_from_the_question(tmp_path: Path) -> None:
+def test_offline_policy_check_takes_roles_from_the_roles_file_and_from_the_request(tmp_path: Path) -> None:
     text = '@id("x") permit(principal in Role::"writer", action, resource);'
     asked = candidate(tmp_path, text, ROLES)
     assert verdict(asked.ask(Question(U, WRITE))) is Verdict.ALLOW
@@ -141,7 +143,7 @@ def test_policy_trial_takes_roles_from_the_roles_file_and_from_the_question(tmp_
     assert verdict(candidate(tmp_path, text, None).ask(Question(U, WRITE))) == ("roles",)
 
 
-def test_policy_trial_decides_by_roles_only_if_rbac_is_enabled(tmp_path: Path) -> None:
+def test_offline_policy_check_decides_by_roles_only_if_rbac_is_enabled(tmp_path: Path) -> None:
     nothing = "// no policy\n"
     assert verdict(candidate(tmp_path, nothing, ROLES).ask(Question(U, WRITE))) is Verdict.NO_OPINION
     both = candidate(tmp_path, nothing, ROLES, rbac=True)
@@ -150,13 +152,13 @@ def test_policy_trial_decides_by_roles_only_if_rbac_is_enabled(tmp_path: Path) -
     assert verdict(both.ask(Question(U, WRITE, groups=None))) is Verdict.ALLOW, "groups could only add"
 
 
-def test_policy_trial_denied_by_one_engine_needs_no_facts_for_the_other(tmp_path: Path) -> None:
+def test_offline_policy_check_denied_by_cedar_needs_no_attributes_for_rbac(tmp_path: Path) -> None:
     text = '@id("no") forbid(principal, action == Action::"Write", resource);'
     both = candidate(tmp_path, text, ROLES, rbac=True)
     assert verdict(both.ask(Question(Principal("User", "v"), WRITE, groups=None))) is Verdict.DENY
 
 
-def test_policy_trial_checks_whether_a_question_lies_within_the_token_scope(tmp_path: Path) -> None:
+def test_offline_policy_check_tests_whether_a_request_lies_within_the_token_scope(tmp_path: Path) -> None:
     asked = Candidate(None, FileRoles(), decides_by_roles=True)
     assert asked.within_scope(Question(U, WRITE, scope=("topic:t:produce",))).allowed
     assert not asked.within_scope(Question(U, WRITE, scope=("topic:s:produce",))).allowed
@@ -164,7 +166,9 @@ def test_policy_trial_checks_whether_a_question_lies_within_the_token_scope(tmp_
     assert asked.within_scope(Question(U, some, scope=("role:producer",))).allowed
 
 
-def test_policy_trial_has_no_opinion_on_principals_and_actions_unknown_to_cedar(tmp_path: Path) -> None:
+def test_offline_policy_check_has_no_opinion_on_principals_and_actions_unknown_to_cedar(
+    tmp_path: Path,
+) -> None:
     asked = candidate(tmp_path, '@id("x") permit(principal, action, resource);')
     assert verdict(asked.ask(Question(Principal("Service", "u"), WRITE))) is Verdict.NO_OPINION
     odd = Action(Operation.CLUSTER_ACTION, ResourceType.TOPIC, "t")
@@ -196,7 +200,7 @@ def rule(
         ((rule("User:u"),), {"action": WRITE._replace(resource_name=WILDCARD)}, Verdict.ALLOW),
     ],
 )
-def test_policy_trial_decides_by_acls_or_names_the_missing_facts(
+def test_offline_policy_check_decides_by_acls_or_reports_the_missing_attributes(
     acls: tuple[AclBinding, ...], lacks: dict[str, object], expected: object
 ) -> None:
     tried = Candidate(None, FileRoles(), decides_by_roles=False, acls=acls)
@@ -204,7 +208,7 @@ def test_policy_trial_decides_by_acls_or_names_the_missing_facts(
     assert verdict(tried.ask(question)) == expected
 
 
-def test_policy_trial_of_an_acl_for_a_role_with_unknown_members_names_the_missing_fact() -> None:
+def test_offline_policy_check_of_an_acl_for_a_role_reports_that_its_members_are_unknown() -> None:
     tried = Candidate(None, None, decides_by_roles=False, acls=(rule("Role:writer"),))
     assert verdict(tried.ask(Question(U, WRITE))) == ("roles",)
     by_group = Candidate(
@@ -213,7 +217,7 @@ def test_policy_trial_of_an_acl_for_a_role_with_unknown_members_names_the_missin
     assert verdict(by_group.ask(Question(Principal("User", "v"), WRITE, groups=None))) == ("groups",)
 
 
-def test_acl_denial_wins_over_a_cedar_permit_in_a_policy_trial(tmp_path: Path) -> None:
+def test_offline_policy_check_lets_an_acl_denial_win_over_a_cedar_permit(tmp_path: Path) -> None:
     everything = rules(tmp_path, '@id("x") permit(principal, action, resource);')
     tried = Candidate(
         everything, FileRoles(), decides_by_roles=False, acls=(rule("User:u", Permission.DENY),)

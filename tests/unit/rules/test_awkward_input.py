@@ -41,7 +41,7 @@ def test_field_is_masked_under_the_names_that_other_schema_versions_give_it(fiel
         assert rules.masked(prefixed(version, b"\0\x0a\x06secret")) == prefixed(version, b"\0\x0a\x01#")
 
 
-def test_fields_name_in_another_schema_version_does_not_exempt_it_from_a_mask():
+def test_field_stays_masked_although_its_name_in_another_schema_version_is_exempt():
     rules = Rules(
         MaskField(except_=("city",)),
         MaskField(fields=("/city/street",)),

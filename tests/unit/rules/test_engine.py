@@ -37,7 +37,7 @@ def test_masks_on_write_and_on_read_change_only_the_masked_bytes_of_a_batch(code
         assert records_of(changed) == records_of(batch_of(MASKED, None, b"{}", MASKED))
 
 
-def test_a_mask_on_read_changes_nothing_that_is_stored():
+def test_read_time_mask_does_not_change_the_stored_batch():
     assert Rules(ON_READ, Validate()).write(batch_of((b"key", SECRET, [("h", b"v")]))).batch is None
 
 
@@ -111,7 +111,7 @@ def delayed(*values):
 
 
 @pytest.mark.parametrize("time", [b"0", b"1798514000000"])
-def test_a_mask_keeps_the_time_of_a_delayed_job_and_nothing_else_in_its_header(time):
+def test_masking_keeps_the_not_before_header_of_a_delayed_job_only_if_it_is_a_valid_timestamp(time):
     for apply in Rules(ON_READ).seen, Rules(ON_WRITE).stored:
         assert apply(delayed(CARD, b"1798513000000", time))[3:] == (MASKED, delayed(time)[2])
         for odd in CARD, None, b"", b"1798514000", b"+798514000000", time + b" ":
@@ -274,7 +274,7 @@ def test_rule_engine_counts_what_each_rule_has_seen_and_matched_per_call():
     assert written.counts == (4, {"r0": 2, "r1": 0, "r2": 0})
 
 
-def test_key_tokenised_as_a_whole_does_not_count_as_a_rule_match():
+def test_tokenising_an_entire_record_key_does_not_count_as_a_data_rule_match():
     rules = Rules(ON_READ, shapes={1: JSON}, subjects={"t-key": (1,)})
     assert rules.read(batch_of((prefixed(1, b'"ab"'), None))).counts.matched == {"r0": 0}
     assert rules.read(batch_of((prefixed(1, SECRET), None))).counts.matched == {"r0": 1}

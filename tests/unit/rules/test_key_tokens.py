@@ -112,7 +112,7 @@ def test_json_and_primitive_keys_are_tokenised_or_withheld_if_they_cannot_be():
         assert seen(rules, b'{"id":%s}' % word) is None
 
 
-def test_pattern_match_in_a_non_text_key_part_withholds_the_record_instead_of_zeroing_it():
+def test_pii_match_in_a_non_text_key_field_withholds_the_record_instead_of_zeroing_the_field():
     cards = MaskField(patterns=(TextPattern("credit_card"),))
     assert seen(key_rules(Shape("JSON", None), cards), b'{"id":4111111111111111}') is None
     assert (

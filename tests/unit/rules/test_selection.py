@@ -85,7 +85,7 @@ def test_dotted_name_in_a_masks_except_list_exempts_no_nested_field():
         ({"fields": ("card.pan",), "patterns": (TextPattern("credit_card"),)}, "****"),
     ],
 )
-def test_the_pattern_of_a_dotted_path_never_replaces_a_mask_that_the_rule_gives_anyway(more, expected):
+def test_partial_mask_format_for_a_dotted_path_does_not_weaken_a_full_mask_of_the_same_field(more, expected):
     config = MaskField(mask_patterns={"card.pan": "{last4}"}, **more)
     assert seen({"card": {"pan": PAN}}, config) == {"card": {"pan": expected}}
 
@@ -110,7 +110,7 @@ def test_schema_metadata_tags_select_fields_by_full_name_in_all_versions(kind, p
     assert clear_parts(rules, kind, 1) == clear_parts(rules, kind, 2) == clear
 
 
-def test_the_pattern_of_a_metadata_tag_does_not_replace_the_mask_of_a_named_field():
+def test_partial_mask_format_for_a_schema_tag_does_not_weaken_the_mask_of_a_named_field():
     shapes = {1: shape("JSON", {}, **{"**.pan": ["PII"], "$.iban": ["PII"]})}
     rules = Rules(MaskField(fields=("pan",), tags=("PII",), mask_patterns={"PII": "{last4}"}), shapes=shapes)
     masked = rules.masked(prefixed(1, json.dumps({"pan": PAN, "iban": PAN}).encode()))

@@ -120,7 +120,7 @@ def test_avro_blocks_lose_their_sizes_only_when_something_is_masked():
     assert walk(walker(schema, fields=("b",)), payload) is None
 
 
-def test_avro_walker_passes_unmasked_strings_bytes_and_keys_to_the_hook():
+def test_avro_masking_passes_unmasked_strings_bytes_and_map_keys_to_the_text_scanner():
     class Hook(TextHook):
         def __init__(self):
             self.seen = []
@@ -174,20 +174,20 @@ def test_primitive_avro_value_is_valid_but_has_no_field_to_mask(schema, payload)
         (["null", "R"], b"\2" * 64 + b"\0", "levels of nesting"),
     ],
 )
-def test_avro_walker_names_the_field_that_violates_the_schema(type, payload, problem):
+def test_avro_masker_names_the_field_that_violates_the_schema(type, payload, problem):
     with pytest.raises(NotUnderstood, match=problem) as refusal:
         walk(walker(record(field("a", type))), payload)
     assert refusal.value.field.startswith("/a")
 
 
-def test_avro_walker_refuses_trailing_bytes_and_keeps_none_for_the_next_value():
+def test_avro_masker_refuses_trailing_bytes_and_keeps_none_for_the_next_value():
     masking = walker(record(field("b", "string"), field("a", "string")), fields=("a",))
     with pytest.raises(NotUnderstood, match="bytes follow"):
         walk(masking, b"\2b\2a\2x")
     assert walk(masking, b"\0\0") == b"\0\x08****"
 
 
-def test_endless_pointers_of_a_recursive_avro_type_do_not_exhaust_the_walker():
+def test_avro_masking_of_a_deeply_recursive_value_keeps_a_bounded_number_of_field_paths():
     def tree(depth):
         return b"\0\0" + b"\2x" if depth == 0 else (b"\2" + tree(depth - 1)) * 2 + b"\2x"
 
@@ -198,5 +198,5 @@ def test_endless_pointers_of_a_recursive_avro_type_do_not_exhaust_the_walker():
     assert len(masking._places) < 3000
 
 
-def test_zero_byte_avro_type_that_doubles_sixty_times_is_walked_in_one_step():
+def test_avro_masking_skips_an_exponentially_nested_zero_byte_type_in_one_step():
     assert walk(walker(chain(60, "a", "b", first="null"), fields=("a",)), written("int", 60)) is None

@@ -145,7 +145,7 @@ def test_protobuf_masking_changes_only_the_selected_fields(text, seed):
 
 @both
 @pytest.mark.parametrize("seed", SEEDS)
-def test_protobuf_walker_refuses_damaged_bytes_or_reads_them_as_the_library_does(text, seed):
+def test_protobuf_masker_refuses_damaged_bytes_or_reads_them_as_the_library_does(text, seed):
     dice = random.Random(seed)
     verdicts = set()
     for _ in range(5):
@@ -231,7 +231,7 @@ def test_unknown_protobuf_fields_and_any_contents_are_dropped_only_under_masks()
     assert walked(walker(PROTO3, masking=False), payload) == payload
 
 
-def test_protobuf_walker_passes_unmasked_strings_to_the_hook_and_adjusts_lengths():
+def test_protobuf_masking_passes_unmasked_strings_to_the_text_scanner_and_adjusts_lengths():
     seen = []
 
     class Hook(TextHook):
@@ -279,13 +279,13 @@ def nested(levels):
         (b"\xd2\x0f\3abc", "beyond", "many_double"),
     ],
 )
-def test_protobuf_walker_error_names_the_field(payload, problem, field):
+def test_protobuf_masker_error_names_the_field(payload, problem, field):
     with pytest.raises(NotUnderstood, match=problem) as refusal:
         walked(walker(PROTO2, masking=False), payload)
     assert refusal.value.field == field
 
 
-def test_protobuf_walker_limits_nesting_and_the_library_refuses_what_is_cut_off():
+def test_protobuf_masking_refuses_too_deeply_nested_or_truncated_messages():
     assert walked(walker(PROTO3, "word"), nested(64)).endswith(b"****")
     with pytest.raises(NotUnderstood, match="deeper than 64"):
         walked(walker(PROTO3), nested(65))

@@ -130,7 +130,7 @@ def test_adding_an_already_implied_type_keeps_a_json_schema_compatible(combinati
     assert rules(old, new) == rules(new, old) == []
 
 
-def test_only_an_open_json_object_may_require_an_unlisted_name_in_place_of_a_listed_one():
+def test_json_schema_may_swap_a_required_property_for_an_undeclared_one_only_if_the_object_is_open():
     old, new, rest = opened(["a"], a=TEXT), opened(["b"], a=TEXT), {"additionalProperties": TEXT}
     assert rules(old, new) == []
     assert (
@@ -160,7 +160,7 @@ def test_json_schema_compatibility_sees_changes_inside_a_reference():
     assert "TYPE_NARROWED" in message and "#/properties/amount" in message
 
 
-def test_json_compatibility_rechecks_results_assumed_during_a_recursive_comparison():
+def test_json_schema_compatibility_finds_a_type_change_inside_mutually_recursive_definitions():
     def schema(leaf, first):
         node = closed(link={"$ref": "#/definitions/link"}, leaf=leaf)
         definitions = {"node": node, "link": closed(node={"$ref": "#/definitions/node"})}

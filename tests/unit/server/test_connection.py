@@ -30,7 +30,7 @@ async def wired() -> AsyncIterator[Wired]:
 
 
 @pytest.mark.parametrize(("batches", "overlaps"), [(250, True), (2_500, False)])
-async def test_long_produce_overlaps_with_the_next_request_unless_it_is_very_long(
+async def test_connection_handles_the_next_request_during_a_large_produce_unless_that_is_very_large(
     wired: Wired, batches, overlaps
 ) -> None:
     started = []
@@ -125,7 +125,9 @@ async def test_connection_stops_reading_from_a_peer_that_reads_no_responses(wire
     assert await wired.answers(100) == list(range(100))
 
 
-async def test_a_large_frame_holds_its_memory_until_it_is_answered(wired: Wired) -> None:
+async def test_large_request_frame_counts_against_the_memory_budget_until_it_is_answered(
+    wired: Wired,
+) -> None:
     whole = produce(1, 5 * MIB)
     await wired.send(whole)
     await wired.arrived(1)
@@ -205,7 +207,7 @@ async def test_unauthenticated_connections_have_a_separate_memory_budget() -> No
     await wired.end()
 
 
-async def test_a_cancelled_request_gives_back_the_memory_of_its_answer(wired: Wired) -> None:
+async def test_cancelled_request_releases_the_memory_reserved_for_its_response(wired: Wired) -> None:
     responses = MemoryBudget(MIB)
 
     async def reading(context: RequestContext, _request: Any) -> Any:
@@ -379,7 +381,9 @@ async def test_closing_connection_stops_waiting_once_its_session_is_ended(
     assert wired.session.closing == "the session expired", "the first reason is the one that is recorded"
 
 
-async def test_socket_reads_with_hardly_any_data_also_end_a_connections_turn(wired: Wired) -> None:
+async def test_connection_yields_the_event_loop_after_a_few_socket_reads_with_hardly_any_data(
+    wired: Wired,
+) -> None:
     """As of a peer that puts a byte between messages of TLS, which cost as much as data."""
     reads = 0
 

@@ -14,7 +14,7 @@ rustls = pytest.importorskip("rivven.server.rustls")
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells how much room a socket has")
-def test_full_socket_limits_rustls_to_the_usual_amount_of_encrypted_data(tmp_path, monkeypatch):
+def test_rustls_encrypts_no_extra_data_ahead_while_the_socket_is_full(tmp_path, monkeypatch):
     monkeypatch.setattr(rustls, "SEND_BYTES", RECORD_BYTES)
     server, batches = Server(tmp_path), random.Random(1).randbytes(100_000)
     with Link(server, "rustls") as link:

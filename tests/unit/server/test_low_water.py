@@ -144,13 +144,17 @@ def run(request):
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-async def test_low_water_mark_without_its_timer_delivers_frames_at_size_boundaries(engine, pki):
+async def test_socket_low_water_mark_never_stalls_frames_of_boundary_sizes_even_without_its_timer(
+    engine, pki
+):
     async with Sender(engine, pki) as sender:
         await deliver_edges(sender)
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-async def test_low_water_test_detects_a_mark_that_is_too_high(engine, pki, monkeypatch):
+async def test_socket_low_water_test_detects_a_stall_when_the_mark_is_one_byte_too_high(
+    engine, pki, monkeypatch
+):
     """Plaintext is off by one byte, and TLS forgets its partial record."""
     async with Sender(engine, pki) as sender:
         monkeypatch.setattr(type(sender.transport), "held", lambda self: self.pending() - (engine == "plain"))
@@ -161,7 +165,9 @@ async def test_low_water_test_detects_a_mark_that_is_too_high(engine, pki, monke
 @pytest.mark.nightly
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("engine", ENGINES)
-async def test_low_water_mark_without_its_timer_delivers_every_frame_and_record_size(engine, pki):
+async def test_socket_low_water_mark_never_stalls_any_frame_or_tls_record_size_even_without_its_timer(
+    engine, pki
+):
     """Beyond these sizes the mark is its maximum. The pause leaves TLS all of a record but one byte."""
     async with Sender(engine, pki) as sender:
         for record in range(1, RECORD_BYTES + 1):
@@ -172,7 +178,9 @@ async def test_low_water_mark_without_its_timer_delivers_every_frame_and_record_
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-def test_bytes_accumulate_until_the_timer_lowers_the_low_water_mark(engine, pki, run, monkeypatch):
+def test_socket_bytes_accumulate_unread_until_a_timer_lowers_the_receive_low_water_mark(
+    engine, pki, run, monkeypatch
+):
     async def scenario():
         async with Sender(engine, pki) as sender:
             stream, connection = sender.stream(produce(1, LARGE), 1000), sender.wired.connection
@@ -197,7 +205,9 @@ def test_bytes_accumulate_until_the_timer_lowers_the_low_water_mark(engine, pki,
 
 @pytest.mark.parametrize("engine", ENGINES)
 @pytest.mark.parametrize("how", ["half", "whole", "reset"])
-def test_end_of_stream_is_noticed_below_the_low_water_mark(engine, how, pki, run):
+def test_peer_close_is_noticed_although_fewer_bytes_than_the_socket_low_water_mark_arrived(
+    engine, how, pki, run
+):
     async def scenario():
         async with Sender(engine, pki) as sender:
             await sender.send(sender.stream(produce(1, LARGE))[:20_000])
@@ -222,7 +232,7 @@ async def test_receive_buffer_smaller_than_the_low_water_mark_does_not_stall(eng
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-async def test_unauthenticated_peer_gets_no_low_water_mark_and_no_larger_buffer(engine, pki):
+async def test_unauthenticated_peer_gets_no_socket_low_water_mark_and_no_larger_receive_buffer(engine, pki):
     async with Sender(engine, pki, known=False) as sender:
         before = sender.theirs.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF)
         await sender.send(sender.stream(produce(1, 500_000), 1000)[:3000])
@@ -231,7 +241,7 @@ async def test_unauthenticated_peer_gets_no_low_water_mark_and_no_larger_buffer(
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-async def test_frame_waiting_for_memory_gets_no_low_water_mark_until_it_is_read(engine, pki):
+async def test_socket_low_water_mark_is_not_raised_while_a_frame_waits_for_memory(engine, pki):
     async with Sender(engine, pki) as sender:
         leases = []
         sender.wired.requests.take_whole(40 << 20, leases.append, "another")
@@ -246,7 +256,7 @@ async def test_frame_waiting_for_memory_gets_no_low_water_mark_until_it_is_read(
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-async def test_a_frame_that_ends_while_the_connection_is_muted_is_read_afterwards(engine, pki):
+async def test_frame_completed_while_its_connection_is_throttled_is_read_afterwards(engine, pki):
     async with Sender(engine, pki) as sender:
         stream, connection = sender.stream(produce(1, 40_000), 1000), sender.wired.connection
         await sender.send(stream[:3000])
@@ -268,7 +278,7 @@ class Options:
             raise self._error
 
 
-async def test_low_water_mark_is_set_rarely_for_a_large_message_and_never_for_a_small_one():
+async def test_socket_low_water_mark_is_set_rarely_for_a_large_frame_and_never_for_a_small_one():
     water = LowWater(options := Options(), asyncio.get_running_loop())
     for missing in (100, 0, MARK_BYTES_MIN - 1, -RECORD_BYTES, LARGE, 2 * MARK_BYTES_MAX, 50_000, 0, 0):
         water.expect(missing)
@@ -277,7 +287,7 @@ async def test_low_water_mark_is_set_rarely_for_a_large_message_and_never_for_a_
     assert options.marks == [MARK_BYTES_MAX, 50_000, 1]
 
 
-async def test_timer_lowers_a_low_water_mark_that_was_set_after_it_started(monkeypatch):
+async def test_running_timer_also_lowers_a_socket_low_water_mark_that_was_set_after_it_started(monkeypatch):
     water = LowWater(options := Options(), asyncio.get_running_loop())
     for seconds, missing in ((0.001, LARGE), (0.02, 50_000)):
         monkeypatch.setattr(low_water, "MARK_SECONDS_MAX", seconds)
@@ -285,14 +295,14 @@ async def test_timer_lowers_a_low_water_mark_that_was_set_after_it_started(monke
     await until(lambda: options.marks == [MARK_BYTES_MAX, 50_000, 1])
 
 
-async def test_low_water_option_is_tried_only_once_on_a_system_that_refuses_it():
+async def test_socket_low_water_option_is_tried_only_once_on_a_system_that_refuses_it():
     water = LowWater(options := Options(PermissionError()), asyncio.get_running_loop())
     for missing in (LARGE, 50_000, 0):
         water.expect(missing)
     assert (len(options.marks), water.mark) == (1, 1)
 
 
-async def test_low_water_mark_is_used_only_on_systems_that_wake_the_reader(monkeypatch):
+async def test_socket_low_water_mark_is_used_only_on_kernels_that_support_it_correctly(monkeypatch):
     assert is_honoured("linux", "4.18.0-553.el8_10.x86_64") and is_honoured("linux", "6.1.0")
     assert not any(is_honoured(*each) for each in [("linux", "4.4.0"), ("linux", ""), ("darwin", "24.1.0")])
     monkeypatch.setattr(low_water, "_HONOURED", False)

@@ -47,7 +47,7 @@ async def flood_beside(connect, realm):
 
 
 @pytest.mark.parametrize("realm", ["quiet/prod", ""])
-async def test_tenants_queued_requests_pause_until_a_neighbours_produce_is_answered(
+async def test_flooding_tenants_requests_pause_until_another_tenants_produce_is_answered(
     connect, monkeypatch, realm
 ):
     monkeypatch.setattr(pacing, "PAUSE_SECONDS_MAX", 60)
@@ -61,12 +61,12 @@ async def test_unanswered_produce_does_not_pause_other_tenants_forever(connect):
     await (await flood_beside(connect, "quiet/prod")).arrived(41)
 
 
-async def test_tenant_without_neighbours_is_not_paused_by_its_own_produce(connect, monkeypatch):
+async def test_tenants_requests_are_not_paused_for_its_own_produce_in_another_namespace(connect, monkeypatch):
     monkeypatch.setattr(pacing, "PAUSE_SECONDS_MAX", 60)
     await (await flood_beside(connect, "loud/test")).arrived(41)
 
 
-async def test_tenant_gets_long_loop_turns_only_until_another_tenant_produces(connect):
+async def test_tenant_gets_long_event_loop_time_slices_only_until_another_tenant_produces(connect):
     async def turn_of(realm):
         turn = asyncio.get_running_loop().create_future()
         quiet.dispatch.line_up(Principal("User", "alice", realm), turn.set_result)
@@ -80,7 +80,9 @@ async def test_tenant_gets_long_loop_turns_only_until_another_tenant_produces(co
     assert await turn_of("loud/prod") == SHARED_TURN_S
 
 
-async def test_request_flood_is_read_in_small_pieces_until_two_reads_were_short(connect, monkeypatch):
+async def test_flooding_connection_is_read_in_small_chunks_until_two_reads_return_little(
+    connect, monkeypatch
+):
     loud, receive, sizes = connect("loud/prod"), PlainTransport.receive_into, []
     await loud.send(FLOOD)
     await loud.arrived(20)

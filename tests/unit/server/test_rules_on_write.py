@@ -46,7 +46,7 @@ async def test_produce_makes_no_data_rule_call_when_there_is_no_rule_on_write(no
     assert await calls_of_a_repeated_produce(masked_on_read) == calls
 
 
-async def test_busy_rule_engine_stores_nothing_and_lets_the_producer_retry(nodes):  # noqa: F811
+async def test_produce_gets_a_retriable_error_and_stores_nothing_while_data_rule_workers_are_busy(nodes):  # noqa: F811
     node, workers = await nodes(), Workers()
     cover(node, Validate(), workers)
     batch = bytes(build_batch([Record(0, NOW_MS, None, b"{}", [])], codec=CODECS["gzip"]))

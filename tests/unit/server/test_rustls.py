@@ -250,14 +250,14 @@ def test_rustls_sends_buffers_in_full_tls_records(server, link, sizes):
     assert talk.read() == b"".join(pieces)
 
 
-def test_rustls_session_accepts_records_per_key_only_if_it_equals_its_own_limit(server, link):
+def test_rustls_session_refuses_a_records_per_key_limit_that_differs_from_its_own(server, link):
     limits = {"first_read_bytes": 1, "dataless_bytes_max": 1, "ciphertext_per_data": 1}
     rivven_raft.TlsSession(link.socket, server.settings_for(""), **limits, records_per_key=1 << 24)
     with pytest.raises(ValueError, match="rustls updates a key after"):
         rivven_raft.TlsSession(link.socket, server.settings_for(""), **limits, records_per_key=3)
 
 
-def test_connection_on_the_ssl_engine_closes_before_its_key_is_used_up(server, monkeypatch):
+def test_python_ssl_connection_closes_before_exceeding_the_byte_limit_of_its_tls_key(server, monkeypatch):
     monkeypatch.setattr("rivven.server.transport.BYTES_PER_KEY", 3000)
     with Link(server, "ssl") as link:
         talk = link.connect(server.client_context())
@@ -294,7 +294,7 @@ def test_each_rustls_cipher_suite_carries_data_both_ways(server, suite):
             assert (client.stdout.read(4), transport.engine) == (b"pong", "rustls")
 
 
-def test_rustls_reads_little_until_the_peer_has_sent_real_data(server, link):
+def test_rustls_limits_its_first_reads_until_the_peer_has_sent_application_data(server, link):
     talk, buffer = link.connect(server.client_context()), memoryview(bytearray(1 << 20))
     link.socket.sendall(b"".join(talk.records(bytes(1000)) for _ in range(100)))
     sizes = [link.transport.receive_into(buffer) for _ in range(3)]

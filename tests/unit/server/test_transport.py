@@ -80,7 +80,7 @@ def tls_pair(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[T
     client.close()
 
 
-def test_one_receive_call_reads_every_available_tls_record(
+def test_tls_transport_reads_every_available_record_in_one_receive_call(
     tls_pair: tuple[TlsTransport, ssl.SSLSocket],
 ) -> None:
     transport, client = tls_pair
@@ -95,7 +95,7 @@ def test_one_receive_call_reads_every_available_tls_record(
     assert not wait.value.needs_write
 
 
-def test_one_receive_call_reads_no_more_than_the_buffer_or_the_turn_allows(
+def test_tls_transport_reads_no_more_per_call_than_the_buffer_or_the_read_limit_allows(
     tls_pair: tuple[TlsTransport, ssl.SSLSocket], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     transport, client = tls_pair

@@ -85,7 +85,7 @@ def test_signed_statement_of_one_domain_is_invalid_in_another():
     assert s.follow(pinned, [statement]) == pinned
 
 
-def test_signing_key_succession_leads_only_forwards_from_the_pinned_key():
+def test_wasm_signing_key_rotation_chain_trusts_only_successors_of_the_pinned_key():
     keys = [s.public_of(key) for key in (VENDOR, CLUSTER, NEXT)]
     chain = [s.succession(VENDOR, keys[1]), "noise", s.succession(CLUSTER, keys[2])]
     chain.append(s.succession(VENDOR, s.public_of(STRANGER)))

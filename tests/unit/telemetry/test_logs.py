@@ -201,7 +201,7 @@ def test_third_party_library_never_logs_at_debug_level(stream: io.StringIO) -> N
 
 
 @pytest.mark.parametrize("format_name", ["json", "human"])
-def test_recent_lines_have_no_message_text_from_library_logs_or_exceptions(
+def test_recent_log_buffer_has_no_message_text_from_library_logs_or_exceptions(
     stream: io.StringIO, format_name: str
 ) -> None:
     configure_logging(format_name, "info", stream)
@@ -212,11 +212,11 @@ def test_recent_lines_have_no_message_text_from_library_logs_or_exceptions(
     except KeyError:
         get_logger("rivven.test").exception("failed")
     assert CANARY not in recent_log()
-    for kept in ("asyncio", "KeyError < ", "test_recent_lines_have", "caused by ValueError"):
+    for kept in ("asyncio", "KeyError < ", "test_recent_log_buffer", "caused by ValueError"):
         assert kept in recent_log()
 
 
-def test_flood_of_recent_log_lines_is_bounded_and_spares_other_severities() -> None:
+def test_recent_log_buffer_is_bounded_and_a_debug_flood_evicts_no_other_severities() -> None:
     recent = RecentLines()
     for level, line in [
         (logging.ERROR, "first"),

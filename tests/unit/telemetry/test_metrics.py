@@ -38,7 +38,7 @@ def test_histogram_quantiles_are_bucket_upper_bounds() -> None:
     assert histogram.quantile(0.999) == float("inf")
 
 
-def test_gauges_are_set_or_read_from_their_source() -> None:
+def test_metric_gauge_returns_its_set_value_or_that_of_its_callback() -> None:
     gauge = Gauge()
     gauge.set(3)
     gauge.add(-1)

@@ -23,7 +23,7 @@ def series(board, metrics):
     return {(each.name, *labels): gauge.value for each in families for labels, gauge in each.children()}
 
 
-def test_source_without_recent_reports_is_shown_as_silent_and_loses_its_figures():
+def test_source_connector_without_recent_reports_is_shown_as_silent_and_loses_its_metrics():
     board, metrics = Board(), Metrics()
     board.keep(SHOP, SourceFacts("a", "streaming", lag_bytes=7))
     assert series(board, metrics) == {
@@ -40,7 +40,7 @@ def test_source_without_recent_reports_is_shown_as_silent_and_loses_its_figures(
     assert not series(board, metrics)
 
 
-def test_source_status_comes_from_the_active_runner_until_it_goes_silent():
+def test_source_connector_status_comes_from_the_active_runner_until_it_stops_reporting():
     board = Board()
     board.keep(SHOP, SourceFacts("a", "streaming"))
     for state in ("standby", "stopped", "ended"):
@@ -54,7 +54,7 @@ def test_source_status_comes_from_the_active_runner_until_it_goes_silent():
     assert board.shop().state == "ended"
 
 
-def test_tenant_evicts_only_its_own_source_reports_which_are_deleted_with_it(monkeypatch):
+def test_tenant_at_the_limit_of_source_connector_reports_evicts_only_its_own(monkeypatch):
     monkeypatch.setattr(source_board, "SOURCES_MAX", 3)
     board, facts = Board(), SourceFacts("a", "streaming")
     board.keep(SHOP, facts)
@@ -70,7 +70,7 @@ def test_tenant_evicts_only_its_own_source_reports_which_are_deleted_with_it(mon
     ]
 
 
-def test_root_user_evicts_only_its_own_source_reports(monkeypatch):
+def test_user_at_the_limit_of_source_connector_reports_evicts_only_its_own(monkeypatch):
     monkeypatch.setattr(source_board, "SOURCES_MAX", 3)
     board = Board()
     board.keep(SHOP, SourceFacts("a", "streaming", principal="User:shop"))

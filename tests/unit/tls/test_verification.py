@@ -174,7 +174,9 @@ def test_tls_verify_reports_a_certificate_not_meant_for_servers(shop: Workshop) 
     assert bad(judged(config(shop.pair("127.0.0.1", profile="node")))) == []
 
 
-def test_tls_verify_reports_that_a_client_of_another_ca_would_refuse(shop: Workshop, tmp_path: Path) -> None:
+def test_tls_verify_reports_a_server_certificate_that_the_given_client_ca_does_not_trust(
+    shop: Workshop, tmp_path: Path
+) -> None:
     stranger = Workshop(tmp_path, "Stranger")
     found = judged(config(shop.pair("127.0.0.1")), stranger.ca)
     only(found, PROBLEM, "server.tls.cert_path", "127.0.0.1: a client refuses it: unable to get local issuer")

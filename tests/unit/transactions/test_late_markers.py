@@ -62,7 +62,7 @@ async def leader():
     return await Leader().start()
 
 
-async def test_call_that_its_retry_overtakes_while_it_waits_is_refused(leader):
+async def test_delayed_transaction_marker_write_is_refused_once_its_retry_has_completed(leader):
     late = asyncio.ensure_future(leader.call(1))
     await leader.plane.settle()
     assert await leader.plane.run(leader.call(2)) == [ErrorCode.NONE]
@@ -72,7 +72,7 @@ async def test_call_that_its_retry_overtakes_while_it_waits_is_refused(leader):
     assert codes == [ErrorCode.REQUEST_TIMED_OUT]
 
 
-async def test_marker_of_a_shard_that_is_loaded_again_while_it_waits_is_not_written(leader):
+async def test_delayed_transaction_marker_is_not_written_after_its_coordinator_was_reloaded(leader):
     old_shard = SimpleNamespace(serves=True)
     late = asyncio.ensure_future(leader.deliver(lambda: old_shard.serves))
     await leader.plane.settle()
@@ -83,7 +83,7 @@ async def test_marker_of_a_shard_that_is_loaded_again_while_it_waits_is_not_writ
     assert leader.partition.has_open_transaction(PRODUCER.id, PRODUCER.epoch)
 
 
-async def test_call_that_waits_and_is_not_overtaken_ends_the_transaction(leader):
+async def test_delayed_transaction_marker_write_ends_the_transaction_if_no_retry_overtook_it(leader):
     leader.begin_next_transaction()
     waiting = asyncio.ensure_future(leader.call(1))
     await leader.plane.settle()

@@ -96,7 +96,7 @@ def test_one_users_open_transaction_partitions_leave_room_for_another_user():
     assert ask(machines[0], EndTransaction("a0", ProducerEpoch(1, 0), True)) == ProducerEpoch(1, 0)
 
 
-def test_at_a_full_share_a_new_transactional_id_replaces_the_users_oldest_after_an_hour():
+def test_user_at_the_transactional_id_limit_can_replace_its_oldest_id_after_an_hour():
     machine = node(ids_bytes_max=41_000)[0]
     init(machine, "other's", "other"), init(machine, "nobody's", "")
     answers = [init(machine, f"f{number:04}", "flink") for number in range(100)]

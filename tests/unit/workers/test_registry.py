@@ -12,7 +12,7 @@ from rivven.workers.pool import WorkerPool
 from rivven.workers.registry import JOBS, register_jobs
 
 
-def test_second_module_cannot_take_the_name_of_a_job() -> None:
+def test_registering_a_worker_job_name_twice_is_refused() -> None:
     with pytest.raises(ValueError, match="answer_ready is already registered"):
         register_jobs("rivven.records.search", "answer_ready")
     assert JOBS["answer_ready"] == "rivven.workers.jobs"

@@ -25,7 +25,9 @@ from rivven.cluster.metadata.nodes import Node
         ("up/a up/a up/b up/b", {1, 3, 4}, 3, {1, 3, 4}),
     ],
 )
-def test_voter_choice_follows_node_states_and_racks_and_is_stable(states, voters, most, chosen):
+def test_quorum_voters_are_chosen_by_node_state_and_rack_and_the_choice_is_stable(
+    states, voters, most, chosen
+):
     nodes, gone = [], set()
     for key, (state, _, rack) in enumerate((word.partition("/") for word in states.split()), 1):
         member, alive = key * (state != "replaced"), state in ("up", "drained")

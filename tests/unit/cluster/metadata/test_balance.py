@@ -127,7 +127,7 @@ def test_rebalance_evens_out_bytes_where_replica_counts_are_already_even():
     assert plan(controller, disks_of(controller, sizes)) == []
 
 
-def test_rebalance_does_not_drive_small_partitions_off_the_node_of_a_huge_one():
+def test_rebalance_does_not_move_small_partitions_off_the_node_that_holds_a_huge_one():
     controller = Controller(2)
     sizes = {controller.partition(1): 5000} | {controller.partition(1 + key % 2): 1 for key in range(1, 10)}
     assert plan(controller, disks_of(controller, sizes)) == []
@@ -157,7 +157,7 @@ def test_rebalance_spreads_empty_partitions_even_over_nearly_full_disks():
         assert len(plan(controller, disks)) == moves
 
 
-def test_a_machine_with_more_processes_gets_no_more_replicas():
+def test_rebalance_gives_a_machine_with_more_broker_processes_no_more_replicas():
     controller = Controller(2)
     controller.image.nodes.level = PROCESSES_LEVEL
     controller.topic(12, 1)

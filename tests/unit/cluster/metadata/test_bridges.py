@@ -50,7 +50,7 @@ def mirrored(machine):
     return machine.image.topics["orders"].topic_id
 
 
-def test_only_the_bridge_sets_a_mirrors_partitions_and_the_sources_settings(machine, mirrored):
+def test_only_the_bridge_can_change_a_mirror_topics_partition_count_and_mirrored_settings(machine, mirrored):
     assert machine.image.topics["orders"].configs == {"retention.ms": "-1"}
     with pytest.raises(RivvenError, match="is a mirror"):
         run(machine, CreatePartitions("orders", 3))
@@ -64,7 +64,9 @@ def test_only_the_bridge_sets_a_mirrors_partitions_and_the_sources_settings(mach
     assert not follow(machine, orders=grown).commands
 
 
-def test_late_bridge_command_does_not_reach_a_topic_that_took_the_mirrors_name(machine, mirrored):
+def test_late_bridge_command_does_not_affect_an_ordinary_topic_recreated_under_the_mirrors_name(
+    machine, mirrored
+):
     image, grown = machine.image, {"orders": SourceTopic(THEIRS, 3)}
     [(_, late)] = plan_topics(WEST, grown, image, {}, uuid4).commands
     run(machine, DeleteTopic(mirrored))
@@ -126,7 +128,7 @@ def test_mirror_never_guesses_a_source_setting_that_decides_about_deletion(machi
     assert name in follow(machine, orders=SourceTopic(THEIRS, 1, {name: "sometimes"})).problems["orders"]
 
 
-def test_accepted_mirror_gap_applies_to_one_stop_of_the_named_topic(machine, mirrored):
+def test_accepting_a_mirror_gap_resumes_only_the_current_stop_of_the_named_topic(machine, mirrored):
     def accept(reason, partition=0):
         run(machine, StopMirror(mirrored, partition, reason))
         move(machine, "following", accept_gaps=("ord*",))
@@ -156,7 +158,7 @@ def test_accepted_mirror_gap_applies_to_one_stop_of_the_named_topic(machine, mir
     assert copy.mirrors == machine.image.mirrors
 
 
-def test_bridge_gaps_and_checkpoints_need_the_cluster_level(machine, mirrored):
+def test_bridge_gap_and_checkpoint_commands_are_refused_below_their_cluster_level(machine, mirrored):
     run(machine, StopMirror(mirrored, 0, "a reason"))
     nodes = machine.image.of(Nodes)
     nodes.by_id[1], nodes.level = Node(1, 1, "", ""), GAPS_LEVEL - 1
@@ -191,7 +193,7 @@ def test_bridge_promotion_can_be_repeated_and_only_its_last_step_ends_the_mirror
     assert not machine.image.mirrors
 
 
-def test_a_deleted_bridge_closes_its_mirrors_first(machine, mirrored):
+def test_deleting_a_bridge_ends_mirroring_first_and_keeps_the_mirrored_topics(machine, mirrored):
     run(machine, StopMirror(mirrored, 1, "a reason"))
     run(machine, DeleteBridge("west", ID))
     copy = MetadataImage()

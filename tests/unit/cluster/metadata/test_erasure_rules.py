@@ -105,7 +105,7 @@ def test_changed_policy_fails_an_erasure_order_before_it_starts():
     assert "cleanup.policy of t has changed" in desk.family.status["0-a"].failure
 
 
-def test_started_erasure_order_counts_as_a_trim_and_is_cancelled_only_by_abandoning():
+def test_started_erasure_order_counts_as_a_topic_trim_and_can_be_cancelled_only_with_abandon():
     (desk := OrderDesk()).order("0-a")
     desk.do(WatchTrims(TOPIC_ID))
     desk.do(StartErasure("0-a"))
@@ -117,7 +117,7 @@ def test_started_erasure_order_counts_as_a_trim_and_is_cancelled_only_by_abandon
     assert desk.family.status["0-a"].state == "failed"
 
 
-def test_erasure_tombstones_are_bounded_void_earlier_reports_and_survive_a_snapshot():
+def test_recorded_erasure_tombstones_are_bounded_reset_progress_reports_and_survive_a_snapshot():
     (desk := OrderDesk(cleanup_policy="compact")).order("0-a")
     desk.do(StartErasure("0-a"))
     desk.report("0-a", DISKS)

@@ -58,7 +58,7 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> MetadataMachine:
     return MetadataMachine(BrokerValues(1, {}))
 
 
-def test_command_of_a_metadata_extension_family_is_decided_journaled_and_read_back(
+def test_command_of_a_metadata_extension_is_applied_journaled_and_included_in_snapshots(
     machine: MetadataMachine,
 ) -> None:
     outcome = machine.decide(Paint("red"), 7, now_ms=42)

@@ -65,7 +65,7 @@ def test_schema_registry_refuses_a_mirrored_schema_that_it_would_not_register(ma
         run(machine, lie)
 
 
-def test_a_restored_mirror_has_its_inherited_masks_as_ordinary_rules(machine):
+def test_undeleted_mirror_topic_keeps_its_inherited_masks_as_ordinary_data_rules(machine):
     run(machine, CreateBridge(WEST))
     follow(machine, orders=SourceTopic(THEIRS, 1))
     image, topic_id = machine.image, machine.image.topics["orders"].topic_id
@@ -76,12 +76,12 @@ def test_a_restored_mirror_has_its_inherited_masks_as_ordinary_rules(machine):
     assert not image.inherited
 
 
-def test_chain_of_mirrors_passes_on_the_schema_ids_that_a_masked_topic_reserves(machine):
+def test_chained_bridges_pass_on_the_schema_ids_reserved_for_a_masked_topic(machine):
     run(machine, CopySchemas(((VERSION, SCHEMA),), ((9, "e" * 64),)))
     assert terms_of("orders", (CARDS,), machine.image.of(Subjects), ()).other_ids == ((9, "e" * 64),)
 
 
-def test_inherited_mask_brings_all_versions_of_a_referenced_subject(machine):
+def test_bridge_copies_all_versions_of_a_referenced_schema_along_with_a_mask(machine):
     for number in (1, 2):
         card = replace(SCHEMA, id=number, guid=UUID(int=number), digest=str(number) * 64)
         run(machine, CopySchemas(((SubjectVersion("card", number, number), card),)))
@@ -91,7 +91,7 @@ def test_inherited_mask_brings_all_versions_of_a_referenced_subject(machine):
         assert [schema.id for _, schema in terms.versions] == ids
 
 
-def test_inherited_mask_brings_a_record_subject_that_shares_the_topics_schema(machine):
+def test_bridge_copies_a_record_name_subject_that_shares_the_masked_topics_schema(machine):
     new = replace(SCHEMA, type="AVRO")
     old = replace(new, id=1, guid=UUID(int=1), digest="1" * 64)
     for subject, number, schema in (("shop.Order", 1, old), ("shop.Order", 2, new), ("other-value", 1, new)):
@@ -102,7 +102,7 @@ def test_inherited_mask_brings_a_record_subject_that_shares_the_topics_schema(ma
         assert [version.subject for version, _ in terms.versions] == ["orders-value", *more]
 
 
-def test_false_schema_digest_in_one_namespace_does_not_change_how_another_is_masked(machine):
+def test_forged_schema_digest_in_one_namespace_does_not_affect_masking_in_another(machine):
     run(machine, CreateTenant(Tenant("acme")))
     run(machine, CopySchemas(((VERSION, SCHEMA),)))
     run(machine, InRealm(REALM, 2, CopySchemas(((VERSION, replace(SCHEMA, text="false")),))))

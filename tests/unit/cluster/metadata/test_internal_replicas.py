@@ -71,7 +71,7 @@ def test_replica_count_of_internal_topics_follows_machines_not_processes():
 @pytest.mark.parametrize(
     ("target", "follows"), [((5, 4, 3, 2, 1), True), ((1, 2, 3), False), (None, False), ((1, 9, 3), True)]
 )
-def test_internal_topic_stops_following_the_voters_only_if_its_replica_count_is_changed(target, follows):
+def test_replica_count_of_an_internal_topic_stays_automatic_until_the_operator_changes_it(target, follows):
     cluster = Cluster()
     cluster.move(FIVE, supervised=True)
     cluster.move(target)
@@ -82,7 +82,7 @@ def test_internal_topic_stops_following_the_voters_only_if_its_replica_count_is_
     assert follows_voters(restored.topics[NAME]) is follows
 
 
-def test_automatic_plan_for_an_internal_topic_yields_to_the_operator_but_keeps_three_replicas():
+def test_automatic_replication_of_an_internal_topic_yields_to_the_operator_but_keeps_three_replicas():
     cluster = Cluster()
     cluster.do(ChooseReplicas(cluster.own[0], "operator"))
     assert "operator" in str(cluster.move(FIVE, supervised=True))
@@ -91,7 +91,7 @@ def test_automatic_plan_for_an_internal_topic_yields_to_the_operator_but_keeps_t
     assert (cluster.row(cluster.own).target, cluster.follows) == ((1, 2, 3), False)
 
 
-def test_choosing_replicas_by_voters_needs_an_internal_topic_and_the_cluster_level():
+def test_automatic_replica_count_is_refused_for_user_topics_and_before_the_cluster_upgrade():
     cluster = Cluster(upgraded=False)
     cluster.move(FIVE)
     assert not cluster.image.topics[NAME].sizing.replicas_by, "older nodes could not read the note"
@@ -102,7 +102,7 @@ def test_choosing_replicas_by_voters_needs_an_internal_topic_and_the_cluster_lev
         cluster.do(ChooseReplicas(cluster.topic().topic_id, "voters"))
 
 
-def test_internal_min_isr_waits_for_three_in_sync_replicas_and_yields_to_a_higher_default():
+def test_internal_topic_min_isr_is_raised_to_three_only_once_three_replicas_are_in_sync():
     cluster = Cluster()
     cluster.grow()
     cluster.alter(cluster.own, leaving=(3, 4, 5))

@@ -49,7 +49,7 @@ def crowded_out(machine):
     )
 
 
-def test_soft_deleted_topic_frees_its_name_and_keeps_its_folder_until_the_purge(machine):
+def test_soft_deleted_topic_frees_its_name_and_keeps_its_bucket_folder_until_it_is_purged(machine):
     image = machine.image
     first = deleted(machine, "a.b", now_ms=50)
     do(machine, UseFolder(first.topic_id))
@@ -66,7 +66,7 @@ def test_soft_deleted_topic_frees_its_name_and_keeps_its_folder_until_the_purge(
     assert image.partition_count == 2
 
 
-def test_late_purge_or_deletion_spares_a_restored_topic(machine):
+def test_delayed_purge_or_delete_command_does_not_remove_a_topic_restored_meanwhile(machine):
     topic = deleted(machine, "orders")
     again = DeleteTopic(topic.topic_id, grace_ms=1000)
     with pytest.raises(RivvenError) as refusal:
@@ -114,7 +114,7 @@ def test_mask_added_after_a_topics_deletion_applies_to_its_restore(machine):
         restore(machine, topic, "free")
 
 
-def test_mask_of_a_deleted_topic_applies_after_its_revision_is_forgotten(machine):
+def test_topic_restore_still_requires_the_old_mask_after_its_rule_revision_has_aged_out(machine):
     mask(machine, "orders")
     topic = deleted(machine, "orders")
     for number in range(REVISIONS_MAX):
@@ -157,7 +157,7 @@ def test_tenant_cannot_pile_up_soft_deleted_topics(machine):
     assert crowded_out(machine)[0] == topics[0]
 
 
-def test_near_the_partition_limit_the_owner_of_most_deleted_topics_loses_its_oldest(machine):
+def test_near_the_partition_limit_the_owner_with_most_soft_deleted_topics_has_its_oldest_purged(machine):
     with_tenant(machine)
     deleted(machine, "of-the-root")
     topics = [deleted(machine, PROD + "orders", PARTITIONS_TOTAL_MAX // 4, now_ms) for now_ms in (1, 2, 3)]
@@ -166,7 +166,7 @@ def test_near_the_partition_limit_the_owner_of_most_deleted_topics_loses_its_old
     assert crowded_out(machine)[0] == topics[0]
 
 
-def test_readers_of_a_deleted_topic_survive_a_metadata_snapshot(machine):
+def test_reader_list_of_a_soft_deleted_topic_survives_a_metadata_snapshot(machine):
     topic = do(machine, CreateTopic("orders", uuid4(), 1))
     do(machine, DeleteTopic(topic.topic_id, grace_ms=1000, readers=b"\xffnote"))
     again = MetadataImage()

@@ -39,7 +39,7 @@ def test_shredding_waits_for_all_former_replica_holders_and_names_those_that_lef
     assert ClusterErasure.of(order, world.image)[2:5] == ([b"pending", b"done"], [1], [2, 3])
 
 
-def test_joining_node_causes_no_scan_of_all_topics_for_key_holders():
+def test_joining_node_does_not_rebuild_the_record_of_which_nodes_hold_topic_keys():
     world = World()
     topic_id = world.topic(1)
     before = world.image.of(Holders).by_topic[topic_id]
@@ -55,7 +55,7 @@ def test_deletion_protection_does_not_stop_shredding():
     assert not world.image.topics
 
 
-def test_plaintext_replica_is_remembered_after_it_has_moved():
+def test_shredding_knows_of_a_plaintext_replica_even_after_it_has_moved_to_another_node():
     world = World()
     topic_id = world.topic(1)
     world.apply(TopicConfigsChanged(topic_id, {ENCRYPTED: "false"}), TopicConfigsChanged(topic_id, {}))
@@ -66,7 +66,7 @@ def test_plaintext_replica_is_remembered_after_it_has_moved():
     assert (order.members, order.plain) == ((ONE, TWO), (ONE,))
 
 
-def test_kek_is_claimed_by_its_node_until_the_node_is_removed():
+def test_two_nodes_cannot_register_the_same_kek_until_one_is_removed():
     world, claim = World(), ClaimKeys(MemberKeys(ONE, ("kek-2",)))
     world.ask(ClaimKeys(MemberKeys(member_of(2, 9), ("kek-2",))))
     with pytest.raises(RivvenError, match="nodes 2 and 1 name the same KEK"):
@@ -75,7 +75,7 @@ def test_kek_is_claimed_by_its_node_until_the_node_is_removed():
     world.ask(claim)
 
 
-def test_only_finished_key_orders_are_dropped_and_open_ones_are_limited(monkeypatch):
+def test_only_finished_key_operations_are_evicted_from_metadata_and_open_ones_are_limited(monkeypatch):
     monkeypatch.setattr(key_orders, "FINISHED_BYTES_MAX", 3)
     monkeypatch.setattr(key_orders, "OPEN_ORDERS_MAX", 2)
     world = World()
@@ -89,7 +89,7 @@ def test_only_finished_key_orders_are_dropped_and_open_ones_are_limited(monkeypa
         world.shred(world.topic(1))
 
 
-def test_of_two_rotations_of_a_shared_secret_at_once_the_second_is_refused():
+def test_second_of_two_concurrent_rotations_of_a_cluster_wide_secret_is_refused():
     world, new = World(), SharedSecret("token-hash", "new", {"id": b"\xff"})
     world.apply(replace(new, digest="old"))
     world.ask(ShareSecret(new.name, new, "old"), SharedSecrets)

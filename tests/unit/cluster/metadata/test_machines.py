@@ -71,7 +71,7 @@ def test_rebalance_spreads_replicas_over_new_processes(count):
 
 
 @pytest.mark.parametrize(("count", "voters"), [(1, {1}), (2, {1}), (3, {1, 2, 3})])
-def test_only_the_first_process_of_a_machine_is_a_voter(count, voters):
+def test_only_the_first_broker_process_of_a_machine_becomes_a_quorum_voter(count, voters):
     cluster = machines(count)
     leader = cluster.node(1).member
     chosen = choose_voters(cluster.image.nodes.by_id.values(), {leader}, leader, (), 5)
@@ -88,7 +88,7 @@ def test_replica_move_within_a_machine_does_not_let_another_machine_leave_the_is
     assert cluster.row(partition).replicas == (11, 2)
 
 
-def test_partial_replica_is_not_elected_while_the_complete_one_is_on_the_same_machine():
+def test_unclean_election_skips_a_partial_replica_on_the_same_machine_as_the_complete_one():
     cluster = machines(1)
     partition = cluster.partition(11, unclean_leader_election_enable="true")
     move(cluster, partition, (1,))
@@ -96,7 +96,7 @@ def test_partial_replica_is_not_elected_while_the_complete_one_is_on_the_same_ma
     assert cluster.state(partition) == (-1, (11,))
 
 
-def test_surplus_server_process_drains_within_its_machine_until_it_is_needed_again():
+def test_surplus_broker_process_moves_its_replicas_within_its_machine_until_it_is_needed_again():
     cluster = machines(4, 2)
     cluster.register(11, surplus=True)
     assert Assigner(cluster.image.nodes, {1: 100}, {}).off_drained((11, 2, 13)) == (1, 2, 13)
@@ -104,7 +104,7 @@ def test_surplus_server_process_drains_within_its_machine_until_it_is_needed_aga
     assert not cluster.image.nodes.draining
 
 
-def test_draining_or_removing_the_first_process_applies_to_its_machine():
+def test_draining_the_first_broker_process_of_a_machine_drains_all_its_processes():
     cluster = machines(4, 2)
     cluster.do(DrainNode(1))
     assert Assigner(cluster.image.nodes, {}, {}).off_drained((11, 2, 13)) == (2, 13, 4)
@@ -114,20 +114,20 @@ def test_draining_or_removing_the_first_process_applies_to_its_machine():
     assert not cluster.image.nodes.draining
 
 
-def test_further_processes_need_the_cluster_level_and_cannot_change_their_machine():
+def test_extra_broker_processes_are_refused_below_their_cluster_level_and_cannot_change_machine():
     with pytest.raises(RivvenError, match="need cluster level 3"):
         grow(Controller(1), 2)
     with pytest.raises(RivvenError, match="another machine"):
         machines(2).register(11, beside=2)
 
 
-def test_a_machine_may_come_back_from_a_crash_with_other_topic_defaults():
+def test_node_may_register_with_changed_topic_defaults_only_if_no_other_machine_disagrees():
     assert machines(1).register(1, defaults={"retention.ms": "5"})
     with pytest.raises(RivvenError, match="on node 2"):
         machines(2).register(1, defaults={"retention.ms": "5"})
 
 
-def test_no_sequence_of_replica_changes_counts_a_machine_twice():
+def test_random_reassignments_never_put_two_replicas_of_a_partition_on_one_machine():
     for seed in range(examples(60)):
         chance, cluster = random.Random(seed), machines(3)
         partition = cluster.partition(*range(1, 2 + seed % 3))

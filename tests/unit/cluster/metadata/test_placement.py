@@ -98,7 +98,7 @@ def test_isr_keeps_its_minimum_size_and_only_an_isr_member_leads():
     assert controller.state(partition) == (2, (1, 2))
 
 
-def test_node_restart_begins_a_new_leader_epoch_and_a_stale_fence_does_nothing():
+def test_node_restart_bumps_the_leader_epoch_and_a_fence_for_its_old_epoch_is_ignored():
     controller = Controller()
     partition, epoch = controller.partition(1), controller.node(1).epoch
     controller.register(1)
@@ -107,7 +107,7 @@ def test_node_restart_begins_a_new_leader_epoch_and_a_stale_fence_does_nothing()
     assert controller.row(partition).leader_epoch > 0
 
 
-def test_lost_last_replica_needs_force_and_then_an_unclean_election():
+def test_replacing_the_node_of_a_last_replica_needs_force_and_then_an_unclean_election():
     controller = Controller()
     partition, member = controller.partition(1), controller.node(1).member
     with pytest.raises(RivvenError, match="is running"):
@@ -125,7 +125,7 @@ def test_lost_last_replica_needs_force_and_then_an_unclean_election():
     assert controller.row(partition).unclean_epoch == controller.row(partition).leader_epoch
 
 
-def test_damaged_last_replica_leads_again_after_its_restart():
+def test_last_replica_that_went_offline_becomes_leader_again_after_its_node_restarts():
     controller = Controller()
     partition = controller.partition(1, 2)
     for node, state in [(1, (2, (2,))), (2, (-1, (2,)))]:
@@ -147,7 +147,7 @@ def test_reassignment_removes_old_replicas_only_when_the_new_ones_are_in_sync():
     assert refusal.code is ErrorCode.NO_REASSIGNMENT_IN_PROGRESS
 
 
-def test_a_drained_node_leads_only_where_no_other_can_and_is_removed_only_when_empty():
+def test_draining_node_leads_only_unreplicated_partitions_and_is_removed_only_when_empty():
     controller = Controller()
     shared, alone = controller.partition(1, 2, 3), controller.partition(1)
     controller.do(DrainNode(1))
@@ -158,7 +158,7 @@ def test_a_drained_node_leads_only_where_no_other_can_and_is_removed_only_when_e
     assert (controller.row(shared).replicas, controller.state(alone)) == ((2, 3), (-1, ()))
 
 
-def test_node_approval_applies_to_one_key_only():
+def test_approval_of_a_joining_node_applies_only_to_its_own_node_key():
     controller = Controller(1)
     assert not controller.enrol(2, approved=False).member
     with pytest.raises(RivvenError, match="that key"):
@@ -171,7 +171,7 @@ def test_this_release_supports_cluster_levels_1_to_10():
     assert LEVELS == (1, 10)
 
 
-def test_cluster_level_rises_when_all_nodes_know_it_and_then_keeps_older_versions_out():
+def test_cluster_level_rises_only_when_all_nodes_support_it_and_then_rejects_older_nodes():
     controller = Controller(2)
     controller.register(1, levels=(1, 2))
     assert controller.do(UpgradeCluster()) == 1
@@ -192,7 +192,7 @@ def test_topic_defaults_of_nodes_must_agree_unless_a_dynamic_default_overrides_t
     assert controller.register(2, defaults={"retention.ms": "5"})
 
 
-def test_cluster_recovery_reuses_no_number_and_only_the_old_node_key_keeps_its_replicas():
+def test_disaster_recovery_reuses_no_ids_or_epochs_and_returns_replicas_only_to_the_same_node_key():
     controller = Controller()
     partition = controller.partition(2)
     controller.do(RecoverCluster(1))
@@ -205,7 +205,7 @@ def test_cluster_recovery_reuses_no_number_and_only_the_old_node_key_keeps_its_r
     assert controller.row(partition).leader_epoch > 10**6
 
 
-def test_metadata_snapshot_remembers_the_numbers_of_removed_nodes():
+def test_metadata_snapshot_keeps_the_member_id_counter_after_a_node_is_removed():
     controller, image = Controller(4), MetadataImage()
     partition = controller.partition(1, 2)
     controller.do(RemoveNode(4))

@@ -47,7 +47,7 @@ def user(name):
     return StoreScram(name, (VERIFIER,), new=True)
 
 
-def test_a_tenant_begins_with_a_namespace_and_an_administrator(machine):
+def test_new_tenant_gets_a_default_namespace_and_an_administrator(machine):
     run(machine, CreateTenant(Tenant("acme"), (user("alice"), GrantRole("admin", ("user:alice",)))))
     for image in machine.image, restored(machine).image:
         assert list(image.realms.namespaces) == ["acme/default"]
@@ -56,7 +56,7 @@ def test_a_tenant_begins_with_a_namespace_and_an_administrator(machine):
         assert image.scram_users() == image.realms.images["acme/default"].scram_users() == []
 
 
-def test_realm_number_is_not_reused_after_a_snapshot(machine):
+def test_internal_number_of_a_deleted_tenant_is_not_reused_after_a_metadata_snapshot(machine):
     first = run(machine, CreateTenant(Tenant("acme"), (user("alice"),)))
     prod = run(machine, CreateNamespace("acme/prod"))
     run(machine, DropRealm("acme", first.number))
@@ -98,13 +98,13 @@ def test_tenant_is_not_created_if_its_initial_commands_fail(machine):
     assert list(machine.image.realms.events()) == []
 
 
-def test_tenant_realm_refuses_metadata_commands_that_do_not_belong_in_it(machine):
+def test_topic_and_tenant_commands_are_refused_when_addressed_to_a_tenant_instead_of_a_namespace(machine):
     tenant, prod, _ = acme(machine)
     for command in topic(prod, "orders"), ChangeTenant("acme", "active"), inside(tenant, user("bob")):
         refusal(machine, inside(tenant, command), ErrorCode.INVALID_REQUEST)
 
 
-def test_stored_topic_name_needs_an_existing_namespace_with_that_number(machine):
+def test_topic_name_with_a_tenant_prefix_is_refused_unless_that_namespace_exists(machine):
     invalid = ErrorCode.INVALID_TOPIC_EXCEPTION
     for name in "@acme/prod.3/orders", "@/orders":
         refusal(machine, CreateTopic(name, uuid4(), 1), invalid)
@@ -247,7 +247,7 @@ def test_tenants_cannot_be_created_beside_older_nodes_which_cannot_join_afterwar
     refusal(machine, EnrolNode(3, "c", "c:1", (1, 3), approved=True), older)
 
 
-def test_a_tenant_without_quotas_leaves_room_for_others(machine, monkeypatch):
+def test_tenant_without_quotas_cannot_use_up_the_clusters_partitions_or_groups(machine, monkeypatch):
     monkeypatch.setattr(topics, "PARTITIONS_TOTAL_MAX", 100)
     monkeypatch.setattr(topics, "GROUPS_MAX", 20)
     _, prod, test = acme(machine)
@@ -263,7 +263,7 @@ def test_a_tenant_without_quotas_leaves_room_for_others(machine, monkeypatch):
     run(machine, AlterGroupConfigs(other.prefix + "late", change))
 
 
-def test_changes_in_several_realms_must_fit_their_quotas_together(machine):
+def test_one_change_to_several_namespaces_must_fit_the_tenant_acl_quota_in_total(machine):
     _, prod, test = acme(machine, rules=1)
     put = PutRole(DynamicRole("one", (Permit("topic:a", ("produce",)),)))
     both = ChangeRules(
@@ -272,7 +272,7 @@ def test_changes_in_several_realms_must_fit_their_quotas_together(machine):
     assert "acls=1 of tenant" in refusal(machine, both, FULL)
 
 
-def test_further_namespaces_give_a_tenant_no_further_memory(machine, monkeypatch):
+def test_role_member_limit_applies_to_a_tenant_across_all_its_namespaces(machine, monkeypatch):
     monkeypatch.setitem(counts.BOUNDS, "members of roles", 3)
     _, prod, test = acme(machine)
     grant = GrantRole("consumer", ("user:a", "user:b"))
@@ -292,7 +292,7 @@ def test_metadata_image_with_tenants_is_freed_without_garbage_collection(machine
         gc.enable()
 
 
-def test_audit_topic_gets_its_tenants_limits_whenever_it_is_created(machine):
+def test_tenant_audit_topic_is_always_created_with_the_tenants_retention_limits(machine):
     run(machine, CreateTenant(Tenant("acme", audit_days=2)))
     name = machine.image.realms.namespaces["acme/default"].prefix + "__rivven_audit"
     run(machine, CreateTopic(name, uuid4(), 1, configs=(("retention.ms", "5"),), internal=True))
@@ -305,7 +305,7 @@ def test_audit_topic_gets_its_tenants_limits_whenever_it_is_created(machine):
         refusal(machine, CreateTenant(Tenant("zeta", **wrong)), ErrorCode.INVALID_REQUEST)
 
 
-def test_tenants_own_audit_limits_are_refused_beside_older_nodes(machine):
+def test_per_tenant_audit_limits_are_refused_in_a_mixed_version_cluster(machine):
     level = realms.TRAIL_LIMITS_LEVEL - 1
     machine.apply(ClusterChanged(level, 0))
     machine.apply(NodeChanged(Node(1, 1, "a", "a:1", levels=(1, level))))

@@ -59,7 +59,7 @@ def rule(name, field, *topics):
     return DataRule(name, topics, MaskField(fields=(field,)))
 
 
-def test_rules_adopted_from_a_mirror_merge_with_equal_ones_and_yield_to_same_named_ones():
+def test_data_rules_inherited_by_a_mirror_merge_with_equal_local_ones_and_are_renamed_on_a_name_clash():
     own = DataRules()
     own.apply(RulesRevision(4, (rule("cards", "card", "a*"), rule("names", "name", "z")), "user:ann", 0), 1)
     entries = [Inherited(NULL_UUID, rules=(rule("cards", "card", t), rule("names", "nick", t))) for t in "ab"]

@@ -16,7 +16,7 @@ from tests.unit.cluster.metadata.key_world import ONE, THREE, TWO, World
 KEY, OTHER = "00000000" + "a" * 24, "00000000" + "b" * 24
 
 
-def test_one_remote_key_is_made_and_a_former_replica_keeps_it_until_the_new_one_has_it():
+def test_old_replica_keeps_the_bucket_encryption_key_until_the_new_replica_has_it():
     world = World()
     topic_id = world.topic(1, 2)
     with pytest.raises(RivvenError, match="level 6"):
@@ -32,7 +32,7 @@ def test_one_remote_key_is_made_and_a_former_replica_keeps_it_until_the_new_one_
     assert world.image.remote_keys[topic_id].holders == {KEY: (TWO,)}
 
 
-def test_shredding_reaches_every_remote_key_holder_and_knows_of_plain_objects():
+def test_shredding_includes_every_holder_of_the_bucket_key_and_reports_plaintext_bucket_objects():
     world = World()
     world.apply(ClusterChanged(6, 9))
     topic_id = world.topic(1)

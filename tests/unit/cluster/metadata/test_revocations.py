@@ -133,7 +133,7 @@ ORIGIN_CERTIFICATE = TokenOrigin("certificate", "ab" * 32, "CN=CA", serial="a3f"
         (Revocation(JWT_SUBJECT, "alice", "https://issuer", 1001, forget_after_ms=500), ORIGIN_JWT),
     ],
 )
-def test_revocation_is_kept_while_a_token_made_under_that_identity_is_valid(
+def test_expired_revocation_is_kept_while_a_token_created_with_that_credential_is_valid(
     world: World, entry: Revocation, origin: TokenOrigin
 ) -> None:
     """The certificate has ended by itself; what was made with it has not."""

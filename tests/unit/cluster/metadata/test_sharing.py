@@ -89,7 +89,7 @@ def test_exports_and_imports_are_bounded_and_a_deleted_topic_frees_its_export(ma
     assert "1 imports" in refusal(machine, importing(machine, "second", "second"), FULL)
 
 
-def test_further_namespaces_give_a_tenant_no_further_imports(machine, source, monkeypatch):
+def test_limit_on_topic_imports_applies_to_a_tenant_across_all_its_namespaces(machine, source, monkeypatch):
     monkeypatch.setitem(counts.BOUNDS, "exports and imports", 2)
     other = run(machine, CreateNamespace("zeta/dev"))
     run(machine, inside(machine, OWNER, ExportTopic(source, other.name)))

@@ -50,7 +50,7 @@ def test_contradicting_tiered_storage_settings_are_refused_at_creation_and_later
         alter(cluster, cluster.partition(1, **ON), **settings)
 
 
-def test_default_that_contradicts_local_retention_is_refused_unless_it_comes_from_the_file(cluster):
+def test_broker_default_below_a_topics_local_retention_is_refused_unless_set_in_the_config_file(cluster):
     topic_id, _ = cluster.partition(1, **ON, local_retention_ms="1000")
     with pytest.raises(InvalidConfig, match="more than retention"):
         cluster.do(AlterBrokerConfigs("", (ConfigChange("log.retention.ms", 0, "999"),)))

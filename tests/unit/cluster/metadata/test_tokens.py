@@ -68,7 +68,9 @@ CERTIFICATE_ORIGIN = TokenOrigin("certificate", "ab" * 32, "CN=CA", serial="a3f"
 
 
 @pytest.mark.parametrize("origin", [JWT_ORIGIN, CERTIFICATE_ORIGIN, TokenOrigin("jwt")])
-def test_the_identity_a_token_was_made_under_is_kept(machine: MetadataMachine, origin: TokenOrigin) -> None:
+def test_api_token_keeps_the_credential_it_was_created_with_through_rotation_and_renewal(
+    machine: MetadataMachine, origin: TokenOrigin
+) -> None:
     assert run(machine, issue("one", origin=origin)).origin == origin
     assert run(machine, t.RotateToken("one", secret(2))).origin == origin
     assert run(machine, t.RenewToken(secret(2).digest, ALICE, 1)).origin == origin
@@ -84,7 +86,9 @@ def test_token_records_from_before_origins_were_stored_are_read(machine: Metadat
     assert codec.build(document) == TokenStored(token)
 
 
-def test_token_is_refused_for_an_identity_that_no_revocation_could_name(machine: MetadataMachine) -> None:
+def test_api_token_is_refused_if_its_creators_subject_is_too_long_to_be_revoked(
+    machine: MetadataMachine,
+) -> None:
     run(machine, issue("one", origin=replace(JWT_ORIGIN, subject="x" * t.ORIGIN_CHARACTERS_MAX)))
     long = replace(JWT_ORIGIN, subject="x" * (t.ORIGIN_CHARACTERS_MAX + 1))
     for command in (issue("two", number=2, origin=long), t.RotateToken("one", secret(3), origin=long)):
@@ -151,7 +155,7 @@ def test_token_rotation_works_with_and_without_overlap(machine: MetadataMachine)
     assert code_of(machine, t.RotateToken("one", secret(4)), late) is ErrorCode.DELEGATION_TOKEN_EXPIRED
 
 
-def test_recording_a_token_use_changes_no_version_and_ignores_unknown_tokens(
+def test_recording_a_token_use_does_not_bump_the_metadata_version_and_ignores_unknown_tokens(
     machine: MetadataMachine,
 ) -> None:
     run(machine, issue("one"))
@@ -199,7 +203,7 @@ def test_valid_tokens_per_owner_are_bounded(
     run(machine, issue("three", number=3))
 
 
-def test_ended_tokens_are_listed_for_a_week_unless_their_room_is_needed(
+def test_expired_api_tokens_stay_listed_for_a_week_unless_the_token_limit_is_reached(
     machine: MetadataMachine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     run(machine, issue("one", lifetime_ms=1000))

@@ -58,7 +58,7 @@ def test_user_can_be_created_with_groups_in_one_step_and_only_once(machine: Meta
     assert machine.image.scram_users() == ["ann", "bob"]
 
 
-def test_deleting_a_users_last_credential_ends_its_tokens_in_the_same_step(machine: MetadataMachine) -> None:
+def test_deleting_a_users_last_credential_revokes_its_api_tokens_atomically(machine: MetadataMachine) -> None:
     of_ann, of_bob = Principal("User", "ann"), Principal("User", "bob")
     for number, owner in enumerate((of_ann, of_ann, of_bob)):
         do(machine, issue(f"token{number}", number=number, owner=owner, creator=owner))
@@ -157,7 +157,7 @@ def test_user_settings_bytes_of_version_1_never_change(event: Any, key: bytes, v
     assert records.decode(JournalRecord(key, value)) == event
 
 
-def test_every_user_change_raises_the_directory_version_and_only_credentials_the_users(
+def test_any_user_change_bumps_the_directory_version_but_only_a_password_change_the_users_version(
     machine: MetadataMachine,
 ) -> None:
     directory = DynamicUsers(lambda: machine.image)
@@ -179,7 +179,9 @@ def test_every_user_change_raises_the_directory_version_and_only_credentials_the
     assert directory.names() == ["ann"]
 
 
-def test_a_super_user_is_made_with_its_password_only_and_can_be_demoted(machine: MetadataMachine) -> None:
+def test_super_user_flag_is_set_only_together_with_a_new_password_and_can_be_removed(
+    machine: MetadataMachine,
+) -> None:
     family = machine.image.of(UserSettingsFamily)
     do(machine, StoreScram("root", ANN, new=True, super_user=True))
     assert list(family.super_users()) == ["root"]

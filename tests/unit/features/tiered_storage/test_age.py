@@ -22,7 +22,7 @@ def test_records_from_before_a_restart_inherit_the_previous_backup_age():
     assert look(UploadBacklog(), 100, end=5, uploaded=0) == 7
 
 
-def test_backup_age_counts_a_replica_once_in_sync_including_what_it_saw_before():
+def test_backup_age_counts_a_replicas_records_only_once_it_is_in_sync_but_from_their_arrival():
     backlog = UploadBacklog()
     look(backlog, 100, end=0, uploaded=0, in_sync=False)
     assert look(backlog, 200, end=5, uploaded=0, in_sync=False) == 200
@@ -57,6 +57,6 @@ def test_unresponsive_node_raises_the_backup_age_while_the_others_wait_for_it():
     assert contents((1, 900, (1,)), (2, 100, (1, 2))).complete_ms == 900
 
 
-def test_a_backup_without_the_heartbeat_or_the_key_store_of_a_running_node_is_not_complete():
+def test_backup_is_incomplete_without_the_heartbeat_or_key_store_of_a_running_node():
     assert contents((1, 900, (1, 2))).complete_ms == 0
     assert contents((1, 900, (1, 2)), (2, 900, (1, 2)), stores=(1,)).complete_ms == 0

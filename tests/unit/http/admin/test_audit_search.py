@@ -32,11 +32,11 @@ def search(monkeypatch: pytest.MonkeyPatch):
     return ask
 
 
-async def test_audit_search_without_a_cursor_goes_back_to_since(search) -> None:
+async def test_unpaginated_audit_search_returns_all_events_back_to_the_requested_start_time(search) -> None:
     assert [event["resource"] for event in (await search()).items] == ["topic:payments"]
 
 
-async def test_audit_search_without_a_cursor_is_refused_when_its_time_is_up(search, monkeypatch) -> None:
+async def test_unpaginated_audit_search_fails_when_it_exceeds_its_time_limit(search, monkeypatch) -> None:
     monkeypatch.setattr(audit, "UNPAGED_SECONDS", -1.0)
     with pytest.raises(InvalidRequest, match=r"has looked only back to 2026-.*client of 0\.6\.0"):
         await search()

@@ -78,7 +78,7 @@ async def test_cluster_status_is_unhealthy_with_stale_metadata_silent_voters_or_
     assert (found["whole"], found["under_replicated"]["count"]) == (False, 1)
 
 
-async def test_cluster_status_reports_clock_skew_secrets_and_an_available_level_that_upgrade_raises():
+async def test_cluster_status_reports_clock_skew_a_secret_rotation_and_an_available_level_upgrade():
     world = World()
     for node in (1, 2, 3):
         world.register(node, levels=(1, 2))
@@ -98,7 +98,7 @@ async def test_cluster_status_reports_clock_skew_secrets_and_an_available_level_
 @pytest.mark.parametrize(
     ("leap_ms", "named"), [(0, "node 2 is 1h behind that of node 1"), (3_600_000, "node 1 is 1h ahead of")]
 )
-def test_cluster_status_names_the_one_of_two_clocks_that_jumped(leap_ms, named):
+def test_cluster_status_names_which_of_two_disagreeing_nodes_had_the_clock_jump(leap_ms, named):
     clock = {"leap_ms": leap_ms, "leap_age_seconds": 5}
     nodes = [
         {"id": 1, "version": "1", "clock_offset_ms": 0, "clock": clock},
@@ -136,7 +136,7 @@ async def test_cluster_status_suggests_recovery_only_if_most_voters_do_not_answe
     assert ("recover" in str(list(advice(found, others)))) is recover
 
 
-async def test_cluster_status_counts_tolerable_losses_by_voters_and_topics_by_spare_replicas():
+async def test_cluster_status_reports_how_many_node_losses_the_voters_and_topics_can_tolerate():
     world = World()
     for node in (4, 5):
         world.enrol(node)
@@ -230,7 +230,7 @@ async def test_dry_run_of_a_node_loss_is_refused_if_no_majority_would_remain(act
         await handler(call)
 
 
-def test_metadata_change_feed_never_answers_across_a_gap(monkeypatch):
+def test_metadata_change_feed_refuses_a_cursor_whose_following_changes_were_dropped(monkeypatch):
     monkeypatch.setattr(change_feed, "KEPT_ITEMS_MAX", 2)
     world = World()
     feed = ChangeFeed(world, 0)

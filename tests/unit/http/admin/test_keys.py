@@ -78,14 +78,16 @@ async def test_reencrypt_route_starts_the_job_and_reports_its_progress(world: Wo
     assert from_error(caught.value).status == 404
 
 
-async def test_start_over_route_reports_which_data_is_given_up(world: World, keys: Keys) -> None:
+async def test_admin_route_that_replaces_lost_topic_keys_reports_which_data_stays_unreadable(
+    world: World, keys: Keys
+) -> None:
     made = await world("POST", "/start-over", topic="orders")
     assert keys.asked == [("start over", "orders")]
     assert (made.topic, made.topic_key) == ("orders", "t2")
     assert "unreadable" in made.effect
 
 
-async def test_shred_route_passes_on_the_caller_and_the_plaintext_acceptance(
+async def test_shred_route_passes_the_caller_and_the_accept_plaintext_option_to_the_key_service(
     world: World, keys: Keys
 ) -> None:
     assert await world("POST", "/shred", topic="orders") == {"state": "complete"}

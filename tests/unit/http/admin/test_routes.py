@@ -45,7 +45,7 @@ def test_admin_route_declares_its_permission_and_its_audit_target() -> None:
     assert str(Permission(Operation.DESCRIBE)) == "describe on the cluster"
 
 
-def test_admin_route_cannot_be_declared_without_a_reach():
+def test_admin_route_cannot_be_declared_without_a_tenant_scope():
     with pytest.raises(TypeError, match="reach"):
         Route(method="GET", path="/v1/x", permission=Self_("x"), handler=nothing, summary="X", status=204)
 

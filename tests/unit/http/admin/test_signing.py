@@ -9,7 +9,7 @@ from tests.unit.http.admin.key_world import Keys, World
 
 
 @pytest.mark.parametrize("name", ["audit", "erasure"])
-async def test_with_encryption_the_key_service_serves_both_signing_keys(name: str) -> None:
+async def test_signing_key_routes_list_and_rotate_both_signing_keys_when_encryption_is_on(name: str) -> None:
     keys = Keys()
     world = World(keys)
     assert [item.key_id for item in (await world("GET", "/signing/{name}", {"name": name})).items] == [

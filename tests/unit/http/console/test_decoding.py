@@ -26,7 +26,7 @@ def test_console_looks_up_few_schemas_for_bytes_that_resemble_many_ids():
     assert len(shown) == 500 and len(lacking) == 100
 
 
-def test_console_searches_and_counts_raw_bytes_once_its_decoding_time_is_spent(monkeypatch):
+def test_console_search_falls_back_to_raw_bytes_once_its_schema_decoding_time_limit_is_reached(monkeypatch):
     monkeypatch.setattr(record_codec, "DECODING_SECONDS_MAX", -1)
     shown, _, undecoded = search([b"\0\0\0\0\1\x54", b"\0\0\0\0\1\2"], SCHEMAS, b"\x54")
     assert undecoded == 2 and shown == [{"size": 6, "data": b"\0\0\0\0\1\x54", "schema": {"id": 1}}]

@@ -46,7 +46,7 @@ def fields_of(**changes):
     return json.loads(certificate_of(erasure, "key", lambda _: b"signature"))
 
 
-def test_plaintext_history_survives_restores_and_is_unknown_if_the_backup_lacks_it():
+def test_record_of_earlier_plaintext_storage_survives_a_restore_or_is_unknown_if_not_backed_up():
     image = MetadataImage()
     ids = [topic(image, name).topic_id for name in ("plain", "encrypted", "unknown")]
     assert before_restore(image, ids[0]) == ""
@@ -64,7 +64,7 @@ def test_plaintext_history_survives_restores_and_is_unknown_if_the_backup_lacks_
             check_history(image, image.topics[name])
 
 
-def test_certificates_report_plaintext_history_as_unknown_after_a_restore_without_it():
+def test_shredding_certificate_says_earlier_plaintext_is_unknown_if_the_backup_did_not_record_it():
     image = MetadataImage()
     image.apply(ClusterInitialised("c", 1))
     caveats = caveats_of(image, topic(image, "orders"), bool, ())
@@ -75,12 +75,12 @@ def test_certificates_report_plaintext_history_as_unknown_after_a_restore_withou
         assert "it is unknown" in fields["does_not_cover"][0]
 
 
-def test_certificate_reports_plaintext_history_of_a_replica_the_node_no_longer_has():
+def test_shredding_certificate_reports_earlier_plaintext_of_a_replica_the_node_no_longer_has():
     assert fields_of(partitions=(), held_plain=True)["plaintext_history"] is True
     assert fields_of(partitions=())["plaintext_history"] is False
 
 
-def test_certificate_lists_only_dead_letter_topics_of_the_callers_namespace():
+def test_shredding_certificate_lists_only_dead_letter_topics_of_the_callers_namespace():
     image, prefix = MetadataImage(), prefix_for("acme/prod", 1)
     for name in "dlq.former", "dlq.hidden", f"{prefix}dlq.theirs":
         topic(image, name, **{TAKES_DEAD_LETTERS: "true"})

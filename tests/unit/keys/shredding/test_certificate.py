@@ -62,7 +62,7 @@ def test_erasure_certificate_states_what_was_erased() -> None:
     assert "unencrypted" not in told
 
 
-def test_erasure_certificate_names_plaintext_history_first() -> None:
+def test_erasure_certificate_lists_earlier_plaintext_storage_as_its_first_caveat() -> None:
     fields = verify(a_certificate(an_erasure(plaintext=True)), PUBLIC).fields
     assert fields["plaintext_history"] is True
     assert "unencrypted" in fields["does_not_cover"][0]

@@ -147,7 +147,7 @@ async def test_tampered_pending_certificate_is_reported_and_not_completed(site: 
         assert entry.problem == "the signature does not match: the certificate was changed"
 
 
-async def test_provider_is_asked_once_about_a_key_that_several_certificates_share(
+async def test_key_provider_is_asked_once_about_a_key_that_several_pending_erasure_certificates_share(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with site.process() as operations:

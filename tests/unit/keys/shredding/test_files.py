@@ -51,7 +51,9 @@ def test_certificate_listing_shows_stored_certificates_and_skips_other_files(
     assert kept.read_certificate(ID) == content
 
 
-def test_certificate_counts_as_pending_until_a_completing_certificate_names_it(kept: ErasureFiles) -> None:
+def test_erasure_certificate_is_listed_as_pending_until_a_later_certificate_completes_it(
+    kept: ErasureFiles,
+) -> None:
     fields: dict[str, Any] = {
         "certificate_id": ID,
         "topic": {"name": "orders"},
@@ -107,7 +109,7 @@ def test_keks_recorded_concurrently_in_the_key_store_are_all_kept(kept: ErasureF
     assert set(kept.keks()) == {f"k{number}" for number in range(1, 64, 2)}
 
 
-def test_plain_segments_are_recorded_once_and_only_counted_beyond_the_limit(
+def test_key_store_lists_formerly_plaintext_segments_once_and_only_counts_those_beyond_its_limit(
     kept: ErasureFiles, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setattr(erasure_files, "FORMERLY_PLAIN_MAX", 3)

@@ -33,7 +33,7 @@ def test_erasure_record_is_decoded_as_it_was_encoded(step: Step) -> None:
     assert decode(json.loads(json.dumps(encode(erasure)))) == erasure
 
 
-def test_a_partition_with_segments_once_in_plain_has_a_plaintext_history() -> None:
+def test_partition_with_formerly_unencrypted_segments_is_reported_as_having_held_plaintext() -> None:
     sealed = partition_of(0, False, [ErasedSegment(0, 9, 90, "aa")])
     assert not with_formerly_plain(sealed, (), 0).plaintext_history
     assert with_formerly_plain(sealed, [FormerlyPlain(0, 9, 90, 1)], 0).plaintext_history

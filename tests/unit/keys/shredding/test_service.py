@@ -224,7 +224,7 @@ class TestPlaintextHistory:
             await operations.start()
             assert site.world.files.list("/data-keys/plain") == []
 
-    async def test_list_of_formerly_plain_segments_is_kept_for_an_absent_topic_that_has_keys(
+    async def test_list_of_formerly_plaintext_segments_is_kept_for_a_missing_topic_whose_keys_still_exist(
         self, site: Site
     ) -> None:
         """As with an older copy of the data directory."""
@@ -235,7 +235,7 @@ class TestPlaintextHistory:
             await operations.start()
             assert site.world.files.list("/data-keys/plain") == [str(ORDERS)]
 
-    async def test_repeated_reencryption_request_adds_new_plain_segments_to_the_plaintext_history(
+    async def test_repeated_reencryption_request_records_plaintext_segments_written_since_the_first(
         self, site: Site
     ) -> None:
         site.topics.plain = True

@@ -80,7 +80,9 @@ def test_only_pending_certificates_signed_by_this_broker_are_completed(tmp_path:
             ours.completion(content, "33" * 16, 2, ["k2"])
 
 
-def test_certificate_naming_a_key_that_is_not_destroyed_is_not_completed(tmp_path: Path) -> None:
+def test_pending_erasure_certificate_is_not_completed_by_the_destruction_of_other_keys(
+    tmp_path: Path,
+) -> None:
     ours = signing(tmp_path)
     first = ours.certificate(PENDING)
     with pytest.raises(CertificateRefused, match="other keys"):

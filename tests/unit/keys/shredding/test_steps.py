@@ -313,7 +313,7 @@ async def test_shredding_destroys_an_unrotatable_kek_if_only_that_topic_uses_it(
     assert world.certificates
 
 
-async def test_shredding_needs_no_new_kek_for_a_former_key_name_that_the_provider_lost() -> None:
+async def test_shredding_succeeds_when_the_provider_no_longer_has_the_topics_former_kek() -> None:
     world = World()
     world.wrapped[METADATA] = world.wrapped[KEEPER] = ["other"]
     world.keks, world.current = {"k1": "gone", "k2": "gone"}, "other"

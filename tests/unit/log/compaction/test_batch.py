@@ -125,7 +125,7 @@ def test_delete_horizon_near_the_largest_timestamp_fits_its_field() -> None:
     assert [r.timestamp for r in read_records(cleaned.batch, 0, header)] == [-1, 700]
 
 
-def test_batch_beyond_the_key_map_gets_no_delete_horizon_but_loses_superseded_records() -> None:
+def test_compaction_sets_no_delete_horizon_on_a_partly_scanned_batch_but_drops_superseded_records() -> None:
     batch = build_batch([Record(10, 1, b"a", b"v"), Record(11, 1, b"b", None), Record(12, 1, b"c", None)])
     cleaned = clean(batch, rules({b"a": 11, b"b": 11}, end=12))
     assert keys_of(cleaned.batch) == [(b"b", 11), (b"c", 12)]

@@ -106,7 +106,7 @@ def test_compaction_with_a_small_key_map_takes_several_passes_and_advances_in_ea
     assert 5 < passes < 40
 
 
-def test_compaction_does_not_map_the_keys_of_clean_offsets_again() -> None:
+def test_compaction_does_not_rescan_the_keys_of_already_compacted_offsets() -> None:
     files, segments = disk(batch(0, b"a", b"b", b"c"), batch(3, b"d"))
     work = CompactionPass(files, settings())
     assert work.map_keys(segments, 2, 4) == (4, 2, 0)

@@ -179,7 +179,7 @@ async def test_slow_compaction_of_one_topic_delays_no_other_topic(tmp_path: Path
         await asyncio.gather(running, return_exceptions=True)
 
 
-async def test_quick_compaction_worker_stops_inside_a_batch_when_its_time_is_up(
+async def test_compaction_worker_stops_inside_a_batch_when_its_time_limit_is_reached(
     tmp_path: Path, monkeypatch
 ) -> None:
     monkeypatch.setattr("rivven.log.compaction.compactor.QUICK_SECONDS_MAX", 0.1)

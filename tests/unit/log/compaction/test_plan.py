@@ -106,7 +106,7 @@ def test_compaction_merges_neighbouring_segments_up_to_segment_bytes() -> None:
     assert group_segments([], 100, 80) == []
 
 
-def test_compaction_rewrites_only_segments_that_begin_below_the_mapped_end() -> None:
+def test_compaction_rewrites_only_segments_that_begin_below_the_end_of_the_scanned_keys() -> None:
     assert bases(group_segments(FOUR, 1000, 11)) == [[0, 10]]
     assert bases(group_segments(FOUR, 1000, 10)) == [[0]]
 
@@ -116,7 +116,7 @@ def test_compaction_never_merges_segments_that_span_more_offsets_than_an_index_h
     assert bases(group_segments(wide, 1000, 2**62)) == [[0, 10], [OFFSET_RANGE_MAX]]
 
 
-def test_early_roll_for_compaction_waits_for_a_minimum_size_and_that_of_the_closed_segments() -> None:
+def test_early_segment_roll_for_compaction_waits_until_the_active_segment_is_large_enough() -> None:
     assert not is_early_roll_due(EARLY_ROLL_BYTES_MIN - 1, 0)
     assert is_early_roll_due(EARLY_ROLL_BYTES_MIN, 100)
     assert not is_early_roll_due(9 * EARLY_ROLL_BYTES_MIN, 10 * EARLY_ROLL_BYTES_MIN)

@@ -107,7 +107,7 @@ def test_encrypted_read_stops_at_the_maximum_number_of_frames() -> None:
     assert batches(find(4, 1 << 20, position=found.position)) == b"".join(BATCHES[2:])
 
 
-def test_encrypted_frame_above_the_size_limit_of_one_read_is_left_to_a_thread() -> None:
+def test_oversized_encrypted_batch_is_read_on_a_thread_instead_of_the_event_loop() -> None:
     assert find(4, 1 << 20, limit=4000, position=START + sum(SIZES[:2]) + 2 * FRAME_OVERHEAD_BYTES) is None
 
 

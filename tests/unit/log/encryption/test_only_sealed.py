@@ -84,7 +84,7 @@ def reopened(keys: ReencryptionTestKeys, disk: CrashFiles) -> Iterator[Callable[
 # -- finding out ---------------------------------------------------------------------------------------------
 
 
-def test_topic_with_only_sealed_segments_gets_the_only_sealed_mark(
+def test_topic_whose_segments_are_all_encrypted_gets_the_encrypted_only_flag(
     keys: ReencryptionTestKeys, reopened: Callable[[], Broker], caplog: pytest.LogCaptureFixture
 ) -> None:
     b = reopened()
@@ -97,7 +97,7 @@ def test_topic_with_only_sealed_segments_gets_the_only_sealed_mark(
 
 
 @pytest.mark.parametrize("where", [0, 1])
-def test_one_plain_segment_in_any_partition_prevents_the_only_sealed_mark(
+def test_one_plaintext_segment_in_any_partition_prevents_the_encrypted_only_flag(
     keys: ReencryptionTestKeys, disk: CrashFiles, reopened: Callable[[], Broker], where: int
 ) -> None:
     path = segment_path(f"{DIRECTORY[:-1]}{where}", 0)
@@ -108,7 +108,7 @@ def test_one_plain_segment_in_any_partition_prevents_the_only_sealed_mark(
     assert not keys.marked and not keys.held_back
 
 
-def test_queued_plaintext_write_prevents_the_only_sealed_mark(keys: ReencryptionTestKeys) -> None:
+def test_queued_plaintext_write_prevents_the_encrypted_only_flag(keys: ReencryptionTestKeys) -> None:
     with broker(config=PLAIN, keys=keys) as b:
         keys.renew(TOPIC)
         large = batch_of(bytes(100_000))
@@ -119,7 +119,7 @@ def test_queued_plaintext_write_prevents_the_only_sealed_mark(keys: Reencryption
         assert not keys.marked
 
 
-def test_only_sealed_mark_is_not_set_while_the_topic_allows_plain_segments(
+def test_encrypted_only_flag_is_not_set_while_the_topic_allows_plaintext_segments(
     keys: ReencryptionTestKeys, reopened: Callable[[], Broker]
 ) -> None:
     b = reopened()
@@ -136,7 +136,7 @@ def test_only_sealed_mark_is_not_set_while_the_topic_allows_plain_segments(
     assert not keys.marked, "nobody can look at it"
 
 
-def test_only_sealed_mark_is_not_set_while_segments_are_being_replaced(
+def test_encrypted_only_flag_is_not_set_while_segments_are_being_replaced(
     keys: ReencryptionTestKeys, reopened: Callable[[], Broker]
 ) -> None:
     b = reopened()
@@ -148,7 +148,7 @@ def test_only_sealed_mark_is_not_set_while_segments_are_being_replaced(
     assert keys.marked
 
 
-def test_only_sealed_mark_waits_for_a_commit_round_that_began_after_the_check(
+def test_encrypted_only_flag_is_set_only_after_an_fsync_that_began_after_the_segment_check(
     keys: ReencryptionTestKeys, reopened: Callable[[], Broker]
 ) -> None:
     """A plain file that was taken back must not be there again after a crash."""
@@ -170,7 +170,7 @@ def test_only_sealed_mark_waits_for_a_commit_round_that_began_after_the_check(
     assert states == [(False, False)]
 
 
-def test_no_plain_segment_is_begun_between_the_check_and_the_only_sealed_mark(
+def test_no_plaintext_segment_is_begun_between_the_check_and_the_encrypted_only_flag(
     keys: ReencryptionTestKeys, reopened: Callable[[], Broker]
 ) -> None:
     b, allowed = reopened(), []
@@ -188,7 +188,7 @@ def test_no_plain_segment_is_begun_between_the_check_and_the_only_sealed_mark(
     assert allowed == [False] and keys.may_begin_plain(TOPIC)
 
 
-def test_only_sealed_mark_is_set_once_retention_has_deleted_the_last_plain_segment(
+def test_encrypted_only_flag_is_set_once_retention_has_deleted_the_last_plaintext_segment(
     keys: ReencryptionTestKeys,
 ) -> None:
     with broker(config=replace(PLAIN, retention_ms=1_000_000), keys=keys) as b:
@@ -206,7 +206,7 @@ def test_only_sealed_mark_is_set_once_retention_has_deleted_the_last_plain_segme
         assert len(b.read_all()) == 1
 
 
-def test_only_sealed_mark_that_cannot_be_stored_is_retried(
+def test_encrypted_only_flag_that_cannot_be_stored_is_retried(
     keys: ReencryptionTestKeys, reopened: Callable[[], Broker], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     b = reopened()
@@ -223,7 +223,7 @@ def test_only_sealed_mark_that_cannot_be_stored_is_retried(
     assert keys.marked
 
 
-def test_survey_for_only_sealed_topics_runs_periodically(
+def test_check_for_topics_to_flag_as_encrypted_only_runs_periodically(
     keys: ReencryptionTestKeys, reopened: Callable[[], Broker]
 ) -> None:
     b, pauses = reopened(), []
@@ -240,7 +240,7 @@ def test_survey_for_only_sealed_topics_runs_periodically(
 
 
 @pytest.mark.parametrize("sealed", [True, False])
-def test_reencryption_sets_the_only_sealed_mark_before_it_finishes(
+def test_reencryption_sets_the_encrypted_only_flag_before_it_finishes(
     keys: ReencryptionTestKeys, sealed: bool
 ) -> None:
     """Not while the topic may have plain ones again."""
@@ -288,7 +288,7 @@ def reencryption(b: Broker, keys: ReencryptionTestKeys, workers: Workers) -> Ree
 @pytest.mark.parametrize("marked", [True, False])
 @pytest.mark.parametrize(("path", "base"), [(FIRST, 0), (SECOND, 2)])
 @pytest.mark.parametrize("clean", [True, False])
-def test_forged_plain_segment_takes_a_partition_offline_only_with_the_only_sealed_mark(
+def test_forged_plaintext_segment_takes_a_partition_offline_only_with_the_encrypted_only_flag(
     keys: ReencryptionTestKeys,
     disk: CrashFiles,
     reopened: Callable[[], Broker],
@@ -321,7 +321,7 @@ def test_forged_plain_segment_takes_a_partition_offline_only_with_the_only_seale
     assert len(b.read_all(b.open(1))) == 4, "others go on"
 
 
-def test_plain_segment_forged_after_the_only_sealed_mark_takes_the_running_partition_offline(
+def test_plaintext_segment_forged_after_the_encrypted_only_flag_takes_the_running_partition_offline(
     keys: ReencryptionTestKeys, disk: CrashFiles, reopened: Callable[[], Broker]
 ) -> None:
     """The mark is made after the segments were opened."""
@@ -337,7 +337,7 @@ def test_plain_segment_forged_after_the_only_sealed_mark_takes_the_running_parti
     assert not b.log.online
 
 
-def test_plain_segment_found_while_the_only_sealed_mark_is_set_takes_the_partition_offline(
+def test_plaintext_segment_found_while_the_encrypted_only_flag_is_set_takes_the_partition_offline(
     keys: ReencryptionTestKeys, reopened: Callable[[], Broker]
 ) -> None:
     b = reopened()
@@ -353,7 +353,7 @@ def test_plain_segment_found_while_the_only_sealed_mark_is_set_takes_the_partiti
     assert not log.online and "is not sealed" in (log.offline_reason or "")
 
 
-def test_only_sealed_topic_truncates_a_segment_whose_first_page_was_lost_in_a_crash(
+def test_encrypted_only_topic_truncates_a_segment_whose_first_page_was_lost_in_a_crash(
     keys: ReencryptionTestKeys,
 ) -> None:
     """Behind the recovery point: nothing in it was durable, and nothing plain is believed."""
@@ -375,7 +375,7 @@ def test_only_sealed_topic_truncates_a_segment_whose_first_page_was_lost_in_a_cr
         assert len(b.read_all()) == 2
 
 
-def test_only_sealed_topic_refuses_a_plain_last_segment_and_does_not_truncate_it(
+def test_encrypted_only_topic_refuses_a_plaintext_last_segment_and_does_not_truncate_it(
     keys: ReencryptionTestKeys,
 ) -> None:
     keys.marked.add(TOPIC)
@@ -388,7 +388,7 @@ def test_only_sealed_topic_refuses_a_plain_last_segment_and_does_not_truncate_it
         assert not b.log.online and files.content(FIRST) == before
 
 
-def test_listing_segments_detects_a_forged_plain_segment_of_an_only_sealed_topic(
+def test_listing_segments_detects_a_forged_plaintext_segment_of_an_encrypted_only_topic(
     keys: ReencryptionTestKeys, disk: CrashFiles, reopened: Callable[[], Broker]
 ) -> None:
     keys.marked.add(TOPIC)
@@ -422,7 +422,7 @@ def test_leader_epochs_are_not_rebuilt_from_a_forged_plain_segment(
 # -- nothing plain is begun ----------------------------------------------------------------------------------
 
 
-def test_no_plain_segment_is_begun_while_the_topic_has_the_only_sealed_mark(
+def test_no_plaintext_segment_is_begun_while_the_topic_has_the_encrypted_only_flag(
     keys: ReencryptionTestKeys, reopened: Callable[[], Broker]
 ) -> None:
     keys.marked.add(TOPIC)
@@ -447,7 +447,7 @@ def rewritten(b: Broker) -> PreparedSegment:
     return PreparedSegment(0, 2, len(content), -1, path)
 
 
-def test_only_sealed_topic_refuses_a_plain_segment_as_a_replacement(
+def test_encrypted_only_topic_refuses_a_plaintext_segment_as_a_replacement(
     keys: ReencryptionTestKeys, reopened: Callable[[], Broker]
 ) -> None:
     keys.marked.add(TOPIC)
@@ -459,7 +459,7 @@ def test_only_sealed_topic_refuses_a_plain_segment_as_a_replacement(
     assert b.run(b.log.replace_segments([0], prepared)), "the control"
 
 
-def test_plain_replacement_declared_as_sealed_takes_an_only_sealed_partition_offline(
+def test_plaintext_replacement_declared_as_encrypted_takes_an_encrypted_only_partition_offline(
     keys: ReencryptionTestKeys, reopened: Callable[[], Broker]
 ) -> None:
     keys.marked.add(TOPIC)

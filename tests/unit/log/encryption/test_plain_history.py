@@ -19,14 +19,14 @@ SEALED = TopicConfig(encryption_enabled=True)
 PLAIN = TopicConfig()
 
 
-def test_plaintext_history_is_assumed_for_a_used_partition_without_the_mark_file() -> None:
+def test_used_partition_without_the_never_plaintext_marker_is_assumed_to_have_held_plaintext() -> None:
     assert not had_plain([], 0), "nothing was ever written"
     assert had_plain([], 5), "it was, and is deleted"
     assert had_plain(["00000000000000000000.log"], 0)
     assert not had_plain([MARK_NAME, "00000000000000000000.log"], 7)
 
 
-def test_partition_encrypted_from_its_creation_has_no_plaintext_history() -> None:
+def test_partition_encrypted_from_its_creation_is_reported_as_never_having_held_plaintext() -> None:
     keys = StaticSegmentKeys()
     with broker(config=SEALED, keys=keys) as b:
         assert not b.log.plaintext_history
@@ -41,7 +41,7 @@ def test_partition_encrypted_from_its_creation_has_no_plaintext_history() -> Non
     assert MARK_NAME in files.list(DIRECTORY)
 
 
-def test_enabling_encryption_later_does_not_hide_the_plaintext_history() -> None:
+def test_partition_is_reported_as_having_held_plaintext_although_encryption_was_enabled_later() -> None:
     with broker(config=PLAIN, keys=StaticSegmentKeys()) as b:
         assert not b.log.plaintext_history, "not a byte was written yet"
         b.commit(batch_of(b"1"))
@@ -54,7 +54,7 @@ def test_enabling_encryption_later_does_not_hide_the_plaintext_history() -> None
         assert b.log.plaintext_history, "deleted is not undone"
 
 
-def test_plaintext_history_remains_after_encryption_was_switched_off_and_on_again() -> None:
+def test_partition_is_reported_as_having_held_plaintext_after_encryption_was_off_for_a_while() -> None:
     keys = StaticSegmentKeys()
     with broker(config=SEALED, keys=keys) as b:
         b.commit(batch_of(b"1"))
@@ -69,7 +69,7 @@ def test_plaintext_history_remains_after_encryption_was_switched_off_and_on_agai
         assert b.log.plaintext_history
 
 
-def test_never_plain_mark_is_durable_before_a_partition_is_used() -> None:
+def test_never_plaintext_marker_file_is_durable_before_an_encrypted_partition_is_written() -> None:
     keys = StaticSegmentKeys()
     for cut_at in range(1, 160):
         files = CrashFiles()
@@ -85,7 +85,7 @@ def test_never_plain_mark_is_durable_before_a_partition_is_used() -> None:
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_crash_never_leaves_the_never_plain_mark_beside_plaintext(seed: int) -> None:
+def test_crash_never_leaves_the_never_plaintext_marker_file_beside_plaintext_segments(seed: int) -> None:
     keys = StaticSegmentKeys()
     with broker(config=SEALED, keys=keys) as b:
         b.commit(batch_of(b"1"))

@@ -32,7 +32,7 @@ def header_of(algorithm: int = 1, *, topic: UUID | None = None, partition: int =
 
 
 @pytest.mark.parametrize("algorithm", ALGORITHMS)
-def test_sealed_batch_decrypts_to_the_original(algorithm: int) -> None:
+def test_encrypted_batch_decrypts_to_the_original(algorithm: int) -> None:
     batch, header, key = batch_of(b"one", b"two"), header_of(algorithm), DataKey(os.urandom(32), algorithm)
     before = bytes(batch)
     frame = memoryview(seal_batch(key, header, 4711, batch))
@@ -47,7 +47,7 @@ def test_sealed_batch_decrypts_to_the_original(algorithm: int) -> None:
     assert crc_matches(plain, 0, parse_header(plain))
 
 
-def test_sealed_frame_reveals_neither_the_records_nor_the_batch_crc() -> None:
+def test_encrypted_frame_reveals_neither_the_records_nor_the_batch_crc() -> None:
     batch = batch_of(b"marker-of-a-value")
     frame = bytes(seal_batch(DataKey(bytes(32), 1), header_of(), 128, batch))
     assert b"marker" not in frame
@@ -55,7 +55,7 @@ def test_sealed_frame_reveals_neither_the_records_nor_the_batch_crc() -> None:
 
 
 @pytest.mark.parametrize("algorithm", ALGORITHMS)
-def test_sealed_frame_opens_only_at_its_position_in_its_segment_with_its_key(algorithm: int) -> None:
+def test_encrypted_frame_opens_only_at_its_position_in_its_segment_with_its_key(algorithm: int) -> None:
     secret = os.urandom(32)
     batch, header, key = batch_of(b"one"), header_of(algorithm), DataKey(secret, algorithm)
     frame = memoryview(seal_batch(key, header, 128, batch))
@@ -72,7 +72,7 @@ def test_sealed_frame_opens_only_at_its_position_in_its_segment_with_its_key(alg
             open_frame(other_key, other_header, position, frame)
 
 
-def test_every_flipped_bit_of_a_sealed_frame_fails_its_crc_and_its_authentication() -> None:
+def test_every_flipped_bit_of_an_encrypted_frame_fails_its_crc_and_its_authentication() -> None:
     header, key = header_of(), DataKey(os.urandom(32), 1)
     frame = bytes(seal_batch(key, header, 128, batch_of(b"x")))
     for at in range(len(frame)):
@@ -84,13 +84,13 @@ def test_every_flipped_bit_of_a_sealed_frame_fails_its_crc_and_its_authenticatio
                 open_frame(key, header, 128, memoryview(changed))
 
 
-def test_nonces_of_sealed_frames_do_not_repeat() -> None:
+def test_nonces_of_encrypted_frames_do_not_repeat() -> None:
     header, key, batch = header_of(), DataKey(bytes(32), 1), batch_of(b"x")
     nonces = {bytes(seal_batch(key, header, 128, batch)[77:89]) for _ in range(2000)}
     assert len(nonces) == 2000
 
 
-def test_malformed_sealed_frame_is_refused() -> None:
+def test_malformed_encrypted_frame_is_refused() -> None:
     frame = bytes(seal_batch(DataKey(bytes(32), 1), header_of(), 128, batch_of(b"x")))
     for damaged, reason in (
         (b"xxxx" + frame[4:], "no frame of an encrypted batch begins"),
@@ -102,7 +102,7 @@ def test_malformed_sealed_frame_is_refused() -> None:
             parse_frame(damaged, 0)
 
 
-def test_sealed_segment_header_round_trips_and_is_refused_when_changed_or_truncated() -> None:
+def test_encrypted_segment_header_round_trips_and_is_refused_when_changed_or_truncated() -> None:
     header = header_of(2)
     content = header.encode()
     assert len(content) == SEGMENT_HEADER_BYTES

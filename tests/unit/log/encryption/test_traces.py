@@ -21,7 +21,7 @@ def segment(
     (directory / f"{base:020d}.{suffix}").write_bytes(content)
 
 
-def test_topic_counts_as_sealed_on_disk_if_any_partition_has_a_sealed_segment(tmp_path: Path) -> None:
+def test_topic_counts_as_encrypted_on_disk_if_any_partition_has_an_encrypted_segment(tmp_path: Path) -> None:
     plain, first, last, empty, other = (uuid4() for _ in range(5))
     for partition in range(3):
         for base in range(3):

@@ -48,14 +48,14 @@ def test_erasure_keeps_the_other_records_and_the_producer_fields_of_a_batch(code
     assert parse_header(kept)._replace(batch_length=0, crc=0) == parse_header(batch)._replace(**changed)
 
 
-def test_erasure_keeps_an_emptied_batch_only_if_it_is_still_needed():
+def test_erasure_keeps_an_emptied_batch_header_only_if_the_log_still_needs_it():
     every = [(10 + at, 100 + at) for at in range(4)]
     assert kept_of(stored(), *every)[0] is None
     header = parse_header(kept_of(stored(1), *every, needed=(13,))[0])
     assert (header.record_count, header.last_offset, header.last_sequence) == (0, 13, 43)
 
 
-def test_erasure_keeps_a_different_record_at_a_listed_offset():
+def test_erasure_skips_a_listed_offset_whose_record_has_a_different_timestamp():
     batch, marker = stored(), memoryview(build_marker(7, 2, Marker(True, 0), 100))
     assert kept_of(batch, (11, 102), (14, 104)) == (batch, [11])
     assert kept_of(marker, (0, 100), floor=5) == (marker, [0])
@@ -66,7 +66,7 @@ def test_erasure_matches_a_record_by_its_log_append_time():
     assert [each.offset for each in records_of(kept_of(batch, (11, 555))[0])] == [10, 12, 13]
 
 
-def test_erasure_removes_the_records_of_a_batch_below_the_floor_offset():
+def test_erasure_also_removes_records_of_a_batch_that_lie_below_the_given_start_offset():
     assert [each.offset for each in records_of(kept_of(stored(), floor=12)[0])] == [12, 13]
 
 

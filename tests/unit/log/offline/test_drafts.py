@@ -46,7 +46,7 @@ def outcome(files, root, seed):
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_dry_run_view_shows_what_real_changes_leave_and_changes_no_file(tmp_path, seed):
+def test_dry_run_file_overlay_behaves_like_real_files_and_changes_nothing_on_disk(tmp_path, seed):
     viewed, real, random = tmp_path / "viewed", tmp_path / "real", Random(seed)
     viewed.mkdir()
     for name in ("a", "b"):

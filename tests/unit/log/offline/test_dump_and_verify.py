@@ -157,7 +157,7 @@ def sealed() -> CrashFiles:
         return b.stop()
 
 
-def test_log_verify_checks_sealed_segments_without_keys(sealed: CrashFiles) -> None:
+def test_log_verify_checks_encrypted_segments_without_keys(sealed: CrashFiles) -> None:
     report = verify(sealed, ROOT)
     assert report.findings == []
     assert (report.batches, report.records) == (10, 20)
@@ -165,7 +165,7 @@ def test_log_verify_checks_sealed_segments_without_keys(sealed: CrashFiles) -> N
 
 
 @pytest.mark.parametrize("path", [ROOT, DIRECTORY, SEGMENT])
-def test_log_verify_reports_every_flipped_bit_of_a_sealed_segment_as_damage(
+def test_log_verify_reports_every_flipped_bit_of_an_encrypted_segment_as_damage(
     sealed: CrashFiles, path: str
 ) -> None:
     content = sealed.content(SEGMENT)
@@ -188,7 +188,7 @@ def test_log_verify_reports_a_segment_of_another_partition_as_damage(sealed: Cra
     assert any("was encrypted for partition" in finding.reason for finding in report.findings)
 
 
-def test_log_dump_of_a_sealed_segment_shows_headers_and_no_records(sealed: CrashFiles) -> None:
+def test_log_dump_of_an_encrypted_segment_shows_headers_and_no_records(sealed: CrashFiles) -> None:
     batches = list(dump_segment(sealed, SEGMENT, records=True))
     assert len(batches) >= 2
     assert batches[0].position == 128

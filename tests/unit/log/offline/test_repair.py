@@ -109,7 +109,7 @@ def test_log_repair_of_a_missing_segment_loses_only_its_offsets(
 
 @kinds
 @pytest.mark.parametrize("number", [0, 1, -1])
-def test_log_repair_gives_up_a_named_segment_without_changing_its_file(
+def test_log_repair_drops_the_offsets_of_a_named_segment_without_changing_its_file(
     config: TopicConfig, keys: SegmentKeys, number: int
 ) -> None:
     files = filled(config, keys)
@@ -121,7 +121,7 @@ def test_log_repair_gives_up_a_named_segment_without_changing_its_file(
     assert served(files, config, keys) == [n for n in range(COUNT) if n not in lost]
 
 
-def test_log_repair_gives_up_a_sealed_segment_whose_header_is_damaged() -> None:
+def test_log_repair_drops_an_encrypted_segment_whose_header_is_damaged() -> None:
     config, keys = KINDS[1]
     files = filled(config, keys)
     path = segments(files)[1]
@@ -132,7 +132,7 @@ def test_log_repair_gives_up_a_sealed_segment_whose_header_is_damaged() -> None:
 
 
 @kinds
-def test_log_repair_gives_up_an_intact_batch_named_by_its_position(
+def test_log_repair_drops_an_intact_batch_that_the_operator_names_by_position(
     config: TopicConfig, keys: SegmentKeys
 ) -> None:
     files = filled(config, keys)
@@ -144,7 +144,7 @@ def test_log_repair_gives_up_an_intact_batch_named_by_its_position(
         repair.losses(start + 1)
 
 
-def test_compaction_drops_the_ranges_that_log_repair_gave_up() -> None:
+def test_compaction_removes_the_byte_ranges_that_log_repair_marked_as_lost() -> None:
     files = filled(PLAIN, None)
     path = segments(files)[1]
     content = files.content(path)
@@ -202,7 +202,7 @@ def test_log_repair_always_recovers_a_randomly_damaged_partition() -> None:
             assert found == sorted(set(found)), seed
 
 
-def test_log_repair_lets_the_operator_name_a_lost_log_start() -> None:
+def test_log_repair_lets_the_operator_supply_a_lost_log_start_offset() -> None:
     files = filled(PLAIN, None)
     files.remove(f"{ROOT}/{CHECKPOINT_NAME}")
     files.remove(f"{DIRECTORY}/{NOTES_NAME}")
@@ -242,7 +242,7 @@ def test_log_repair_removes_bytes_cut_by_recovery_only_on_request(
         assert offsets_in(b) == list(range(COUNT))
 
 
-def test_log_repair_of_one_partition_does_not_recreate_a_lost_durable_ends_file() -> None:
+def test_log_repair_of_one_partition_does_not_recreate_a_lost_synced_offsets_file() -> None:
     files = filled(PLAIN, None)
     files.remove(f"{ROOT}/{ENDS_NAME}")
     assert not verify(files, ROOT).damaged

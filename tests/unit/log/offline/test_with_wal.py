@@ -73,7 +73,7 @@ def test_log_verify_and_dump_see_records_that_only_the_wal_has(config, keys) -> 
     assert dumped == [0, 1, 2, 3, 4] and contents(files) == before
 
 
-def test_segments_lack_no_wal_records_after_a_process_kill() -> None:
+def test_log_verify_reports_an_unreplayed_wal_but_no_damage_after_a_process_kill() -> None:
     [finding] = verify(crashed(power_lost=False), ROOT).findings
     assert finding.path == ROOT and "wait for a start" in finding.reason and not finding.damage
 
@@ -85,7 +85,7 @@ def test_offline_log_tools_do_not_read_the_wal_of_a_running_broker() -> None:
         assert replayed_around(b.files, DIRECTORY) is None and verify(b.files, DIRECTORY).findings == []
 
 
-def test_replayed_view_of_a_file_reads_like_a_real_file_with_the_same_writes() -> None:
+def test_in_memory_wal_replay_overlay_reads_like_a_real_file_with_the_same_writes() -> None:
     files, chance = CrashFiles(), random.Random(1)
     for _ in range(20):
         content = chance.randbytes(chance.randrange(3 * PAGE_BYTES))
@@ -146,7 +146,7 @@ def test_lost_wal_frame_loses_nothing_if_the_segment_has_its_records() -> None:
     assert served(files) == [0, 1, 2, 3, 4]
 
 
-def test_partition_without_a_wal_frame_after_the_loss_is_reported_and_gets_a_new_epoch() -> None:
+def test_wal_repair_reports_a_partition_that_may_have_lost_its_tail_and_bumps_its_leader_epoch() -> None:
     files = crashed()
     damage_frames(files, 3)
     assert planned(files) == ([], {directory_of(1): 2})
@@ -171,14 +171,14 @@ def test_lost_wal_file_marks_every_partition_as_possibly_incomplete(harm: str) -
     assert served(files) == [0]
 
 
-def test_log_repair_of_one_partition_cannot_give_up_the_wal_frames_of_all() -> None:
+def test_log_repair_of_one_partition_is_refused_while_the_shared_wal_is_damaged() -> None:
     files = crashed()
     damage_frames(files, 2)
     with pytest.raises(ValueError, match=f"repair {ROOT} first"):
         planned(files, DIRECTORY)
 
 
-def test_log_repair_accepts_a_lost_log_start_before_wal_frames_are_given_up() -> None:
+def test_log_repair_accepts_a_log_start_offset_before_the_damaged_wal_is_repaired() -> None:
     files = crashed()
     damage_frames(files, 2)
     files.remove(f"{ROOT}/{CHECKPOINT_NAME}")

@@ -84,7 +84,9 @@ def test_policy_is_unconditional_only_if_its_conditions_always_hold(
     assert unconditional(found.json) is expected
 
 
-def test_permit_stripped_of_its_resource_keeps_its_type_and_other_conditions(tmp_path: Path) -> None:
+def test_cedar_permit_reduced_for_an_any_resource_check_keeps_its_type_and_other_conditions(
+    tmp_path: Path,
+) -> None:
     text = """@id("x") permit(principal, action, resource == Topic::"t")
     when { resource.name == "t" } when { context.tls };"""
     found = without_resource(policy(tmp_path, text).json)
@@ -102,7 +104,7 @@ def test_permit_stripped_of_its_resource_keeps_its_type_and_other_conditions(tmp
         ("resource is Topic", 'when { resource.name like "a*" }', False),
     ],
 )
-def test_forbid_stripped_of_its_resource_is_kept_only_if_it_covers_all_resources(
+def test_cedar_forbid_applies_to_an_any_resource_check_only_if_it_covers_all_resources(
     tmp_path: Path, resource: str, condition: str, kept: bool
 ) -> None:
     text = f'@id("x") forbid(principal == User::"u", action, {resource}) {condition};'

@@ -55,7 +55,7 @@ async def test_changed_added_and_removed_policy_files_take_effect(tmp_path: Path
     assert told.failed == 0
 
 
-def test_policy_stamp_includes_the_hour_if_policies_depend_on_time(tmp_path: Path) -> None:
+def test_cedar_cache_version_changes_hourly_only_if_policies_depend_on_time(tmp_path: Path) -> None:
     clock = Standing(1)
     for name, condition, timed in (
         ("tls", "context.tls", False),
