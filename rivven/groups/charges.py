@@ -10,6 +10,9 @@ The unit of accounting is a *holding*: a group, a member, a stored generation or
 principal, and *parts*, each with a cost, which events set or remove. `judge` computes what a decision's
 events would do, before anything changes, and `apply` does it. Members often have the very same set of topic
 names, so such a set is charged to a principal once, however many of its holdings refer to it.
+
+A *pool* is a limit on a node's memory for one kind of state, of which each principal may take a share. A
+decision's *outcome* has durable events, which are stored, and *volatile* ones, which change only memory.
 """
 
 from __future__ import annotations
@@ -55,11 +58,11 @@ class _Part(Enum):
     broker-assigned groups.
     """
 
-    LIVE = auto()
-    STORED = auto()
-    RESOLVED = auto()
-    REPORT = auto()
-    CAUSES = auto()
+    LIVE = auto()  # A classic group or member in memory.
+    STORED = auto()  # A classic group's stored record.
+    RESOLVED = auto()  # The topics that a member's subscription stands for.
+    REPORT = auto()  # The task offsets that a streams member has reported.
+    CAUSES = auto()  # Why a share partition's records have failed.
 
 
 _Key = tuple[str, Any]
@@ -145,6 +148,7 @@ class Charges:
 
         if room is not None and (full := self._full_pool(after, payer, room, bool(outcome.events))):
             return full
+        # Volatile state has no record that could name its payer, so a change of payer is an event.
         moved = tuple(
             MemberCharged(*key, payer(key))
             for key, parts in after.items()
@@ -160,7 +164,9 @@ class Charges:
 
         `writes` says whether the decision has durable events.
         """
-        growth, added, uses = Counter[tuple[Pool, str]](), Counter[Pool](), Counter[_SetKey]()
+        growth = Counter[tuple[Pool, str]]()  # Bytes, by pool and principal.
+        added = Counter[Pool]()  # New groups and members. They get less room than growth does.
+        uses = Counter[_SetKey]()  # New references to each set of topic names.
         for key, parts in after.items():
             who, pool, before = payer(key), _pool(key), self._holdings.get(key, _NOTHING).parts
             if _is_member(key) or key[1] == _GROUP:
@@ -175,7 +181,11 @@ class Charges:
         # A set of names costs memory when its first reference appears, and frees it when the last goes.
         for shared, step in uses.items():
             count = self._sets.get(shared, 0)
-            growth[Pool.MEMBERS, shared[0]] += shared[2] * ((count + step > 0) - (count > 0))
+            who, _, size = shared
+            if count == 0 and step > 0:
+                growth[Pool.MEMBERS, who] += size
+            elif count > 0 and count + step <= 0:
+                growth[Pool.MEMBERS, who] -= size
         for (pool, who), size in growth.items():
             if size > 0 and size > room(pool, who, added[pool] > 0):
                 return pool
@@ -193,6 +203,7 @@ class Charges:
         """Replaces the memory charges of one group, member or share partition, and books the difference in
         its pool's ledger."""
         ledger = self.ledgers[_pool(key)]
+        # Add the new costs, then subtract the old, so that a set of names that stays keeps a reference.
         for step, (principal, parts) in ((1, new), (-1, self._holdings.pop(key, _NOTHING))):
             for cost in parts.values():
                 ledger.add(principal, step * cost.size)
@@ -201,7 +212,7 @@ class Charges:
                     before = self._sets.pop(shared, 0)
                     if before + step:
                         self._sets[shared] = before + step
-                    if not (before and before + step):
+                    if not (before and before + step):  # The set's first reference, or its last.
                         ledger.add(principal, step * size)
         if new.parts:
             self._holdings[key] = new
@@ -219,6 +230,7 @@ class Charges:
                     after[key].pop(part, None)
                 else:
                     after[key][part] = cost
+                # Without its record the member is gone, whatever a later event of the same decision says.
                 if after[key].keys() <= _BESIDE_A_MEMBER:
                     after[key].clear()
         return after
@@ -292,9 +304,12 @@ def _identities(cost: Cost) -> list[int]:
 
 
 def _key(event: ConsumerStored | ShareStored | GroupStored) -> _Key:
+    """Identifies the group, member, generation or share partition whose memory a durable event changes."""
     if isinstance(event, GroupStored):
         return event.group_id, _GENERATION if event.members else _GROUP
-    return event.group_id, event.member_id if isinstance(event, ConsumerStored) else event.key or _GROUP
+    if isinstance(event, ConsumerStored):
+        return event.group_id, event.member_id
+    return event.group_id, event.key or _GROUP
 
 
 def _signed(event: Any, payer: Callable[[_Key], str]) -> Any:

@@ -3,6 +3,10 @@
 Strings and bytes come from clients, and the state machine validates them. `fresh_id` is a random suffix for
 new member ids, which the caller supplies. Replies carry Kafka error codes: a refusal is a value here, not an
 exception.
+
+A *classic* group uses JoinGroup, SyncGroup and Heartbeat, and one of its members assigns the partitions. In a
+*broker-assigned* group (KIP-848, KIP-1071) the coordinator computes a *target assignment*, towards which each
+heartbeat moves its member. `principal` is the user that pays for the memory which a command adds.
 """
 
 from __future__ import annotations
@@ -34,9 +38,13 @@ class JoinGroup(Struct, frozen=True):
     protocols: Protocols
     instance_id: str | None = None
     require_member_id: bool = True
-    """v4+: a new dynamic member is told its id and joins again with it (KIP-394)."""
+    """True from JoinGroup version 4 on: a new dynamic member first gets its id, and must join again with it
+    (KIP-394).
+    """
     can_skip_assignment: bool = True
-    """v9+: a static leader that returns can be told to leave the assignments as they are."""
+    """True from JoinGroup version 9 on: a static group leader that returns can be told not to compute new
+    assignments.
+    """
 
 
 class JoinedMember(NamedTuple):
@@ -132,7 +140,9 @@ class Resolved(Struct, frozen=True):
     subscription: Subscription
     topics: frozenset[str]
     matches: Mapping[str, frozenset[str]] = {}
-    """By regular expression of the group: all topics that it matched when this subscription was resolved."""
+    """For each regular expression that the group's members subscribe to: all topics that it matched when this
+    subscription was resolved.
+    """
 
     def same_topics(self, other: Resolved | None) -> bool:
         return other is not None and (other.topics is self.topics or other.topics == self.topics)
@@ -150,8 +160,13 @@ class MemberRequest(Struct, frozen=True):
     """A version token that changes whenever the principal, its ACLs or the topics may have changed."""
     resolved: Resolved | None = None
     assigned: bool = False
+    """True if the request is repeated after an `Unassigned` reply, so that it does not ask for a new target
+    assignment again and again.
+    """
     writable: bool = True
-    """False while the journal would refuse a write, which would reset every group of the machine."""
+    """False while the coordinator's log would refuse a write. A request that needs one is then refused at
+    once, because a failed write would reset the in-memory state of every group in that partition.
+    """
     prepared: Any = None
     principal: str = ""
 
@@ -227,7 +242,9 @@ class CommitOffsets(Struct, frozen=True):
     member_id: str = ""
     instance_id: str | None = None
     retention_ms: int = -1
-    """v2-4: how long this client wants its offsets kept; -1 is the broker's setting."""
+    """How long the client wants these offsets kept, which only OffsetCommit versions 2 to 4 can say. -1
+    stands for the broker's setting.
+    """
     knows_missing_groups: bool = False
     """Whether the request's version (9 or later) has an error code for a group that does not exist."""
     producer: ProducerEpoch | None = None

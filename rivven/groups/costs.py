@@ -1,7 +1,8 @@
-"""The bytes that each part of a group is charged against the memory pools. Pure.
+"""The bytes that each part of a group is charged against the coordinator's memory limits (pools). Pure.
 
-The numbers estimate the memory of both copies of a state machine, with all indexes and timers. Names count
-wherever a record repeats them, so that the bounds hold for the log too.
+`charges` books these costs to principals, and refuses a change that does not fit. They are estimates. A
+coordinator holds each state machine twice, as decided and as committed, and the numbers cover both, with all
+indexes and timers. Names count wherever a record repeats them, so that the bounds hold for the log too.
 """
 
 from __future__ import annotations
@@ -93,6 +94,7 @@ def generation(stored: GroupStored) -> Cost:
 
 
 def consumer_record(event: ConsumerStored) -> Cost:
+    """The memory cost of one stored record of a consumer or streams group, by its kind."""
     value, size = event.value, TABLE + text_bytes(event.group_id, event.member_id)
     match event.key:
         case Key.EPOCH:
@@ -118,17 +120,21 @@ def resolved_topics(resolved: Resolved) -> Cost:
 
 
 def task_offsets(report: Any) -> Cost:
+    """The memory cost of the task offsets that a streams member reports. Each entry has its subtopology's
+    id.
+    """
     return Cost(sum(_texts(list(map(itemgetter(0), each))) for each in report if each))
 
 
 def share_record(event: ShareStored) -> Cost:
+    """The memory cost of one stored record of a share group."""
     value, size = event.value, TABLE + text_bytes(event.group_id)
-    if isinstance(event.key, str):
+    if isinstance(event.key, str):  # A member.
         size += MEMBER + text_bytes(value.rack_id, value.client_id)
         size += _texts(value.names) + ENTRY * len(value.assigned)
-    elif isinstance(value, bytes):
+    elif isinstance(value, bytes):  # A page of delayed and retrying jobs.
         size += 2 * TABLE + 2 * len(value)
-    elif event.key is not None:
+    elif event.key is not None:  # A partition's delivery state.
         size += TABLE + ENTRY * max(FREE_RUNS, len(value.runs))
         locks = sum(bool(run.holder) for run in value.runs)  # Each has a copy on the monotonic clock.
         size += ENTRY * max(0, locks - FREE_RUNS)

@@ -1,7 +1,11 @@
-"""What can happen to groups and offsets: the durable events and the volatile ones.
+"""The events that change the group coordinator's state: groups and their committed offsets. Declarations
+only.
 
-Declarations only. Each durable event is the latest value of one key of `__consumer_offsets`, so the newest
-event per key is all that compaction must keep. Volatile events never reach a journal.
+The state machine (`groups`) turns each command into events, and only applying them changes anything.
+
+- A *durable* event is stored as the latest value of one key of `__consumer_offsets`, so the newest event per
+  key is all that compaction must keep.
+- A *volatile* event changes only memory, such as a session's deadline. A new coordinator starts without it.
 """
 
 from __future__ import annotations
@@ -141,7 +145,9 @@ class SessionRenewed(Struct, frozen=True):
 
 
 class DeadlineSeen(Struct, frozen=True):
-    """Volatile: the group was checked and has nothing due before its next deadline."""
+    """Volatile: a classic group's timer has fired although nothing was due, and is set again to the group's
+    next deadline.
+    """
 
     group_id: str
 

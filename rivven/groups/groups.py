@@ -9,7 +9,9 @@ Pure (see `machine.state_machine`). A group id belongs to one type of group at a
 | share             | nobody: members share partitions | `share/groups`                       |
 
 This module routes each command to its type, keeps the committed offsets, and charges the memory that a
-decision adds to a principal (`charges`). A *ticket* stands for a request that waits for its reply.
+decision adds to a principal (`charges`). `decide` turns a command into an `Outcome` of events and replies,
+and only `apply` changes the state. A *ticket* stands for a request that waits for its reply. A *wake* is the
+command that a timer sends. `image` returns the cluster's current metadata.
 
 Classic groups and offsets have two layers that never mix:
 
@@ -229,6 +231,7 @@ class GroupMachine:
         return self._consumers.decide(command, ticket, now)
 
     def apply(self, event: DurableEvent | VolatileEvent) -> None:
+        # These two are the most frequent events. `_tables` charges offsets itself, and a renewal is free.
         if not isinstance(event, OffsetStored | SessionRenewed):
             self._charge(event)
         match event:
@@ -266,7 +269,7 @@ class GroupMachine:
                 for offset in self.pending.end(producer.id, marker.commit):
                     self._tables.put(offset.group_id, offset.topic, offset.partition, offset.committed)
             case MemberCharged():
-                pass
+                pass  # `_charge` has applied it.
             case StampsSeen(group_id, stamps):
                 self._future_stamps.pop(group_id, None)
                 if stamps:
@@ -475,6 +478,7 @@ class GroupMachine:
         group = self.group(command.group_id, now.steady_ms)
         if not command.group_id:
             return _answer(ticket, ErrorCode.INVALID_GROUP_ID)
+        # The subscribed topics, whose offsets must stay. None means that they are unknown, so all stay.
         in_use: frozenset[str] | None = frozenset()
         if command.group_id in self.consumer_groups:
             in_use = self.consumer_groups[command.group_id].subscribed_topics()
@@ -509,9 +513,11 @@ class GroupMachine:
             table = self.offsets_of(group_id)
             if consumers := self.consumer_groups.get(group_id):
                 idle = not consumers.members
-                keep, since = consumers.subscribed_topics(), consumers.target.since_ms if idle else None
+                keep = consumers.subscribed_topics()
+                since = consumers.target.since_ms if idle else None
             elif group := self.group(group_id, now.steady_ms):
-                idle, (keep, since) = group.idle, offsets.retained(group, self._image())
+                idle = group.idle
+                keep, since = offsets.retained(group, self._image())
             else:
                 continue
             noted = self._future_stamps.get(group_id, {})
@@ -519,6 +525,7 @@ class GroupMachine:
             if future != noted:
                 seen.append(StampsSeen(group_id, future))
             pending = self.pending.partitions(group_id)
+            # A tombstone would also drop the partition's offsets in open transactions.
             gone = [key for key in expired if key not in pending]
             events += [OffsetRemoved(group_id, topic, partition) for topic, partition in gone]
             count += len(gone)

@@ -1,7 +1,12 @@
-"""JoinGroup: who may become or stay a member, and whether that takes a rebalance (KIP-345, KIP-394).
+"""JoinGroup in a classic consumer group: who may become or stay a member, and whether that takes a rebalance.
 
-Pure. Every path either answers the request, or leaves its ticket (the handle for a later reply) in
-`group.joining`, where `rebalance` answers it.
+Pure. The state machine calls `check`, and then `join` with a `Transition`, which holds a copy of the group
+and collects the replies. Every path either answers the request, or leaves its *ticket* (the handle for a
+later reply) in `group.joining`, where `rebalance` answers it.
+
+- A *static* member has an instance id, and keeps its partitions when it restarts in time (KIP-345).
+- Any other member is *dynamic*. It first gets a member id, which is *pending* until it joins with it
+  (KIP-394). So a client that retries its first join leaves no phantom members behind.
 """
 
 from __future__ import annotations
@@ -142,6 +147,7 @@ def _join_again(transition: Transition, command: JoinGroup, ticket: int | None) 
         transition.renew_session(member_id)
         transition.answer_join(member_id, ticket)
         return
+    # The leader's join does cause a rebalance: that is how it asks for one, as when topics have changed.
     if same and group.state is GroupState.STABLE and member_id != group.leader:
         transition.renew_session(member_id)
         transition.answer_join(member_id, ticket)

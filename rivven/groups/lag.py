@@ -1,4 +1,9 @@
-"""Computes consumer lag, and chooses which lags to report when there are too many. Pure."""
+"""Computes consumer lag, and chooses which lags to report when there are too many. Pure.
+
+A group's *lag* in a partition is the number of records that it has yet to process. For a consumer group that
+follows from its committed offset. A share group finishes records out of order, so its `OpenRecords` count the
+unfinished ones.
+"""
 
 from __future__ import annotations
 
@@ -44,8 +49,8 @@ def lags_in(progress: Progress, bounds: Bounds) -> list[int | None]:
 
 
 class LargestLags:
-    """Selects at most `most` consumer lags to report. It takes each owner's largest in turn, so that no owner
-    crowds out the others.
+    """Selects at most `most` consumer lags to report. Each lag is added with an `owner`, and the owners'
+    largest lags are taken in turn, so that one owner's groups cannot crowd out the others.
     """
 
     def __init__(self, most: int) -> None:
@@ -75,6 +80,7 @@ class LargestLags:
         for heap in self._heaps.values():
             ordered.append(sorted(heap, reverse=True))
             yield
+        # First every owner's largest lag, then every owner's second largest, and so on.
         for rank in zip_longest(*ordered):
             kept += sorted(filter(None, rank), reverse=True)
             if len(kept) >= self._most:

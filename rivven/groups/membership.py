@@ -1,6 +1,9 @@
-"""SyncGroup, Heartbeat, LeaveGroup and the expiry of sessions.
+"""SyncGroup, Heartbeat, LeaveGroup and the expiry of sessions in a classic consumer group. Pure.
 
-Pure. `check_*` judge a command against the group as it is; the other functions take steps in a `Transition`.
+`check_sync` and `heartbeat` only read the group, and return an error code. The other functions take steps in
+a `Transition`, which holds a copy of the group and collects events and replies. A *ticket* stands for a
+request that waits for its reply. A *pending* member has been given its id, but has not joined with it yet.
+`rebalance` has the states of a group.
 """
 
 from __future__ import annotations
@@ -45,6 +48,8 @@ def sync(transition: Transition, command: SyncGroup, ticket: int | None) -> None
     if group.state is GroupState.STABLE:
         transition.answer_sync(member_id, ticket)
     else:
+        # A repeated request replaces the earlier one. A waiting member sends no heartbeats, so its session
+        # pauses until the answer.
         transition.refuse_waiting(member_id, ErrorCode.REBALANCE_IN_PROGRESS)
         group.syncing[member_id] = ticket
         group.deadlines.pop(member_id, None)
@@ -93,6 +98,7 @@ def leave(transition: Transition, command: LeaveGroup) -> tuple[ErrorCode, ...]:
 
 def _leave_one(transition: Transition, member_id: str, instance_id: str | None) -> ErrorCode:
     group = transition.group
+    # An administrator removes a static member by its instance id alone.
     if instance_id is not None and not member_id:
         owner = group.statics.get(instance_id)
         if owner is None:

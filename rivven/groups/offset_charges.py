@@ -1,6 +1,10 @@
-"""Updates the tables of committed offsets, and charges their memory to principals. Pure.
+"""Keeps the committed offsets of groups in memory, and charges that memory to principals. Pure.
 
-An offset is charged to the principal that committed it last, and a table to whoever pays for its last entry.
+A *table* is a dictionary: a group has one of its topics, and each topic one of its partitions. An offset is
+charged to the principal that committed it last, and a table to whoever pays for its last entry. That needs no
+record of who created a table. The *ledger* adds up each principal's bytes.
+
+The state machine asks an `Allowance` while it decides a commit, and calls `OffsetTables.put` to apply it.
 """
 
 from __future__ import annotations
@@ -13,6 +17,8 @@ from rivven.shards.pools import ShardLedger
 
 
 class OffsetTables:
+    """The committed offsets of all groups in one state machine, whose memory is booked in `ledger`."""
+
     def __init__(self, ledger: ShardLedger) -> None:
         self.by_group: dict[str, OffsetTable] = {}
         self._ledger = ledger
@@ -22,12 +28,16 @@ class OffsetTables:
         topics = self.by_group.get(group_id, {})
         partitions = topics.get(topic, {})
         old = partitions.get(partition)
+        # The usual commit changes no charge.
         if old and new and old.principal == new.principal and old.metadata == new.metadata:
             partitions[partition] = new
             return
+        # The change may alter who pays for the tables, so their charges are taken off and then booked anew.
         self._count(group_id, topic, old, -1)
         if new is not None:
-            partitions[partition], topics[topic], self.by_group[group_id] = new, partitions, topics
+            partitions[partition] = new
+            topics[topic] = partitions
+            self.by_group[group_id] = topics
         else:
             partitions.pop(partition, None)
             if not partitions:
@@ -37,17 +47,23 @@ class OffsetTables:
         self._count(group_id, topic, new, 1)
 
     def _count(self, group_id: str, topic: str, committed: CommittedOffset | None, step: int) -> None:
+        """Books the memory of an offset and of the two tables above it, or with a `step` of -1 frees it."""
         if committed is not None:
             self._ledger.add(committed.principal, step * costs.offset(group_id, topic, committed))
-        if topics := self.by_group.get(group_id):
-            for name, partitions in ((group_id, next(reversed(topics.values()))), (topic, topics.get(topic))):
-                if partitions:
-                    last = next(reversed(partitions.values()))
-                    self._ledger.add(last.principal, step * costs.offset_table(name))
+        topics = self.by_group.get(group_id)
+        if not topics:
+            return
+        last_topic = next(reversed(topics.values()))
+        for table_name, partitions in ((group_id, last_topic), (topic, topics.get(topic))):
+            if partitions:
+                last = next(reversed(partitions.values()))
+                self._ledger.add(last.principal, step * costs.offset_table(table_name))
 
 
 class Allowance:
-    """Tells which offsets of one commit fit the share of its principal. `table` has the group's offsets."""
+    """Decides which offsets of one commit fit the memory that its principal may still take. `table` has the
+    group's committed offsets, and `room` gives the free bytes of a memory pool.
+    """
 
     def __init__(self, table: OffsetTable, room: Room, transactional: bool) -> None:
         self._table = table
@@ -59,14 +75,18 @@ class Allowance:
         """The topics that this commit adds to the table."""
 
     def take(self, offset: OffsetStored) -> bool:
+        """Returns whether one more offset of the commit fits, and if so counts it against the free memory."""
         group_id, topic, new = offset.group_id, offset.topic, offset.committed
         old = self._table.get(topic, {}).get(offset.partition)
         if old is not None:
             growth = max(0, costs.offset_text(new.metadata) - costs.offset_text(old.metadata))
         else:
             growth = costs.offset(group_id, topic, new)
-            growth += 0 if topic in self._table or topic in self._topics else costs.offset_table(topic)
-            growth += 0 if self._table or self._topics else costs.offset_table(group_id)
+            if topic not in self._table and topic not in self._topics:
+                growth += costs.offset_table(topic)
+            if not self._table and not self._topics:
+                growth += costs.offset_table(group_id)
+        # An offset in a transaction needs room in two pools: while it is pending, and once it is committed.
         pending = costs.pending_offset(offset) if self._transactional else 0
         if growth and self._stored + growth > self._left(Pool.STORED, new.principal, old is None):
             return False
@@ -78,6 +98,9 @@ class Allowance:
         return True
 
     def _left(self, pool: Pool, principal: str, new: bool) -> int:
+        """Returns the principal's free bytes in a memory pool, for `new` state or for growth. Each is looked
+        up once per commit.
+        """
         if (pool, new) not in self._rooms:
             self._rooms[pool, new] = self._room(pool, principal, new)
         return self._rooms[pool, new]

@@ -1,6 +1,8 @@
-"""Committed offsets: who may commit, what is too big, what expires.
+"""The rules for a group's committed offsets: who may commit, what is too big, and what expires. Pure.
 
-Pure functions over a group and its offsets; the machine turns their answers into events.
+The group state machine calls these functions, and turns their answers into events. A *table* has one group's
+offsets by topic and partition. *Pending* offsets are in transactions that have not ended. A *kept* topic is
+deleted but can still be restored, and has another name meanwhile. The *image* is the cluster's metadata.
 """
 
 from __future__ import annotations
@@ -122,7 +124,9 @@ def retained(group: Group, image: MetadataImage) -> tuple[frozenset[str] | None,
         return frozenset(), None
     if group.state is GroupState.EMPTY:
         return frozenset(), group.state_since_ms
-    return subscribed_topics(group, image) if group.state is GroupState.STABLE else None, None
+    if group.state is GroupState.STABLE:
+        return subscribed_topics(group, image), None
+    return None, None  # Subscriptions are in flux during a rebalance, so all offsets stay.
 
 
 def expired(
@@ -152,12 +156,14 @@ def expired(
                 duration = committed.expire_ms - begin
             elif since is not None:
                 begin = max(begin, since)
-            # A note has the dates that were seen, and the monotonic time. A new commit makes it void.
-            note, dates = noted.get(key), (committed.commit_ms, since)
-            if note is None or note[0] != dates:
-                note = (dates, now.steady_ms) if begin > now.date_ms else None
-            if now.expiry_ms - begin >= duration or (note and now.steady_ms - note[1] >= duration):
+            # `noticed_ms` is the monotonic time at which a sweep first saw these dates in the future.
+            dates = (committed.commit_ms, since)
+            noted_dates, noticed_ms = noted.get(key, (None, None))
+            if noted_dates != dates:  # Nothing was noted, or a new commit has made it void.
+                noticed_ms = now.steady_ms if begin > now.date_ms else None
+            expired_by_date = now.expiry_ms - begin >= duration
+            if expired_by_date or (noticed_ms is not None and now.steady_ms - noticed_ms >= duration):
                 found.append(key)
-            elif note:
-                future[key] = note
+            elif noticed_ms is not None:
+                future[key] = (dates, noticed_ms)
     return found, future

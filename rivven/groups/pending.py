@@ -1,7 +1,11 @@
-"""Offsets in transactions that have not ended yet. Pure.
+"""The group coordinator's offsets in transactions that have not ended yet. Pure.
+
+TxnOffsetCommit *stages* an offset: it is in the log, but takes effect only when the *marker* that ends its
+producer's transaction commits it. The *ledger* charges its memory to the committing principal meanwhile.
 
 Of two committed offsets for one partition, the one that was written later counts, whichever marker comes
-first. Compaction follows the same rule, so a replay finds what memory had.
+first. So a write that takes effect *overtakes* the staged offsets before it. Compaction follows the same
+rule, so a replay finds what memory had.
 """
 
 from __future__ import annotations
@@ -29,14 +33,16 @@ class PendingOffsets:
 
     def __iter__(self) -> Iterator[OffsetStaged]:
         for partitions in self.by_group.values():
-            for line in partitions.values():
-                yield from line
+            for staged_offsets in partitions.values():
+                yield from staged_offsets
 
     def partitions(self, group_id: str) -> Collection[tuple[str, int]]:
         return self.by_group.get(group_id, ())
 
     def of(self, group_id: str) -> list[OffsetStaged]:
-        return [staged for line in self.by_group.get(group_id, {}).values() for staged in line]
+        return [
+            staged for staged_offsets in self.by_group.get(group_id, {}).values() for staged in staged_offsets
+        ]
 
     def masked(self, group_id: str, table: OffsetTable) -> OffsetTable:
         """Returns a group's committed offsets, with UNSTABLE for each partition that has an offset in an open
@@ -55,7 +61,8 @@ class PendingOffsets:
         if old := self._by_producer.get(staged.producer.id, {}).get(key):
             self._remove(old)
         self._by_producer.setdefault(staged.producer.id, {})[key] = staged
-        self.by_group.setdefault(key[0], {}).setdefault(key[1:], []).append(staged)
+        group_id, topic, partition = key
+        self.by_group.setdefault(group_id, {}).setdefault((topic, partition), []).append(staged)
         self._ledger.add(staged.offset.committed.principal, costs.pending_offset(staged.offset))
 
     def overtake(self, group_id: str, topic: str, partition: int, until: OffsetStaged | None = None) -> None:
@@ -78,16 +85,18 @@ class PendingOffsets:
 
     def _remove(self, staged: OffsetStaged) -> None:
         key = _key(staged)
-        own, partitions = self._by_producer[staged.producer.id], self.by_group[key[0]]
+        group_id, topic, partition = key
+        own = self._by_producer[staged.producer.id]
+        partitions = self.by_group[group_id]
         self._ledger.add(staged.offset.committed.principal, -costs.pending_offset(staged.offset))
         del own[key]
         if not own:
             del self._by_producer[staged.producer.id]
-        partitions[key[1:]].remove(staged)
-        if not partitions[key[1:]]:
-            del partitions[key[1:]]
+        partitions[topic, partition].remove(staged)
+        if not partitions[topic, partition]:
+            del partitions[topic, partition]
         if not partitions:
-            del self.by_group[key[0]]
+            del self.by_group[group_id]
 
 
 def _key(staged: OffsetStaged) -> tuple[str, str, int]:

@@ -12,6 +12,9 @@ A *generation* is one set of members with one assignment, which a member, the *l
 Members learn of a rebalance from the answers to their heartbeats and syncs. Every member that has joined must
 sync within the rebalance timeout, or it is removed and the group rebalances again. Of the states, only Stable
 and Empty are stored.
+
+Each function takes steps in a `Transition`, which holds a copy of the group and collects events and replies.
+`group.joining` and `group.syncing` have the *tickets* of the requests that wait for those replies.
 """
 
 from __future__ import annotations

@@ -1,6 +1,11 @@
-"""Makes committed offsets follow a topic that is deleted and kept, or restored (ADR 0031). Pure.
+"""Makes committed offsets follow a topic whose stored name changes (ADR 0031). Pure.
 
-Offsets are stored by the topic's name, with its id. So a crash between a deletion and the move of its offsets
+A deleted topic may be *kept* for a grace period, in which it can be restored. Meanwhile it has a hidden name,
+and a new topic may take its former one. `image.former_names` has the names that topics have lost in this way.
+
+Offsets are stored by the topic's name, with its id. An offset is *misplaced* if its *owner*, the topic with
+that id, has another name now or is gone. The coordinator moves such offsets in the background (`moves`), and
+shows them under the right name until then (`as_clients_see`). So a crash between a deletion and the move
 confuses nothing. An offset of an older version has no id, and belongs to the first topic that lost the name.
 """
 
@@ -23,10 +28,14 @@ _Move = tuple[str, int, CommittedOffset, Topic | None]
 
 
 def owner_of(image: MetadataImage, name: str, topic_id: UUID | None) -> Topic | None:
+    """Returns the topic to which an offset that is stored under `name` belongs, or None if it is gone."""
     if topic_id is not None:
         return image.topics_by_id.get(topic_id)
     earlier = image.formerly(name)
-    return earlier[0][1] if earlier else image.find_topic(name)
+    if not earlier:
+        return image.find_topic(name)
+    _, first_to_lose_name = earlier[0]
+    return first_to_lose_name
 
 
 def _misplaced(image: MetadataImage, table: OffsetTable) -> Iterator[_Move]:
@@ -60,7 +69,10 @@ def moves(
     if any(_misplaced_pending(image, pending)):
         return None
     found = list(_misplaced(image, table))
-    events: list[OffsetRemoved | OffsetStored] = [OffsetRemoved(group_id, *each[:2]) for each in found]
+    # All removals come first, because one offset may move to the name that another leaves.
+    events: list[OffsetRemoved | OffsetStored] = [
+        OffsetRemoved(group_id, name, index) for name, index, _, _ in found
+    ]
     for _, index, committed, owner in found:
         if owner is not None:
             events.append(

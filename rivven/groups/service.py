@@ -132,13 +132,15 @@ class GroupCoordinator(Coordinator[GroupMachine]):
         machine, deleted = shard.runner.committed, self._deleted.pop(shard, ())
         topics = set[str]().union(*machine.offsets.values())
         topics.update(staged.offset.topic for staged in machine.pending)
+        # A deleted topic that is *kept* for undo has another name meanwhile, and its offsets follow it.
         renamed = {topic for topic in topics if topic in self.image().former_names or is_kept(topic)}
         if renamed:
             self._move_offsets(shard)
         missing = frozenset(
             topic for topic in topics - renamed if topic in deleted or not self._topic_exists(topic)
         )
-        missing -= {  # MatchTopicIds moves these.
+        # An offset's topic id may show that its topic lives on under another name. MatchTopicIds moves those.
+        missing -= {
             topic
             for table in machine.offsets.values()
             for topic in missing.intersection(table)
@@ -147,6 +149,7 @@ class GroupCoordinator(Coordinator[GroupMachine]):
         if missing:
             await _forget(shard.runner, missing)
         turn = TimeSlice(self._turns, None)
+        # A topic may have been deleted and created again under its name, which only the topic ids reveal.
         for group_ids in _slices(machine):
             await shard.runner.submit(MatchTopicIds(group_ids))
             if turn.over():
@@ -162,6 +165,7 @@ class GroupCoordinator(Coordinator[GroupMachine]):
         elif isinstance(command, ShareRequest):  # Members join with epoch 0, and offsets are set in windows.
             makes = getattr(command.command, "epoch", None) == 0 or hasattr(command.command, "windows")
         else:
+            # A commit from outside any generation creates its group.
             makes = isinstance(command, CommitOffsets) and command.generation < 0
         return command.group_id if makes and not machine.has(command.group_id) else None
 
@@ -182,9 +186,9 @@ class GroupCoordinator(Coordinator[GroupMachine]):
         """
         planning, turn = self._planning.setdefault(group_id, _Planning()), this_turn()
         # A round that has begun already may have missed the caller's change.
-        too_early = planning.begun
+        rounds_before = planning.begun
         async with planning:
-            if planning.done > too_early or not self.writable(self.shard_of(group_id)):
+            if planning.done > rounds_before or not self.writable(self.shard_of(group_id)):
                 return
             planning.begun += 1
             if plan := await self.submit(PlanTargets(group_id)):

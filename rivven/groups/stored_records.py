@@ -7,7 +7,9 @@ Pure. Key and value each start with an int16 version:
     group    key 2 group                       value 3 protocol, generation, leader, members
     removed  the same key                      null
 
-The other types of groups have their own keys (see their folders). Other keys are left alone.
+The other types of groups have their own keys, and their modules are imported only when one occurs. Records
+with unknown keys are left alone. The principal that pays for a record's memory, and an offset's topic id,
+are record headers, because Kafka's layouts have no field for them.
 """
 
 from __future__ import annotations
@@ -125,7 +127,7 @@ def decode(record: JournalRecord) -> DurableEvent | None:
 
 def _decode(record: JournalRecord) -> DurableEvent | None:
     if record.key is None:
-        raise ValueError("a record of __consumer_offsets without a key")
+        raise ValueError("a record of __consumer_offsets has no key")
     version = _version(record.key)
     if version in OFFSET_KEY_VERSIONS:
         key = parse_data("OffsetCommitKey", version, record.key, _VERSION.size)

@@ -1,6 +1,7 @@
-"""The topics a consumer's member metadata names: the front of Kafka's consumer protocol subscription.
+"""Reads the subscribed topics from the metadata that a classic consumer sends in JoinGroup. Pure.
 
-Pure. Read only to answer whether a group still uses a topic; the metadata itself is passed on untouched.
+The coordinator needs them only to know whether a group still uses a topic, whose offsets must then stay. The
+metadata itself is passed on untouched. In Kafka's consumer protocol it begins like this:
 
     version i16 | count i32 | count x (length i16, topic utf-8) | whatever the version adds
 """

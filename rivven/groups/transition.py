@@ -1,7 +1,12 @@
-"""A transition of one group: a private copy of the group, with the events and replies decided so far.
+"""One decision about a classic consumer group in progress: a private copy of the group, with the events and
+replies decided so far. Pure.
 
 Each method is a small step that keeps these three consistent. The modules `joining`, `membership` and
-`rebalance` decide which steps to take.
+`rebalance` decide which steps to take. The real group changes only when the state machine applies the events,
+so a transition that is thrown away changes nothing.
+
+A *ticket* stands for a request that waits for its reply. `group.joining` and `group.syncing` hold the tickets
+of waiting JoinGroup and SyncGroup requests. `events` are stored in the log, and *volatile* events are not.
 """
 
 from __future__ import annotations
@@ -130,6 +135,7 @@ class Transition:
         self.refuse_waiting(member_id, ErrorCode.REBALANCE_IN_PROGRESS)
         group.put(member)
         group.joining[member_id] = ticket
+        # A waiting member cannot send heartbeats, so its session pauses. The deadline of a first join stays.
         if not waits_already:
             group.deadlines.pop(member_id, None)
 

@@ -1,9 +1,16 @@
 """Reads one partition's manifest from the bucket. It needs no local log, so a restore uses it too.
 
-`head_writer` has the terms, and adds the writing. A *span* here is an entry of the manifest: a page or a
-piece. Only the head changes, so it is read anew by `load`, whereas pages and footers are cached by their
-keys. The head is signed if the topic is encrypted, and its counter must never fall, which exposes a head that
-was rolled back while this object knew it.
+Terms
+-----
+- A *piece* is an uploaded object with consecutive record batches, and a *footer* with their checksums.
+- The *manifest* lists a partition's pieces. Its root object, the *head*, lists the newest pieces itself, and
+  older ones through *pages*. A *span* is an entry of the head: a page or a piece.
+- A *folder* is the key prefix of a partition's objects.
+- The *generation* counts how often the cluster was restored from the bucket.
+
+Only the head is ever overwritten, so `load` reads it anew, whereas pages and footers are cached by their
+keys. The head is signed if the topic is encrypted. Its counter rises with every write, which exposes a head
+that was rolled back while this object knew it. `head_writer` adds the leader's writes.
 """
 
 from __future__ import annotations
@@ -38,7 +45,9 @@ ATTEMPTS_MAX = 5
 
 
 class Archive:
-    """Reads a partition's manifest. Methods raise KeyUnavailable, or a BucketError already reported."""
+    """Reads a partition's manifest, the list of its objects in the bucket. Methods raise KeyUnavailable, or a
+    BucketError that they have already reported as a fault.
+    """
 
     def __init__(
         self, store: RemoteStore, topic_id: UUID, partition: int, keys: PieceKeys, era: int = 0
@@ -77,12 +86,12 @@ class Archive:
                 got = await self.store.bucket.get(key, 0, MANIFEST_BYTES_MAX)
             except Missing:
                 if self.head.counter:
-                    raise Missing("the head of the manifest has vanished") from None
+                    raise Missing("the head (root object) of the partition's manifest has vanished") from None
                 self._check(None)
                 return False
             head = decode_head(self.folder, await self.keys.verify(got.data))
             if head.counter < self.head.counter:
-                raise Altered("the head of the manifest was replaced by an earlier version")
+                raise Altered("the head (root object) of the manifest was replaced by an earlier version")
             self._check(head)
         self.head, self._etag = head, got.etag
         return True
@@ -107,7 +116,7 @@ class Archive:
             content = await self.keys.sign(encode_head(head))
             with suppress(Conflict):
                 await self.store.put_if(self.folder + HEAD_NAME, content, self._etag)
-        raise Conflict(f"{self.folder}{HEAD_NAME} keeps changing")
+        raise Conflict(f"the manifest {self.folder}{HEAD_NAME} keeps changing: another node still writes it")
 
     async def pieces(self, offset: int = 0, timestamp: int | None = None) -> AsyncIterator[Piece]:
         """Yields the uploaded objects (pieces) that end after `offset`, in order, except those wholly older
@@ -143,6 +152,8 @@ class Archive:
         # A fault of the folder, the head or the fence puts every object in doubt.
         if "" in names or HEAD_NAME in names or self.store.superseded:
             return 0
+        # An object's name begins with its base offset in 20 digits. The fault covers the offsets of the piece
+        # there, or of the whole page if the page is at fault or is not cached.
         for base, name in sorted((int(name[:20]), name) for name in names if name[:20].isdecimal()):
             span = (None if name.endswith(".page") else self.listed(base)) or self._span_at(base)
             if span is not None and span.base_offset <= base and offset < span.end_offset:
@@ -175,6 +186,7 @@ class Archive:
         """
         key = self.key(piece)
         with self.store.reporting("reading pieces", key):
+            # One byte more is asked for, so that an object with extra bytes fails the footer's digest.
             whole = (await self.store.bucket.get(key, 0, piece.size + piece.footer_size + 1)).data
             footer, data = decode_footer(key, piece, whole[piece.size :]), memoryview(whole)[: piece.size]
             footer.check(key, data)

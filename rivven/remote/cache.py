@@ -1,7 +1,16 @@
-"""A node's cache of extents (byte ranges) read from the bucket, accounted per tenant or principal.
+"""Accounts for the memory of what a node has downloaded from the bucket, and evicts it fairly.
 
-The holder with the most memory is evicted in favour of others. A holder's loads evict its own extents only
-once those are fully read or idle. So a consumer of many partitions never evicts what it is about to read.
+Terms
+-----
+- An *extent* is one downloaded byte range. `extents` holds the bytes, and this module only their memory.
+- A `Room` is the memory reserved for one extent: `take` reserves it, `fill` makes it evictable once the
+  download has ended, and `release` frees it.
+- A *holder* is who pays for a room: the reader's tenant, or without one its principal.
+- An extent is *spent* once a reader has reached its end, so it is unlikely to be read again.
+
+When the cache is full, spent and idle extents go first. After them, a holder with more memory is evicted in
+favour of one with less. A holder never evicts its own unread extents but waits, so a consumer of many
+partitions does not evict what it is about to read.
 """
 
 from __future__ import annotations
@@ -35,7 +44,9 @@ IN_USE_SECONDS: Final = 2.0
 """An extent counts as in use for this long after a read that did not reach its end."""
 IDLE_SECONDS: Final = 60.0
 SPARE_BUFFERS: Final = 2
-"""The number of evicted buffers kept for reuse. Faulting in fresh pages costs more than the download."""
+"""How many evicted download buffers are kept for reuse. The page faults of a freshly allocated buffer cost
+more CPU time than the download into it.
+"""
 POLL_SECONDS: Final = 0.01
 
 
@@ -46,6 +57,7 @@ class Room:
     holder: Hashable
     size: int
     evicted: Callable[[], object] = lambda: None
+    """Called when the memory is freed, so that the owner of the cached bytes drops them."""
     used_at: float = 0.0
     spent: bool = False
     buffer: bytearray | None = None
@@ -62,6 +74,9 @@ class ReadCache:
         self._filled: OrderedDict[Room, None] = OrderedDict()
         """The loaded extents, least recently used first. Extents still being downloaded are not included."""
         self._lines: WeakValueDictionary[Hashable, asyncio.Lock] = WeakValueDictionary()
+        """A lock for each tenant or principal, so that its reservations of cache memory are served in
+        order.
+        """
         self._spare: deque[bytearray] = deque(maxlen=SPARE_BUFFERS)
         self._sweeping = False
 
@@ -101,6 +116,8 @@ class ReadCache:
     def buffer(self, room: Room) -> memoryview:
         """Returns a buffer for a reservation. It is reused after eviction, so callers must not keep views."""
         size = room.size - OVERHEAD_BYTES
+        # A spare buffer may be up to a quarter too large. New ones get an eighth extra, so that they fit
+        # later downloads of a similar size.
         fitting = [at for at, spare in enumerate(self._spare) if size <= len(spare) <= size + size // 4]
         room.buffer = self._spare[fitting[0]] if fitting else uncleared(size + size // 8)
         if fitting:
@@ -108,6 +125,9 @@ class ReadCache:
         return memoryview(room.buffer)[:size]
 
     def fill(self, room: Room, evicted: Callable[[], object]) -> None:
+        """Marks a reservation as downloaded, which lets the cache evict it. `evicted` is called if it
+        does.
+        """
         room.evicted, self._filled[room] = evicted, None
         self.use(room)
         if not self._sweeping:
@@ -128,11 +148,16 @@ class ReadCache:
         room.evicted()
 
     def _make_room(self, holder: Hashable, size: int) -> bool:
+        """Evicts cached byte ranges until `size` bytes are free for `holder`. Returns False if it must
+        wait.
+        """
         memory, unused_at = self.memory, asyncio.get_running_loop().time() - IN_USE_SECONDS
         while memory.used and memory.used + size > self._bytes_max:  # One batch may be larger than the cache.
             victim = next((room for room in self._filled if room.spent or room.used_at <= unused_at), None)
             if victim is None:
                 victim = max(self._filled, key=lambda room: memory.held(room.holder), default=None)
+                # Data that is still being read is taken only from a holder that has more than the caller
+                # would.
                 if victim is None or memory.held(victim.holder) <= memory.held(holder) + size:
                     return False
             self.release(victim)

@@ -1,8 +1,11 @@
 """Reads the batches for the next piece (an uploaded object) from a partition's local log.
 
-A piece is a run of whole batches from one segment, exactly as they are stored, so encrypted batches stay
-encrypted. The reading happens on a thread while retention or compaction may take the segment away. Each
-function therefore checks `retired` afterwards, and then gives no result rather than a stale one.
+A piece is a run of whole batches from one segment, exactly as they are stored, so encrypted (*sealed*)
+batches stay encrypted. Its *footer* divides them into checksummed *blocks*. `remote_log` uploads the result.
+
+The reading happens on a thread while retention or compaction may take the segment away, which marks it as
+`retired`. Each function therefore checks that afterwards, and then gives no result rather than a stale one.
+A read may also load a closed segment's index, which `index_memory.touch` then makes evictable.
 """
 
 from __future__ import annotations
@@ -38,6 +41,17 @@ class PieceCut(NamedTuple):
     sealed: SegmentHeader | None
 
 
+class _BatchesRead(NamedTuple):
+    """The batches that were read from a segment for one upload, and their byte position in it."""
+
+    sealed: SegmentHeader | None
+    """The segment's encryption header, or None if the segment is not encrypted."""
+    position: int
+    data: Buffer
+    blocks: tuple[Block, ...]
+    ends_segment: bool
+
+
 def uploadable_end(log: PartitionLog) -> int:
     """The offset below which every batch is committed and durable, and every transaction has ended."""
     log.usable()
@@ -61,21 +75,22 @@ async def cut_piece(log: PartitionLog, start: int, bound: int, limit: int) -> Pi
         _read, context, segment, start, bound, limit, log.config.index_interval_bytes, transactions
     )
     try:
-        sealed, position, data, blocks, exhausted = await on_worker(context.threads, context.readers, read)
-        if not blocks and not exhausted and bound == segment_end:
+        sealed, position, data, blocks, ends_segment = await on_worker(context.threads, context.readers, read)
+        if not blocks and not ends_segment and bound == segment_end:
             raise BatchDamaged(position, "a batch reaches beyond the end of its segment file")
     except (BatchDamaged, CorruptBatch, OSError) as error:
         if segment.retired:
             return None
+        # Damaged data takes the replica offline, whereas a read error may pass.
         if not isinstance(error, OSError):
             log.take_offline(f"{segment.data.path}, {error}")
         raise StorageFailed(f"{segment.data.path} cannot be read: {error}") from error
-    if segment.retired or not (blocks or exhausted):
+    if segment.retired or not (blocks or ends_segment):
         return None
     if segment is not log.usable().active:
         context.index_memory.touch(segment)
     # A segment's last piece also covers the offsets that compaction has removed from its end.
-    end = bound if exhausted else blocks[-1].end_offset
+    end = bound if ends_segment else blocks[-1].end_offset
     if segment.wrong_timestamps:
         blocks = tuple(block._replace(max_timestamp=segment.max_timestamp) for block in blocks)
     aborted = tuple(overlapping(decode_entries(entries), start, end))
@@ -108,6 +123,7 @@ async def batch_mark(log: PartitionLog, offset: int) -> tuple[int, int, int] | N
     if log.config.compacted or not log.log_start_offset <= offset < log.written_end:
         return None
     context, notes, segment = log.context, log.usable().notes, _segment_at(log, offset)[0]
+    # `reaches` lists the segments that were rewritten with records removed, so their batches prove nothing.
     if segment.base_offset in notes.reaches or not segment.written_position:
         return None
     find = partial(first_header_from, context, segment, offset, log.config.index_interval_bytes)
@@ -142,19 +158,25 @@ def _read(
     limit: int,
     interval: int,
     transactions: dict[int, int],
-) -> tuple[SegmentHeader | None, int, Buffer, tuple[Block, ...], bool]:
-    """Reads batches on a worker thread. The last value returned is True if they end the segment."""
+) -> _BatchesRead:
+    """Reads up to `limit` bytes of a segment's batches, from offset `start` to `bound`, on a worker thread.
+
+    A first batch that is larger is read all the same. `interval` is the topic's index.interval.bytes.
+    """
     written = segment.written_position
     sealed = learn(context.cache, segment) if written else None
     first = first_header_from(context, segment, start, interval) if written else None
     if first is None or first[0] >= written:
-        return sealed, 0, b"", (), True
+        return _BatchesRead(sealed, position=0, data=b"", blocks=(), ends_segment=True)
     position, header = first
+    # A piece is contiguous, so it ends at the segment's next hole.
     stop = next(parts_between(position, written, segment.holes))[1]
     size = min(stop - position, max(limit, header.size_bytes + segment.overhead))
     data = segment.open(context.cache).read_at(position, size)
     if len(data) < size:
-        raise BatchDamaged(position, f"the file ends before position {position + size}")
+        raise BatchDamaged(position, f"the segment file ends before position {position + size}")
     blocks = divide(data, bound, sealed=sealed is not None, transactions=transactions)
     taken = blocks[-1].end if blocks else 0
-    return sealed, position, memoryview(data)[:taken], blocks, position + taken == written
+    return _BatchesRead(
+        sealed, position, memoryview(data)[:taken], blocks, ends_segment=position + taken == written
+    )

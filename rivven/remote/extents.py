@@ -1,9 +1,18 @@
-"""Downloads and caches byte ranges of one partition's uploaded objects.
+"""Downloads and caches byte ranges of one partition's uploaded objects, for `reader`. It runs on the event
+loop.
 
-A *piece* is an uploaded object with a run of batches, divided into checksummed *blocks*. An *extent* is the
-blocks of a piece that one GET reads.
+Terms
+-----
+- A *piece* is an uploaded object with consecutive batches. Its *footer* divides it into checksummed *blocks*.
+- An *extent* is the blocks of a piece that one GET reads. The extents of a partition never overlap.
+- A *room* is the memory that an extent has reserved in the node's `ReadCache`, which may evict it.
+- A *wake* is the callback of a waiting fetch. It is called when the download ends, whether or not it failed.
 
-Encrypted frames are cached as ciphertext, so the cache is unreadable once the keys are destroyed.
+A download is a task of its own, so it outlives the fetch that started it, and readers share it. Its error is
+remembered for a while, because the fetch that must report it comes back only after its wake.
+
+Every block is checked before it is cached. Encrypted batches are cached as ciphertext, so the cache is
+unreadable once the keys are destroyed.
 """
 
 from __future__ import annotations
@@ -24,7 +33,9 @@ from rivven.remote.manifest import Piece
 from rivven.remote.piece import Block, Footer
 
 EXTENT_BYTES: Final = 4 << 20
-"""An extent holds the blocks that begin in one aligned range of this size, so a batch is never split."""
+"""The usual size of one download from the bucket. It takes all blocks of batches that begin in one aligned
+range of this size, so a batch is never split.
+"""
 WIDE_BYTES: Final = 16 << 20
 """A sequential reader gets two read-aheads of this size, which cost a third less CPU time per byte."""
 FAILED_SECONDS: Final = (1.0, 30.0)
@@ -50,13 +61,15 @@ class Extent:
     following: list[int]
     """The start offsets of the next read-ahead ranges: at most two, and none past the next piece's start."""
     room: Room
-    resume: tuple[int, int] = (-1, 0)
-    """The offset and byte position at which the last read ended, where a sequential read continues."""
+    resume_offset: int = -1
+    """The offset at which the last read of this extent ended, where a sequential read continues."""
+    resume_position: int = 0
+    """The byte position in the piece's object at which the last read of this extent ended."""
 
     def position_of(self, offset: int) -> int:
         """The position in the object of a batch at or shortly before an offset."""
-        if offset == self.resume[0]:
-            return self.resume[1]
+        if offset == self.resume_offset:
+            return self.resume_position
         number = bisect_right(self.blocks, offset, key=attrgetter("end_offset"))
         return self.blocks[number - 1].end if number else self.origin
 
@@ -119,7 +132,9 @@ class Extents:
         return extent
 
     def read_ahead(self, extent: Extent, end: int, *, goes_on: bool) -> None:
-        """Prefetches the data after `extent` and below offset `end`, if the cache has spare memory."""
+        """Prefetches the data after the cached byte range `extent` and below offset `end`, if the cache has
+        spare memory. A sequential reader (`goes_on`) gets two wide ranges, and any other one ordinary range.
+        """
         cache, size = self._archive.store.cache, 0
         for offset in extent.following[: 2 if goes_on else 1]:
             if offset >= end or offset in self._loads or offset in self._failed or self._at(offset):
@@ -160,6 +175,10 @@ class Extents:
         return self._loads[offset]
 
     async def _run(self, offset: int, width: int) -> None:
+        """The task of one download: loads the byte range, remembers a failure, and wakes the waiting
+        fetches.
+        """
+        # This error stands unless the download succeeds or raises one of its own.
         error: RivvenError | None = StorageFailed(
             "the download from the bucket failed with an unexpected error"
         )
@@ -179,28 +198,35 @@ class Extents:
                 wake()
 
     async def _load(self, offset: int, width: int) -> None:
+        """Downloads and caches the blocks around `offset`, up to about `width` bytes. Raises RivvenError."""
         archive, cache = self._archive, self._archive.store.cache
         piece = await archive.piece_at(offset)
         if piece is None or piece.base_offset > offset:
-            raise StorageFailed(
-                f"no object in the bucket has the offset {offset}"
-            )  # Below the new log start offset.
+            # Retention has moved the log start offset past it since the fetch began.
+            raise StorageFailed(f"no object in the bucket has the offset {offset}")
         # A small piece is downloaded whole, with its footer. For a large one the footer comes first, to find
         # the blocks.
-        footer = await archive.footer(piece) if piece.size > EXTENT_BYTES else None
-        first, stop = (0, 0) if footer is None else _blocks_around(footer, offset, width)
-        start = footer.blocks[first - 1].end_offset if footer is not None and first else piece.base_offset
-        if start != offset:  # Readers of different offsets share the download.
+        footer = None
+        first = stop = origin = 0  # The blocks from number `first` to before `stop`, and their byte position.
+        start = piece.base_offset
+        size = piece.size + piece.footer_size
+        if piece.size > EXTENT_BYTES:
+            footer = await archive.footer(piece)
+            first, stop = _blocks_around(footer, offset, width)
+            origin = footer.start_of(first)
+            size = footer.start_of(stop) - origin
+            if first:
+                start = footer.blocks[first - 1].end_offset
+        # Readers of different offsets in one extent share the download of its first offset.
+        if start != offset:
             await self.find(start, None)
             if self._at(offset) is not None:
                 return
-        origin = 0 if footer is None else footer.start_of(first)
-        size = piece.size + piece.footer_size if footer is None else footer.start_of(stop) - origin
         room = await cache.take(size)
         try:
             if footer is None:
-                whole, footer = await archive.download(piece)
-                data, stop = whole, len(footer.blocks)
+                data, footer = await archive.download(piece)
+                stop = len(footer.blocks)
             else:
                 data = await self._download(archive.key(piece), footer, first, stop, cache.buffer(room))
         except BaseException:

@@ -1,4 +1,11 @@
-"""Reports every fault of the bucket in one way: a log line, and a gauge that has an alert."""
+"""Tracks what is currently wrong with the object store (the bucket), for the log and for an alert.
+
+A *fault* is a problem that lasts until it is cleared. Its *subject* is what it affects: an object's key, a
+partition's key prefix (its *folder*), the bucket, or an action such as "listing". Its *reason* is one of
+`REASONS`. A subject has at most one fault, and the gauge `rivven_remote_faults` counts them by reason.
+
+Whoever calls the bucket reports failures here, on the event loop, and clears them after a success.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +15,7 @@ from typing import Final
 
 _log = logging.getLogger("rivven.remote")
 
-_SPOILED: Final = (
+_DAMAGED_OBJECT_ADVICE: Final = (
     "Its records are not skipped; put the object back, or trim the topic, which `rivven remote verify` names"
 )
 
@@ -28,8 +35,8 @@ REASONS: Final = {
     "unknown_topic": "Its objects are kept; delete them by hand if nobody needs them",
     "backup_stalled": "The backup grows older until the key store and the metadata can be uploaded",
     "waits_for_key": "Nothing more of the partition is uploaded, and its local segments stay",
-    "missing_object": _SPOILED,
-    "altered_object": _SPOILED,
+    "missing_object": _DAMAGED_OBJECT_ADVICE,
+    "altered_object": _DAMAGED_OBJECT_ADVICE,
 }
 """Every label of `rivven_remote_faults`, with what it means for the operator."""
 
@@ -43,6 +50,7 @@ class BucketFaults:
     """The bucket's current faults, by subject: the object key, partition or bucket that is affected."""
 
     def __init__(self, changed: Callable[[str, int], None] = lambda reason, count: None) -> None:
+        """`changed(reason, count)` is called with a reason's new number of faults, to set the gauge."""
         self._changed = changed
         self.open: dict[str, tuple[str, str]] = {}
         """The current faults: the reason and the message for each affected object key, partition or
@@ -53,13 +61,18 @@ class BucketFaults:
     def report(self, subject: str, reason: str, message: str) -> None:
         """Records a fault, which raises the alert. A repeat of the same fault is not logged again."""
         before = self.open.get(subject)
-        told = reason in OF_THE_WHOLE_BUCKET and any(found == reason for found, _ in self.open.values())
+        # An outage hits every partition, and one error line is enough.
+        already_logged = reason in OF_THE_WHOLE_BUCKET and any(
+            found == reason for found, _ in self.open.values()
+        )
         self.open[subject] = (reason, message)
         folder, name = _split(subject)
         self.by_folder.setdefault(folder, set()).add(name)
         if before is None or before[0] != reason:
             line = "remote storage: %s: %s. %s (RivvenRemoteFault)"
-            _log.log(logging.DEBUG if told else logging.ERROR, line, subject, message, REASONS[reason])
+            _log.log(
+                logging.DEBUG if already_logged else logging.ERROR, line, subject, message, REASONS[reason]
+            )
             self._count(reason)
             if before is not None:
                 self._count(before[0])
@@ -84,5 +97,6 @@ class BucketFaults:
 
 
 def _split(subject: str) -> tuple[str, str]:
+    """Splits an object key into its folder, with the final slash, and its name."""
     at = subject.rfind("/") + 1
     return subject[:at], subject[at:]

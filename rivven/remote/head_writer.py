@@ -4,6 +4,8 @@ Terms
 -----
 - A *piece* is an object with a run of batches. The *manifest* lists a partition's pieces: the newest in its
   *head*, and older ones in *pages*, which the head lists. Only the head is ever overwritten.
+- A writer *takes* the manifest by writing its id into the head. Writers are ordered by *generation*, which a
+  restore of the cluster raises, and then by leader epoch.
 - An object is *doomed* once it has left the manifest. It is deleted after `DELETE_DELAY_SECONDS`.
 - A *sweep* compares the bucket's listing with the manifest, and dooms the objects that are not listed.
 
@@ -131,7 +133,7 @@ class HeadWriter(Archive):
 
     def _check_open(self) -> None:
         if self.closed:
-            raise Fenced("this node does not lead the partition")
+            raise Fenced("this node does not lead the partition, so it may not change its data in the bucket")
 
     def _check(self, found: ManifestHead | None) -> None:
         """Raises Fenced if a later leader wrote the manifest. That manifest is not adopted, as that leader's
@@ -141,10 +143,13 @@ class HeadWriter(Archive):
         if found is None:
             return
         owner = self.store.owner
+        # This writer's generation is the one that it has written, or before that the cluster's. If the
+        # cluster's is not known yet, only the epochs are compared.
         generation = self.head.generation if self.taken else (owner or found).generation
         later = (found.generation, found.epoch) > (generation, self.epoch)
         if later or (self.taken and found.writer != self._writer):
             self.closed = True
+            # A later leader epoch is an ordinary failover. The other two cases need the operator.
             if found.generation > generation:
                 message = "a cluster that was restored from this one has taken the partition"
                 self.store.faults.report(self.folder, "foreign_prefix", message)
@@ -194,7 +199,9 @@ class HeadWriter(Archive):
             raise
 
     async def _replace(self, start: int, end: int, new: Sequence[Piece], /, **changes: Any) -> None:
-        """Replaces the manifest's pieces within the offsets `start..end` by `new`, in one head write."""
+        """Replaces the manifest's uploaded objects (pieces) within the offsets `start..end` by `new`, in one
+        write of its root object. `changes` are further fields of the root object to set with that write.
+        """
         head = self.head
 
         def within(span: ManifestEntry) -> bool:
@@ -204,7 +211,7 @@ class HeadWriter(Archive):
         before = [page for page in head.pages if page.end_offset <= start]
         touched = [page for page in head.pages if page.end_offset > start and page.base_offset < end]
         after = head.pages[len(before) + len(touched) :]
-        in_head = not head.pages or end > head.pages[-1].end_offset
+        reaches_head_pieces = not head.pages or end > head.pages[-1].end_offset
         old: list[Piece] = []
         for page in touched:
             # Deleting all records of a lost page must work without reading it. The sweep finds its pieces.
@@ -213,14 +220,15 @@ class HeadWriter(Archive):
             except (Missing, Altered):
                 if not within(page):
                     raise
-        if in_head:
+        if reaches_head_pieces:
             old += head.pieces
         kept = sorted([*(piece for piece in old if not within(piece)), *new], key=lambda p: p.base_offset)
         size = self.store.sizes.page_pieces
         # The newest pieces stay in the head, at least one and at most a page of them. Full pages move out.
-        paged = max(0, len(kept) - 1) // size * size if in_head else len(kept)
+        # `paged` counts the pieces that go into pages.
+        paged = max(0, len(kept) - 1) // size * size if reaches_head_pieces else len(kept)
         pages = [await self._put_page(kept[at : at + size]) for at in range(0, paged, size)]
-        pieces = tuple(kept[paged:]) if in_head else head.pieces
+        pieces = tuple(kept[paged:]) if reaches_head_pieces else head.pieces
         await self._write(replace(head, pages=(*before, *pages, *after), pieces=pieces, **changes))
         self._doom([self.key(span) for span in (*touched, *filter(within, old))])
 

@@ -6,7 +6,8 @@ holds each page's SHA-256, and a piece's entry holds its footer's, so a trusted 
 docs/internals/formats.md has the layout.
 
 A head lists at most 128 pieces, because leaders keep their heads in memory. A page that loses a piece is
-rewritten. The head has the time of the last sweep, so sweeps stay daily however often the leader changes.
+rewritten. The head has the time of the last *sweep*, the search for objects that the manifest does not list,
+so sweeps stay daily however often the leader changes. A *span* is an entry of the head: a page or a piece.
 """
 
 from __future__ import annotations
@@ -56,7 +57,9 @@ class ManifestEntry(Struct, frozen=True, array_like=True, gc=False):
 
 
 class Piece(ManifestEntry, frozen=True, array_like=True, gc=False):
-    """An object with whole batches of a segment. Offsets may have gaps; the first batch may start earlier."""
+    """The manifest's entry for one uploaded object, which holds complete batches of one segment. Its offsets
+    may have gaps, and its first batch may begin before `base_offset`.
+    """
 
     footer_size: Annotated[int, Meta(gt=0, le=MANIFEST_BYTES_MAX)]
     position: Count
@@ -86,6 +89,9 @@ class ManifestHead(Struct, frozen=True, array_like=True):
     folder: str
     """The partition's key prefix in the bucket, which binds the manifest to its topic and partition."""
     generation: Count = 0
+    """The cluster's generation, which each restore from the bucket raises. A manifest writer of a lower
+    generation, or of the same one and a lower leader `epoch`, is fenced.
+    """
     epoch: Count = 0
     counter: Count = 0
     """Incremented by every write, so no two versions of the manifest's root object have the same ETag."""
@@ -150,7 +156,7 @@ def unpack(key: str, content: bytes, magic: bytes, kind: type[T], digest: bytes 
     except StorageFailed as error:
         raise Altered(error.message) from None
     except (ValueError, RecursionError) as error:
-        raise Altered(f"{key} is malformed: {error}") from None
+        raise Altered(f"the object {key} is malformed: {error}") from None
 
 
 def encode_head(head: ManifestHead) -> bytes:
@@ -162,14 +168,18 @@ def decode_head(folder: str, content: bytes) -> ManifestHead:
     key = folder + HEAD_NAME
     head = unpack(key, content, HEAD_MAGIC, ManifestHead)
     if head.folder != folder:
-        raise Altered(f"the manifest {key} was written for {head.folder[:100]!r}")
+        raise Altered(f"the manifest {key} was written for another partition, {head.folder[:100]!r}")
     spans = (*head.pages, *head.pieces)
     if spans:
         covered = spans[0].base_offset <= head.start < spans[0].end_offset and _tiled(spans, head.end)
     else:
         covered = head.start == head.end
-    if not covered or any(one[0] >= other[0] or one[1] >= other[1] for one, other in pairwise(head.epochs)):
-        raise Altered(f"{key} does not cover the offsets {head.start} to {head.end} in order")
+    epochs_ascend = all(
+        epoch < next_epoch and offset < next_offset
+        for (epoch, offset), (next_epoch, next_offset) in pairwise(head.epochs)
+    )
+    if not (covered and epochs_ascend):
+        raise Altered(f"the manifest {key} does not cover the offsets {head.start} to {head.end} in order")
     _check_headers(key, head.pieces)
     return head
 
@@ -189,20 +199,25 @@ def decode_page(folder: str, page: Page, content: bytes) -> tuple[Piece, ...]:
     key = folder + page.name
     pieces = unpack(key, content, PAGE_MAGIC, tuple[Piece, ...], page.digest)
     if not pieces or pieces[0].base_offset != page.base_offset or not _tiled(pieces, page.end_offset):
-        raise Altered(f"{key} does not cover the offsets {page.base_offset} to {page.end_offset} in order")
+        raise Altered(
+            f"the manifest {key} does not cover the offsets {page.base_offset} to {page.end_offset} in order"
+        )
     _check_headers(key, pieces)
     return pieces
 
 
 def _tiled(spans: Sequence[ManifestEntry], end: int) -> bool:
+    """Whether the manifest entries are not empty, follow each other without gap or overlap, and end at
+    `end`.
+    """
     followers = [*(span.base_offset for span in spans[1:]), end]
     return all(span.base_offset < span.end_offset == at for span, at in zip(spans, followers, strict=True))
 
 
 def _check_headers(key: str, pieces: Sequence[Piece]) -> None:
     try:
-        whole = all(piece.sealed is not None for piece in pieces if piece.header)
+        readable = all(piece.sealed is not None for piece in pieces if piece.header)
     except RivvenError:
-        whole = False
-    if not whole:
+        readable = False
+    if not readable:
         raise Altered(f"the manifest {key} lists an object with a malformed header")

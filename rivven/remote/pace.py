@@ -38,6 +38,9 @@ class WritePace:
     def __init__(self, clock: Clock) -> None:
         self._now = clock.monotonic
         self._free_at: OrderedDict[str, float] = OrderedDict()
+        """By recently written object key: the monotonic time from which it may be written again, earliest
+        first.
+        """
         self._limited_until = -math.inf
 
     @property
@@ -46,6 +49,7 @@ class WritePace:
 
     async def write(self, keys: Sequence[str], call: Callable[[], Awaitable[T]]) -> T:
         """Returns the result of `call`, which writes or deletes these keys. Raises what it raises."""
+        # `early` is by how many seconds this write comes too soon after the last one to any of its keys.
         early = max((self._free_at.get(key, -math.inf) for key in keys), default=-math.inf) - self._now()
         if early > 0 and self.limited:
             await asyncio.sleep(early)
@@ -55,6 +59,7 @@ class WritePace:
                     return await call()
                 except Throttled:
                     if early > 0:
+                        # Only a throttled write that came too soon suggests a limit per key.
                         self._limited_until = self._now() + LIMITED_SECONDS
                     await asyncio.sleep(GAP_SECONDS)
             return await call()
@@ -62,6 +67,7 @@ class WritePace:
             self._note(keys)
 
     def _note(self, keys: Sequence[str]) -> None:
+        """Records that these object keys were just written, and forgets the keys whose pause is over."""
         now, free_at = self._now(), self._free_at
         while free_at and next(iter(free_at.values())) <= now:
             free_at.popitem(last=False)

@@ -1,6 +1,10 @@
 """The format of a piece, an uploaded object: batches as their segment stores them, then a footer. No I/O.
 
-The footer divides the batches into blocks. A reader fetches whole blocks and checks each one's CRC first.
+The footer divides the batches into *blocks*, each with a CRC. A reader fetches whole blocks and checks them
+first. The partition's manifest has the footer's digest, so the footer can be trusted. An encrypted (*sealed*)
+batch is stored as a *frame*, whose header and checksum can be read without the key.
+
+An upload calls `divide` and `describe`. A read calls `decode_footer` and `Footer.check`.
 """
 
 from __future__ import annotations
@@ -31,6 +35,9 @@ FOOTER_MAGIC = b"RVRF"
 BLOCK_BYTES = 64 << 10
 """The target size of a block. A block ends with the first batch that brings it to this size."""
 ENDED = -1
+"""Stands in place of a producer's epoch in an uploaded object's footer, if its last batch there ends a
+transaction.
+"""
 _CHECKED_FROM = 21
 """The byte position in a record batch from which the batch's CRC is computed."""
 
@@ -47,13 +54,19 @@ class Block(NamedTuple):
 
 
 class Footer(Struct, frozen=True, array_like=True):
+    """The end of an uploaded object: the checksummed blocks of its batches, and their transactions."""
+
     blocks: tuple[Block, ...]
     aborted: tuple[Aborted, ...]
     """Every aborted transaction that overlaps the piece, sorted. Its marker may lie in a later piece."""
     wrong_timestamps: bool = False
-    """True if batch headers have wrong timestamps (`true_times`). Blocks then carry the segment's maximum."""
+    """True if the object's batch headers may state a wrong maximum timestamp, so that a search by time must
+    read the records. Each block then carries the maximum of the whole segment.
+    """
     transactions: dict[int, int] = {}
-    """By transactional producer id: the epoch of its last batch in the piece, or ENDED for a marker."""
+    """For each transactional producer id: the epoch of its last batch in the uploaded object, or ENDED if
+    that batch is a commit or abort marker.
+    """
 
     def block_of(self, offset: int) -> int:
         """The number of the first block that ends after an offset, or the number of blocks if none does."""
@@ -71,10 +84,12 @@ class Footer(Struct, frozen=True, array_like=True):
         view, origin, at = memoryview(data), self.start_of(first), 0
         for block in self.blocks[first:stop]:
             if block.end - origin > len(view) or _crc(view[at : block.end - origin]) != block.crc:
-                raise Altered(f"{key} is altered between the positions {origin + at} and {block.end}")
+                raise Altered(
+                    f"the object {key} is altered between the positions {origin + at} and {block.end}"
+                )
             at = block.end - origin
         if at != len(view):
-            raise Altered(f"{key} has {len(view) - at} bytes too many at position {origin + at}")
+            raise Altered(f"the object {key} has {len(view) - at} bytes too many at position {origin + at}")
 
 
 def overlapping(aborted: Iterable[Aborted], start: int, end: int) -> list[Aborted]:
@@ -90,26 +105,30 @@ def divide(
     uploaded in place of the other replicas' intact one.
     """
     view, blocks = memoryview(data), []
-    clear, overhead = (FRAME_CLEAR_BYTES, FRAME_OVERHEAD_BYTES) if sealed else (HEADER_BYTES, 0)
-    start, at, offset, latest = 0, 0, -1, -1
-    while at + clear <= len(view) and offset < bound:
-        header = parse_frame(view, at)[0] if sealed else parse_header(view, at)
-        end = at + header.size_bytes + overhead
+    header_bytes, overhead = (FRAME_CLEAR_BYTES, FRAME_OVERHEAD_BYTES) if sealed else (HEADER_BYTES, 0)
+    block_position, position, next_offset, max_timestamp = 0, 0, -1, -1
+    while position + header_bytes <= len(view) and next_offset < bound:
+        header = parse_frame(view, position)[0] if sealed else parse_header(view, position)
+        end = position + header.size_bytes + overhead
         if end > len(view) or header.last_offset >= bound:
             break
-        intact = frame_intact(view[at:end]) if sealed else _crc(view[at + _CHECKED_FROM : end]) == header.crc
-        if not intact or header.base_offset < offset:
+        intact = (
+            frame_intact(view[position:end])
+            if sealed
+            else _crc(view[position + _CHECKED_FROM : end]) == header.crc
+        )
+        if not intact or header.base_offset < next_offset:
             raise CorruptBatch(f"the batch at offset {header.base_offset} is damaged")
         if transactions is not None and header.is_transactional:
             transactions[header.producer_id] = ENDED if header.is_control else header.producer_epoch
-        at, offset = end, header.last_offset + 1
+        position, next_offset = end, header.last_offset + 1
         if header.record_count:  # An emptied batch keeps a timestamp that no record has.
-            latest = max(latest, header.max_timestamp)
-        if at - start >= BLOCK_BYTES:
-            blocks.append(Block(offset, at, latest, _crc(view[start:at])))
-            start, latest = at, -1
-    if at > start:
-        blocks.append(Block(offset, at, latest, _crc(view[start:at])))
+            max_timestamp = max(max_timestamp, header.max_timestamp)
+        if position - block_position >= BLOCK_BYTES:
+            blocks.append(Block(next_offset, position, max_timestamp, _crc(view[block_position:position])))
+            block_position, max_timestamp = position, -1
+    if position > block_position:
+        blocks.append(Block(next_offset, position, max_timestamp, _crc(view[block_position:position])))
     return tuple(blocks)
 
 
@@ -127,9 +146,13 @@ def describe(
 def decode_footer(key: str, piece: Piece, content: bytes) -> Footer:
     """Decodes a piece's footer and checks it against the piece's manifest entry. Raises Altered."""
     footer = unpack(key, content, FOOTER_MAGIC, Footer, piece.digest)
-    edges = [(piece.base_offset, 0), *(block[:2] for block in footer.blocks)]
-    ascending = all(one[0] < other[0] and one[1] < other[1] for one, other in pairwise(edges))
-    if not ascending or edges[-1][0] > piece.end_offset or edges[-1][1] != piece.size:
+    edges = [(piece.base_offset, 0), *((block.end_offset, block.end) for block in footer.blocks)]
+    ascending = all(
+        offset < next_offset and position < next_position
+        for (offset, position), (next_offset, next_position) in pairwise(edges)
+    )
+    end_offset, size = edges[-1]
+    if not ascending or end_offset > piece.end_offset or size != piece.size:
         raise Altered(f"the footer of {key} does not fit its entry in the manifest")
     return footer
 

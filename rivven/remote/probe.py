@@ -1,4 +1,9 @@
-"""Tests every bucket operation that the broker needs. Nothing is uploaded or deleted until all work."""
+"""Tests every bucket operation that the broker needs. Nothing is uploaded or deleted until all work.
+
+The probe writes, reads and deletes one small object under `probe/`. Above all it checks that the server
+refuses a write whose condition (If-Match, If-None-Match) is false, because that is how a replaced leader is
+kept from overwriting a manifest. `RemoteStore` asks `passed` before it changes anything.
+"""
 
 from __future__ import annotations
 
@@ -65,10 +70,12 @@ class BucketProbe:
                 pause = min(2 * pause, longest)
 
     async def once(self) -> bool:
+        """Probes the bucket once, reports or clears its faults, and returns whether it passed."""
         key = FOLDER + self._entropy(8).hex()
         try:
             await self._try(key)
         except ForeignPrefix:
+            # `check_owner` has reported this already, under a subject of its own.
             self._faults.clear(self._name)
             self._passed.clear()
             return False
@@ -101,14 +108,16 @@ class BucketProbe:
                 self.check_location(redirect.region.lower())
             raise
         with contextlib.suppress(Conflict):
+            # The object exists, so this write must fail with Conflict.
             await self._put(key, b"wrong", if_absent=True)
-            raise NoConditions("the server has replaced an object in spite of If-None-Match")
+            raise NoConditions("the S3 server has replaced an object in spite of If-None-Match")
         await self._put(key, b"second", if_match=first)
         with contextlib.suppress(Conflict):
+            # The ETag `first` is outdated by now, so this write must fail too.
             await self._put(key, b"wrong", if_match=first)
-            raise NoConditions("the server has replaced an object in spite of If-Match")
-        if (await bucket.get(key, 1, 3)).data != b"eco":
-            raise Altered(f"{key} does not hold what was just written")
+            raise NoConditions("the S3 server has replaced an object in spite of If-Match")
+        if (await bucket.get(key, 1, 3)).data != b"eco":  # A range read: three bytes of b"second".
+            raise Altered(f"the test object {key} does not hold what was just written")
         old = self._clock.expiry_ms() - LEFTOVER_MS
         await self._delete([key, *(each.key for each in listed if each.modified_ms < old)])
 

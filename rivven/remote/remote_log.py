@@ -1,7 +1,12 @@
 """The leader's side of a partition's remote log: uploads, retention and the log start offset.
 
-The *remote log* is the run of pieces that the manifest lists, from `start` to `end`. `head_writer` explains
-those terms, and why each change of the manifest is atomic and fenced. This module decides the changes.
+A *piece* is an object in the bucket with consecutive batches of one segment. The *manifest* lists a
+partition's pieces: the newest in its root object, the *head*, and older ones in *pages*. The *remote log* is
+the run of those pieces, from offset `start` to `end`.
+
+This module decides the changes, and the base class `HeadWriter` makes each with one conditional write of the
+head. Its `_changing` admits one change at a time, and first *takes* the manifest, which fences earlier
+leaders. Its `_replace` swaps the pieces in a range of offsets. Its `_doom` deletes unlisted objects later.
 
 - Only stable records are uploaded: committed, durable, and not part of an open transaction.
 - The local log *fits* if it has the same history as the remote log below `end`. After an unclean election it
@@ -73,7 +78,11 @@ class RemoteLog(HeadWriter):
         self._differs_at = LONG_MAX
         """An offset at which the bucket's batch differs from the local log's; LONG_MAX if none is known."""
         self._asked_start = 0
+        """The log start offset that `advance_start` is about to save, or 0. Records below it need not
+        exist.
+        """
         self._oldest: tuple[ManifestHead, Piece | None] | None = None
+        """The oldest uploaded object, with the version of the manifest in which it was looked up."""
         self._upload_times: dict[str, int] = {}
         """By object key, the upload time of pieces without timestamps. Retention uses it as their age."""
 
@@ -93,7 +102,8 @@ class RemoteLog(HeadWriter):
         if start < self.log.log_start_offset:
             state = "is missing" if found is None else f"ends at offset {found.end}"
             raise Missing(
-                f"the manifest's head {state}, but the local log begins at {self.log.log_start_offset}"
+                f"the manifest's head {state}, but the local log begins at {self.log.log_start_offset},"
+                " so the records before that are in neither"
             )
 
     # -- consistency of the local and the remote log ---------------------------------------------------------
@@ -103,14 +113,18 @@ class RemoteLog(HeadWriter):
         the last uploaded batch with the local one.
         """
         exists = await super().load()
-        if not self.taken and (theirs := self.head.last_batch) is not None:
+        if not self.taken and (uploaded := self.head.last_batch) is not None:
             await self.log.wait_to_open()
-            same = await batch_mark(self.log, theirs[0]) in (None, theirs)
-            self._differs_at = LONG_MAX if same else theirs[0]
+            # `uploaded` is (last offset, first timestamp, size). None means that the local log cannot tell.
+            same = await batch_mark(self.log, uploaded[0]) in (None, uploaded)
+            self._differs_at = LONG_MAX if same else uploaded[0]
         return exists
 
     def fits(self) -> bool:
-        """Whether the local log continues the remote part. After an unclean election it may not."""
+        """Whether the local log continues the partition's data in the bucket. After an unclean election it
+        may not.
+        """
+        # Only after the takeover can no other leader upload, so only then is the answer final.
         self._fitted = self._fitted or (self._holds(self.end) and self.taken)
         return self._fitted or self._holds(self.end)
 
@@ -118,7 +132,7 @@ class RemoteLog(HeadWriter):
         """Whether the local log and the manifest have the same history below offset `end`."""
         log = self.log
         if end <= self._log_start():
-            return True
+            return True  # All those records are deleted.
         if end > self._differs_at:
             return False
         if end <= log.log_start_offset and not log.context.replicated:
@@ -152,6 +166,8 @@ class RemoteLog(HeadWriter):
             self._check_open()
             with self.store.reporting("", self.folder):
                 self._check(replace(self.head, end=end))
+            # Either some pieces agree and stay, or the remote log begins anew, empty, at the log start
+            # offset.
             if end > self._log_start():
                 epochs = tuple(entry for entry in self.head.epochs if entry[1] < end)
                 await self._replace(end, LONG_MAX, (), end=end, epochs=epochs)
@@ -182,6 +198,7 @@ class RemoteLog(HeadWriter):
         if start >= bound:
             return False
         number = loaded.number_of(start)
+        # The rest of a closed segment cannot grow into a full piece, so it does not wait.
         if number + 1 < len(loaded.segments) and loaded.segments[number + 1].base_offset <= bound:
             return True
         return self._has(self.store.sizes.piece_bytes, start, bound)
@@ -201,14 +218,15 @@ class RemoteLog(HeadWriter):
         large = self._has(LARGE_BYTES, max(self.end, log.log_start_offset), bound)
         async with self.store.uploading if large else nullcontext(), self._changing():
             await self._advance(self._log_start())
+            # An upload without a slot for large ones must stay small, even if the estimate was low.
             start, limit = self.end, min(self.store.sizes.piece_bytes, LONG_MAX if large else 2 * LARGE_BYTES)
             cut = await cut_piece(log, start, bound, limit) if start < bound else None
             if cut is None:
                 return False
             epochs = self._epochs(self.start, cut.end_offset)
-            end, mark = cut.end_offset, await batch_mark(log, cut.end_offset - 1)
+            end, last_batch = cut.end_offset, await batch_mark(log, cut.end_offset - 1)
             piece = await self._put_cut(start, cut)
-            await self._replace(start, end, [piece], end=end, epochs=epochs, last_batch=mark)
+            await self._replace(start, end, [piece], end=end, epochs=epochs, last_batch=last_batch)
         return True
 
     async def _put_cut(self, start: int, cut: PieceCut) -> Piece:
@@ -262,7 +280,9 @@ class RemoteLog(HeadWriter):
                 context.threads, context.readers, lambda: divide(data, old.end_offset, sealed=bool(header))
             )
             if (blocks[-1].end if blocks else 0) != len(data):
-                raise ValueError(f"the batches of {self.key(old)} do not fit its offsets")
+                raise ValueError(
+                    f"the rewritten batches of the object {self.key(old)} do not fit its offsets"
+                )
             if footer.wrong_timestamps:
                 blocks = tuple(block._replace(max_timestamp=old.max_timestamp) for block in blocks)
             name, footer = self._name(old.base_offset), replace(footer, blocks=blocks)
@@ -287,6 +307,9 @@ class RemoteLog(HeadWriter):
             self._asked_start = 0
 
     async def _advance(self, offset: int) -> None:
+        """Raises the manifest's start to `offset`, and drops the objects below it. The caller holds
+        `_changing`.
+        """
         self._check_fit()
         if offset > self.start:
             end = max(offset, self.end)

@@ -4,6 +4,10 @@ Uploads, clients' reads and all other calls have separate thread pools, so that 
 threads only copy bytes to and from a socket, without holding the interpreter lock.
 
 A process for each call would take gigabytes. A stop kills both processes without waiting.
+
+A *lane* is a thread pool together with the process that it calls. A call travels over a socket pair of its
+own (`s3_frames`), and `s3_worker` answers it with a value, or with the name of a `BucketError` class. A call
+whose process dies raises `NoVerdict`, because its write may or may not have been applied.
 """
 
 from __future__ import annotations
@@ -72,7 +76,9 @@ class S3Bucket:
         if config.ca_path is not None and not config.ca_path.is_file():
             reason = f"storage.remote.ca_path: {config.ca_path}: there is no such file"
             raise StartFailed(
-                reason, "name a PEM file with the certificates of the trusted CAs", ExitCode.CONFIG
+                reason,
+                "set storage.remote.ca_path to a PEM file with the certificates of the trusted CAs",
+                ExitCode.CONFIG,
             )
         self._prefix = config.prefix
         self._at_aws = (urlsplit(config.endpoint_url or "//.amazonaws.com").hostname or "").endswith(
@@ -99,7 +105,11 @@ class S3Bucket:
         self, key: str, body: Body | Sequence[Body], *, if_match: str | None = None, if_absent: bool = False
     ) -> str:
         parts = [body] if isinstance(body, bytes | bytearray | memoryview) else body
-        conditions = {"IfNoneMatch": "*"} if if_absent else {} if if_match is None else {"IfMatch": if_match}
+        conditions = {}
+        if if_absent:
+            conditions["IfNoneMatch"] = "*"
+        elif if_match is not None:
+            conditions["IfMatch"] = if_match
         lane = "upload" if sum(map(len, parts)) > LARGE_BYTES else "small"
         etag, _ = await self._call(lane, "put", key, parts, key=self._prefix + key, conditions=conditions)
         return str(etag)
@@ -114,7 +124,12 @@ class S3Bucket:
     async def _get(
         self, key: str, start: int, length: int | None, into: memoryview | None
     ) -> tuple[Any, Any]:
-        lane = "small" if whose_turn() is None else "download" if (length or 0) > LARGE_BYTES else "range"
+        if whose_turn() is None:  # The broker reads for itself, and must not queue behind clients' reads.
+            lane = "small"
+        elif (length or 0) > LARGE_BYTES:
+            lane = "download"
+        else:
+            lane = "range"
         return await self._call(
             lane, "get", key, (), into, key=self._prefix + key, start=start, length=length
         )
@@ -152,11 +167,12 @@ class S3Bucket:
         objects, folders = [], []
         while True:
             page, _ = await self._call("small", "list", prefix, (), Prefix=self._prefix + prefix, **query)
-            objects += page[0]
-            folders += page[1]
-            if page[2] is None:
+            more_objects, more_folders, token = page
+            objects += more_objects
+            folders += more_folders
+            if token is None:
                 return objects, folders
-            query["ContinuationToken"] = page[2]
+            query["ContinuationToken"] = token
 
     async def _call(
         self,
@@ -168,6 +184,11 @@ class S3Bucket:
         /,
         **arguments: Any,
     ) -> tuple[Any, bytes]:
+        """Has a worker process run the S3 operation `name`, and returns its value and the response's body.
+
+        `parts` is the request's body, `into` receives the response's, and `subject` is the key that errors
+        name.
+        """
         worker, process = self._lanes[lane]
         abandoned = False
 
@@ -186,7 +207,7 @@ class S3Bucket:
             raise seam.Redirected(value)
         if error:
             kind: type[seam.BucketError] = getattr(seam, error)
-            raise kind(f"{name} {self._prefix}{subject}: {value}")
+            raise kind(f"S3 {name} {self._prefix}{subject}: {value}")
         return value, data
 
 
@@ -241,6 +262,8 @@ class _S3Process:
             self._end()
             # The settings appear on the worker's command line. They hold only references to secrets.
             settings = self._config.model_dump(mode="json") | {"attempts": ATTEMPTS}
+            # The worker gets only the variables that boto3 reads, and those that a setting names as
+            # `env:NAME`.
             named = {text[4:] for text in map(str, settings.values()) if text.startswith("env:")}
             wanted = [name for name in os.environ if name in named or name.upper().startswith(_ENVIRONMENT)]
             control, theirs = socket.socketpair()

@@ -2,6 +2,9 @@
 
 Its standard input is a socket, over which the broker passes a new socket for each call. Each call gets a
 thread. The process exits as soon as the broker does, so that an orphaned worker writes nothing.
+
+A call names a method of `S3Calls`. The answer is its value, or the name of the class in `remote.bucket` that
+the broker is to raise: `NoVerdict`, for example, if it is unknown whether a write was applied.
 """
 
 from __future__ import annotations
@@ -31,7 +34,9 @@ from rivven_shared.errors import RivvenError
 
 _SECRETS: Final = ("access_key_id", "secret_access_key", "external_id")
 _ELSEWHERE: Final = ("NoSuchBucket", "InvalidBucketName", "PermanentRedirect", "AuthorizationHeaderMalformed")
+"""The S3 error codes which mean that the bucket does not exist at this endpoint or in this region."""
 _PASSING: Final = ("RequestTimeout", "BadDigest", "IncompleteBody")
+"""The S3 error codes of a request that was damaged in transit, and may succeed if it is repeated."""
 _LARGE_BYTES: Final = 1 << 20
 _UPLOAD_NICENESS: Final = 10
 """Uploads get a low priority, lest they slow producers: a piece's MD5 costs more CPU than storing it did."""
@@ -56,8 +61,12 @@ class S3Calls:
         self._login = KmsSettings("", **login)
         self._shared_files = shared_files()
         self._bare_etags = False
+        """Whether this S3 server has been found to want the ETag in If-Match without its quotes."""
         self._lock = threading.Lock()
         self._made: tuple[int, Any] | None = None
+        """The boto3 client, after the version of the credentials that it was made with. None if a new one is
+        needed.
+        """
 
     def serve(self, link: socket.socket) -> None:
         with link, contextlib.suppress(OSError):
@@ -65,7 +74,9 @@ class S3Calls:
             send(link, *self._answer(name, arguments, body))
 
     def _answer(self, name: str, arguments: dict[str, Any], body: bytes) -> tuple[list[Any], list[bytes]]:
-        """Runs a call. Returns [error class name or "", value or message] and the body. Quotes no secret."""
+        """Runs one S3 operation. Returns [error class name, message] or ["", value], and the response's body.
+        Error messages never contain credentials.
+        """
         try:
             try:
                 client = self._client()
@@ -134,15 +145,17 @@ class S3Calls:
         write = partial(client.put_object, Bucket=self._bucket, Key=key, Body=body, **headers)
         if (etag := conditions.get("IfMatch")) is None:
             return write(**conditions)["ETag"], b""
-        bare, forms = self._bare_etags, {False: etag, True: etag.strip('"')}
+        bare = self._bare_etags
+        bare_etag = etag.strip('"')
+        usual_form, other_form = (bare_etag, etag) if bare else (etag, bare_etag)
         try:
-            return write(IfMatch=forms[bare])["ETag"], b""
+            return write(IfMatch=usual_form)["ETag"], b""
         except ClientError as error:
             # Ceph and DigitalOcean Spaces refuse a matching ETag in quotes. The other form is tried only
             # after such a refusal, because a server that cannot parse it might write unconditionally.
-            if _status(error) != 412 or self._etag_of(client, key).strip('"') != forms[True]:
+            if _status(error) != 412 or self._etag_of(client, key).strip('"') != bare_etag:
                 raise
-        done = write(IfMatch=forms[not bare])
+        done = write(IfMatch=other_form)
         self._bare_etags = not bare
         return done["ETag"], b""
 
@@ -162,8 +175,9 @@ class S3Calls:
         except ClientError as error:
             if _status(error) != 416:
                 raise
-            return "", b""
+            return "", b""  # The range begins beyond the object's end.
         data = got["Body"].read()
+        # A server that ignores Range sends the whole object.
         return got["ETag"], data[:length] if "ContentRange" in got else data[start:end]
 
     def list(self, client: Any, _: bytes, **query: str | int) -> tuple[Any, bytes]:

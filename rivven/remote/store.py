@@ -9,6 +9,10 @@ A running node may change the bucket only while three things hold (`writable`):
 
 Every write and deletion of data passes this class, which asks the fence first and reports errors as faults.
 It belongs to the event loop.
+
+The *prefix* is the part of the bucket that this cluster uses, and the *generation* counts its restores. A
+*fault* is a lasting problem that raises an alert (`faults`). A *piece* is an uploaded object with batches and
+a *footer*. A partition's *manifest* lists its pieces in a *head*, which is overwritten, and in *pages*.
 """
 
 from __future__ import annotations
@@ -113,7 +117,7 @@ async def read_owner(bucket: Bucket) -> tuple[OwnerMark | None, str | None]:
         raise ForeignPrefix(f"the bucket's object {OWNER_KEY} is damaged: it names no cluster") from None
     if owner.version != VERSION:
         raise ForeignPrefix(
-            f"the object {OWNER_KEY} has format {owner.version}, but this version reads {VERSION}"
+            f"the bucket's object {OWNER_KEY} has format {owner.version}, but this version reads {VERSION}"
         )
     return owner, got.etag
 
@@ -146,8 +150,12 @@ class RemoteStore:
         self.fence: WriteFence | None = None
         """The fence that must permit every write and deletion of a running node. None during a restore."""
         self._remembered: OrderedDict[str, tuple[Any, int]] = OrderedDict()
+        """The cache of decoded manifest pages and footers: (value, stored size) by key, least recently used
+        first.
+        """
         self._remembered_bytes = 0
         self._failed_at: dict[str, float] = {}
+        """By action, such as "listing": the monotonic time at which it last failed."""
 
     @property
     def writable(self) -> bool:
@@ -170,9 +178,13 @@ class RemoteStore:
             try:
                 found, etag = await read_owner(self.bucket)
                 if found is not None and found.cluster_id != cluster_id:
-                    raise ForeignPrefix(f"the prefix belongs to the cluster {found.cluster_id[:64]!r}")
+                    raise ForeignPrefix(
+                        f"the bucket's prefix belongs to the cluster {found.cluster_id[:64]!r}"
+                    )
                 if found is not None and found.generation > generation:
-                    raise ForeignPrefix("the prefix belongs to a cluster that was restored from this one")
+                    raise ForeignPrefix(
+                        "the bucket's prefix belongs to a cluster that was restored from this one"
+                    )
             except ForeignPrefix as error:
                 self.owner = None
                 raise ForeignPrefix(f"{error.message}, so nothing is written or deleted there") from None
@@ -181,14 +193,18 @@ class RemoteStore:
     async def claim(self, cluster_id: str, generation: int) -> None:
         """Records this cluster as the owner of the prefix, or confirms that it still is."""
         mine = OwnerMark(cluster_id, generation)
-        while (seen := await self.check_owner(cluster_id, generation))[0] != mine:
+        while True:
+            found, etag = await self.check_owner(cluster_id, generation)
+            if found == mine:
+                break
+            # The prefix is unclaimed, or has an earlier generation of this cluster.
             if not self.permitted():
                 raise NotWritable("the bucket has not passed its probe of reads and writes yet")
             try:
-                await self._put_if(OWNER_KEY, msgspec.json.encode(mine), seen[1])
+                await self._put_if(OWNER_KEY, msgspec.json.encode(mine), etag)
             except Conflict:
                 # Another node may have been faster. If nothing has changed, the server is at fault.
-                if await self.check_owner(cluster_id, generation) == seen:
+                if await self.check_owner(cluster_id, generation) == (found, etag):
                     raise
         self.owner = mine
 
@@ -199,7 +215,7 @@ class RemoteStore:
         """
         try:
             yield
-        except Conflict:
+        except Conflict:  # A lost race is no fault. The caller reads again, and judges.
             raise
         except BucketError as error:
             general = isinstance(error, NoVerdict | Denied) or not key

@@ -1,6 +1,11 @@
-"""The assignors `uniform` and `range`. They are generators that yield wherever other work may run.
+"""The assignors `uniform` and `range`, which divide partitions among the members of a consumer group. Pure.
 
-An assignor is idempotent on its own result, so a new coordinator can recompute the target assignment.
+`planning` calls one with *pools*, each of which has the topics with the same subscribers, and with `before`,
+each member's previous assignment. A member is identified by its index in `before`. The result has the
+members' new assignments in the same order. A member's *load* is its number of partitions.
+
+The assignors are generators that yield wherever other work may run. An assignor is idempotent on its own
+result, so a new coordinator can recompute the target assignment without moving a partition.
 """
 
 from __future__ import annotations
@@ -42,7 +47,8 @@ def by_range(pools: Sequence[TopicPool], before: Sequence[Partitions]) -> Steps[
             each, extra = divmod(size, len(pool.members))
             end = 0
             for place, member in enumerate(pool.members[:size]):
-                start, end = end, end + each + (place < extra)
+                start = end
+                end += each + 1 if place < extra else each
                 targets[member][topic_id] = frozenset(range(start, end))
                 yield
     return list(targets)
@@ -51,11 +57,13 @@ def by_range(pools: Sequence[TopicPool], before: Sequence[Partitions]) -> Steps[
 def uniform(pools: Sequence[TopicPool], before: Sequence[Partitions]) -> Steps[list[Partitions]]:
     """Assign evenly and stickily: a partition moves only if another subscriber has at least two fewer."""
     loads = [0] * len(before)
+    # Pools with few subscribers go first, because they have the least choice.
     shares = [_Shares(pool, loads) for pool in sorted(pools, key=lambda pool: len(pool.members))]
     for share in shares:
         yield from share.keep(before)
     for share in shares:
         yield from share.fill()
+    # A move in one pool changes loads, and so may allow a move in another.
     moved = True
     while moved:
         moved = False
@@ -82,9 +90,12 @@ class _Shares:
         self._loads = loads
         self._ids = list(pool.sizes)
         self._free: dict[UUID, tuple[int, set[int]]] = {}
+        """By topic id: the topic's number within this pool, and its partitions that no member has kept."""
         self._held: defaultdict[int, list[int]] = defaultdict(list)
+        """By member: its partitions of this pool's topics, each encoded as one number."""
 
     def keep(self, before: Sequence[Partitions]) -> Steps[None]:
+        """Lets each member keep those of its previous partitions that it still subscribes to."""
         for topic, (topic_id, size) in enumerate(self._pool.sizes.items()):
             self._free[topic_id] = topic, set(range(size))
             yield
@@ -102,6 +113,7 @@ class _Shares:
             yield
 
     def fill(self) -> Steps[None]:
+        """Gives each partition that no member has kept to the member with the fewest partitions."""
         takers = self._takers()
         for topic, free in self._free.values():
             for index in sorted(free):
@@ -110,11 +122,18 @@ class _Shares:
             yield
 
     def balance(self) -> Steps[bool]:
+        """Moves partitions from the most to the least loaded member until they differ by at most one. Returns
+        whether any has moved.
+        """
         loads, takers, moved = self._loads, self._takers(), False
         yield
         givers = [(-loads[member], member) for member, held in self._held.items() if held]
         heapify(givers)
-        while givers and loads[giver := givers[0][1]] - loads[takers[0][1]] > 1:
+        while givers:
+            _, giver = givers[0]
+            _, taker = takers[0]
+            if loads[giver] - loads[taker] <= 1:
+                break
             self._give(takers, self._held[giver].pop())
             loads[giver] -= 1
             if self._held[giver]:
@@ -137,6 +156,7 @@ class _Shares:
                 yield
 
     def _takers(self) -> list[tuple[int, int]]:
+        """Returns a heap of (partition count, member), with the least loaded member first."""
         takers = [(self._loads[member], member) for member in self._pool.members]
         heapify(takers)
         return takers

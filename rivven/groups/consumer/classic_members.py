@@ -1,7 +1,12 @@
-"""Members that use the classic protocol in a group of type `consumer`.
+"""Serves members that use the classic protocol in a group of type `consumer` (KIP-848), during a migration.
 
-They have no group leader and do not wait for each other. A member's generation is its epoch. JoinGroup
-reports its partitions, SyncGroup fetches its assignment, and Heartbeat tells it when to rejoin.
+In such a group the broker computes the *target*, the partitions that each member should get. So these members
+have no group leader and do not wait for each other. A member's generation is its epoch. JoinGroup reports its
+partitions and moves it towards its target, SyncGroup fetches its assignment, and Heartbeat tells it when to
+rejoin. A *duty* is the deadline by which it must send the next JoinGroup or SyncGroup.
+
+Each function decides one request, and collects its events in the `transition`. Instead of a reply it may
+return work from `transition.admit`, which the request's handler does before it submits the request again.
 """
 
 from __future__ import annotations
@@ -31,10 +36,11 @@ from rivven.groups.settings import name_fits
 
 def join(transition: ConsumerTransition, request: MemberRequest) -> JoinReply | Subscription | Unassigned:
     command, group = request.command, transition.group
+    # Only the checks of the request itself apply, so it is checked as a first join to no group.
     if error := joining.check(replace(command, member_id=""), None, transition.settings):
         return JoinReply(error, command.member_id)
-    shared = any(group.supporters[name] == group.classic_count for name, _ in command.protocols)
-    if command.protocol_type != CONSUMER or not shared:
+    shares_an_assignor = any(group.supporters[name] == group.classic_count for name, _ in command.protocols)
+    if command.protocol_type != CONSUMER or not shares_an_assignor:
         return JoinReply(ErrorCode.INCONSISTENT_GROUP_PROTOCOL, command.member_id)
     member_id = command.member_id or f"{command.instance_id or command.client_id}-{command.fresh_id}"
     if member_id not in group.members and not name_fits(member_id):
@@ -43,13 +49,14 @@ def join(transition: ConsumerTransition, request: MemberRequest) -> JoinReply | 
         if command.instance_id is None and command.require_member_id:
             return JoinReply(ErrorCode.MEMBER_ID_REQUIRED, member_id)
     elif member_id in group.members or command.instance_id is not None:
+        # A member that rejoins must not be fenced. Any other id is new, from MEMBER_ID_REQUIRED.
         command = replace(command, instance_id=_caller(transition, command).instance_id)
     member, owned = embedded.read_member(
         command.group_id, joining.member_of(command, member_id), transition.image
     )
     request = replace(request, command=replace(command, member_id=member_id))
-    if first := transition.admit(request, member_id, member):
-        return first
+    if pending_work := transition.admit(request, member_id, member):
+        return pending_work
     # A new member owns nothing, whatever it owned before it was removed.
     epoch = transition.reconcile(member_id, owned if group.assignments[member_id].epoch else {}).epoch
     transition.renew(member_id, member, transition.now.steady_ms + member.rebalance_timeout_ms)
@@ -63,8 +70,8 @@ def sync(transition: ConsumerTransition, request: MemberRequest) -> SyncReply | 
     protocol = command.protocol or member.classic.protocols[0][0]
     if command.protocol_type not in (None, CONSUMER) or protocol not in dict(member.classic.protocols):
         return SyncReply(ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
-    if first := transition.admit(request, command.member_id, member):
-        return first
+    if pending_work := transition.admit(request, command.member_id, member):
+        return pending_work
     transition.renew(command.member_id, member, None)
     shown = transition.shown(transition.group.assignments[command.member_id])
     return SyncReply(
@@ -79,8 +86,8 @@ def heartbeat(
     transition: ConsumerTransition, request: MemberRequest
 ) -> ErrorCode | Subscription | Unassigned:
     member_id, member = request.command.member_id, _caller(transition, request.command)
-    if first := transition.admit(request, member_id, member):
-        return first
+    if pending_work := transition.admit(request, member_id, member):
+        return pending_work
     duty, rejoin = transition.group.duties.get(member_id), _must_rejoin(transition.group, member_id)
     if rejoin and duty is None:
         duty = transition.now.steady_ms + member.rebalance_timeout_ms
@@ -105,6 +112,9 @@ def leave(transition: ConsumerTransition, command: LeaveGroup) -> tuple[ErrorCod
 
 
 def _caller(transition: ConsumerTransition, command: JoinGroup | SyncGroup | Heartbeat) -> ConsumerMember:
+    """Returns the classic member that sent a request. Raises RivvenError if it is unknown or fenced, or names
+    an old generation.
+    """
     member = transition.member(command.member_id, command.instance_id)
     if not member.classic:
         raise unknown_member()
@@ -118,12 +128,15 @@ def _caller(transition: ConsumerTransition, command: JoinGroup | SyncGroup | Hea
 
 
 def _must_rejoin(group: ConsumerGroup, member_id: str) -> bool:
-    now = group.assignments[member_id]
-    if now.epoch < group.target.epoch or now.progress is MemberProgress.UNREVOKED:
+    """Whether a classic member must send JoinGroup: for a new epoch, to give up partitions, or because a
+    partition that it waits for has become free.
+    """
+    assignment = group.assignments[member_id]
+    if assignment.epoch < group.target.epoch or assignment.progress is MemberProgress.UNREVOKED:
         return True
-    if now.progress is MemberProgress.STABLE:
+    if assignment.progress is MemberProgress.STABLE:
         return False
     return any(
-        free(group, now, topic_id, indexes.difference(now.assigned.get(topic_id, ())))
+        free(group, assignment, topic_id, indexes.difference(assignment.assigned.get(topic_id, ())))
         for topic_id, indexes in group.targets.get(member_id, {}).items()
     )

@@ -1,6 +1,12 @@
-"""The subscriptions and assignments that classic consumers embed as bytes in their requests.
+"""Reads and writes the subscriptions and assignments that classic consumers embed as bytes in JoinGroup and
+SyncGroup. Pure.
 
-The codec does not translate these bytes, so their topic names are local to the group's namespace.
+A classic group only passes these bytes on. A group of type `consumer` (KIP-848) must understand them, because
+there the broker assigns the partitions.
+
+A client in a tenant's namespace knows a topic by its *local* name, whereas the broker uses a *stored* name
+with the namespace's prefix. Names in requests are translated when they are parsed, but names inside these
+bytes are not, so that is done here.
 """
 
 from __future__ import annotations
@@ -68,12 +74,14 @@ def write_assignment(
 
 def _parse(layout: type[Data], data: bytes) -> Any:
     """Parse a subscription or assignment. Both begin with version and topic count; newer ones add fields."""
+    # A version newer than the newest known is read as that one, and its added fields are ignored.
     version = min(int.from_bytes(data[:2], signed=True), layout.__versions__[1])
     if int.from_bytes(data[2:6]) <= TOPICS_MAX and len(data) <= MEMBER_BYTES_MAX:
         with suppress(ProtocolError):
             return parse_embedded(layout.__name__, version, data, 2)
     raise RivvenError(
-        "a member is not a consumer, or has too many topics", ErrorCode.INCONSISTENT_GROUP_PROTOCOL
+        "a member is not a consumer, or has too many topics: its subscription or assignment cannot be read",
+        ErrorCode.INCONSISTENT_GROUP_PROTOCOL,
     )
 
 

@@ -1,7 +1,16 @@
-"""The state of a group of type `consumer`: the newest value of each of its record keys in
-`__consumer_offsets`, and indexes over them. `consumer/groups` defines target, plan, basis and duty.
+"""The state of a group of type `consumer` (KIP-848), in which the broker assigns the partitions. Pure.
 
+It is the newest value of each of the group's record keys in `__consumer_offsets`, with indexes over them.
 Compaction may remove any older record, so `apply` must give the same result for keys in any order.
+`consumer/groups` decides the changes.
+
+Terms
+-----
+- The *group epoch* rises when members or subscriptions change.
+- A member's *target* is what it should get, and its *assignment* is what it holds now.
+- A *plan* is one computation of all targets, and its *basis* is the inputs that it used.
+- A subscription is *resolved* to the topics that match it and that the member's *rights* (ACLs) let it see.
+- A *classic* member uses the older protocol of JoinGroup, SyncGroup and Heartbeat.
 """
 
 from __future__ import annotations
@@ -47,9 +56,9 @@ class ConsumerMember(Struct, frozen=True):
         return other is not None
 
     def wants_same(self, other: ConsumerMember | None) -> bool:
-        return other is not None and (self.subscription, self.assignor) == (
-            other.subscription,
-            other.assignor,
+        """Whether replacing `other` by this member needs no new target assignment."""
+        return (
+            other is not None and self.subscription == other.subscription and self.assignor == other.assignor
         )
 
 
@@ -74,6 +83,7 @@ class Assignment(Struct, frozen=True, dict=True):
 
     @cached_property
     def held(self) -> frozenset[tuple[object, int]]:
+        """All partitions that the member has or is still revoking, as (hashed topic id, partition)."""
         return frozenset(
             (hashed(key), index)
             for owned in (self.assigned, self.revoking)
@@ -107,7 +117,9 @@ class Basis(NamedTuple):
 
 
 class ConsumerGroup:
-    """The state of one group whose partitions the broker assigns. `consumer/groups` explains its terms."""
+    """The state of one consumer group whose partitions the broker assigns: its members, their target and
+    current assignments, and indexes over them.
+    """
 
     kind = "consumer"
     event = ConsumerStored
@@ -124,6 +136,9 @@ class ConsumerGroup:
             Key.TARGET_EPOCH: {},
             Key.ASSIGNMENT: self.assignments,
         }
+        """The group's stored values, by kind of record and then by member id, which is empty for the whole
+        group.
+        """
         self.planned_ms: int | None = None
         """When this coordinator last made a new target assignment, on the monotonic clock."""
         self.instances: dict[str, set[str]] = {}
@@ -242,7 +257,8 @@ class ConsumerGroup:
 
     def resolve(self, member_id: str, resolved: Resolved) -> None:
         """Records the topics of a member's subscription. If they have changed, the target is outdated."""
-        known, (names, pattern) = self.resolved.get(member_id), resolved.subscription
+        known = self.resolved.get(member_id)
+        names, pattern = resolved.subscription
         # A plan uses an unresolved member's subscribed names, so resolving to those is no change.
         same = resolved.same_topics(known) if known or pattern else resolved.topics == names
         if not same:
@@ -266,19 +282,20 @@ class ConsumerGroup:
         for member_id, other in self.resolved.items():
             pattern = other.subscription.pattern
             matched = other.matches.get(pattern, frozenset())
-            if resolved.matches.get(pattern, matched) is not matched and (
-                topics := widened(other.topics, pattern, matched)
-            ):
+            if resolved.matches.get(pattern, matched) is matched:
+                continue  # Nothing new is known about this member's regex.
+            if topics := widened(other.topics, pattern, matched):
                 self.resolved[member_id] = replace(other, rights=None, topics=topics)
 
     def _index_member(self, member_id: str, member: ConsumerMember | None, step: int) -> None:
         """Adds a member to the indexes, or with a `step` of -1 removes it."""
         if member is None:
             return
-        if member.instance_id is not None and (
-            ids := self.instances.pop(member.instance_id, set()) ^ {member_id}
-        ):
-            self.instances[member.instance_id] = ids
+        if member.instance_id is not None:
+            # The id is absent when it is added and present when it is removed, so both toggle it.
+            ids = self.instances.pop(member.instance_id, set()) ^ {member_id}
+            if ids:
+                self.instances[member.instance_id] = ids
         if member.classic is not None:
             self.classic_count += step
             for name in dict(member.classic.protocols):

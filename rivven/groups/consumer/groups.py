@@ -280,13 +280,12 @@ class ConsumerGroups:
         # Older versions of OffsetCommit have a generation where the member epoch belongs.
         if plain and not member.classic and not command.knows_missing_groups:
             return ErrorCode.UNSUPPORTED_VERSION
-        now, image = group.assignments[command.member_id], self._image()
+        assignment, image = group.assignments[command.member_id], self._image()
         held = (
-            held_since(now, group.key_of(offset.topic, image), offset.partition, epoch)
+            held_since(assignment, group.key_of(offset.topic, image), offset.partition, epoch)
             for offset in command.offsets
         )
-        # Here `now` is the member's current assignment, and no time.
-        if 0 < epoch <= now.epoch and (epoch == now.epoch or all(held)):
+        if 0 < epoch <= assignment.epoch and (epoch == assignment.epoch or all(held)):
             return ErrorCode.NONE
         # Classic members and transactional producers know only the classic error.
         return ErrorCode.STALE_MEMBER_EPOCH if plain and not member.classic else ErrorCode.ILLEGAL_GENERATION

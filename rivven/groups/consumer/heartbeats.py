@@ -1,4 +1,14 @@
-"""ConsumerGroupHeartbeat: the one request with which a member joins, stays, follows its target and leaves."""
+"""ConsumerGroupHeartbeat (KIP-848): the one request with which a member joins, stays and leaves. Pure.
+
+The broker computes each member's *target*, the partitions that it should get. A heartbeat *reconciles* the
+member's current *assignment* with that target by one step: it first revokes partitions, and then takes free
+ones. A *duty* is the deadline for revoking. The member's *epoch* says which target it has reached, and fences
+a member that has fallen behind.
+
+`heartbeat` decides one request, and collects its events in the `transition`. Long work must not run in the
+state machine, so instead of a reply it may return that work: a `Subscription` to resolve, `Unassigned` to
+have the target computed, or `Unprepared` steps. The request's handler does it, and submits the request again.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +42,7 @@ def check(command: ConsumerHeartbeat, settings: GroupSettings) -> None:
     for field in ("group_id", "member_id", "instance_id", "rack_id"):
         name = local(command.group_id) if field == "group_id" else getattr(command, field)
         if name is not None and not (name.strip() and name_fits(name)):
-            raise InvalidRequest(f"the {field.replace('_', ' ')} is empty or too long")
+            raise InvalidRequest(f"the heartbeat's {field.replace('_', ' ')} is empty or too long")
     # A rebalance timeout of -1 means that it has not changed since the last heartbeat.
     if command.epoch < AWAY or command.rebalance_timeout_ms < -1:
         raise InvalidRequest("the heartbeat's member epoch is below -2, or its rebalance timeout below -1")
@@ -40,7 +50,8 @@ def check(command: ConsumerHeartbeat, settings: GroupSettings) -> None:
         raise InvalidRequest("only a static member, which has an instance id, can leave with member epoch -2")
     if command.epoch == JOIN and (not _is_full(command) or command.owned):
         raise InvalidRequest(
-            "a join needs a rebalance timeout, a subscription and an empty list of partitions"
+            "a heartbeat that joins a group needs a rebalance timeout, a subscription"
+            " and an empty list of partitions"
         )
     if command.assignor is not None and command.assignor not in settings.assignors:
         raise RivvenError(
@@ -59,15 +70,15 @@ def heartbeat(
         leave(transition, command, member)
         return HeartbeatReply(command.epoch)
     member = _updated(member, command)
-    if first := transition.admit(request, command.member_id, member):
-        return first
+    if pending_work := transition.admit(request, command.member_id, member):
+        return pending_work
     if isinstance(request.prepared, PreparedAssignment):
         transition.prepared = request.prepared
     elif _is_long(transition.group, request):
         return Unprepared(transition.prepare(command.member_id, command.owned))
-    now, tell = advance(transition, request, member)
+    assignment, must_send = advance(transition, request, member)
     interval_ms = transition.setting("heartbeat.interval.ms")
-    return HeartbeatReply(now.epoch, interval_ms, transition.shown(now) if tell else None)
+    return HeartbeatReply(assignment.epoch, interval_ms, transition.shown(assignment) if must_send else None)
 
 
 def advance(
@@ -86,18 +97,23 @@ def advance(
         duty = running or transition.now.steady_ms + member.rebalance_timeout_ms
     transition.renew(member_id, member, duty)
     changed = after is not before and after.assigned != before.assigned
-    tell = changed or _is_full(command) or request.resolved or command.epoch != before.epoch
-    return after, bool(tell)
+    # It is sent unchanged too if the member may have missed a response, or may now see other topics.
+    must_send = changed or _is_full(command) or request.resolved or command.epoch != before.epoch
+    return after, bool(must_send)
 
 
 def _is_long(group: ConsumerGroup, request: MemberRequest) -> bool:
     """Whether the member has so many topics that its assignment must be computed outside the state
     machine."""
     command = request.command
-    now, target = group.assignments[command.member_id], group.targets.get(command.member_id, ())
-    if len(now.assigned) + len(now.revoking) + len(target) <= TOPICS_AT_ONCE:
+    assignment, target = group.assignments[command.member_id], group.targets.get(command.member_id, ())
+    if len(assignment.assigned) + len(assignment.revoking) + len(target) <= TOPICS_AT_ONCE:
         return False
-    return not settled(now, group.target.epoch) or request.resolved is not None or command.owned is not None
+    return (
+        not settled(assignment, group.target.epoch)
+        or request.resolved is not None
+        or command.owned is not None
+    )
 
 
 def _is_full(command: ConsumerHeartbeat) -> bool:
@@ -116,8 +132,8 @@ def caller(transition: ConsumerTransition, command: ConsumerHeartbeat) -> Consum
         member = transition.member(command.member_id, command.instance_id)
         if member.classic:
             raise unknown_member()
-        now = group.assignments[command.member_id]
-        if command.epoch > JOIN and not may_continue(now, command.epoch, command.owned):
+        assignment = group.assignments[command.member_id]
+        if command.epoch > JOIN and not may_continue(assignment, command.epoch, command.owned):
             raise RivvenError(
                 "the member epoch is outdated: give up all partitions and join again",
                 ErrorCode.FENCED_MEMBER_EPOCH,
@@ -135,10 +151,10 @@ def leave(transition: ConsumerTransition, command: ConsumerHeartbeat, member: Co
     if command.epoch == LEAVE:
         transition.remove([command.member_id])
         return
-    now = transition.group.assignments[command.member_id]
+    assignment = transition.group.assignments[command.member_id]
     transition.store(
         Key.ASSIGNMENT,
-        replace(now, epoch=AWAY, progress=MemberProgress.STABLE, revoking={}),
+        replace(assignment, epoch=AWAY, progress=MemberProgress.STABLE, revoking={}),
         command.member_id,
     )
     transition.renew(command.member_id, member, None)

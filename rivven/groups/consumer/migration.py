@@ -1,5 +1,11 @@
-"""Converts a group between the classic and the `consumer` type while its members keep their partitions. Each
-conversion is stored as one atomic batch.
+"""Converts a group between the classic and the `consumer` type while its members keep their partitions. Pure.
+
+In a *classic* group a member assigns the partitions, and in a `consumer` group (KIP-848) the broker does. The
+first member of the new protocol *upgrades* a classic group. A *downgrade* follows once only classic members
+are left. The classic *generation* becomes the new group's *epoch* and back, so that commits stay valid.
+
+Each conversion adds the old type's tombstones and the new type's records to one `transition`, which is stored
+as one atomic batch. So a crash finds the group as one type or the other.
 """
 
 from __future__ import annotations
@@ -26,21 +32,31 @@ PLAIN_ASSIGNORS = frozenset({"range", "roundrobin", "sticky", "cooperative-stick
 
 
 class _Converted(NamedTuple):
+    """A classic group's members as records of a `consumer` group. They are valid while the group and the
+    topics still match `basis`.
+    """
+
     basis: object
     events: list[ConsumerStored]
 
 
 def check_upgrade(transition: ConsumerTransition, old: classic.Group) -> None:
-    if old.members and transition.group.kind != CONSUMER:
+    """Raises RivvenError if the classic group `old` may not be converted. An empty group always may."""
+    if not old.members:
+        return
+    if transition.group.kind != CONSUMER:
         raise _stays("a classic group with members cannot become a streams group: stop all its members first")
-    if old.members and not transition.settings.upgrades:
-        raise _stays("group.consumer.migration.policy forbids the change")
-    if old.members and old.protocol_type != CONSUMER:
+    if not transition.settings.upgrades:
+        raise _stays(
+            "group.consumer.migration.policy forbids the change from the classic to the consumer protocol"
+        )
+    if old.protocol_type != CONSUMER:
         raise _stays("the classic group's members are not consumers")
-    if (
-        sum(len(each.protocols[0][1]) + len(each.assignment) for each in old.members.values())
-        > GROUP_BYTES_MAX
-    ):
+    size = 0
+    for member in old.members.values():
+        _assignor, subscription = member.protocols[0]
+        size += len(subscription) + len(member.assignment)
+    if size > GROUP_BYTES_MAX:
         raise _stays("the classic group's subscriptions and assignments are too large to convert")
 
 
@@ -58,9 +74,9 @@ def convert(old: classic.Group, image: MetadataImage) -> Steps[_Converted]:
             raise _stays("the classic group's members use an assignor of their own, which stores user data")
         revoking = _since(unrevoked(owned, assigned), epoch)
         progress = MemberProgress.UNREVOKED if revoking else MemberProgress.STABLE
-        now = Assignment(epoch, epoch, progress, _since(assigned, epoch), revoking)
-        _ = now.held  # Fill the cache here, outside the state machine.
-        for key, value in ((Key.MEMBER, new), (Key.TARGET, assigned), (Key.ASSIGNMENT, now)):
+        assignment = Assignment(epoch, epoch, progress, _since(assigned, epoch), revoking)
+        _ = assignment.held  # Fill the cache here, outside the state machine.
+        for key, value in ((Key.MEMBER, new), (Key.TARGET, assigned), (Key.ASSIGNMENT, assignment)):
             event = ConsumerStored(old.group_id, key, member_id, value)
             converted.events.append(replace(event, record=encode(event)))
             yield
@@ -86,16 +102,22 @@ def upgrade(transition: ConsumerTransition, old: classic.Group, prepared: Any) -
     for event in converted.events:
         if event.key is Key.MEMBER:
             transition.renew(event.member_id, event.value, None)
+    # The new group is not in the state machine yet, so it may be filled here for the join that follows.
     for event in transition.events:
         transition.group.apply(event)
     if old.protocol_type is not None:
         transition.events.insert(0, GroupRemoved(old.group_id))
     transition.volatile.append(GroupRested(old.group_id))
-    again = ErrorCode.REBALANCE_IN_PROGRESS
+    # The classic group's waiting requests would never be answered, so their members are told to rejoin.
+    rejoin = ErrorCode.REBALANCE_IN_PROGRESS
     transition.replies += [
-        (t, JoinReply(again, member_id)) for member_id, t in old.joining.items() if t is not None
+        (ticket, JoinReply(rejoin, member_id))
+        for member_id, ticket in old.joining.items()
+        if ticket is not None
     ]
-    transition.replies += [(t, SyncReply(again)) for t in old.syncing.values() if t is not None]
+    transition.replies += [
+        (ticket, SyncReply(rejoin)) for ticket in old.syncing.values() if ticket is not None
+    ]
 
 
 def unrevoked(owned: Partitions, assigned: Partitions) -> Partitions:
@@ -129,7 +151,9 @@ def downgrade(transition: ConsumerTransition) -> bool:
         who = member_id, member.instance_id, member.client_id, member.client_host
         new.put(classic.Member(*who, member.rebalance_timeout_ms, *member.classic, assignment))
         new.deadlines[member_id] = transition.now.steady_ms + member.classic.session_timeout_ms
-    new.protocol, new.leader = new.select_protocol() if new.members else None, None
+    new.protocol = new.select_protocol() if new.members else None
+    # No member knows that it leads. Without a leader the group rebalances first, also after a restart.
+    new.leader = None
     stored = new.stored()
     if sum(len(member.subscription) + len(member.assignment) for member in stored.members) > GROUP_BYTES_MAX:
         return False
@@ -142,6 +166,7 @@ def downgrade(transition: ConsumerTransition) -> bool:
 
 
 def _since(partitions: Partitions, epoch: int) -> Owned:
+    """Returns the partitions in the form of an assignment, each marked as held since `epoch`."""
     return {
         topic_id: dict.fromkeys(sorted(indexes), epoch) for topic_id, indexes in partitions.items() if indexes
     }

@@ -1,8 +1,12 @@
 """Computes a group's target assignment in small steps, outside the state machine, from a copy of the group.
 
-The result is a chain of `SetTargets` commands. Each names the revision that the one before it has set, so the
-rest of a plan is ignored once another plan has come between. A plan that is stored only in part does no harm,
-because `reconciling` is safe for any targets.
+A member's *target* is the partitions that it should get (KIP-848). A *plan* is one computation of all
+targets. Its *basis* records the inputs, so that the group can tell when the targets are outdated.
+
+The result is a chain of `SetTargets` commands, the plan's *parts*. Each expects the *revision*, a token in
+the group, that the one before it has set. So the rest of a plan is ignored once another plan has come
+between. A plan that is stored only in part does no harm: whatever the targets are, a member gets a partition
+only after its previous owner has given it up (`reconciling`).
 """
 
 from __future__ import annotations
@@ -51,7 +55,10 @@ class TargetsPlanned(Struct, frozen=True):
 
 def outdated(group: ConsumerGroup, image: MetadataImage) -> bool:
     """Whether members, subscriptions or topics have changed since the group's target was computed."""
-    return group.basis is None or group.basis[:2] != (group.changes, group.metadata_version(image))
+    basis = group.basis
+    if basis is None:
+        return True
+    return basis.changes != group.changes or basis.metadata_version != group.metadata_version(image)
 
 
 def too_soon(group: ConsumerGroup, image: MetadataImage, steady_ms: int) -> bool:
@@ -103,7 +110,9 @@ class Plan:
         changed: dict[str, Partitions] = {}
         for member_id, new in targets:
             if new != self._targets.get(member_id, {}):
-                changed[member_id], epoch = new, max(epoch, self._target_epoch + 1)
+                changed[member_id] = new
+                # A change of topics alone has not raised the group epoch, but new targets need a new one.
+                epoch = max(epoch, self._target_epoch + 1)
                 size += 1 + len(new)
             if size >= TARGETS_AT_ONCE:
                 parts.append(self._part(epoch, changed))
@@ -118,26 +127,29 @@ class Plan:
     def _pools(self, ids: list[str]) -> Steps[tuple[list[TopicPool], int]]:
         """Groups the topics that have the same subscribers. Also returns a hash of all their partition
         counts."""
-        alike = defaultdict(list)
+        # Members with the same set of topics are handled once, since most of a group's members are alike.
+        members_by_topic_set = defaultdict(list)
         for position, member_id in enumerate(ids):
-            alike[self._topics_of(member_id)].append(position)
+            members_by_topic_set[self._topics_of(member_id)].append(position)
             yield
-        subscriptions = defaultdict(list)
-        for names in alike:
+        topic_sets_by_topic = defaultdict(list)
+        for names in members_by_topic_set:
             for name in names:
                 if name in self._view.topics:
-                    subscriptions[name].append(names)
+                    topic_sets_by_topic[name].append(names)
                 yield
         pooled: defaultdict[tuple[frozenset[str], ...], dict[UUID, int]] = defaultdict(dict)
         sizes_hash = 0
-        for name in sorted(subscriptions):
+        for name in sorted(topic_sets_by_topic):
             topic = self._view.topics[name]
-            pooled[tuple(subscriptions[name])][topic.topic_id] = topic.partitions
+            pooled[tuple(topic_sets_by_topic[name])][topic.topic_id] = topic.partitions
             sizes_hash = hash((sizes_hash, topic.topic_id, topic.partitions))
             yield
         pools = []
         for shared, sizes in pooled.items():
-            pools.append(TopicPool(sizes, sorted(chain.from_iterable(alike[names] for names in shared))))
+            pools.append(
+                TopicPool(sizes, sorted(chain.from_iterable(members_by_topic_set[names] for names in shared)))
+            )
             yield
         return pools, sizes_hash
 

@@ -1,6 +1,17 @@
-"""Reconciles a member's assignment with its target: the member first revokes, then takes free partitions.
+"""Moves a consumer group's member from the partitions that it has to those that it should have (KIP-848).
+Pure.
 
-These rules alone keep a partition from having two owners. They hold for any targets, even overlapping ones.
+Terms
+-----
+- A member's *target* is what it should get. Its `Assignment` is what it holds: the `assigned` partitions, and
+  those that it is `revoking`, which it was told to give up.
+- A member's *epoch* is that of the last target which it has entered. An offset commit with an older epoch is
+  refused (*fenced*) for partitions that the member no longer holds.
+- `reported` is what the member's heartbeat says that it owns, or None if the heartbeat does not say.
+
+A member first revokes. Only when it reports those partitions gone does it enter the new epoch, and take the
+partitions of its target that no other member holds. These rules alone keep a partition from having two
+owners. They hold for any targets, even overlapping ones.
 """
 
 from __future__ import annotations
@@ -21,37 +32,42 @@ def reconcile(
     group: ConsumerGroup, member_id: str, reported: Partitions | None, available: Available
 ) -> Steps[Assignment]:
     """Returns the member's next assignment. `reported` has the partitions that it claims to own, if sent."""
-    now, epoch, target = group.assignments[member_id], group.target.epoch, group.targets.get(member_id, {})
-    # A static member that was away has a negative epoch.
-    keeps = {} if max(now.epoch, 0) < group.reshuffled <= epoch else target
-    return _steps(now, epoch, keeps, target, reported, available)
+    current, epoch, target = (
+        group.assignments[member_id],
+        group.target.epoch,
+        group.targets.get(member_id, {}),
+    )
+    # After a `Reshuffle`, a test aid, a member keeps nothing on its way into that command's epoch. A static
+    # member that was away has a negative epoch.
+    may_keep = {} if max(current.epoch, 0) < group.reshuffled <= epoch else target
+    return _steps(current, epoch, may_keep, target, reported, available)
 
 
-def settled(now: Assignment, epoch: int) -> bool:
+def settled(current: Assignment, epoch: int) -> bool:
     """Whether the member has reached the target of `epoch`, with nothing left to revoke or to wait for."""
-    return now.epoch == epoch and now.progress is MemberProgress.STABLE
+    return current.epoch == epoch and current.progress is MemberProgress.STABLE
 
 
 def _steps(
-    now: Assignment,
+    current: Assignment,
     epoch: int,
-    keeps: Partitions,
+    may_keep: Partitions,
     target: Partitions,
     reported: Partitions | None,
     available: Available,
 ) -> Steps[Assignment]:
-    """Computes the next assignment. `keeps` is what the member may keep, and `target` what it should get.
+    """Computes the next assignment. `may_keep` is what the member may keep, and `target` what it should get.
 
     A member that must revoke partitions stays in its epoch until it reports them gone. Then it enters
     `epoch`, and takes those partitions of its target that are available.
     """
-    if settled(now, epoch) or still_owns(reported, now.revoking):
-        return now
+    if settled(current, epoch) or still_owns(reported, current.revoking):
+        return current
     kept: dict[UUID, dict[int, int]] = {}
     revoking: dict[UUID, dict[int, int]] = {}
-    for topic_id, partitions in now.assigned.items():
+    for topic_id, partitions in current.assigned.items():
         # Partitions are taken away only on the way to a new epoch, which fences later commits for them.
-        wanted = keeps.get(topic_id, ()) if now.epoch < epoch else partitions
+        wanted = may_keep.get(topic_id, ()) if current.epoch < epoch else partitions
         if staying := {index: since for index, since in partitions.items() if index in wanted}:
             kept[topic_id] = staying
         if len(staying) < len(partitions):
@@ -59,10 +75,10 @@ def _steps(
         yield
     if still_owns(reported, revoking):
         # The epoch stays, so what the member revoked before is not fenced yet and cannot be given to others.
-        for topic_id, partitions in now.revoking.items():
+        for topic_id, partitions in current.revoking.items():
             revoking.setdefault(topic_id, {}).update(partitions)
             yield
-        return Assignment(now.epoch, now.previous_epoch, MemberProgress.UNREVOKED, kept, revoking)
+        return Assignment(current.epoch, current.previous_epoch, MemberProgress.UNREVOKED, kept, revoking)
     progress = MemberProgress.STABLE
     for topic_id, indexes in target.items():
         missing = indexes.difference(kept.get(topic_id, ()))
@@ -72,7 +88,9 @@ def _steps(
         if missing:
             progress = MemberProgress.UNRELEASED
         yield
-    return Assignment(epoch, now.previous_epoch if now.epoch == epoch else now.epoch, progress, kept)
+    return Assignment(
+        epoch, current.previous_epoch if current.epoch == epoch else current.epoch, progress, kept
+    )
 
 
 def still_owns(reported: Partitions | None, revoking: Owned) -> bool:
@@ -88,25 +106,27 @@ def free(group: ConsumerGroup, own: Assignment, topic_id: object, indexes: froze
     """Returns those of a topic's partitions `indexes` that no other member holds. `own` is the asking
     member's assignment."""
     key, held = hashed(topic_id), {*own.revoking.get(topic_id, ()), *own.assigned.get(topic_id, ())}
+    # `holders` counts the asking member too, so a partition that it holds itself is free at a count of 1.
     return sorted(index for index in indexes if group.holders.get((key, index), 0) == int(index in held))
 
 
-def may_continue(now: Assignment, epoch: int, reported: Partitions | None) -> bool:
+def may_continue(current: Assignment, epoch: int, reported: Partitions | None) -> bool:
     """Whether a heartbeat's member epoch is valid. The member's previous epoch is accepted too if only one
     response was lost.
     """
-    if epoch == now.epoch:
+    if epoch == current.epoch:
         return True
-    if reported is None or not epoch == now.previous_epoch < now.epoch:
+    if reported is None or not epoch == current.previous_epoch < current.epoch:
         return False
     return all(
-        indexes <= {*now.assigned.get(topic_id, ()), *now.revoking.get(topic_id, ())}
+        indexes <= {*current.assigned.get(topic_id, ()), *current.revoking.get(topic_id, ())}
         for topic_id, indexes in reported.items()
     )
 
 
-def held_since(now: Assignment, topic_id: object, partition: int, epoch: int) -> bool:
+def held_since(current: Assignment, topic_id: object, partition: int, epoch: int) -> bool:
     """Whether the member has held the partition from that epoch until now."""
     return any(
-        owned.get(topic_id, {}).get(partition, epoch + 1) <= epoch for owned in (now.assigned, now.revoking)
+        owned.get(topic_id, {}).get(partition, epoch + 1) <= epoch
+        for owned in (current.assigned, current.revoking)
     )

@@ -1,4 +1,12 @@
-"""Encodes `consumer` groups as records of `__consumer_offsets`, in Kafka's layouts with value version 0."""
+"""Encodes `consumer` groups as records of `__consumer_offsets`, in Kafka's layouts with value version 0.
+
+A group has one record for its epoch and one for the epoch of its target assignment. Each member has three:
+its metadata, its target (what it should get) and its current assignment. Key and value each begin with an
+int16: the kind of record (`Key`) and the version. A null value deletes. Pure.
+
+Targets and assignments can be large, so they are encoded by hand, in the protocol's flexible form. There an
+array begins with its length plus one as a varint, and a structure ends with its tagged fields.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +34,8 @@ _Member = r.ConsumerGroupMemberMetadataValue
 _Target = r.ConsumerGroupTargetAssignmentMemberValue
 _Assignment = r.ConsumerGroupCurrentMemberAssignmentValue
 
-_NO_TAGS, _ONLY_TAG_0 = b"\0", b"\1\0"
+_NO_TAGS = b"\0"
+_ONLY_TAG_0 = b"\1\0"  # One tagged field follows, with tag 0. Its size and content come next.
 
 _LAYOUTS = {
     Key.EPOCH: ("ConsumerGroupKey", r.ConsumerGroupMetadataValue),
@@ -62,6 +71,7 @@ def decode(kind: Key, key: bytes, data: bytes | None) -> ConsumerStored:
 
 
 def _written(kind: Key, value: Any) -> Any:
+    """Converts a group epoch, a target epoch or a member to the structure of Kafka's record."""
     match kind:
         case Key.EPOCH:
             return r.ConsumerGroupMetadataValue(epoch=value)
@@ -89,6 +99,7 @@ def _written(kind: Key, value: Any) -> Any:
 
 
 def _read(kind: Key, value: Any) -> Any:
+    """Converts the parsed value of a consumer group's record to the value that the group keeps in memory."""
     match kind:
         case Key.EPOCH:
             return value.epoch
@@ -127,6 +138,9 @@ def _target_bytes(target: Partitions) -> bytes:
 
 
 def _owned_bytes(owned: Owned) -> bytes:
+    """Encodes a member's partitions by topic. The epochs at which it got them are in the tagged field 0. A
+    topic with the same partitions and epochs as the one before reuses its bytes.
+    """
     topics, previous, tail = [], None, b""
     for key, since in owned.items():
         if since != previous:

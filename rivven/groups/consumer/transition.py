@@ -1,7 +1,14 @@
-"""One decision about a `consumer` group: the steps that both protocols share, and the events they produce.
+"""One decision about a group whose partitions the broker assigns (KIP-848): its steps, and their events.
+Pure.
+
+Members of the consumer, streams and classic protocols all pass through these steps. `admit` stores the
+member, `reconcile` moves its *assignment* (what it holds) towards its *target* (what it should get), and
+`renew` restarts its session. A *duty* is a deadline for revoking, joining or syncing. `events` are stored in
+the log, and `volatile` events change only memory.
 
 The group is not copied, because it may be large. So no step sees the events of an earlier one, and a request
-that changes its member is decided in two commands.
+that changes its member is decided in two commands: the first stores the change, and returns `Unassigned` to
+have the request repeated.
 """
 
 from __future__ import annotations
@@ -46,6 +53,9 @@ class PreparedAssignment(Struct, frozen=True):
     basis: tuple[object, ...]
     assignment: Assignment
     taken: frozenset[tuple[object, int]]
+    """The partitions that the precomputed assignment adds to the member's. They must still be free when it is
+    used.
+    """
     shown: dict[UUID, list[int]]
 
 
@@ -66,6 +76,7 @@ class ConsumerTransition:
         self.prepared: PreparedAssignment | None = None
         self.report: Any = None
         self._resolved: Resolved | None = None
+        """The topics of the requesting member's subscription that it may describe. `admit` sets them."""
 
     def store(self, key: Key, value: Any, member_id: str = "") -> None:
         """Adds the durable event that sets one of the group's keys, unless the value is stored already."""
@@ -94,6 +105,7 @@ class ConsumerTransition:
         repeated.
         """
         group, known = self.group, self.group.resolved.get(member_id)
+        # A static member that has restarted comes with a new member id, and replaces its former one.
         former_id = group.static_member(member.instance_id) or member_id
         former = group.members.get(former_id)
         settings, subscription = self.settings, group.subscription_of(member)
@@ -103,6 +115,7 @@ class ConsumerTransition:
                 f"the group is full: it may have at most {size_max} members", ErrorCode.GROUP_MAX_SIZE_REACHED
             )
         resolved = self._resolved = request.resolved or known
+        # The subscription must be resolved anew if it has changed, or if the ACLs or topics may have.
         if resolved is None or (resolved.rights, resolved.subscription) != (request.rights, subscription):
             return subscription
         if former_id != member_id:
@@ -125,9 +138,9 @@ class ConsumerTransition:
         self, member_id: str, reported: Partitions | None, available: Available | None = None
     ) -> Assignment:
         """Moves a member's assignment one step towards its target, and stores and returns it."""
-        now = self.group.assignments[member_id]
-        if settled(now, self.group.target.epoch):
-            return now
+        current = self.group.assignments[member_id]
+        if settled(current, self.group.target.epoch):
+            return current
         ready = self.prepared
         # Only taking a partition depends on the other members, who may have acted meanwhile.
         if (
@@ -137,7 +150,9 @@ class ConsumerTransition:
         ):
             after = ready.assignment
         else:
-            after = finish(reconcile(self.group, member_id, reported, available or partial(self._free, now)))
+            after = finish(
+                reconcile(self.group, member_id, reported, available or partial(self._free, current))
+            )
         self.store(Key.ASSIGNMENT, after, member_id)
         return after
 
@@ -145,12 +160,12 @@ class ConsumerTransition:
         """Precomputes a member's next assignment, and the part of it that the member may see, in steps
         outside the state machine. Changes no state.
         """
-        now, basis = self.group.assignments[member_id], self._basis(member_id)
-        reconciling = reconcile(self.group, member_id, reported, partial(self._free, now))
+        current, basis = self.group.assignments[member_id], self._basis(member_id)
+        reconciling = reconcile(self.group, member_id, reported, partial(self._free, current))
 
         def steps() -> Steps[PreparedAssignment]:
             after = yield from reconciling
-            taken = after.held - now.held
+            taken = after.held - current.held
             return PreparedAssignment(basis, after, taken, (yield from self._showing(after)))
 
         return steps()
@@ -166,6 +181,7 @@ class ConsumerTransition:
     def shown(self, assignment: Assignment) -> dict[UUID, list[int]]:
         """The assigned partitions, without topics that the admitted member may not describe."""
         ready = self.prepared
+        # The basis begins with the member's resolved topics, which decide what it may see.
         if ready and ready.assignment is assignment and ready.basis[0] is self._resolved:
             return ready.shown
         return finish(self._showing(assignment))

@@ -86,7 +86,9 @@ class ApplyNotes(Struct, frozen=True):
 
 
 class FinishArchiving(Struct, frozen=True):
-    """Finishes records whose dead letters are committed. Answered with None."""
+    """Marks failed records of a share group as finished, once their copies in the dead-letter topic are
+    committed. Answered with None.
+    """
 
     place: Place
     leader_epoch: int
@@ -127,6 +129,7 @@ class Acquire(Struct, frozen=True, tag=2, omit_defaults=True):
     offers: list[tuple[Place, Offer]]
     records_max: int
     exact: bool
+    """Whether `records_max` is a strict limit. Otherwise the last record batch is locked whole."""
     alone: bool = True
     """False if an earlier part of the same command has already locked records. The field is never sent to
     another node."""

@@ -1,4 +1,8 @@
-"""Counts the unfinished records of a share partition by their state. Pure."""
+"""Counts the unfinished records of a share group in one partition by their state, for status reports. Pure.
+
+A *job* is such a record. It is either in the group's *window* of records in flight, which consists of *runs*
+of records with the same state, or it *waits* outside the window for its delay or its retry.
+"""
 
 from __future__ import annotations
 
@@ -19,23 +23,26 @@ class PartitionJobs(NamedTuple):
     running: int
     retrying: int
     due_ms: int | None
+    """The date at which the next delayed or retrying job is due, or None if no job waits."""
     full: bool
+    """Whether the share group takes no new jobs, because too many are delayed or wait for a retry."""
     unwritten: int
+    """The number of failed jobs that have yet to be written to the dead-letter topic."""
     problem: str
     """Why the partition's dead letters cannot be written yet."""
 
 
 def count_jobs(group: ShareGroup, place: Place, terms: Terms, problem: str) -> PartitionJobs:
     window, waiting = group.unfinished(place, terms)
-    aside, pausing = (0, 0) if waiting is None else (waiting.count, waiting.retrying)
+    waiting_count, waiting_for_retry = (0, 0) if waiting is None else (waiting.count, waiting.retrying)
     free = [run for run in window.runs if available(run)]
     unwritten = size(run for run in window.runs if archiving(run))
     return PartitionJobs(
         end=window.end,
         ready=size(run for run in free if not run.deliveries),
-        delayed=aside - pausing,
+        delayed=waiting_count - waiting_for_retry,
         running=size(run for run in window.runs if run.holder),
-        retrying=pausing + size(run for run in free if run.deliveries),
+        retrying=waiting_for_retry + size(run for run in free if run.deliveries),
         due_ms=None if waiting is None else waiting.due_ms,
         full=group.full,
         unwritten=unwritten,

@@ -1,7 +1,23 @@
-"""A share group's delivery state in one partition: the unfinished records, and their acquisition locks. Pure.
+"""The rules by which a share group (KIP-932) hands out the records of one partition, and finishes them.
 
-The state is a `Window`. Its records are kept as `Run`s of neighbours with the same state, and a finished
-record is simply in no run. Every range of offsets here includes its `first` and excludes its `end`.
+The members of a share group compete for records. A member that fetches a record *locks* it for some seconds,
+and then *acknowledges* it: it accepts, releases or rejects it. `share/groups` calls these functions for each
+fetch and acknowledgement, and stores the result. They are pure: each returns a new state.
+
+Terms
+-----
+- A `Window` is the group's state in one partition: how far it has read, and which records are unfinished.
+- A `Run` is a range of unfinished records with the same state. A finished record is simply in no run.
+- A `Span` is a plain range of offsets. Every range here includes its `first` and excludes its `end`.
+- An `Offer` is what the partition's leader has read from its log, from which `acquire` chooses.
+- `Terms` are the asking member, the present time and the group's limits.
+- A *dead letter* is a copy of a failed record in the group's dead-letter topic, if the group has one. A
+  record is *archiving* from its failure until that copy is written.
+- A *group of jobs* is a share group whose records may be delayed, and whose locks a *worker* (a process that
+  runs the jobs) may take over from a member. `jobs` and `notes` add those rules.
+
+States of a record
+------------------
 
 | state     | in a `Run`            | becomes                                                            |
 |-----------|-----------------------|--------------------------------------------------------------------|
@@ -9,6 +25,7 @@ record is simply in no run. Every range of offsets here includes its `first` and
 | locked    | a holder              | finished if accepted; archiving if rejected; available if released |
 | archiving | a negative `until_ms` | finished by `archive`, or at once if the group has no dead letters |
 
+The runs of a window never overlap, and only available records are locked, so a record has at most one holder.
 No timer ends a lock. `current` makes the records of expired locks available, and commands apply it to the
 stored window before they decide.
 """
@@ -33,16 +50,21 @@ class AcknowledgeType(IntEnum):
 
 
 class Span(NamedTuple):
+    """A range of offsets: those of a record batch, or those that a share consumer acknowledges."""
+
     first: int
     end: int
     verdict: AcknowledgeType = AcknowledgeType.ACCEPT
     """The acknowledgement type. It is ignored in spans that describe batches."""
 
 
-REJECTED, GIVEN_UP, GONE, INVALID_DELAY, TOO_LATE = -1, -2, -3, -4, -5
-"""The reasons for which a record goes to the dead-letter topic. The last three occur only in share groups
-that run jobs.
-"""
+# Why a record goes to the dead-letter topic. A failed record has no lock, so the stored format keeps the
+# reason in `Run.until_ms`. The last three occur only in groups of jobs.
+REJECTED = -1  # A member or worker has rejected it.
+GIVEN_UP = -2  # It was delivered as often as the group allows.
+GONE = -3  # It was removed from the log, or withheld, before it was finished.
+INVALID_DELAY = -4  # Its delay header is not a valid time.
+TOO_LATE = -5  # Its delay outlasts the topic's retention.
 
 MEMBER_ID_BYTES_MAX = 64
 """The size limit of a member id, which is stored with every lock. Clients send a UUID.
@@ -55,7 +77,10 @@ TAKEN_LOCKS = 4
 
 
 class Run(NamedTuple):
-    """Neighbouring records with the same state: available, locked for a `holder`, or archiving."""
+    """A range of a share group's unfinished records that have the same state: available, locked for a
+    `holder`, or waiting to be written to the dead-letter topic. `deliveries` counts how often they were
+    handed out.
+    """
 
     first: int
     end: int
@@ -80,7 +105,10 @@ class Window(NamedTuple):
         return self.runs[0].first if self.runs else self.end
 
     def lag(self, log_start: int, log_end: int) -> int:
-        ranges = [*(run[:2] for run in self.runs), (self.end, log_end)]
+        """Returns how many records of the log the group has not finished, whether or not they were
+        delivered.
+        """
+        ranges = [*((run.first, run.end) for run in self.runs), (self.end, log_end)]
         return sum(max(0, end - max(first, log_start)) for first, end in ranges)
 
 
@@ -113,9 +141,13 @@ class Offer(Struct, frozen=True):
     """The end offset of `known_epoch` in this leader's log, if that is an earlier epoch."""
     delays: tuple[Delay, ...] = ()
     delays_from: int = 0
-    """For a group of jobs, `delays` has the headers of all records from this offset on."""
+    """In a share group that runs jobs: the offset from which on `delays` lists every record's delay
+    header.
+    """
     gaps: tuple[Span, ...] = ()
-    """For a group of jobs, the offsets whose records are removed, or withheld by a mask."""
+    """In a share group that runs jobs: the offsets whose records were removed from the log, or are withheld
+    by a data masking rule.
+    """
 
 
 class Terms(NamedTuple):
@@ -140,26 +172,38 @@ def current(window: Window, terms: Terms) -> Window:
     """Returns a partition's delivery state with the records of expired locks released. Records that have
     failed for good stay in it only until their dead letters are written.
     """
-    runs = (run if not run.holder or run.until_ms > terms.steady_ms else Run(*run[:3]) for run in window.runs)
-    runs = (run._replace(until_ms=GIVEN_UP) if exhausted(run, terms) else run for run in runs)
-    return window._replace(runs=_joined(run for run in runs if terms.dead_letters or not archiving(run)))
+    runs = []
+    for stored in window.runs:
+        run = stored
+        if run.holder and run.until_ms <= terms.steady_ms:
+            run = Run(run.first, run.end, run.deliveries)
+        if exhausted(run, terms):
+            run = run._replace(until_ms=GIVEN_UP)
+        if terms.dead_letters or not archiving(run):
+            runs.append(run)
+    return window._replace(runs=_joined(runs))
 
 
 def retimed(window: Window, end_of: Callable[[Run], int]) -> Window:
     """Returns a partition's delivery state with the end of each lock replaced by `end_of`, to change between
     dates and monotonic times.
     """
-    runs = (Run(*run[:4], end_of(run)) if run.holder else run for run in window.runs)
+    runs = (
+        Run(run.first, run.end, run.deliveries, run.holder, end_of(run)) if run.holder else run
+        for run in window.runs
+    )
     return Window(window.end, window.leader_epoch, tuple(runs))
 
 
 def exhausted(run: Run, terms: Terms) -> bool:
-    """Whether the run is available, but has been delivered as often as the group allows."""
+    """Whether a range of records is not locked or failed, but has been delivered as often as the share group
+    allows.
+    """
     return run.deliveries >= terms.deliveries_max and not (run.holder or archiving(run))
 
 
 def archiving(run: Run) -> bool:
-    """Whether the run's records have failed, and wait for their dead letters."""
+    """Whether a range of records has failed, and waits to be written to the dead-letter topic."""
     return run.until_ms < 0
 
 
@@ -169,6 +213,7 @@ def available(run: Run) -> bool:
 
 def taken_over(run: Run) -> bool:
     """Whether a job worker has taken the lock on these records over from the member that fetched them."""
+    # Workers are given names that are longer than any member id, so that a lock needs no flag.
     return len(run.holder) > MEMBER_ID_BYTES_MAX
 
 
@@ -182,13 +227,16 @@ def continues(offer: Offer, end: int) -> bool:
 
 
 def vacancies(runs: Iterable[Run], terms: Terms) -> int:
-    """How many more records may be in flight besides `runs`. It may be negative."""
+    """How many more records a share group may have in flight in a partition besides `runs`. The result may be
+    negative.
+    """
     return terms.unfinished_max - weight(runs)
 
 
 def weight(runs: Iterable[Run]) -> int:
-    """How many records of these runs count towards the limit on records in flight. A run of deleted records
-    gets one dead letter, so it counts as one."""
+    """How many records of these ranges count towards a share group's limit on records in flight. A range of
+    deleted records gets a single entry in the dead-letter topic, so it counts as one.
+    """
     return sum(1 if run.until_ms == GONE else run.end - run.first for run in runs)
 
 
@@ -203,60 +251,96 @@ def next_offset(window: Window, terms: Terms, *, full: bool = False) -> int | No
 def halvings(deliveries: int, terms: Terms) -> int:
     """How many times to halve a fetch of records with this delivery count. As in Kafka, the throttling begins
     when half of the allowed deliveries are used."""
-    last = terms.deliveries_max - 1
-    return max(0, deliveries + 1 - max(1, min(last, max(2, (terms.deliveries_max + 1) // 2))))
+    # The delivery count from which records are throttled: half the limit, but not after a single failure,
+    # unless the next delivery is the last. A first delivery is never throttled.
+    threshold = max(2, (terms.deliveries_max + 1) // 2)
+    threshold = min(threshold, terms.deliveries_max - 1)
+    threshold = max(threshold, 1)
+    return max(0, deliveries + 1 - threshold)
 
 
 def acquire(
     window: Window, offer: Offer, terms: Terms, wanted: int, exact: bool, *, alone: bool = True
 ) -> tuple[Window, tuple[Run, ...]]:
-    """Lock about `wanted` of the offered records. Unless `exact`, the last batch is taken whole.
+    """Locks about `wanted` of the offered records for a share group's member.
 
-    Throttled records share a fetch only with others of the same delivery count, and a last delivery with
-    none, so that one bad record does not use up the deliveries of its neighbours. `alone` is False if the
-    fetch has records of another partition already.
+    Returns the partition's new delivery state, and the ranges that were locked. Unless `exact`, the last
+    batch is taken whole. `alone` is False if the fetch has records of another partition already.
+
+    Records that have failed often are throttled (`halvings`). They share a fetch only with others of the same
+    delivery count, and a last delivery with none, so that one bad record does not use up the deliveries of
+    its neighbours.
     """
     runs, end = _surviving(window, offer)
-    kept: list[Run] = []
-    taken: list[Run] = []
+    untouched, redeliverable = _split_redeliverable(runs, offer)
+    locked: list[Run] = []
 
-    def take(run: Run) -> int:
-        """Locks as much of the run as is wanted, and returns the offset after the last locked record."""
+    def lock(run: Run) -> int:
+        """Locks as many of these records as are still wanted, and returns the offset after the last."""
         nonlocal wanted
-        stop = min(run.end, run.first + max(wanted, 0)) if exact or wanted <= 0 else run.end
+        stop = run.end
+        if exact or wanted <= 0:
+            stop = min(run.end, run.first + max(wanted, 0))
         wanted -= stop - run.first
-        taken.append(
-            Run(run.first, stop, run.deliveries + 1, terms.member_id, terms.steady_ms + terms.lock_ms)
-        )
+        until_ms = terms.steady_ms + terms.lock_ms
+        locked.append(Run(run.first, stop, run.deliveries + 1, terms.member_id, until_ms))
         return stop
 
-    # Records that are available in the window go first. Those that the leader has read but found in no batch
-    # are removed from the log, and leave the window here.
-    inside: list[Run] = []
-    for run, read in cut(runs, [Span(offer.first, offer.end)]):
-        (inside if read and available(run) else kept).append(run)
-    again = [run for run, batch in cut(inside, offer.batches) if batch]
-    count = again[0].deliveries if again else 0
-    # Records that have failed often are handed out in ever smaller fetches, to single out the bad one.
-    if halved := halvings(count, terms):
-        share = min(wanted >> halved, size(run for run in again if run.deliveries == count) // 2)
-        most = 1 if count + 1 >= terms.deliveries_max else max(1, share)
-        wanted, exact = min(wanted, most) if alone else 0, True
-    for run in again:
-        if run.deliveries != count and (halved or halvings(run.deliveries, terms)):
-            wanted = 0
-        kept.append(run._replace(first=take(run)))
-    if halved:
+    # Step 1: records that are available in the window. The first of them decides about throttling.
+    deliveries = redeliverable[0].deliveries if redeliverable else 0
+    throttled = halvings(deliveries, terms) > 0
+    if throttled:
+        exact = True
+        wanted = _throttled_count(redeliverable, wanted, terms) if alone else 0
+    for run in redeliverable:
+        if run.deliveries != deliveries and (throttled or halvings(run.deliveries, terms)):
+            wanted = 0  # Throttled records do not mix with others, so the fetch ends here.
+        untouched.append(run._replace(first=lock(run)))
+    if throttled:
         wanted = 0
-    # New records follow, as far as the window has room. The end also passes offsets without a batch.
+
+    # Step 2: records that were never delivered, as far as the limit on records in flight allows.
     if continues(offer, end):
-        left = max(0, vacancies(kept + taken, terms))
-        for run, batch in cut([Run(end, offer.end, 0)], offer.batches):
-            end = take(run._replace(end=min(run.end, run.first + left))) if batch else run.end
-            left -= end - run.first if batch else 0
+        room = max(0, vacancies(untouched + locked, terms))
+        for run, batch in cut([Run(end, offer.end, deliveries=0)], offer.batches):
+            if batch is None:
+                end = run.end  # There is nothing to deliver at these offsets.
+                continue
+            end = lock(run._replace(end=min(run.end, run.first + room)))
+            room -= end - run.first
             if end < run.end:
                 break
-    return Window(end, offer.leader_epoch, _joined(sorted(kept + taken))), _joined(taken)
+    return Window(end, offer.leader_epoch, _joined(sorted(untouched + locked))), _joined(locked)
+
+
+def _split_redeliverable(runs: Iterable[Run], offer: Offer) -> tuple[list[Run], list[Run]]:
+    """Divides a share group's unfinished records into those that this fetch leaves alone, and those that it
+    may deliver, because they are available and the partition's leader has read them.
+
+    Available records within the range read that are in none of its batches have been removed from the log.
+    They are in neither list, and so count as finished.
+    """
+    untouched = []
+    offered = []
+    for run, read in cut(runs, [Span(offer.first, offer.end)]):
+        if read and available(run):
+            offered.append(run)
+        else:
+            untouched.append(run)
+    return untouched, [run for run, batch in cut(offered, offer.batches) if batch]
+
+
+def _throttled_count(runs: Sequence[Run], wanted: int, terms: Terms) -> int:
+    """Returns how many records a share fetch may take if the first of `runs` has failed often.
+
+    The fetches get smaller with each failure, to single out the bad record.
+    """
+    deliveries = runs[0].deliveries
+    if deliveries + 1 >= terms.deliveries_max:
+        return min(wanted, 1)
+    suspects = size(run for run in runs if run.deliveries == deliveries)
+    share = min(wanted >> halvings(deliveries, terms), suspects // 2)
+    return min(wanted, max(1, share))
 
 
 def _surviving(window: Window, offer: Offer) -> tuple[list[Run], int]:
@@ -265,6 +349,7 @@ def _surviving(window: Window, offer: Offer) -> tuple[list[Run], int]:
     """
     end = window.end if offer.epoch_end is None else min(window.end, offer.epoch_end)
     runs = [
+        # Locked and archiving records stay even below the log start offset: their outcome is still due.
         run._replace(first=max(run.first, offer.log_start if available(run) else 0), end=min(run.end, end))
         for run in window.runs
     ]
@@ -272,30 +357,34 @@ def _surviving(window: Window, offer: Offer) -> tuple[list[Run], int]:
 
 
 def acknowledge(window: Window, spans: Sequence[Span], terms: Terms) -> tuple[Window, bool]:
-    """Apply ascending, disjoint acknowledgements. Also returns whether the member holds all their records.
+    """Applies a share consumer's acknowledgements, which must be ascending and disjoint.
 
-    If it does not, nothing changes. Only a group of jobs applies the rest, because a member must still
-    acknowledge the records that its worker has taken over.
+    Returns the partition's new delivery state, and whether the member held the locks of all those records. If
+    it did not, nothing changes. Only a share group that runs jobs applies the rest, because its member must
+    still acknowledge the records that a worker has taken over.
     """
-    runs, missing = [], size(spans)
+    runs, not_held = [], size(spans)
     for run, span in cut(window.runs, spans):
         if span is None:
             runs.append(run)
         elif holds(run, terms):
-            missing -= run.end - run.first
+            not_held -= run.end - run.first
+            # ACCEPT has no case, and neither has GAP without jobs: leaving the run out finishes it.
             if span.verdict is AcknowledgeType.RELEASE:
                 runs.append(Run(run.first, run.end, run.deliveries))
             elif span.verdict is AcknowledgeType.REJECT:
-                runs.append(Run(*run[:3], until_ms=REJECTED))
+                runs.append(Run(run.first, run.end, run.deliveries, until_ms=REJECTED))
             elif span.verdict is AcknowledgeType.GAP and terms.jobs:
-                runs.append(Run(*run[:3], until_ms=GONE))
+                runs.append(Run(run.first, run.end, run.deliveries, until_ms=GONE))
             elif span.verdict is AcknowledgeType.RENEW:
-                runs.append(Run(*run[:4], terms.steady_ms + terms.lock_ms))
+                runs.append(
+                    Run(run.first, run.end, run.deliveries, run.holder, terms.steady_ms + terms.lock_ms)
+                )
         else:
             runs.append(run)
-    if missing and not terms.jobs:
+    if not_held and not terms.jobs:
         return window, False
-    return current(window._replace(runs=tuple(runs)), terms), not missing
+    return current(window._replace(runs=tuple(runs)), terms), not not_held
 
 
 def archive(window: Window, leader_epoch: int, spans: Sequence[Span]) -> Window:
@@ -311,6 +400,7 @@ def archive(window: Window, leader_epoch: int, spans: Sequence[Span]) -> Window:
 
 def release_all(window: Window, terms: Terms) -> Window:
     """Ends all locks of the requesting member, which is closing its session."""
+    # The locks are made to look expired, and `current` releases them.
     runs = tuple(run._replace(until_ms=0) if holds(run, terms) else run for run in window.runs)
     return current(window._replace(runs=runs), terms)
 
@@ -320,17 +410,20 @@ def size(ranges: Iterable[Run | Span]) -> int:
 
 
 def cut(runs: Iterable[Run], spans: Sequence[Span]) -> Iterator[tuple[Run, Span | None]]:
-    """Split the runs at the spans' bounds, and yield each part with the span that covers it, or None."""
+    """Splits ranges of records at the bounds of `spans`. Yields each part with the span that covers it, or
+    with None. Both arguments must be ascending.
+    """
     index = 0
     for run in runs:
         first = run.first
         while first < run.end:
             while index < len(spans) and spans[index].end <= first:
                 index += 1
+            # After the last span, an empty one at the run's end leaves the rest uncovered.
             span = spans[index] if index < len(spans) else Span(run.end, run.end)
             covered = span.first <= first
             end = min(run.end, span.end if covered else span.first)
-            yield Run(first, end, *run[2:]), span if covered else None
+            yield Run(first, end, run.deliveries, run.holder, run.until_ms), span if covered else None
             first = end
 
 
@@ -338,8 +431,9 @@ def _joined(runs: Iterable[Run]) -> tuple[Run, ...]:
     """Merges neighbouring runs with the same state, and drops empty ones. `runs` must be ascending."""
     joined: list[Run] = []
     for run in runs:
+        # `[2:]` is a run's state: `deliveries`, `holder` and `until_ms`.
         if joined and joined[-1].end == run.first and joined[-1][2:] == run[2:]:
-            joined[-1] = Run(joined[-1].first, *run[1:])
+            joined[-1] = Run(joined[-1].first, run.end, run.deliveries, run.holder, run.until_ms)
         elif run.first < run.end:
             joined.append(run)
     return tuple(joined)

@@ -1,4 +1,15 @@
-"""The state of one share group, and its settings. Pure."""
+"""The state of one share group (KIP-932), and its settings. Pure. `share/groups` decides its changes.
+
+Terms
+-----
+- A *place* is a topic id and a partition index.
+- A *window* is the group's delivery state in one place: its unfinished records, as *runs*, and their locks.
+- *Waiting* jobs are records that are delayed or await a retry. They are stored in *pages* outside the window.
+- An *archiving* record has failed, and waits for its *dead letter*, its copy in the dead-letter topic.
+- `Terms` are the group's limits, with the member and the monotonic time (`steady_ms`) of one command.
+- *Volatile* fields are not stored, and are lost when the coordinator changes.
+- A *kept* topic is deleted, but can still be restored.
+"""
 
 from __future__ import annotations
 
@@ -71,13 +82,15 @@ class ShareGroup(Struct):
         return OpenRecords(self.current(place, terms), self.waiting.get(place))
 
     def put_page(self, key: PageKey, page: bytes | None) -> None:
-        waiting = self.waiting.get(key[:2]) or WaitingJobs()
+        topic_id, partition, number = key
+        place = topic_id, partition
+        waiting = self.waiting.get(place) or WaitingJobs()
         self.waiting_count -= waiting.count
-        waiting.put(key[2], page)
+        waiting.put(number, page)
         self.waiting_count += waiting.count
-        self.waiting[key[:2]] = waiting
+        self.waiting[place] = waiting
         if not waiting.count:
-            del self.waiting[key[:2]]
+            del self.waiting[place]
 
     def pages(self, places: Iterable[Place]) -> Iterator[tuple[PageKey, bytes]]:
         """Yields the key and content of each page of waiting jobs in these partitions."""
@@ -132,6 +145,9 @@ class ShareGroup(Struct):
         return ""
 
     def events(self) -> list[ShareStored]:
+        """Returns the stored records of the share group: its epoch (key None), members, delivery states and
+        pages of waiting jobs.
+        """
         items: list[tuple[Any, Any]] = [(None, self.epoch), *self.members.items(), *self.windows.items()]
         return [ShareStored(self.group_id, *item) for item in chain(items, self.pages(self.waiting))]
 
@@ -139,17 +155,19 @@ class ShareGroup(Struct):
         return [ShareStored(self.group_id, event.key, None) for event in self.events()]
 
     def surplus(self) -> list[ShareStored]:
-        """Tombstones for some partitions, if there are too many to delete the group with one command."""
-        some, whole = self._removals(list(self.windows))
-        return [] if whole else some
+        """Returns tombstones for a first part of a share group's partitions, if it has too many to be deleted
+        by one command. Otherwise returns none.
+        """
+        some, complete = self._removals(list(self.windows))
+        return [] if complete else some
 
     def obsolete(self, image: MetadataImage) -> list[ShareStored]:
         """Returns tombstones for the delivery state of deleted topics, and for the group itself if nothing
         else is left of it.
         """
         gone = [place for place in self.windows if place[0] not in image.topics_by_id]
-        some, whole = self._removals(gone)  # The next sweep deletes the rest.
-        return self.tombstones() if whole and not self.members and len(gone) == len(self.windows) else some
+        some, complete = self._removals(gone)  # The next sweep deletes the rest.
+        return self.tombstones() if complete and not self.members and len(gone) == len(self.windows) else some
 
     def _removals(self, places: list[Place]) -> tuple[list[ShareStored], bool]:
         """Returns as many tombstones for these partitions as fit one command, and whether that is all of
@@ -175,10 +193,15 @@ def setting(image: MetadataImage, group_id: str, name: str) -> int:
 
 def terms_of(image: MetadataImage, group_id: str, member_id: str, steady_ms: int) -> Terms:
     """Returns the group's present settings, as the conditions of a command by `member_id`."""
-    names = "share.record.lock.duration.ms", "share.delivery.count.limit", "share.partition.max.record.locks"
-    lock_ms, deliveries, locks = (setting(image, group_id, name) for name in names)
-    letters = group_id in image.of(GroupConfigs).writers
-    return Terms(member_id, steady_ms, lock_ms, deliveries, locks, letters, has_jobs(image, group_id))
+    return Terms(
+        member_id,
+        steady_ms,
+        lock_ms=setting(image, group_id, "share.record.lock.duration.ms"),
+        deliveries_max=setting(image, group_id, "share.delivery.count.limit"),
+        unfinished_max=setting(image, group_id, "share.partition.max.record.locks"),
+        dead_letters=group_id in image.of(GroupConfigs).writers,
+        jobs=has_jobs(image, group_id),
+    )
 
 
 def has_jobs(image: MetadataImage, group_id: str) -> bool:

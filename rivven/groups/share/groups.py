@@ -5,7 +5,13 @@ instead: `delivery` and `jobs` have those rules, and this module applies them to
 
 Terms
 -----
-- A *place* is a topic id and a partition index. A group has a `Window` for each place that it has read.
+- A *place* is a topic id and a partition index. A group has a *window* for each place that it has read: its
+  unfinished records there, as *runs* of neighbours with the same state, and their locks.
+- An *offer* is what a partition's leader has read for a fetch. `Terms` are the group's limits.
+- A *job* is a record of a group that allows delays and retries. Those that wait are stored in *pages*.
+  A *worker* runs jobs, and sends *notes* to renew or finish them.
+- A failed record is *archiving* until its *dead letter*, a copy in the dead-letter topic, is written.
+- A *boundary* is an empty window that makes the group remember a topic's partition count (`growth`).
 - A command collects its *changes* in a dictionary, and each entry becomes a durable `ShareStored` event. The
   key says what changes: None the group's epoch, a string a member, a place its window, and a place with a
   number a page of waiting jobs. The value None deletes.
@@ -162,15 +168,16 @@ class ShareGroups:
         due, again = self._timers.due(steady_ms, MEMBERS_PER_WAKE)
         seen = tuple(self._seen(*key, steady_ms) for key in due if self._timers.get(key) == _LOADED)
         late = tuple(ShareStored(*key, None) for key in due if self._timers.get(key) != _LOADED)
-        marks = tuple(
-            ShareStored(each.group_id, *change)
-            for each in late
-            for group in [self._groups[each.group_id]]
-            for change in _boundaries(group, group.members[str(each.key)].assigned, MEMBERS_PER_WAKE).items()
-        )
+        # An expired member's assignment may be the group's only record of its topics' partition counts.
+        boundaries = []
+        for removal in late:
+            group = self._groups[removal.group_id]
+            assigned = group.members[str(removal.key)].assigned
+            for place, window in _boundaries(group, assigned, MEMBERS_PER_WAKE).items():
+                boundaries.append(ShareStored(group.group_id, place, window))
         wakes = [each.deadline for each in seen] + ([] if again is None else [again])
         resumed = () if self._resumed else (LocksResumed(steady_ms),)
-        return Outcome(marks + late, (*seen, *resumed), (), min(wakes, default=None))
+        return Outcome((*boundaries, *late), (*seen, *resumed), (), min(wakes, default=None))
 
     def decide(self, request: ShareRequest, name_taken: bool, ticket: int, now: Moment) -> Outcome:
         """Decides one command. `name_taken` says that a group of another type has this id.
@@ -180,13 +187,13 @@ class ShareGroups:
         group_id, command, steady_ms = request.group_id, request.command, now.steady_ms
         group = self._groups.get(group_id) or ShareGroup(group_id)
         changes: _Changes = {}
-        told: Causes = {}
+        reported_causes: Causes = {}
         try:
             if name_taken:
                 raise wrong_group_type(group_id, "share")
             if isinstance(command, ApplyNotes):
                 terms = terms_of(self._image(), group_id, "", steady_ms)
-                reply: Any = _apply_notes(group, command, changes, told, terms, now.date_ms)
+                reply: Any = _apply_notes(group, command, changes, reported_causes, terms, now.date_ms)
             else:
                 reply = self._reply(group, command, changes, now)
             if changes and not request.writable:
@@ -196,7 +203,7 @@ class ShareGroups:
                 )
         except RivvenError as error:
             return Outcome(replies=((ticket, MemberRefused(error.message, error.code)),))
-        kept = tuple(self._causes(group, changes, told, request.principal, steady_ms))
+        kept = tuple(self._causes(group, changes, reported_causes, request.principal, steady_ms))
         timed = tuple(
             LocksTimed(group_id, place, window)
             for place, window in _windows(changes)
@@ -214,7 +221,7 @@ class ShareGroups:
         return Outcome(events, timed + kept, ((ticket, reply),))
 
     def _causes(
-        self, group: ShareGroup, changes: _Changes, told: Causes, principal: str, steady_ms: int
+        self, group: ShareGroup, changes: _Changes, reported_causes: Causes, principal: str, steady_ms: int
     ) -> Iterator[CausesKept]:
         """Yields the failure causes to keep for the dead letters of the changed windows.
 
@@ -228,7 +235,7 @@ class ShareGroups:
         room = None  # It is looked up only if there is a cause to keep.
         for place, window in _windows(changes):
             ended = notes.expired(group.window(place, terms) or window, window, steady_ms)
-            new = dict.fromkeys(ended, notes.EXPIRED) | told.get(place, {})
+            new = dict.fromkeys(ended, notes.EXPIRED) | reported_causes.get(place, {})
             old = group.causes.get(place, {})
             kept = notes.awaited(window, old)
             for offset, cause in notes.awaited(window, new).items():
@@ -322,14 +329,17 @@ class ShareGroups:
         reached, added = growth.grow(sizes, known, after, windows_at_once(group.group_id))
         if reached != sizes:
             raise InvalidRequest(
-                "the topic has too many newly added partitions with lower numbers; set their offsets first"
+                "the share group has no offsets yet for too many newly added partitions with lower numbers"
+                " than those in the request; set their offsets first"
             )
         new = [(topic_id, topics[topic_id].partitions) for topic_id in sizes.keys() - known]
         return added | dict.fromkeys(growth.boundaries(new, after), growth.ADDED)
 
     def _beat(self, group: ShareGroup, beat: Beat, changes: _Changes, steady_ms: int) -> ShareMember | None:
         """Handles a heartbeat that joins, stays or leaves. Returns the member, or None if it has left."""
-        names, rack_id, old = beat.names or (), beat.rack_id, None
+        names = beat.names or ()
+        rack_id = beat.rack_id
+        old = None
         if beat.epoch != JOIN:
             old = _member(group, beat.member_id)
             if beat.epoch == LEAVE:
@@ -341,7 +351,10 @@ class ShareGroups:
                 raise RivvenError(
                     "the member epoch is outdated: join the share group again", ErrorCode.FENCED_MEMBER_EPOCH
                 )
-            names, rack_id = old.names if beat.names is None else names, rack_id or old.rack_id
+            # A heartbeat leaves out what has not changed.
+            if beat.names is None:
+                names = old.names
+            rack_id = rack_id or old.rack_id
         elif beat.member_id not in group.members and len(group.members) >= self._size_max:
             raise RivvenError(
                 f"a share group has at most {self._size_max} members", ErrorCode.GROUP_MAX_SIZE_REACHED
@@ -449,10 +462,9 @@ def _look(
     """Returns where the leader should read each partition for a member. A fetch may name a newly added
     partition before any heartbeat has, so such a partition gets its delivery state here.
 
-    A fetch may name a newly added partition before any heartbeat has, so such a partition gets its window
-    here.
     """
     places = [place for place, _ in _first(group, [(place, ()) for place in places])]
+    # The highest partition without a window shows how many partitions its topic has at least.
     sizes = {topic_id: index + 1 for topic_id, index in sorted(p for p in places if p not in group.windows)}
     known = dict(member.assigned) if sizes else {}
     reached, added = growth.grow(sizes, known, group.windows, windows_at_once(group.group_id))
@@ -514,17 +526,24 @@ def _acknowledge(group: ShareGroup, command: Acknowledge, changes: _Changes, ter
     codes = []
     for place, spans in _first(group, command.spans):
         old = group.window(place, terms) or Window(0)
-        window, whole = delivery.acknowledge(delivery.current(old, terms), spans, terms)
-        codes.append(ErrorCode.NONE if whole else ErrorCode.INVALID_RECORD_STATE)
-        window = window if whole or terms.jobs else old
-        window = delivery.release_all(window, terms) if command.closing else window
+        window, held_all = delivery.acknowledge(delivery.current(old, terms), spans, terms)
+        codes.append(ErrorCode.NONE if held_all else ErrorCode.INVALID_RECORD_STATE)
+        if not (held_all or terms.jobs):
+            window = old  # A refused acknowledgement writes nothing, not even the expiry of locks.
+        if command.closing:
+            window = delivery.release_all(window, terms)
         if window != old:
             changes[place] = window
     return codes
 
 
 def _apply_notes(
-    group: ShareGroup, command: ApplyNotes, changes: _Changes, told: Causes, terms: Terms, date_ms: int
+    group: ShareGroup,
+    command: ApplyNotes,
+    changes: _Changes,
+    reported_causes: Causes,
+    terms: Terms,
+    date_ms: int,
 ) -> list[ErrorCode]:
     """Applies workers' notes (acknowledgements and lock renewals), and returns an error code for each
     partition handled.
@@ -542,7 +561,10 @@ def _apply_notes(
         codes.append(ErrorCode.NONE if len(applied) == len(sent) else ErrorCode.INVALID_RECORD_STATE)
         if applied:
             changes[place] = window
-            (pages := PageChanges(group.waiting.get(place))).add(waiting)
+            pages = PageChanges(group.waiting.get(place))
+            pages.add(waiting)
             _store(changes, place, pages)
-            told[place] = {note.offset: FailureCause(note.error, note.text) for note in applied if note.error}
+            reported_causes[place] = {
+                note.offset: FailureCause(note.error, note.text) for note in applied if note.error
+            }
     return codes

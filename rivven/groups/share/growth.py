@@ -1,9 +1,13 @@
-"""A share group reads a partition added to one of its topics from offset 0, whatever its reset setting. Pure.
+"""Makes a share group read a partition that is added to one of its topics from offset 0. Pure.
 
-An added partition gets its *window*, the group's delivery state for it, as soon as the group learns of it.
-The group knows a topic's partition count from a member's assignment or, without a member, from the topic's
-last window. If the last partition has no window yet, the next partition therefore gets its window before it
-exists.
+Otherwise a group that starts at the latest offset would miss the new partition's first records. So an added
+partition gets its *window*, the group's delivery state for it, as soon as the group learns of it.
+
+To recognise an added partition, the group must know the topic's earlier partition count (its *size*). It
+takes that from a member's assignment or, without a member, from the highest partition that has a window.
+Suppose that a topic has 3 partitions, only partition 0 has a window, and the last member leaves. The group
+would take partitions 1 and 2 for added ones. So it stores a window for partition 3, which does not exist yet.
+That window is a *boundary*, and is right as well if the partition is added later.
 """
 
 from __future__ import annotations
@@ -17,6 +21,7 @@ from rivven.groups.share.delivery import Window
 Windows = Mapping[Place, Window | None]
 
 ADDED = Window(0)
+"""The delivery state with which a share group begins a newly added partition: at offset 0."""
 
 
 def known_sizes(

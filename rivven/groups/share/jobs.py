@@ -81,7 +81,6 @@ def without_gone(window: Window, pages: PageChanges, offer: Offer, terms: Terms)
     """Marks for the dead-letter topic the unlocked jobs whose records no longer exist: those below the log's
     start, or in the range that the leader has read but in none of its batches.
 
-    Records are gone if they lie below the log's start, or in the offered range but in none of its batches.
     """
     start = offer.log_start
     offered = Span(max(start, offer.first), offer.end)

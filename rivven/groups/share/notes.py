@@ -1,9 +1,14 @@
-"""How a job worker renews and finishes records without a share session (ADR 0033). Pure.
+"""How a job worker renews and finishes a share group's records without a share session (ADR 0033). Pure.
 
-A *note* is a worker's acknowledgement or lock renewal for one delivery of a record. It is *stale* if that
-delivery is over. The *window* is the group's delivery state in one partition.
+A member of the group fetches a record, which locks it, and hands it to a *worker* as a *job*. A job may run
+for longer than the member's session, so the worker talks to the coordinator itself.
 
-A worker's first note about a record takes the lock over from the member that has fetched it.
+Terms
+-----
+- A *note* is a worker's acknowledgement or lock renewal for one delivery of a record. The worker's first note
+  takes the lock over from the member. A note is *stale*, and changes nothing, if that delivery is over.
+- The *window* is the group's delivery state in one partition. It consists of *runs* of unfinished records
+  with the same state. A failed run has its reason, such as REJECTED, in place of its lock's end `until_ms`.
 """
 
 from __future__ import annotations
@@ -50,7 +55,7 @@ class WorkerNotes(Struct, frozen=True, forbid_unknown_fields=True):
     def __post_init__(self) -> None:
         offsets = [note.offset for note in self.notes]
         if offsets != sorted(set(offsets)):
-            raise ValueError("the offsets of a worker's notes must ascend, without repetition")
+            raise ValueError("the offsets in a job worker's acknowledgements must ascend, without repetition")
 
     @property
     def holder(self) -> str:
@@ -89,16 +94,21 @@ def apply(
             continue
         applied.append(note)
         if note.verdict == "renew":
-            runs.append(Run(*run[:3], sent.holder, terms.steady_ms + terms.taken_ms))
+            runs.append(run._replace(holder=sent.holder, until_ms=terms.steady_ms + terms.taken_ms))
         elif note.verdict == "release" and note.pause_ms and run.deliveries < terms.deliveries_max:
             waiting.append(WaitingJob(note.offset, date_ms + note.pause_ms, run.deliveries))
-        elif note.verdict != "accept":
-            runs.append(Run(*run[:3], until_ms=REJECTED if note.verdict == "reject" else 0))
+        elif note.verdict == "release":  # It is available again at once, or `current` gives it up.
+            runs.append(Run(run.first, run.end, run.deliveries))
+        elif note.verdict == "reject":
+            runs.append(Run(run.first, run.end, run.deliveries, until_ms=REJECTED))
+        # An accepted record is finished, and so is in no run.
     return delivery.current(window._replace(runs=tuple(runs)), terms), applied, waiting
 
 
 def expired(before: Window, after: Window, steady_ms: int) -> Iterator[int]:
-    """Yield the offsets that are given up because their last lock has expired."""
+    """Yields the offsets of the records that have failed for good between two delivery states, because the
+    lock of their last allowed delivery has expired.
+    """
     given_up = [Span(run.first, run.end) for run in after.runs if run.until_ms == GIVEN_UP]
     if not given_up:
         return

@@ -1,4 +1,15 @@
-"""The records of share groups in `__consumer_offsets`: an int16 version, then MessagePack. Pure."""
+"""Encodes and decodes the records of share groups in `__consumer_offsets`. Pure.
+
+A key is the int16 `SHARE_KEY`, then (group id, part) in MessagePack. A value is an int16 version, then
+MessagePack, or null for a deletion. The type of the part says what the value is:
+
+| part                        | value                                                       |
+|-----------------------------|-------------------------------------------------------------|
+| None                        | the group's epoch                                           |
+| a member id                 | the `ShareMember`                                           |
+| (topic id, partition)       | the `Window`: the group's delivery state in that partition  |
+| (topic id, partition, page) | a page of delayed and retrying jobs, packed as in `waiting` |
+"""
 
 from __future__ import annotations
 
@@ -43,10 +54,14 @@ def decode(key: bytes, value: bytes | None) -> ShareStored:
         group_id, part = _KEY.decode(key[2:])
         decoder = _VALUES[type(part)]
         if isinstance(part, _PlaceOrPage):
-            part, decoder = (part[:2], decoder) if part.page is None else (part[:], _PAGE)
+            if part.page is None:
+                part = (part.topic_id, part.partition)
+            else:
+                part = (part.topic_id, part.partition, part.page)
+                decoder = _PAGE
         event = ShareStored(group_id, part, None if value is None else decoder.decode(value[2:]))
     except MsgspecError as error:
         raise ValueError(f"a record of a share group does not parse: {error}") from error
     if isinstance(event.value, bytes) and not is_page(event.value):
-        raise ValueError("a page of waiting jobs is cut short")
+        raise ValueError("a share group's stored record of delayed and retrying jobs is cut short")
     return event

@@ -1,6 +1,12 @@
-"""A partition's delayed and retrying jobs, which are kept apart from its records in flight (ADR 0034). Pure.
+"""A share group's delayed and retrying jobs in one partition (ADR 0034). Pure.
 
-They are stored in pages, so that a change rewrites few of them, and a reset deletes few records.
+A *job* is a record. The group's *window* of records in flight is small, so jobs that must wait are kept apart
+from it, where they block no others. They are stored in numbered *pages* of up to `PAGE_JOBS` jobs, in no
+order. Each page is one record of the coordinator's log, so a change rewrites little, and a reset deletes few
+records.
+
+`WaitingJobs` holds the stored pages. A command does not change them: it collects new pages in `PageChanges`,
+which become its events, and `WaitingJobs.put` applies those.
 """
 
 from __future__ import annotations
@@ -17,6 +23,7 @@ PAGES_AT_ONCE = 8
 """The most pages of waiting jobs from which one command takes jobs for delivery."""
 
 _JOB = Struct(">qqB")
+"""The packed form of a waiting job: its offset, the date at which it is due, and its delivery count."""
 
 
 class WaitingJob(NamedTuple):
@@ -47,6 +54,7 @@ class _PageIndex:
         self._least: int | None = None
 
     def set(self, number: int, value: int | None) -> None:
+        # If this page had the minimum, `least` must search for it again.
         if self.by_page.pop(number, None) == self._least:
             self._least = None
         if value is not None:
@@ -91,6 +99,7 @@ class WaitingJobs:
 
     def put(self, number: int, page: bytes | None) -> None:
         """Stores a page, or deletes it if `page` is None, and updates the counts and indexes."""
+        # Subtract the old page's jobs from the counts, and add the new page's.
         for step, data in (-1, self.pages.pop(number, b"")), (1, page or b""):
             # The last byte of each packed job is its delivery count.
             counts = data[_JOB.size - 1 :: _JOB.size]
@@ -134,7 +143,10 @@ class PageChanges:
         for number in pages:
             kept, before = list[WaitingJob](), len(taken)
             for job in jobs_of(self._page(number)):
-                (taken if len(taken) < most and chosen(job) else kept).append(job)
+                if len(taken) < most and chosen(job):
+                    taken.append(job)
+                else:
+                    kept.append(job)
             if len(taken) > before:
                 self.changed[number] = page_of(kept)
             if len(taken) >= most:
@@ -152,6 +164,7 @@ class PageChanges:
             self.changed[number], data = both[:size], both[size:]
 
     def _page(self, number: int) -> bytes:
+        """Returns a page of waiting jobs with this command's changes. A missing or deleted page is empty."""
         pages = self.changed if number in self.changed or self.stored is None else self.stored.pages
         return pages.get(number) or b""
 

@@ -76,7 +76,8 @@ class _Placement:
         for member, (process_id, before, offsets) in enumerate(self._members):
             for (key, active), indexes in before.items():
                 for index in indexes:
-                    (self._was_active if active else self._was_standby)[key, index].append(member)
+                    former_holders = self._was_active if active else self._was_standby
+                    former_holders[key, index].append(member)
                     yield
             for task, offset in offsets.items():
                 if task in self._holders:
@@ -89,13 +90,16 @@ class _Placement:
         each, extra = divmod(len(self._holders), len(self._members))
         # In this order, a member that has too many tasks gives up some of each subtopology.
         tasks = sorted(self._holders, key=lambda task: task[1])
+        # Three passes, from the cheapest start to the dearest: the member that ran the task, one that had it
+        # as a standby, and any member whose process has its state.
         for preferred in (self._was_active.__getitem__, self._was_standby.__getitem__, self._with_state):
             for task in tasks:
                 if not self._holders[task]:
                     for member in preferred(task):
-                        if (load := self._loads[member][0]) < each + bool(extra):
-                            # A member that goes beyond `each` uses up one of the extra tasks.
-                            extra -= load == each
+                        load = self._task_count(member)
+                        if load < (each + 1 if extra else each):
+                            if load == each:
+                                extra -= 1
                             self._give(task, member)
                             break
                 yield
@@ -120,7 +124,7 @@ class _Placement:
         for task, holders in self._holders.items():
             for giver in holders[1:]:
                 taker = self._idlest([member for member in holders if member != giver])
-                if self._loads[giver][0] - self._loads[taker][0] > 1:
+                if self._task_count(giver) - self._task_count(taker) > 1:
                     holders.remove(giver)
                     self._count(giver, -1)
                     self._give(task, taker)
@@ -155,6 +159,10 @@ class _Placement:
         """The member with the fewest tasks outside the processes of these holders."""
         taken = {self._members[member].process_id for member in holders}
         return next(member for _, _, member in self._by_load if self._members[member].process_id not in taken)
+
+    def _task_count(self, member: int) -> int:
+        count, _rank, _member = self._loads[member]
+        return count
 
     def _give(self, task: Task, member: int) -> None:
         self._holders[task].append(member)

@@ -68,14 +68,13 @@ def heartbeat(
     # A heartbeat leaves out the task offsets that have not changed.
     reported = zip(group.reports.get(command.member_id, TaskOffsets()), command.offsets, strict=True)
     transition.report = TaskOffsets(*(old if new is None else new for old, new in reported))
-    # `first` is work that the handler must do before the member can be answered, or None.
-    first = transition.admit(request, command.member_id, member)
+    pending_work = transition.admit(request, command.member_id, member)
     # Nothing is stored for a member whose right to the topics has yet to be checked.
-    if not isinstance(first, Subscription):
+    if not isinstance(pending_work, Subscription):
         transition.store(Key.RUN, run)
         if delay_ends_ms != group.delay_ends_ms:
             transition.volatile.append(DelayTimed(group.group_id, delay_ends_ms))
-    return first or _answer(transition, group, request, run, delayed=now.steady_ms < delay_ends_ms)
+    return pending_work or _answer(transition, group, request, run, delayed=now.steady_ms < delay_ends_ms)
 
 
 def _delay_end(transition: ConsumerTransition, group: StreamsGroup) -> int:
@@ -93,7 +92,7 @@ def _updated(group: StreamsGroup, command: StreamsHeartbeat, instance_id: str | 
     if topology := command.topology:
         if topology.epoch >= group.topology.epoch and topology != group.topology:
             raise RivvenError(
-                "the group runs another topology; stop all its members first",
+                "the streams group runs another topology; stop all its members first",
                 ErrorCode.STREAMS_INVALID_TOPOLOGY_EPOCH,
             )
         member = StreamsMember(instance_id, topology_epoch=topology.epoch)
@@ -110,7 +109,7 @@ def _updated(group: StreamsGroup, command: StreamsHeartbeat, instance_id: str | 
         tags=member.tags if command.tags is None else command.tags,
     )
     if known and not member.succeeds(known):
-        raise InvalidRequest("a member cannot change its process or its topology")
+        raise InvalidRequest("a streams group's member cannot change its process id or its topology epoch")
     return member
 
 
@@ -139,13 +138,13 @@ def _answer(
         statuses[StreamsStatus.SHUTDOWN_APPLICATION] = (
             f"member {run.shutdown_by} has asked all members to stop"
         )
+    # A member with a stale topology gets no new task, and nobody does during the initial delay.
     available = (lambda _role, _indexes: []) if stale or delayed else _available(group, member_id)
-    # `now` is the member's new assignment, and `tell` says whether the reply must include it.
-    now, tell = heartbeats.advance(transition, request, member, available)
-    tell |= request.command.owned is not None  # A client resends only `owned` after a lost response.
+    assignment, must_send = heartbeats.advance(transition, request, member, available)
+    must_send |= request.command.owned is not None  # A client resends only `owned` after a lost response.
     interval_ms = transition.setting("heartbeat.interval.ms")
-    assigned = now.assigned if tell else None
-    return StreamsReply(now.epoch, interval_ms, assigned, statuses, missing, group.target.epoch, hosts)
+    assigned = assignment.assigned if must_send else None
+    return StreamsReply(assignment.epoch, interval_ms, assigned, statuses, missing, group.target.epoch, hosts)
 
 
 def _available(group: StreamsGroup, member_id: str) -> Available:
@@ -158,9 +157,9 @@ def _available(group: StreamsGroup, member_id: str) -> Available:
     def locked() -> dict[str, set[int]]:
         """By subtopology: the tasks that other threads of the member's process hold or are revoking."""
         tasks, process_id = defaultdict[str, set[int]](set), group.members[member_id].process_id
-        for other, now in group.assignments.items():
+        for other, assignment in group.assignments.items():
             if other != member_id and group.members[other].process_id == process_id:
-                for role, indexes in (*now.assigned.items(), *now.revoking.items()):
+                for role, indexes in (*assignment.assigned.items(), *assignment.revoking.items()):
                     tasks[role.subtopology].update(indexes)
         return tasks
 

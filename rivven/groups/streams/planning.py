@@ -3,6 +3,10 @@
 The *target assignment* is the tasks that each member should get. The *layout* is the number of tasks of each
 subtopology and of partitions of each topic. The *hosts* tell interactive queries which endpoint has the state
 of which partitions. The plan's *basis* records its inputs, so that the group can tell when it is outdated.
+
+A *task* is a subtopology's work on one partition number. The base class `Plan` has copied the group's current
+targets (`_targets`), epochs, last basis and view of the topics. Its `_parts` turns the new targets into
+`SetTargets` commands, which the state machine ignores if another plan has come between.
 """
 
 from __future__ import annotations
@@ -74,6 +78,8 @@ class TaskPlan(Plan):
                 host = hosts.setdefault(endpoint, Host(endpoint, {}, {}))
                 for (key, active), indexes in target.items():
                     for name in self._topology.parts[key].inputs:
+                        # A subtopology has as many tasks as its largest input has partitions. Others may have
+                        # fewer.
                         if present := sorted(index for index in indexes if index < layout.sizes[name]):
                             (host.active if active else host.standby).setdefault(name, []).extend(present)
                         yield

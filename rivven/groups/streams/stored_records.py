@@ -1,4 +1,8 @@
-"""The records of streams groups in `__consumer_offsets`: an int16 version, then MessagePack."""
+"""The records of streams groups in `__consumer_offsets`: an int16 version, then MessagePack.
+
+A key is the int16 `STREAMS_KEY`, then (group id, kind of record, member id). The member id is empty in
+records of the whole group. `_VALUES` has the type of each kind's value, and a null value deletes. Pure.
+"""
 
 from __future__ import annotations
 
@@ -15,6 +19,9 @@ from rivven.groups.streams.topology import StreamsTopology
 from rivven.machine.state_machine import JournalRecord
 
 _Owned = dict[TaskRole, dict[int, int]]
+"""A streams member's tasks in stored form: by subtopology and role, each partition number with the member
+epoch at which it was assigned.
+"""
 
 _VALUE_VERSION = bytes(2)
 _KEY = msgpack.Decoder(tuple[str, Key, str])

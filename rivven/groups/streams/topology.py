@@ -105,9 +105,10 @@ def check(topology: StreamsTopology) -> Steps[None]:
         raise invalid("a topic is read twice, but may be the input of only one subtopology")
     for part in parts:
         for name in part.names:
-            reserved = local(name) in RESERVED_TOPICS and f"{local(name)} belongs to the broker"
-            if problem := name_problem(name) or reserved:
+            if problem := name_problem(name):
                 raise invalid(problem)
+            if local(name) in RESERVED_TOPICS:  # `local` strips the prefix of the tenant's namespace.
+                raise invalid(f"{local(name)} belongs to the broker")
             yield
         # A changelog needs one partition for each task, so only the broker can size it.
         if any(topic.partitions for topic in part.changelogs):
@@ -172,6 +173,7 @@ def _input_sizes(topology: StreamsTopology, sources: dict[str, int]) -> Steps[di
     for first in sorted(sizes, key=sizes.__getitem__, reverse=True):
         reached = [first]
         while reached:
+            # Follow the topic to the subtopology that reads it, once, and on to the topics that it writes.
             for name in unvisited.pop(readers[reached.pop()], Subtopology()).repartition_sinks:
                 if name in readers and name not in sizes:
                     sizes[name] = sizes[first]
@@ -184,6 +186,7 @@ def _copartition(part: Subtopology, sizes: dict[str, int]) -> list[str]:
     """Resize the repartition topics that are joined with others. Returns topics that still differ."""
     flexible = {topic.name for topic in part.repartition_sources if not topic.partitions}
     for names in part.copartitioned:
+        # The topics with a fixed size decide. If there is none, the largest of the others does.
         size = max((sizes[name] for name in set(names) - flexible or names), default=0)
         sizes.update(dict.fromkeys(flexible.intersection(names), size))
     return next((list(names) for names in part.copartitioned if len(set(map(sizes.get, names))) > 1), [])
