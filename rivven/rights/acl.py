@@ -35,6 +35,7 @@ class AclAuthorizer:
     """Decides by stored ACL rules."""
 
     steady = True
+    """Tells `AuthorizerChain` that it may cache this engine's decisions by principal, address and groups."""
 
     def __init__(
         self,
@@ -46,11 +47,14 @@ class AclAuthorizer:
         self.book = RuleIndex(
             ENGINE, source, _words, allow_everyone_if_no_acl_found=allow_everyone_if_no_acl_found
         )
+        """The index of the ACLs, which also holds each caller's cached decisions."""
         self._roles: Memberships = roles or NoRoles()
         self._roles_version = self._roles.version
 
     def authorize(self, subject: Subject, actions: Sequence[Action]) -> list[Decision]:
-        """One decision per action, in order."""
+        """Decides by the ACLs whether the subject may perform each action. The decisions are in the same
+        order.
+        """
         view = self.view(subject)
         return [view.decide(action) for action in actions]
 
@@ -79,9 +83,10 @@ class AclAuthorizer:
         """
         groups = [f"Group:{group}" for group in subject.groups]
         roles = [f"Role:{role}" for role in roles_of_subject(self._roles, subject)]
-        return self.book.view(subject.key, (subject.key[0], *groups, *roles), subject.host)
+        return self.book.view(subject.key, (str(subject.principal), *groups, *roles), subject.host)
 
 
 def _words(rule: AclBinding) -> tuple[str, str]:
+    """Describes an ACL for a decision, as (reason, id of the rule). An ACL has no id but its description."""
     words = describe_rule(rule)
     return words, words

@@ -1,11 +1,12 @@
-"""Parses a file of ACLs that are to be tried out without being enforced, in the format of ``rivven acl list
--o json``.
+"""Parses a file of ACLs that are to be tried out without being enforced. No I/O.
+
+The file has the format of ``rivven acl list -o json``:
 
     [{"principal": "User:alice", "host": "*", "resource_type": "topic", "resource": "orders-",
       "pattern": "prefixed", "operation": "read", "permission": "allow"}]
 
-No other format is accepted, and every error gives the number of its rule. It does no I/O. The rules in force
-always come from the metadata, never from a file.
+No other format is accepted, and every error gives the number of its ACL. The ACLs in force always come from
+the metadata, never from a file.
 """
 
 from __future__ import annotations
@@ -46,17 +47,21 @@ class AclFileProblem(ValueError):
 
 
 def parse_rules(text: bytes, name: str) -> tuple[AclBinding, ...]:
-    """The rules a file holds; `name` is used in messages. Raises AclFileProblem."""
+    """Parses the content of an ACL file, and returns its ACLs without duplicates. `name` is the file's name
+    for messages. Raises AclFileProblem.
+    """
     if len(text) > FILE_BYTES_MAX:
-        raise AclFileProblem(f"{name}: larger than {FILE_BYTES_MAX} bytes")
+        raise AclFileProblem(f"{name}: the ACL file is larger than {FILE_BYTES_MAX} bytes")
     try:
         entries = json.loads(text)
     except (ValueError, RecursionError) as error:
-        raise AclFileProblem(f"{name}: not JSON: {error}") from None
+        raise AclFileProblem(f"{name}: the ACL file is not JSON: {error}") from None
     if not isinstance(entries, list):
-        raise AclFileProblem(f"{name}: must be a list of ACLs, as `rivven acl list -o json` prints them")
+        raise AclFileProblem(
+            f"{name}: the file must be a list of ACLs, as `rivven acl list -o json` prints them"
+        )
     if len(entries) > RULES_MAX:
-        raise AclFileProblem(f"{name}: more than {RULES_MAX} ACLs")
+        raise AclFileProblem(f"{name}: the file has more than {RULES_MAX} ACLs")
     found = []
     for number, entry in enumerate(entries, 1):
         try:
@@ -67,11 +72,14 @@ def parse_rules(text: bytes, name: str) -> tuple[AclBinding, ...]:
 
 
 def _rules(entry: Any) -> list[AclBinding]:
+    """Parses one entry of an ACL file. An entry of the resource type ``unknown`` gives an ACL for each type
+    that it may stand for.
+    """
     if not isinstance(entry, dict) or sorted(entry) != sorted(_KEYS):
         raise ValueError(f"an ACL must have the keys {', '.join(_KEYS)}")
     for key, value in entry.items():
         if not isinstance(value, str) or not value:
-            raise ValueError(f"{key}: must be a text")
+            raise ValueError(f"{key}: must be a text that is not empty")
     return [
         AclBinding(
             kind,

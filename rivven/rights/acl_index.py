@@ -26,7 +26,7 @@ _GroupKey = tuple[str, str, int]
 
 
 def _remove(table: dict[K, list[AclBinding]], key: K, gone: Iterable[AclBinding]) -> None:
-    """Remove `rules` from one list of a table, and drop the list once it is empty.
+    """Remove the ACLs `gone` from one list of a table, and drop the list once it is empty.
 
     Rules are compared by identity, which is several times faster. A rule that is listed twice is removed
     once.
@@ -99,8 +99,13 @@ class AclIndex:
 
     def __init__(self, bindings: Iterable[AclBinding]) -> None:
         self._filed: dict[_GroupKey, list[AclBinding]] = {}
+        """All ACLs, grouped by principal, host and resource type."""
         self._arranged: dict[_GroupKey, _Patterns] = {}
+        """The groups of ACLs that have been looked up, each indexed by resource name."""
         self._by_type: dict[int, _Patterns] = {}
+        """By resource type: the ACLs of all principals, indexed by resource name. Built only if `covers`
+        needs it.
+        """
         self.add(bindings)
 
     def add(self, rules: Iterable[AclBinding]) -> None:
@@ -109,8 +114,9 @@ class AclIndex:
             self._filed.setdefault(key, []).extend(group)
             if key in self._arranged:
                 self._arranged[key].extend(group)
-            if key[2] in self._by_type:
-                self._by_type[key[2]].extend(group)
+            _, _, resource_type = key
+            if resource_type in self._by_type:
+                self._by_type[resource_type].extend(group)
 
     def remove(self, rules: Iterable[AclBinding]) -> None:
         """Take out ACLs without rebuilding the index. They must be the very objects that were added."""
@@ -121,7 +127,8 @@ class AclIndex:
                 self._arranged.pop(key, None)
             elif key in self._arranged:
                 self._arranged[key].remove(group)
-            by_type[key[2]] += group
+            _, _, resource_type = key
+            by_type[resource_type] += group
         for resource_type, gone in by_type.items():
             if resource_type in self._by_type:
                 self._by_type[resource_type].remove(gone)
@@ -161,7 +168,7 @@ class AclIndex:
         patterns = self._by_type.get(resource_type)
         if patterns is None:
             patterns = self._by_type[resource_type] = _Patterns(
-                rule for key, rules in self._filed.items() if key[2] == resource_type for rule in rules
+                rule for (_, _, kind), rules in self._filed.items() if kind == resource_type for rule in rules
             )
         return patterns
 

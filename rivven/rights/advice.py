@@ -1,8 +1,10 @@
 """Says which change would allow a denied action, without allowing any other. Pure.
 
-A *remedy* is such a change, a new ACL or role. It names one member, one resource and one operation, and the
-client's address if one was given. Only what Kafka's rules imply comes with it, such as Describe with Read.
-Where no rule can be that narrow, an explanatory message takes the place of the remedies.
+`explain` calls it for an operator who asks why a request was denied. A *remedy* is such a change: a new ACL
+or role, with the `rivven` command that makes it. It names one *member* (``user:alice`` or ``group:staff``),
+one resource and one operation, and the client's address if one was given. Only what Kafka's rules imply comes
+with it, such as Describe with Read. Where no rule can be that narrow, an explanatory message takes the place
+of the remedies.
 """
 
 from __future__ import annotations
@@ -107,6 +109,7 @@ class Adviser:
         return replace(remedy, command=command)
 
     def _by_role(self, member: str, action: Action, may_create: bool) -> Iterator[Remedy]:
+        """Suggests an existing role that allows exactly the action, or else, if `may_create`, a new one."""
         allows, who = f"allows {_described(action)}", shell_word(member)
         for role in self._roles.roles():
             if _allows_exactly(role, action) and not self._named(role.name):
@@ -120,6 +123,7 @@ class Adviser:
             permission = f"{_resource(action)}:{_verb(action)}"
             digest = hashlib.sha256(permission.encode()).hexdigest()[:8]
             name = f"{_verb(action).lower()}-{TYPE_WORDS[action.resource_type]}-{digest}"
+            # If anything refers to this name already, creating the role would grant more than was asked.
             bound = any(binding.role == name for binding in self._roles.bindings())
             if not (bound or self._roles.find(name) or self._named(name)):
                 command = f"rivven role create {name} --permission {shell_word(permission)} --grant {who}"
@@ -163,6 +167,7 @@ def _rule(member: str, action: Action, host: str) -> Remedy:
 
 
 def _allows_exactly(role: Role, action: Action) -> bool:
+    """Whether a role allows the action, with what that implies, and nothing else."""
     granted = 0
     for rule, _ in rules_of(f"Role:{role.name}", role.permits, in_namespace=True):
         if rule.operation in RBAC_ACTIONS.values():
@@ -175,6 +180,7 @@ def _allows_exactly(role: Role, action: Action) -> bool:
 
 
 def _granted(action: Action) -> int:
+    """Returns the bit field of the operations that a grant of this action allows, with the implied ones."""
     return ALLOWED_BITS[action.operation] & NAMEABLE_BITS[action.resource_type]
 
 

@@ -1,6 +1,9 @@
 """Decides whether and when a listener accepts a connection, by its network and the connection rate.
 
 The listener does the waiting and closing. The number of open connections is limited by `admission`.
+
+For each new connection the listener makes three checks: `refusal` for the peer's network, `pause` for the
+rate of the whole broker, and `hold` for the rate of the peer's address. `now` is monotonic time in seconds.
 """
 
 from __future__ import annotations
@@ -19,7 +22,7 @@ class CreationRate:
     def use(self, now: float) -> float:
         """Count a connection. Returns the seconds to wait before accepting another."""
         rate = float(self.per_second)
-        return self._allowances.use(("all",), rate, rate, 1, now)
+        return self._allowances.use(("all",), rate, burst=rate, amount=1, now=now)
 
 
 class Arrivals:

@@ -2,6 +2,9 @@
 
 Engines (ACLs, roles, policies) implement `Authorizer`; several form a chain in which any DENY wins (see
 `chain`). Nothing here knows an engine, an API or a socket.
+
+A *subject* is the authenticated caller, an *action* is an operation on a resource that it wants to perform,
+and a *decision* is an engine's answer.
 """
 
 from __future__ import annotations
@@ -105,7 +108,9 @@ class Decision:
 
     def __post_init__(self) -> None:
         if self.allowed is not (self.verdict is Verdict.ALLOW):
-            raise ValueError(f"allowed={self.allowed} contradicts the verdict {self.verdict.value}")
+            raise ValueError(
+                f"a Decision with allowed={self.allowed} contradicts the verdict {self.verdict.value}"
+            )
 
     @classmethod
     def allow(cls, reason: str, *, engine: str = "", rule: str = "") -> Decision:
@@ -124,7 +129,7 @@ class Authorizer(Protocol):
     """An authorization engine. Its methods are synchronous, use only local state and never raise."""
 
     def authorize(self, subject: Subject, actions: Sequence[Action]) -> list[Decision]:
-        """One decision per action, in order."""
+        """Decides whether the subject may perform each action. Returns one decision per action, in order."""
         ...
 
     def authorize_any(self, subject: Subject, operation: Operation, resource_type: ResourceType) -> Decision:

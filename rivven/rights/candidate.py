@@ -1,5 +1,9 @@
 """Builds the *candidate* of `authorization.shadow`: ACLs, roles and policies that are evaluated beside the
 live ones, but never enforced. Whatever that section does not configure is taken from the live rules.
+
+An operator uses it to see what new rules would change before they take effect. `start_shadow` runs once, when
+the broker starts. It loads and watches the candidate's files, and hands both sets of rules to
+`shadow.Shadow`, which compares their decisions and writes the differences to the audit trail.
 """
 
 from __future__ import annotations
@@ -162,17 +166,21 @@ def start_shadow(
         tasks.spawn(acl.watched.run(), "watch the ACLs of the candidate")
     super_users: dict[str, Decision] | list[str] = parts.super_users
     if wanted.super_users is not None:
+        # If anonymous callers are super users in the live rules, they stay so.
         super_users = [*wanted.super_users, *(name for name in super_users if name == str(ANONYMOUS))]
     try:
         engines = load_authorizers(wanted.authorizers or config.authorizers, settings, rules)
     except UnknownExtension as error:
         raise StartFailed(
-            f"authorization.shadow.authorizers: {error}", "name an installed authorizer", ExitCode.CONFIG
+            f"authorization.shadow.authorizers: {error}",
+            "name an installed authorizer, such as acl, rbac or cedar",
+            ExitCode.CONFIG,
         ) from None
     candidate = AuthorizerChain(
         engines,
         super_users,
         ScopeCeiling(settings.roles),
+        # The candidate's cached decisions expire when any of these values changes.
         stamp=lambda: (
             live.version,
             settings.roles.version,

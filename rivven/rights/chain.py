@@ -1,6 +1,7 @@
 """Combines the verdicts of all authorisation engines (ACLs, roles, policies) into one decision.
 
-A decision takes these steps:
+The *subject* is the authenticated caller, and `subject.key[0]` its principal as text. An *action* is an
+operation, a resource type and a resource name. A decision takes these steps:
 
 1. The *wall*, which isolates tenants, may refuse. It applies to super users too.
 2. A super user is allowed without asking the engines, as in Kafka.
@@ -204,14 +205,16 @@ class AuthorizerChain:
     # -- deciding --------------------------------------------------------------------------------------------
 
     def authorize(self, subject: Subject, actions: Sequence[Action]) -> list[Decision]:
-        """One decision per action, in order."""
+        """Decides whether the subject may perform each action, by all engines. Returns the decisions in
+        order.
+        """
         # Only `decide` knows the wall, ERASE and the cache. Otherwise each engine gets all actions in one
         # call.
         if len(actions) == 1 or self.wall is not None or any(each[0] is _ERASE for each in actions):
             return [self.decide(subject, action) for action in actions]
-        passes = self.super_users.get(subject.key[0])
-        if passes is not None:
-            decisions = [passes] * len(actions)
+        super_user_grant = self.super_users.get(subject.key[0])
+        if super_user_grant is not None:
+            decisions = [super_user_grant] * len(actions)
         else:
             answers = [self._ask(name, engine, subject, actions) for name, engine in self._pairs]
             decisions = [combine([answer[i] for answer in answers]) for i in range(len(actions))]
@@ -227,9 +230,9 @@ class AuthorizerChain:
         """
         if self.wall is not None and (refusal := self.wall.refusal(subject)):
             return refusal
-        passes = self.passes(subject, operation)
-        if passes is not None:
-            decision = passes
+        super_user_grant = self.passes(subject, operation)
+        if super_user_grant is not None:
+            decision = super_user_grant
         else:
             decision = combine(
                 [
@@ -247,7 +250,9 @@ class AuthorizerChain:
         return decision if permitted.allowed else permitted
 
     def decide(self, subject: Subject, action: Action) -> Decision:
-        """The decision about one action."""
+        """Decides whether the subject may perform one action: by tenant isolation, super users, the engines
+        and the token's scope, in that order.
+        """
         if self.wall is not None:
             passed = self.wall.passed(subject, action)
             if isinstance(passed, Decision):
@@ -255,17 +260,17 @@ class AuthorizerChain:
             action = passed
         if action[0] is _ERASE:
             decision = combine([verdict for _, verdict in self._verdicts(subject, action)])
-        elif (passes := self.super_users.get(subject.key[0])) is not None:
-            decision = passes
+        elif (super_user_grant := self.super_users.get(subject.key[0])) is not None:
+            decision = super_user_grant
         else:
-            known = self._recalled(subject, action) if self._lasting else None
+            cached = self._recalled(subject, action) if self._lasting else None
             # A cached denial is final. Any other cached answer can still be changed by an uncached engine.
-            if known is not None and (not self._others or known.verdict is _DENY):
-                decision = known
-            elif known is not None and known.verdict is _ALLOW:
-                decision = self._unless_denied(subject, action, known)
+            if cached is not None and (not self._others or cached.verdict is _DENY):
+                decision = cached
+            elif cached is not None and cached.verdict is _ALLOW:
+                decision = self._unless_denied(subject, action, cached)
             else:
-                decision = self._combined(self._others, subject, action, known)
+                decision = self._combined(self._others, subject, action, cached)
         return decision if subject.scope is None else self._within(subject, action, decision)
 
     def passes(self, subject: Subject, operation: Operation) -> Decision | None:
@@ -357,7 +362,7 @@ class AuthorizerChain:
         """
         actions = (action,)
         granted = known if known is not None and known.allowed else None
-        asked = [known] if known is not None and granted is None else []
+        without_opinion = [known] if known is not None and granted is None else []
         for name, engine in pairs:
             decision = self._ask(name, engine, subject, actions)[0]
             verdict = decision.verdict
@@ -366,8 +371,8 @@ class AuthorizerChain:
             if verdict is _ALLOW:
                 granted = granted or decision
             elif granted is None:
-                asked.append(decision)
-        return granted or combine(asked)
+                without_opinion.append(decision)
+        return granted or combine(without_opinion)
 
     def explain(self, subject: Subject, action: Action) -> Explanation:
         """Returns the decision and every engine's verdict, even if a super user or a denial makes asking the
@@ -376,8 +381,8 @@ class AuthorizerChain:
         verdicts: list[tuple[str, Decision]] = []
         if self.wall is not None and isinstance(passed := self.wall.passed(subject, action), Decision):
             verdicts.append((WALL, passed))
-        if (passes := self.passes(subject, action.operation)) is not None:
-            verdicts.append((SUPER_USERS, passes))
+        if (super_user_grant := self.passes(subject, action.operation)) is not None:
+            verdicts.append((SUPER_USERS, super_user_grant))
         verdicts += self._verdicts(subject, action)
         if subject.scope is not None:
             verdicts.append((SCOPE, self._permits(subject.scope, action)))
@@ -397,11 +402,11 @@ class AuthorizerChain:
         """Ask one engine about `actions`. If it raises or miscounts its answers, every action is denied."""
         try:
             answer = engine.authorize(subject, actions)
-            whole = len(answer) == len(actions)
+            complete = len(answer) == len(actions)
         except Exception as error:  # noqa: BLE001 - an engine, ours or theirs, must fail closed
             self._engine_failed(name, error)
             return [_failed(name, error)] * len(actions)
-        if not whole:
+        if not complete:
             return [_no_answer(name)] * len(actions)
         return answer
 

@@ -76,6 +76,7 @@ class Effect(Struct, frozen=True):
     operation: str
     host: str
     via: str
+    """Where the permission or denial comes from: an ACL, a role, a policy, or being a super user."""
 
 
 def parse_question(action: str, resource: str) -> list[Action]:
@@ -85,7 +86,9 @@ def parse_question(action: str, resource: str) -> list[Action]:
     ``*`` and ``admin`` mean everything that they grant on the resource. Raises WordError.
     """
     if resource == WILDCARD:
-        raise WordError("Name one resource: topic:NAME, group:NAME, cluster, ...")
+        raise WordError(
+            "The resource * is too wide to explain. Name one resource: topic:NAME, group:NAME, cluster, ..."
+        )
     (pattern,) = parse_resource(resource, "literal")
     kind = pattern.resource_type
     operations = operations_for(action, TYPE_WORDS[kind])
@@ -177,15 +180,15 @@ class Explainer:
 
     def _denials(self, found: Explanation) -> Iterator[Decision]:
         """Yield each rule that denies the action. Only a token's scope can stand in a super user's way."""
-        passes = self._chain.passes(found.subject, found.action.operation) is not None
+        is_super_user = self._chain.passes(found.subject, found.action.operation) is not None
         for name, decision in found.verdicts:
-            if decision.verdict is not Verdict.DENY or (passes and name != SCOPE):
+            if decision.verdict is not Verdict.DENY or (is_super_user and name != SCOPE):
                 continue
             engine = self._chain.engines.get(name)
-            told: list[Decision] = []
+            each_denial: list[Decision] = []
             if isinstance(engine, AclAuthorizer | CedarAuthorizer):
-                told = engine.denials(found.subject, found.action)
-            yield from told or [decision]
+                each_denial = engine.denials(found.subject, found.action)
+            yield from each_denial or [decision]
 
     def _names_role(self, name: str) -> bool:
         in_acl = any(rule.principal == f"Role:{name}" for rule in self._rules()[1])

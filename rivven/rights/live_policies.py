@@ -1,4 +1,9 @@
-"""Loads a broker's Cedar policies before it starts, and watches them while it runs."""
+"""Loads a broker's Cedar policies before it starts, and turns their problems into a failed start.
+
+The result is a `PolicyStore`, whose `watch` the caller runs to reload changes. There are two sets: the
+policies for users outside any tenant (the *root*), and the operator's policies over all tenants, which may
+only forbid.
+"""
 
 from __future__ import annotations
 
@@ -46,8 +51,11 @@ def open_policies(
     *,
     forbids_only: bool = False,
 ) -> PolicyStore | None:
-    """The policies that section `key` configures, or None. If `roles` is given, a policy that names any other
-    role causes a warning. Raises StartFailed."""
+    """Loads the Cedar policies that the configuration's section `key` names, or returns None if it names
+    none.
+
+    If `roles` is given, a policy that names any other role causes a warning. Raises StartFailed.
+    """
 
     def known() -> dict[str, frozenset[str]]:
         return {} if roles is None else {ROLE: frozenset(role.name for role in roles.roles())}

@@ -1,4 +1,8 @@
-"""Combines a broker's built-in roles with those of the metadata and of the watched roles file."""
+"""Combines a broker's built-in roles with those of the metadata and of the watched roles file.
+
+The `RoleDirectory` does the combining, and this module feeds it the file. An invalid file fails the broker's
+start. Later it is only logged, so that a bad edit takes nobody's permissions away.
+"""
 
 from __future__ import annotations
 
@@ -53,6 +57,7 @@ class RolesFile:
         self._key = key
         self._directory = directory
         self.changed: Callable[[], object] = lambda: None
+        """Called after each successful reload of the roles file."""
         self.watched = WatchedFiles(
             "the roles file", lambda: [path], self.reload, refused=self._file.problems
         )

@@ -82,7 +82,9 @@ class SharedRate:
         self.name, self.quota, self.share = name, quota, share
         rate = quota * share
         self.bucket = TokenBucket(rate, rate * BURST_S if burst is None else burst, now)
-        self.used, self.used_at, self.waited_s = 0.0, now, 0.0
+        self.used = 0.0  # The usage since the last report.
+        self.used_at = now
+        self.waited_s = 0.0  # The throttle time since the last report.
 
     def change(self, quota: float, share: float, now: float) -> None:
         """Set the quota and this node's share of it. The token bucket keeps its debt, because otherwise every
@@ -155,8 +157,8 @@ class Meter:
         self.full: str | None = None
         """The reason for refusing batches if the storage quota is used up, else None."""
         self.measured: float = 0
-        """The count of produced bytes and partition changes at the time when this meter's storage was last
-        measured.
+        """The sum of the counters of produced bytes and of partition changes when this tenant's or
+        namespace's storage was last measured.
         """
         self.reported: Figures = {}
 
@@ -202,16 +204,24 @@ class Meter:
         return math.ceil(longest * 1000)
 
     def _charge(self, flow: Flow, now: float) -> tuple[float, str]:
-        amount, flow.charged = flow.total - flow.charged, flow.total
+        """Charges a usage counter's growth to its token buckets. Returns the longest wait in seconds, and the
+        name of the quota that causes it.
+        """
+        amount = flow.total - flow.charged
+        flow.charged = flow.total
         longest, cause, slack = 0.0, "", math.inf
         for rate in self._rates_of(flow, now):
             if (wait := rate.use(amount, now)) > longest:
                 longest, cause = wait, rate.name
             slack = min(slack, rate.bucket.level, rate.bucket.rate * SLACK_S)
+        # The next charge is due before any bucket could run dry. With a bucket in debt, it is due at once.
         flow.until = flow.total + slack
         return longest, cause
 
     def _rates_of(self, flow: Flow, now: float) -> Iterator[SharedRate]:
+        """Yields the token buckets to which this kind of usage is charged, and creates those that are
+        missing.
+        """
         for meter in self.lineage:
             if flow.quota in meter.quotas:
                 if (rate := meter.rates.get(flow.quota)) is None:
@@ -350,7 +360,9 @@ class Meters:
         self._closed.add(meter.number)
 
     def report(self) -> UsageReport:
-        """Returns the usage since the last report. An unanswered report needs no cleanup."""
+        """Builds this node's usage report for the controller: the rates since the last report, and the totals
+        that have changed. If no answer comes, the caller need not undo anything.
+        """
         now = self.now()
         seconds, self._reported_at = max(now - self._reported_at, REPORT_S / 10), now
         for meter in self.active:

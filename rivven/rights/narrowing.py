@@ -6,6 +6,9 @@ decided by the ACLs and roles of that moment.
 
 Permissions are kept by resource *pattern*, which is a literal name or a prefix. Two patterns either do not
 overlap or one contains the other, so their intersection is the narrower one.
+
+`rights_of` and `rights_of_scope` read permissions, `common` and `held` narrow them, and `scope_of` writes the
+result as a scope.
 """
 
 from __future__ import annotations
@@ -39,8 +42,10 @@ def rights_of(grants: Iterable[Grant], *, implied: bool) -> Rights:
     """
     rights: Rights = {}
     for operation, pattern in grants:
-        field = ALLOWED_BITS[operation] if implied or operation is Operation.ALL else 1 << operation
-        rights[pattern] = rights.get(pattern, 0) | field & (NAMEABLE_BITS[pattern.resource_type] | _RBAC_BITS)
+        operation_bits = ALLOWED_BITS[operation] if implied or operation is Operation.ALL else 1 << operation
+        rights[pattern] = rights.get(pattern, 0) | operation_bits & (
+            NAMEABLE_BITS[pattern.resource_type] | _RBAC_BITS
+        )
     return rights
 
 
@@ -92,12 +97,16 @@ def held(wanted: Rights, subject: Subject, chain: AuthorizerChain) -> Rights:
     if len(allowing) * len(wanted) > COMPARISONS_MAX:
         return wanted
     found = common(wanted, _allowed_by(allowing))
+    # The result would not fit a token.
     if len(found) > SCOPE_ENTRIES_MAX:
         return wanted
     for engine in engines:
         if isinstance(engine, AclAuthorizer):  # Roles cannot deny.
-            found = {pattern: field & ~_denied(engine, subject, pattern) for pattern, field in found.items()}
-    return {pattern: field for pattern, field in found.items() if field}
+            found = {
+                pattern: operation_bits & ~_denied(engine, subject, pattern)
+                for pattern, operation_bits in found.items()
+            }
+    return {pattern: operation_bits for pattern, operation_bits in found.items() if operation_bits}
 
 
 def manages(subject: Subject, chain: AuthorizerChain) -> bool:
@@ -113,22 +122,22 @@ def scope_of(rights: Rights) -> tuple[str, ...]:
     """
     return tuple(
         sorted(
-            f"{pattern_text(*pattern)}:{','.join(_words(pattern, field))}"
-            for pattern, field in rights.items()
-            if field and (_is_every(pattern) or WILDCARD not in pattern.name)
+            f"{pattern_text(*pattern)}:{','.join(_words(pattern, operation_bits))}"
+            for pattern, operation_bits in rights.items()
+            if operation_bits and (_is_every(pattern) or WILDCARD not in pattern.name)
         )
     )
 
 
-def _words(pattern: Pattern, field: int) -> Sequence[str]:
-    """The action words of a scope entry for the operations in the bit field `field`, without implied ones."""
+def _words(pattern: Pattern, operation_bits: int) -> Sequence[str]:
+    """The action words of a scope entry for the operations in a bit field, without implied ones."""
     kind = pattern.resource_type
     beyond_wildcard = {**RBAC_ACTIONS, ERASE: Operation.ERASE}
-    words = [word for word, operation in beyond_wildcard.items() if field & 1 << operation]
-    if field & VALID_BITS[kind] == VALID_BITS[kind]:
+    words = [word for word, operation in beyond_wildcard.items() if operation_bits & 1 << operation]
+    if operation_bits & VALID_BITS[kind] == VALID_BITS[kind]:
         return [WILDCARD, *words]
     named = {ACTIONS[word].get(TYPE_WORDS[kind]): word for word in ("produce", "consume")}
-    left = [operation for operation in Operation if field & VALID_BITS[kind] & 1 << operation]
+    left = [operation for operation in Operation if operation_bits & VALID_BITS[kind] & 1 << operation]
     # Leave out an operation that another one implies, such as Describe beside Read.
     left = [each for each in left if not any(ALLOWED_BITS[o] & 1 << each for o in left if o is not each)]
     return [*(named.get((operation,), operation.name) for operation in left), *words]

@@ -15,7 +15,9 @@ Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 
 def parse_network(text: str) -> Network:
-    """``10.0.0.0/8`` or a single address. Raises ValueError with the reason (also for host bits set)."""
+    """Parses a network such as ``10.0.0.0/8``, or a single address. Raises ValueError with the reason, also
+    if the address has bits set beyond the prefix length.
+    """
     try:
         return ipaddress.ip_network(text)
     except ValueError as error:
@@ -23,7 +25,9 @@ def parse_network(text: str) -> Network:
 
 
 class AllowedNetworks:
-    """An address must be in a network of every given group. Without groups, all addresses are allowed."""
+    """Checks peer addresses against several allowlists (`groups`), such as the broker's and a listener's. An
+    address must be in a network of every list. Without lists, all addresses are allowed.
+    """
 
     def __init__(self, groups: Iterable[Iterable[str]]) -> None:
         self._groups = [[parse_network(text) for text in group] for group in groups]

@@ -85,6 +85,7 @@ NAMEABLE_BITS: Mapping[ResourceType, int] = {kind: bits(each) for kind, each in 
 
 def bits_denied(operation: Operation) -> int:
     """What a DENY rule for `operation` refuses: itself, or everything for ALL. Deny implies nothing."""
+    # Denying ALL includes ERASE, although allowing ALL does not.
     return EVERY_BIT | 1 << Operation.ERASE if operation is Operation.ALL else 1 << operation
 
 

@@ -46,8 +46,8 @@ class TestsRefused(ValueError):
 
 
 class PolicyTest(Struct, frozen=True):
-    """One test of access rules. If `allowed` is true, every authorization request in it must be allowed;
-    otherwise at least one must be denied.
+    """One test of policies and roles. If `allowed` is true, every authorization request in it must be
+    allowed; otherwise at least one must be denied.
     """
 
     name: str
@@ -66,16 +66,18 @@ class Result(Struct, frozen=True):
 
 
 def parse_tests(text: bytes, source: str) -> list[PolicyTest]:
-    """The tests of a file; raises TestsRefused."""
+    """Parses a YAML file of policy tests. `source` is its name for messages. Raises TestsRefused."""
     try:
         document = parse_mapping(text, typed=True)
     except YamlProblem as problem:
         raise TestsRefused(f"{source}: {problem.where or 'the file'}: {problem.reason}") from None
     entries = document.get("tests")
     if not isinstance(entries, list) or set(document) != {"tests"}:
-        raise TestsRefused(f"{source}: must be a mapping with one key, tests, that holds a list")
+        raise TestsRefused(
+            f"{source}: the test file must be a mapping with one key, tests, that holds a list"
+        )
     if not 0 < len(entries) <= TESTS_MAX:
-        raise TestsRefused(f"{source}: holds {len(entries)} tests; there may be 1 to {TESTS_MAX}")
+        raise TestsRefused(f"{source}: the file holds {len(entries)} tests, but must hold 1 to {TESTS_MAX}")
     found = []
     for number, entry in enumerate(entries, 1):
         try:
@@ -86,12 +88,13 @@ def parse_tests(text: bytes, source: str) -> list[PolicyTest]:
 
 
 def run_tests(tests: list[PolicyTest], candidate: Candidate) -> Iterator[Result]:
-    """The result of each test, in order."""
+    """Runs policy tests against the rules in `candidate`, and yields each test's result in order."""
     for test in tests:
         expected = "allow" if test.allowed else "deny"
         answers = [_ask(candidate, question) for question in test.questions]
         decisions = [answer.decision for answer in answers if answer.decision is not None]
         refused = [decision for decision in decisions if not decision.allowed]
+        # The result depends on an attribute that the test omits. One denial would settle it anyway.
         if len(decisions) < len(answers) and not refused:
             missing = dict.fromkeys(name for answer in answers for name in answer.missing)
             yield Result(test.name, False, expected, "open", f"the test does not say: {', '.join(missing)}")
@@ -110,13 +113,15 @@ def _ask(candidate: Candidate, question: Question) -> TrialAnswer:
 
 def _test(entry: Any, number: int) -> PolicyTest:
     if not isinstance(entry, dict):
-        raise ValueError("a test must be a mapping")
+        raise ValueError(
+            "a test must be a mapping, with keys such as principal, action, resource and expected"
+        )
     unknown = sorted(set(map(str, entry)) - _KEYS)
     if unknown:
-        raise ValueError(f"unknown key {unknown[0]!r}; there are: {', '.join(sorted(_KEYS))}")
+        raise ValueError(f"unknown key {unknown[0]!r}; a test's keys are: {', '.join(sorted(_KEYS))}")
     expected = entry.get("expected")
     if expected not in ("allow", "deny"):
-        raise ValueError("expected: must be allow or deny")
+        raise ValueError("expected: must be allow or deny, as the result that the test expects")
     kind, name = _resource(_text(entry, "resource"))
     principal = _principal(_text(entry, "principal"))
     scope = _texts(entry, "scope") if "scope" in entry else None
@@ -139,7 +144,7 @@ def _test(entry: Any, number: int) -> PolicyTest:
 def _text(entry: dict[str, Any], key: str) -> str:
     value = entry.get(key)
     if not isinstance(value, str) or not value:
-        raise ValueError(f"{key}: must be a text")
+        raise ValueError(f"{key}: must be a text that is not empty")
     return value
 
 
@@ -181,10 +186,10 @@ def _operations(text: str, kind: ResourceType) -> tuple[Operation, ...]:
 
 def _context(context: Any) -> dict[str, Any]:
     if not isinstance(context, dict):
-        raise ValueError("context: must be a mapping")
+        raise ValueError("context: must be a mapping of request attributes, such as address, tls and hour")
     for name, value in context.items():
         if name not in CONTEXT:
-            raise ValueError(f"context: unknown key {name!r}; there are: {', '.join(CONTEXT)}")
+            raise ValueError(f"context: unknown key {name!r}; the valid keys are: {', '.join(CONTEXT)}")
         kind = _TYPES[CONTEXT[name]]
         if type(value) is not kind or (name in _RANGES and value not in _RANGES[name]):
             raise ValueError(f"context.{name}: {value!r} has the wrong type or is out of range")

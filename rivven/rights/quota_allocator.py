@@ -4,6 +4,11 @@ second (ADR 0024). Pure.
 A *realm* is a tenant or a namespace. It is identified here by its number, which is never reused. Shares are
 fractions of a quota, so a changed quota takes effect at once. The allocator's state is in memory only: a new
 controller rebuilds it from the reports.
+
+A node sends a `UsageReport`, and `QuotaAllocator.take` answers with a `UsageGrant`. A report has *rates*,
+such as produced bytes per second, and *figures*: counters, and amounts held such as storage. The grant has
+the node's share of each rate, and the amounts that the other nodes hold. Both carry only what has changed, so
+a report for another allocator is refused, and the node then sends everything.
 """
 
 from __future__ import annotations
@@ -35,6 +40,7 @@ class RateUse(Struct, frozen=True, array_like=True):
     """One node's usage of one rate quota of a tenant or namespace."""
 
     used: float
+    """The node's usage since its last report, as a fraction of the whole quota."""
     throttled: bool
     share: float
     """The fraction of the quota that the node holds now. A new controller needs it, and so does a controller
@@ -70,13 +76,13 @@ class UsageGrant(Struct, frozen=True):
     """Whether `elsewhere` is a full snapshot rather than a delta."""
 
 
-def divide(amount: float, wishes: Mapping[K, float]) -> dict[K, float]:
+def divide(amount: float, demands: Mapping[K, float]) -> dict[K, float]:
     """Returns a max-min fair division of `amount`: equal parts, with the surplus of small demands going to
     the larger demands.
     """
     parts: dict[K, float] = {}
-    for key in sorted(wishes, key=wishes.__getitem__):
-        parts[key] = min(wishes[key], amount / (len(wishes) - len(parts)))
+    for key in sorted(demands, key=demands.__getitem__):
+        parts[key] = min(demands[key], amount / (len(demands) - len(parts)))
         amount -= parts[key]
     return parts
 
@@ -143,15 +149,20 @@ class QuotaAllocator:
         shares do not add up to more than the quota, and it does not grow beyond `most`.
         """
         own, least = uses[node], RESERVE / nodes
-        wishes = {each: 1.0 if use.throttled else use.used * HEADROOM + least for each, use in uses.items()}
-        parts = divide(1.0, wishes)
+        demands = {each: 1.0 if use.throttled else use.used * HEADROOM + least for each, use in uses.items()}
+        parts = divide(1.0, demands)
+        # What nobody asks for is spread evenly, so that any node can speed up before its next report.
         fair = parts[node] + (1.0 - sum(parts.values())) / len(parts)
         free = 1.0 - sum(use.share for each, use in uses.items() if each != node)
-        share = max(min(fair, max(min(free, most), own.share)), least)
+        ceiling = max(min(free, most), own.share)
+        share = max(min(fair, ceiling), least)
         uses[node] = RateUse(own.used, own.throttled, share)
         return share
 
     def _elsewhere(self, node: int, seen: int) -> dict[int, Figures]:
+        """Returns the other nodes' totals, for each tenant or namespace whose totals changed after version
+        `seen`.
+        """
         found: dict[int, Figures] = {}
         for realm, version in reversed(self._changed.items()):
             if version <= seen:

@@ -43,7 +43,9 @@ REQUESTS = "requests"
 """The name of all configured request rates in the metrics."""
 
 QuotaSource = Callable[[], tuple[int, Mapping[QuotaEntity, Mapping[str, float]]]]
-"""(version, quotas by entity); the version changes whenever they do."""
+"""A function that returns the current client quotas, as (version, quotas by entity). The version changes
+whenever they do.
+"""
 
 
 class RequestRate(NamedTuple):
@@ -163,8 +165,8 @@ class Quotas:
         return key in self._keys
 
     def of_client(self, key: str, user: str, client_id: str) -> list[RateBucket]:
-        """Returns the token bucket for one quota of a user and client id, or None if no such quota
-        applies.
+        """Returns the token bucket for one quota of a user and client id, in a list that is empty if no such
+        quota applies.
         """
         self._refresh()
         limit = self._limit(key, user, client_id)
@@ -242,6 +244,7 @@ def resolve(
 ) -> Limit | None:
     """The quota of `key` that applies to a user's client, None without one."""
     pair, of_user, of_client = ("both", user, client_id), ("user", user), ("client-id", client_id)
+    # Each level is (the entity that has the quota, the key of the bucket to charge). None means the default.
     levels: tuple[tuple[QuotaEntity, tuple[str, ...]], ...] = (
         ((("client-id", client_id), ("user", user)), pair),
         ((("client-id", None), ("user", user)), pair),

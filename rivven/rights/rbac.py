@@ -36,15 +36,24 @@ class RbacAuthorizer:
     """Decides by the roles of a subject."""
 
     steady = True
+    """Tells `AuthorizerChain` that it may cache this engine's decisions by principal, address and groups."""
     grants_erase = True
+    """Tells `AuthorizerChain` that this engine may allow ERASE, because only a permission that names it
+    does.
+    """
 
     def __init__(self, roles: RoleDirectory) -> None:
         self._roles = roles
         self.book = RuleIndex(ENGINE, roles.rules, self._words)
+        """The index of all roles' permissions, which also holds each caller's cached decisions (its
+        `View`).
+        """
         self._roles_version = -1
 
     def authorize(self, subject: Subject, actions: Sequence[Action]) -> list[Decision]:
-        """One decision per action, in order."""
+        """Decides by the subject's roles whether it may perform each action. The decisions are in the same
+        order.
+        """
         view = self.view(subject)
         return [view.decide(action) for action in actions]
 
@@ -84,7 +93,7 @@ def parse_scope(entries: Iterable[str]) -> tuple[str, ...]:
     """
     found = tuple(dict.fromkeys(entries))
     if len(found) > SCOPE_ENTRIES_MAX:
-        raise WordError(f"A scope has at most {SCOPE_ENTRIES_MAX} entries.")
+        raise WordError(f"A scope has at most {SCOPE_ENTRIES_MAX} entries, and the token's has {len(found)}.")
     for entry in found:
         parse_entry(entry)
     return found
@@ -114,6 +123,7 @@ class _Scope:
             else:
                 roles.append(parsed)
         self.roles = tuple(f"Role:{role}" for role in roles)
+        # The permissions become ACLs of a made-up principal, so that the ACL index can decide by them.
         rules = tuple(rule for rule, _ in rules_of("Scope:", permits, in_namespace=in_namespace))
         self.book = RuleIndex(SCOPE, lambda: (1, rules), lambda _rule: ("within the scope", "scope"))
         self.book.refresh()
@@ -125,7 +135,9 @@ class _Scope:
 
 
 class ScopeCeiling:
-    """Implements `chain.Ceiling`. A scope with an entry that `parse_scope` rejects allows nothing."""
+    """Checks actions against the scope of a token, for `AuthorizerChain`. A scope with an invalid entry
+    allows nothing.
+    """
 
     def __init__(self, roles: RoleDirectory) -> None:
         self._by_role = RuleIndex(SCOPE, roles.rules, lambda rule: role_words(rule, roles.place(rule)))

@@ -48,7 +48,9 @@ class ReplayRow:
 
 @dataclass(slots=True)
 class Replay:
-    """Totals by outcome, and how often each row occurred."""
+    """Replays audited decisions against the `candidate` rules. `totals` counts them by outcome, and `rows`
+    counts each distinct decision that changed or is unknown.
+    """
 
     candidate: Candidate
     totals: Counter[str] = field(default_factory=Counter)
@@ -72,9 +74,12 @@ class Replay:
             return self._count(recorded, SAME, None)
         return self._count(recorded, CHANGES, (_word(answer.decision.allowed), answer.decision.reason))
 
-    def _count(self, recorded: Recorded, outcome: str, told: tuple[str, str] | None) -> str:
+    def _count(self, recorded: Recorded, outcome: str, answer_and_reason: tuple[str, str] | None) -> str:
+        """Counts a replayed decision, and returns its outcome. It gets a row unless `answer_and_reason`, that
+        of the candidate rules, is None.
+        """
         self.totals[outcome] += recorded.count
-        if told is not None:
+        if answer_and_reason is not None:
             question = recorded.question
             operation, kind, name = question.action
             row = ReplayRow(
@@ -83,7 +88,7 @@ class Replay:
                 operation.name.lower().replace("_", "-"),
                 f"{kind.name.lower().replace('_', '-')}:{name}",
                 _word(recorded.allowed),
-                *told,
+                *answer_and_reason,
             )
             if row in self.rows or len(self.rows) < ROWS_MAX:
                 self.rows[row] += recorded.count

@@ -7,6 +7,10 @@ is in both anyway, the file wins, because the operator controls it.
 
 A role's name means one role in the whole of a tenant. In a namespace it has the permissions and the members
 that the tenant gives it, and those that the namespace gives it.
+
+A *binding* gives a role to a *member*, which is a user or a group. A *permit* is one permission of a role. An
+*issuer* is an identity provider. The directory *compiles* all sources into one table, and does so again at
+the next question after any source's version has changed, so no answer is stale.
 """
 
 from __future__ import annotations
@@ -210,6 +214,7 @@ class RoleDirectory:
         """Counts the changes of the roles file and of the identity providers' bindings."""
         self._version = 0
         self._rules_version = 0
+        # The sources, and their versions, from which `_compiled` was made.
         self._seen: RoleStore | None = None
         self._seen_stored = self._seen_users = -1
         self._seen_generation = -1
@@ -334,12 +339,12 @@ class RoleDirectory:
         stored = -1 if store is None else store.version
         of_users = -1 if users is None else users.version
         # A rebuilt image restarts its version numbers, so the object is compared too.
-        rules_stand = (
+        rules_unchanged = (
             store is self._seen and stored == self._seen_stored and self._generation == self._seen_generation
         )
-        if rules_stand and of_users == self._seen_users:
+        if rules_unchanged and of_users == self._seen_users:
             return
-        if not rules_stand:
+        if not rules_unchanged:
             self._compile(store)
         self._compiled.of_user = {}
         self._version += 1
@@ -347,6 +352,7 @@ class RoleDirectory:
         self._seen_generation = self._generation
 
     def _compile(self, store: RoleStore | None) -> None:
+        # A later source replaces a role of the same name from an earlier one, so the file comes last.
         made = _Compiled()
         for name, permits in BUILT_IN_ROLES.items():
             made.roles[name] = Role(name, permits, "built-in", "built-in")
@@ -393,6 +399,7 @@ def rules_of(
     its permission is defined. Raises WordError.
     """
     for number, permit in enumerate(permits):
+        # A tenant's role may have a permission that holds only inside each of its namespaces.
         if permit.resource == EVERY_NAMESPACE and not in_namespace:
             continue
         for operation, pattern in grants_of(permit):

@@ -62,6 +62,7 @@ start: exit code 3; later: the last valid content stays in force, the log says w
 _KINDS = {"user", "group"}
 
 Path = tuple[str | int, ...]
+"""The position of a value in the YAML document: the keys and list indexes that lead to it."""
 
 
 class RolesFileProblem(ValueError):
@@ -69,10 +70,12 @@ class RolesFileProblem(ValueError):
 
 
 class _Reader:
+    """A parsed roles file, with helpers that check its values and name the line of each problem."""
+
     def __init__(self, text: bytes, name: str) -> None:
         self.name = name
         if len(text) > FILE_BYTES_MAX:
-            raise RolesFileProblem(f"{name}: larger than {FILE_BYTES_MAX} bytes")
+            raise RolesFileProblem(f"{name}: the roles file is larger than {FILE_BYTES_MAX} bytes")
         try:
             self.document = parse_mapping(text)
             self.lines = lines_of(text)
@@ -86,20 +89,24 @@ class _Reader:
         return RolesFileProblem(f"{self.place(path)}: {reason}")
 
     def mapping(self, value: Any, path: Path, keys: Collection[str] | None = None) -> Mapping[str, Any]:
-        """`value` as a mapping that has only keys from `keys`. None counts as an empty mapping."""
+        """Checks that a value of the roles file is a mapping with only keys from `keys`, and returns it. None
+        counts as an empty mapping.
+        """
         if value is None:
             return {}
         if not isinstance(value, dict):
             raise self.problem(path, "this entry of the roles file must be a mapping")
         for key in value:
             if not isinstance(key, str):
-                raise self.problem((*path, str(key)), f"the key {key!r} must be a text")
+                raise self.problem((*path, str(key)), f"the key {key!r} must be a text; put it in quotes")
             if keys is not None and key not in keys:
-                raise self.problem((*path, key), f"unknown key {key!r}; there are: {', '.join(keys)}")
+                raise self.problem(
+                    (*path, key), f"unknown key {key!r}; the valid keys are: {', '.join(keys)}"
+                )
         return value
 
     def texts(self, value: Any, path: Path) -> tuple[str, ...]:
-        """`value` as a list of texts."""
+        """Checks that a value of the roles file is a list of strings, and returns them."""
         if not isinstance(value, list) or not all(isinstance(item, str) for item in value):
             raise self.problem(path, "actions, users and groups must be a list of texts")
         return tuple(value)
@@ -127,14 +134,14 @@ def _role(reader: _Reader, name: str, value: Any) -> Role:
         check_role_name(name)
     except WordError as error:
         raise reader.problem(path, str(error)) from None
-    members = reader.mapping(value, path, ("description", "permissions"))
-    description = "" if members.get("description") is None else members["description"]
+    fields = reader.mapping(value, path, ("description", "permissions"))
+    description = "" if fields.get("description") is None else fields["description"]
     if not isinstance(description, str) or len(description) > DESCRIPTION_LENGTH_MAX:
         raise reader.problem(
             (*path, "description"),
             f"a role's description must be a text of at most {DESCRIPTION_LENGTH_MAX} characters",
         )
-    entries = members.get("permissions") or []
+    entries = fields.get("permissions") or []
     path = (*path, "permissions")
     if not isinstance(entries, list):
         raise reader.problem(path, "a role's permissions must be a list")
@@ -146,11 +153,11 @@ def _role(reader: _Reader, name: str, value: Any) -> Role:
 
 
 def _permit(reader: _Reader, path: Path, entry: Any) -> Permit:
-    members = reader.mapping(entry, path, ("resource", "actions"))
-    resource = members.get("resource")
+    fields = reader.mapping(entry, path, ("resource", "actions"))
+    resource = fields.get("resource")
     if not isinstance(resource, str):
         raise reader.problem(path, "a permission needs resource: a text such as topic:orders-*")
-    permit = Permit(resource, reader.texts(members.get("actions"), path))
+    permit = Permit(resource, reader.texts(fields.get("actions"), path))
     try:
         grants_of(permit)
     except WordError as error:
@@ -162,17 +169,22 @@ def _bindings(reader: _Reader, value: Any, defined: Collection[str] | None) -> I
     for role, entry in reader.mapping(value, ("bindings",)).items():
         path: Path = ("bindings", role)
         if defined is not None and role not in defined:
-            raise reader.problem(path, f"there is no role {role!r}")
+            raise reader.problem(path, f"there is no role {role!r} to bind users or groups to")
         members = reader.mapping(entry, path, ("users", "groups"))
         for word, kind in (("users", "User"), ("groups", "Group")):
             if members.get(word) is None:
                 continue
             for number, name in enumerate(reader.texts(members[word], (*path, word))):
                 where = (*path, word, number)
-                written, colon, rest = name.partition(":")  # `User:alice`, as access rules have it, is alice
+                # A name may have the prefix that ACLs use, as in `User:alice`, but only that of its own list.
+                written, colon, rest = name.partition(":")
                 if colon and written.lower() in _KINDS - {kind.lower()}:
-                    raise reader.problem(where, f"{name!r} does not belong under {word}")
+                    raise reader.problem(
+                        where, f"the member {name!r} does not belong under {word}, as its prefix shows"
+                    )
                 name = rest if colon and written.lower() == kind.lower() else name
                 if not 0 < len(name) <= NAME_LENGTH_MAX:
-                    raise reader.problem(where, f"a user or group name has 1 to {NAME_LENGTH_MAX} characters")
+                    raise reader.problem(
+                        where, f"a user or group name must have 1 to {NAME_LENGTH_MAX} characters"
+                    )
                 yield RoleBinding(role, f"{kind}:{name}", "file", reader.place(where))

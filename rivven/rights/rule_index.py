@@ -44,7 +44,7 @@ class View:
         self._answers: dict[tuple[str, int], Decision] = {}
 
     def decide(self, action: Action) -> Decision:
-        """The decision about one action."""
+        """Decides whether this view's principals may perform the action, from the cache if possible."""
         operation, resource_type, name = action
         # Pack both into one number. Hashing Enum members runs Python code and would take half the time.
         key = (name, resource_type << 8 | operation)

@@ -105,7 +105,7 @@ class Shadow:
             return
         if self._candidate.version != self._candidate_version:
             self._candidate_version = self._candidate.version
-            self._known.clear()
+            self._known.clear()  # With changed rules, every difference is news again.
         began = clock.monotonic()
         end, minute = began + SLICE_S, int(began // 60)
         if minute != self._minute:
@@ -129,6 +129,9 @@ class Shadow:
         self._tell(Difference(subject, action, outcome, decision, candidate))
 
     def _tell(self, difference: Difference) -> None:
+        """Logs and audits a difference between live and candidate rules, unless it is known or too many were
+        recorded in this minute.
+        """
         key = difference.key
         if key in self._known:
             self._known.move_to_end(key)

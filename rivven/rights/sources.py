@@ -45,7 +45,9 @@ def rbac(settings: AuthorizerSettings, _rules: AclSource) -> Authorizer:
 
 def cedar(settings: AuthorizerSettings, _rules: AclSource) -> Authorizer:
     if settings.policies is None or settings.now_ms is None:
-        raise UnknownExtension("the authorizer cedar needs policies and a clock")
+        raise UnknownExtension(
+            "the authorizer cedar needs policies and a clock: set authorization.cedar.policy_dir"
+        )
     return CedarAuthorizer(settings.policies, settings.roles, settings.now_ms)
 
 

@@ -6,6 +6,9 @@ and its only state is in the engines' caches.
 A `Question` is one authorization request. A *candidate* is the set of rules on trial. Each of its engines
 either decides a `Question`, or names the attributes that it lacks. The answer is certain if all engines
 decide, or if one denies, because no other engine can undo a denial.
+
+Policy tests and the replay of an audit trail use it. The *engines* are ACLs, roles and Cedar policies. An
+operation may be *implied* by another, as Describe is by Read, so the policies for both count.
 """
 
 from __future__ import annotations
@@ -28,7 +31,7 @@ from rivven.types import WILDCARD, AclBinding, Operation, Principal, ResourceTyp
 
 _LACKING = re.compile(r"record does not have the attribute `(\w+)`")
 
-_NO_WORD = Decision.no_opinion("policies have no word for it")
+_NOT_IN_SCHEMA = Decision.no_opinion("policies have no word for it")
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +64,9 @@ class Question:
 
 @dataclass(frozen=True, slots=True)
 class TrialAnswer:
-    """`decision` is None if it depends on unknown attributes, which `missing` lists."""
+    """The answer of candidate rules to one authorization request. `decision` is None if it depends on unknown
+    attributes of the request, which `missing` lists.
+    """
 
     decision: Decision | None
     missing: tuple[str, ...] = ()
@@ -109,6 +114,7 @@ class Candidate:
         if roles is not None:
             self._roles.replace_file(roles)
         self._by_group = any(binding.member.startswith("Group:") for binding in self._roles.bindings())
+        """Whether any role is bound to a group, so that a user's roles depend on its groups."""
         self._rbac = RbacAuthorizer(self._roles) if decides_by_roles else None
         self._acl = None if acls is None else AclAuthorizer(lambda: (1, acls), self._roles)
         self._looked_at = _looked_at(acls or ())
@@ -167,10 +173,12 @@ class Candidate:
         """
         operation, resource_type, name = question.action
         if question.principal.kind != USER or not is_valid(operation, resource_type):
-            return TrialAnswer(_NO_WORD)
+            return TrialAnswer(_NOT_IN_SCHEMA)
         user, groups = question.principal.name, question.groups or ()
         roles = self._roles.roles_of(user, groups)
         asker = Asker(user, groups, roles, question.scope, context_of(question.context))
+        # This loop only looks for unknowns that matter. It ends once the answer is certain, and the broker's
+        # own evaluation below then gives the decision.
         for asked in (operation, *implying(operation, resource_type)):
             if question.about_some:
                 outcome = rules.blind.evaluate(asker, asked, resource_type, "")
@@ -199,6 +207,7 @@ class Candidate:
         """Returns the policies that depend on unknown attributes, and the names of those attributes."""
         unknown = set(CONTEXT) - set(question.context)
         lacking: dict[str, set[str]] = {}
+        # A policy that reads an attribute which the context lacks fails, and Cedar's error names it.
         for name, reason in outcome.errors:
             read = _LACKING.search(reason)
             if read and read[1] in unknown:
@@ -261,7 +270,7 @@ def _reaching(rules: CompiledPolicies, question: Question, asked: Operation) -> 
             continue
         if not target.reaches_type(kind):
             continue
-        if target.uid in (None, (kind, question.action.resource_name)) or (
-            question.about_some and policy.permits
-        ):
+        covers_resource = target.uid in (None, (kind, question.action.resource_name))
+        # A permit for any single resource also answers whether some resource is allowed.
+        if covers_resource or (question.about_some and policy.permits):
             yield policy

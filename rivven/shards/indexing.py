@@ -1,8 +1,12 @@
-"""Appends an index of live records to the log of a shard (a coordinator's partition) when one is due. The
-index lists the offsets of the newest record of each key, so that a load can skip the rest. `live_records` has
-the design.
+"""Appends an index of live records to a coordinator's log when one is due, so that the next load is short.
 
-Nobody waits for an index, and its failure fails no command: the next load only takes longer.
+A record is *live* while it is the newest of its key, or waits in an open transaction. An *index* is a record
+that lists the live offsets, and the *tail* is the log after the newest index. A load reads only the listed
+records and the tail. A new index is due when the tail is as long as the live state.
+
+The journal reports each batch twice: when it is `written`, and when it is `committed`. Only committed records
+enter an index, so no truncation can make an index wrong. `live_records` has the full argument. Nobody waits
+for an index, and its failure fails no command: the next load only takes longer.
 """
 
 from __future__ import annotations
@@ -52,7 +56,9 @@ class Indexer:
         self._index_if_due()
 
     def written(self, first_offset: int, last_offset: int) -> None:
-        """Note a batch that the journal has just appended."""
+        """Notes the offsets of a batch that the journal has just appended, and stops indexing if records that
+        the journal did not write lie before it.
+        """
         if first_offset > self._written_end and not self._stopped:
             # An index would hide those records from every later load. The next load finds them in the tail.
             _log.error("offset %d of a coordinator's log is not its own; indexing stops", self._written_end)
@@ -66,7 +72,11 @@ class Indexer:
         last_offset: int,
         size_bytes: int,
     ) -> None:
-        """Note a batch that is committed. Batches come in offset order."""
+        """Updates the live records with a committed batch, and starts an index if one is due. Batches come in
+        offset order.
+
+        `part` is the producer of a transactional batch, the marker that ends its transaction, or None.
+        """
         live = self._live
         for offset, (key, value) in enumerate(records, last_offset + 1 - len(records)):
             if part is None and value is not None:
@@ -115,5 +125,6 @@ class Indexer:
             _log.debug("an index of live records is tried again after the next commit: %s", error)
             return
         self.written(offset, offset)
+        # What was committed while the index was encoded is not in it, and so remains tail.
         self._tail -= tail_covered
         self._index_if_due()  # A burst may have ended while this index was encoded.

@@ -1,5 +1,7 @@
 """A state machine's journal, kept in a partition of an internal topic through the ordinary partition log.
 
+A *journal* stores the events of a coordinator's state machine, and `load` replays them for a new leader.
+
 One append is one record batch at most, and a batch is whole or absent, so an append is atomic. Appends of one
 turn of the event loop share a batch. The journal does not know what the records mean, and never compacts: the
 log's own compactor keeps the latest value per key, which is all that its machines need. A load does not
@@ -36,8 +38,11 @@ from rivven.shards.store import PartitionStore
 from rivven.shards.transactional import ProducerEpoch, TransactionalRecord, TransactionEnded
 
 BATCH_BYTES_MAX = 512 << 10
-"""Appends share a batch up to here. Kafka tools read the topic with max.message.bytes of about 1 MiB; only
-a single append that is larger by itself (a group of thousands) goes beyond."""
+"""The size up to which several appends to a coordinator's log share one record batch.
+
+Kafka's tools read the topic with max.message.bytes of about 1 MiB. Only a single append that is larger by
+itself, such as a group of thousands, goes beyond.
+"""
 
 RECORD_OVERHEAD_BYTES = 74
 """The most bytes that a record adds to its key, value and principal: lengths, deltas and a topic id."""
@@ -125,8 +130,8 @@ class PartitionJournal(Journal):
             self._indexer = Indexer(store, self._index_key, self._clock, live, end, loader.tail)
 
     def append(self, records: Sequence[JournalRecord]) -> asyncio.Future[int]:
-        """Proposes an entry, as `Journal.append` describes. Raises at once if an earlier batch was written
-        but not committed.
+        """Appends records to the coordinator's log atomically. The future completes once they are committed.
+        Raises at once if an earlier batch was written but not committed.
         """
         if self._broken is not None:
             raise self._broken

@@ -1,4 +1,4 @@
-"""Which records of a shard's log still count, and the index that lists them. Pure.
+"""Which records of a coordinator's log still count, and the index that lists them. Pure.
 
 A machine's state depends only on the newest record of each key, which is why its topic can be compacted. But
 compaction does not bound a load. It never touches the active segment, waits for open transactions, followers
@@ -139,6 +139,9 @@ class LiveRecords:
         return LiveIndex(end, list(self._settled.values()), open_offsets)
 
     def _settle(self, key: bytes, offset: int) -> None:
+        """Makes a committed transactional record the value of its key, which replaces all older values, open
+        or not.
+        """
         self._drop_settled(key)
         for producer_id, other in list(self._open.get(key, {}).items()):
             if other < offset:
@@ -183,7 +186,9 @@ def encode_index(index: LiveIndex) -> Generator[None, None, bytes]:
 
 
 def decode_index(data: bytes) -> Generator[None, None, LiveIndex]:
-    """The inverse of `encode_index`. Raises ValueError for an unknown version or unreadable bytes."""
+    """Decodes an index of live records. The generator yields where other work may run. Raises ValueError for
+    an unknown version or unreadable bytes.
+    """
     try:
         version, end, open_count = _HEAD.unpack_from(data)
         if version != _VERSION:

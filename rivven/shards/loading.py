@@ -278,7 +278,7 @@ def _index_in(data: bytes, position: int, header: BatchHeader) -> bytes | None:
 
 def _check(data: bytes, position: int, header: BatchHeader) -> None:
     if not crc_matches(data, position, header):
-        raise JournalCorrupt(f"bad checksum at offset {header.base_offset}")
+        raise JournalCorrupt(f"the coordinator's log has a bad checksum at offset {header.base_offset}")
 
 
 def _spans(header: BatchHeader, body: bytes) -> Iterator[RecordSpan]:

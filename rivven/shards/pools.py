@@ -1,7 +1,11 @@
-"""Accounts per principal for the memory that one internal topic's state machines share on a node. Pure.
+"""Accounts per principal for the memory that a coordinator's state machines share on a node. Pure.
 
-Each machine counts its own state, so a shard that moves or is rebuilt takes its count along. A principal is
-written as text. State that was stored without a principal is charged to "".
+A *shard* is one partition of the coordinator's internal topic, with its state machine. A *pool* is a limit on
+the memory of all shards on a node, of which one principal or tenant may take only a *share*. Each shard
+counts its own state in a *ledger*, so a shard that moves or is rebuilt takes its count along.
+
+Each stored record names the principal that pays for it in a header, so a reload charges the same one. A
+principal is written as text. State that was stored without a principal is charged to "".
 """
 
 from __future__ import annotations
@@ -29,6 +33,9 @@ class ChargedRecord(JournalRecord):
 
 
 def charged(record: JournalRecord, principal: str, topic_id: bytes = b"") -> JournalRecord:
+    """Returns the journal record with the principal that pays for its memory and its topic id, if it has
+    either.
+    """
     if not (principal or topic_id):
         return record
     result = ChargedRecord(*record)
@@ -76,7 +83,10 @@ def room_on_node(ledgers: Iterable[ShardLedger], principal: str, bound: int) -> 
     parts = list(ledgers)
     held, used = sum(each.held(principal) for each in parts), sum(each.used for each in parts)
     tenant = tenant_of_holder(principal)
+    # `held` is the principal's bytes, `own` those of its whole tenant, and `used` everybody's.
     own = sum(each.tenants.get(tenant, 0) for each in parts) if tenant else held
+    # `room(held, used, bound)` is what a holder may still take. If the others hold more than one share, count
+    # each of them, largest first, with no more than it could have taken.
     if used - own > room(0, 0, bound):
         totals = Counter[Hashable]()
         for each in parts:
@@ -90,6 +100,7 @@ def room_on_node(ledgers: Iterable[ShardLedger], principal: str, bound: int) -> 
     if not tenant:
         return room(held, used, bound)
     tenants = {tenant}.union(*(each.tenants for each in parts))
+    # The principals outside any tenant together count as one more party.
     parties = len(tenants) + any(each.used > each.of_tenants for each in parts)
     return tenant_room(held, own, parties, used, bound)
 

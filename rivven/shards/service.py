@@ -4,6 +4,9 @@ A *shard* is a partition of that topic which this node leads, with its state mac
 commands, and the journal that stores its events. In a cluster a shard lasts for one `Term` of leadership. The
 next leader builds a new one from the log, so nothing is handed over. All of it runs on the event loop.
 
+The runner keeps the state machine twice: the *deciding* copy includes decisions that are not committed yet,
+and the *committed* copy has only durable events. A *lease* is the time for which this node is sure to lead.
+
 | state      | `loaded` | `failed` | clients get                                                     |
 |------------|----------|----------|-----------------------------------------------------------------|
 | loading    | no       | no       | COORDINATOR_LOAD_IN_PROGRESS (14), or 15 if the term is overdue |
@@ -50,13 +53,15 @@ COMMANDS_AT_ONCE = 50
 
 
 class CoordinatorLoading(RivvenError):
-    """This shard is still being read; clients retry."""
+    """The coordinator is still reading its partition of the internal topic. Clients retry."""
 
     code = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
 
 
 class CoordinatorUnavailable(RivvenError):
-    """This shard cannot be read or written; clients look for the coordinator again and retry."""
+    """The coordinator cannot read or write its partition of the internal topic. Clients look for the
+    coordinator again, and retry.
+    """
 
     code = ErrorCode.COORDINATOR_NOT_AVAILABLE
 
@@ -225,7 +230,8 @@ class Coordinator(ABC, Generic[M]):
             return
         index = partition.index
         if (old := self._shards.get(index)) is not None:
-            assert isinstance(old.store, Term) and old.loading is not None
+            assert isinstance(old.store, Term)
+            assert old.loading is not None
             if old.store.current:
                 return
             del self._shards[index]
@@ -297,7 +303,7 @@ class Coordinator(ABC, Generic[M]):
         ]
 
     def shard_of(self, key: str) -> int:
-        """The index of the partition that keeps this key."""
+        """The index of the internal topic's partition that keeps this group id or transactional id."""
         return shard_of(key, self._count)
 
     def moment(self) -> float:
@@ -322,8 +328,8 @@ class Coordinator(ABC, Generic[M]):
             raise
 
     async def current(self, index: int, since: float) -> M:
-        """Returns a shard's state machine including its in-memory-only state, for reading. Call `confirm`
-        first, to be sure that this node still leads.
+        """Waits for proof that this node still leads a shard, and returns its state machine for reading. It
+        is the copy that includes uncommitted decisions and in-memory state.
         """
         await self.confirm(index, since)
         return self._shard(index).check().deciding

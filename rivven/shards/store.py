@@ -1,4 +1,9 @@
-"""What a shard needs of the partition that keeps its records. Declarations only."""
+"""The interface through which a coordinator's journal reads and writes its partition. Declarations only.
+
+The group and transaction coordinators store their state in partitions of internal topics. On a single node
+the partition itself implements this interface. In a cluster a `Term` wraps it, and refuses writes once this
+node's leadership is in doubt.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +39,9 @@ class PartitionStore(Protocol):
     def append_marker(
         self, producer_id: int, producer_epoch: int, marker: Marker, now_ms: int, *, transaction_version: int
     ) -> int:
-        """Like `append_internal`, for the end of a transaction."""
+        """Appends the marker that commits or aborts a producer's transaction, and returns its offset. A
+        RivvenError means that nothing was written.
+        """
         ...
 
     def when_committed(self, last_offset: int, callback: Callable[[RivvenError | None], None]) -> None:

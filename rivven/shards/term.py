@@ -1,7 +1,11 @@
-"""One period in which this node leads a partition of an internal topic, as a store for a journal.
+"""Guards a coordinator's writes to its partition during one period of leadership, a *term*.
 
-A shard's memory matches the log only while nobody else has written there and every append has a known
-outcome. The term ends when either is in doubt, and nothing is written through it afterwards.
+A coordinator keeps its state in memory, and its *journal* stores each change in a partition of an internal
+topic. Together they are a *shard*. The journal reads and writes through a `Term`, on the event loop.
+
+The memory matches the log only while nobody else has written there and every append has a known outcome. The
+term ends when either is in doubt, and nothing is written through it afterwards. If this node still leads, the
+coordinator then begins a new term, and loads the state from the log again.
 """
 
 from __future__ import annotations
@@ -88,6 +92,7 @@ class Term:
         loop = asyncio.get_running_loop()
 
         def settled(error: RivvenError | None) -> None:
+            # Without an entry, `end` has already failed this append.
             if timer := self._waiting.pop(callback, None):
                 timer.cancel()
                 callback(error)

@@ -1,4 +1,8 @@
-"""How a machine takes part in a producer's transaction, as the offsets of groups do. Declarations only."""
+"""The types with which a coordinator's records take part in a producer's transaction. Declarations only.
+
+A producer may commit a group's offsets in its transaction. The group coordinator then writes them as
+transactional records of that producer, and later the *marker* that commits or aborts them.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """Runs this node's transaction state machines, and has markers written for every durable result.
 
 A *shard* is one partition of `__transaction_state` that this node leads; `shards.service` loads and unloads
-them. Everything here runs on the event loop. A transaction ends in three steps:
+them. A *marker* is the record that commits or aborts a transaction in one partition. Everything here runs on
+the event loop. A transaction ends in three steps:
 
 1. The machine's Prepare state is committed. `_committed` sees it, and starts a task.
 2. That task, `_finish`, delivers the marker to every partition, however long it takes.
@@ -52,7 +53,9 @@ from rivven.transactions.state import (
 from rivven.transactions.stored_records import INDEX_KEY
 
 PATIENCE_SECONDS = 2.0
-"""How long a request waits for transaction markers, which is faster than a client's backoff and retry."""
+"""How long a request waits for a transaction's markers to be written. Waiting here is faster than an error,
+after which the client would back off and retry.
+"""
 
 _Shard = Shard[TransactionMachine]
 

@@ -8,6 +8,7 @@ Terms
   which the coordinator and the partitions refuse the earlier producer.
 - The *former* producer is the owner before the epoch was raised. It may repeat a request whose response it
   has missed, or abort what has timed out.
+- A *wake* is the command that a timer sends. A *volatile* event changes only memory, and is not stored.
 - A *marker* is the record that ends a transaction in one partition. `coordinator` has them written.
 
 States
@@ -230,9 +231,11 @@ class TransactionMachine:
             self.open[key] = event
         self._count(event, 1)
         self._by_age.setdefault(event.principal, {})[key] = None
-        self._timeouts.set(
-            key, (self._timeouts.get(key) or _LOADED) if event.state is State.ONGOING else None
-        )
+        if event.state is State.ONGOING:
+            # A running timeout stays. A new one begins with the `_Timed` event that follows, or at a wake.
+            self._timeouts.set(key, self._timeouts.get(key) or _LOADED)
+        else:
+            self._timeouts.set(key, None)
         self._expiries.set(key, None if event.open else event.updated_ms + self._settings.expiration_ms)
 
     def _count(self, known: StoredTransaction, step: int) -> None:
@@ -295,7 +298,8 @@ class TransactionMachine:
     def _create(self, command: InitProducer, date_ms: int) -> _Decided:
         if len(local(command.transactional_id).encode()) > ID_BYTES_MAX:
             raise TransactionRefused(
-                f"a transactional id has at most {ID_BYTES_MAX} bytes", ErrorCode.INVALID_REQUEST
+                f"the transactional id is too long: a transactional id has at most {ID_BYTES_MAX} bytes",
+                ErrorCode.INVALID_REQUEST,
             )
         producer = _fresh(command)
         created = StoredTransaction(
@@ -438,7 +442,8 @@ def _add(
         )
     if len(known.partitions) + len(missing) > PARTITIONS_MAX:
         raise TransactionRefused(
-            f"a transaction has at most {PARTITIONS_MAX} partitions", ErrorCode.POLICY_VIOLATION
+            f"the partitions cannot be added: a transaction has at most {PARTITIONS_MAX} partitions",
+            ErrorCode.POLICY_VIOLATION,
         )
     if known.state is not State.ONGOING:
         known = replace(known, state=State.ONGOING, started_ms=date_ms, former=NOBODY, version=1)
@@ -474,6 +479,8 @@ def _end_again(command: EndTransaction, known: StoredTransaction) -> _Decided:
     """Handle EndTxn with the previous epoch: the producer missed the response that bumped its epoch, or its
     transaction has timed out.
     """
+    # After a commit only a repeated commit is valid. After an abort, only a version 2 producer that aborts
+    # too may go on; any other was fenced.
     if known.commits:
         if not command.commit:
             raise _wrong_state(known)

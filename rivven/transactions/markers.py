@@ -117,7 +117,7 @@ class Markers:
             for start in range(0, len(targets), MARKERS_AT_ONCE):
                 some = dict(targets[start : start + MARKERS_AT_ONCE])
                 if wanted():
-                    places = ((topic_id, target[1]) for target, topic_id in some.items())
+                    places = ((topic_id, index) for (_, index, _), topic_id in some.items())
                     codes.update(zip(places, await self._send(node_id, ended, some, wanted), strict=True))
 
         def missing() -> dict[_Place, Topic]:
@@ -146,8 +146,10 @@ class Markers:
             await asyncio.sleep(PAUSE_SECONDS[min(tries, len(PAUSE_SECONDS) - 1)])
 
     def _topics_named(self, name: str, since_ms: int) -> list[Topic]:
-        """Returns the current and former topics of this name. A kept or restored topic needs the marker too,
-        or its readers would wait for ever. If the transaction did not write to it, the marker has no effect.
+        """Returns the topic of this name, and those that have had the name since the date `since_ms`.
+
+        A topic that was deleted but kept for undo, or restored, needs the transaction's marker too, or its
+        readers would wait for ever. If the transaction did not write to it, the marker has no effect.
         """
         image = self._metadata.image
         found = [topic for until_ms, topic in image.formerly(name) if until_ms + CLOCK_MARGIN_MS >= since_ms]
@@ -157,7 +159,7 @@ class Markers:
         """Groups partitions by their leader's node id. One without a leader is left for the next attempt."""
         leaders: dict[int, list[tuple[_Target, UUID]]] = {}
         for (topic_id, index), topic in left.items():
-            # A topic of a single node has no partition states.
+            # `rows` has each partition's leader and epoch. A topic of a single node has none.
             if not topic.rows:
                 leaders.setdefault(self._metadata.node_id, []).append(((topic.name, index, -1), topic_id))
             elif (row := topic.rows[index]).leader >= 0:
@@ -171,6 +173,7 @@ class Markers:
         targets, topic_ids = list(ids), list(ids.values())
         if self._links is None or self._membership is None or node_id == self._metadata.node_id:
             return await self._write_all(ended, targets, topic_ids, wanted)
+        # Below this cluster level no deleted topic is kept for undo, and older nodes do not know the field.
         if self._metadata.image.nodes.level < KEPT_TOPICS_LEVEL:
             topic_ids = []
         number = self._membership.epoch, next(self._numbers)
@@ -188,7 +191,7 @@ class Markers:
         request = decoded(body, _Request)
         if request.number <= self._newest.get(peer.node_id, (-1, -1)):
             raise RivvenError(
-                "these transaction markers are refused, because a later call of their sender came first",
+                "the request to write transaction markers is stale: a later one of that node came first",
                 ErrorCode.REQUEST_TIMED_OUT,
             )
         self._newest[peer.node_id] = request.number
@@ -215,6 +218,7 @@ class Markers:
                 self._replicas.leader(topic, index, kept=True).check_online()
         if not wanted():
             return [ErrorCode.REQUEST_TIMED_OUT] * len(targets)
+        # `topic_ids` is empty if the sender gave none.
         ids = dict(zip(targets, topic_ids, strict=False))
         return await asyncio.gather(*(self.write(ended, *target, ids.get(target)) for target in targets))
 

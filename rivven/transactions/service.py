@@ -65,7 +65,10 @@ the producer, and whether partitions are only verified instead of added.
 
 
 class Transactions:
-    """The transactions of this node. It belongs to the event loop. A single node has no `links`."""
+    """This node's entry point for transactions: it starts the coordinator at first use, and verifies
+    transactional batches. It belongs to the event loop. `links` reach the other nodes, and are None on a
+    single node.
+    """
 
     def __init__(
         self,
@@ -94,7 +97,7 @@ class Transactions:
         one request share a call.
         """
 
-    # -- life ------------------------------------------------------------------------------------------------
+    # -- start and stop --------------------------------------------------------------------------------------
 
     def start(self) -> None:
         """Register metrics and handlers, and resume open transactions without waiting for a client."""
@@ -244,14 +247,20 @@ class Transactions:
                     raise RivvenError(verdict.message, _FINAL[verdict.code])
                 raise CoordinatorLoading(f"the transaction cannot be verified now: {verdict.code.name}")
             if key in verdict.missing:
-                raise RivvenError("the partition is not in the transaction", ErrorCode.TRANSACTION_ABORTABLE)
+                raise RivvenError(
+                    "the partition is not in the transaction of the batch's producer",
+                    ErrorCode.TRANSACTION_ABORTABLE,
+                )
             partition.check_online()
+            # The partition knows the newest coordinator epoch that it has seen in this producer's markers.
             known = partition.log.usable().producers.get(producer.id)
             if known and known.transaction.coordinator_epoch > verdict.coordinator_epoch:
                 break  # That coordinator has been replaced, and does not know it yet.
             if partition.guard_holds(guard, producer.id):
                 return
-        raise CoordinatorLoading("the transaction has changed while it was verified")
+        raise CoordinatorLoading(
+            "the transaction has changed while it was verified; the producer should retry"
+        )
 
     def _ask_soon(self, question: _Question, key: tuple[str, int]) -> asyncio.Future[_Verdict | RivvenError]:
         """Asks the coordinator whether a partition is in a transaction. The call starts in a later turn of

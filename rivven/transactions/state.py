@@ -1,4 +1,10 @@
-"""What is known about a transactional id, and the commands that change it. Pure."""
+"""What the transaction coordinator stores for a transactional id, and the commands that change it. Pure.
+
+A *transactional id* names a producer across its restarts. To *fence* a producer is to raise (*bump*) the id's
+epoch, after which the earlier one is refused. A *marker* is the record that commits or aborts a transaction
+in one partition. A Prepare state has the result and waits for the markers, and a Complete state follows them.
+`machine` has the transitions.
+"""
 
 from __future__ import annotations
 
@@ -88,6 +94,7 @@ class InitProducer(Struct, frozen=True):
     producer: ProducerEpoch = NOBODY
     """The current id and epoch of a producer that is recovering from an error (KIP-360)."""
     fresh_id: int = NO_ID
+    """An unused producer id. The coordinator fills it in only after the state machine has asked for one."""
     principal: str = ""
 
 
@@ -125,6 +132,10 @@ class DeleteId(Struct, frozen=True):
 
 
 class MarkersWritten(Struct, frozen=True):
+    """Tells the state machine that every partition has this transaction's marker, which completes the
+    transaction.
+    """
+
     transaction: StoredTransaction
 
 

@@ -1,4 +1,9 @@
-"""Transactions as records of `__transaction_state`, in Kafka's layout: key 0 and value 1. Pure."""
+"""Encodes and decodes the records of `__transaction_state`, in Kafka's layouts. Pure.
+
+Each transactional id has one record with its whole state, and a null value deletes the id. Key and value
+begin with an int16 version: 0 for the key and 1 for the value. The principal that pays for the id's memory is
+a record header, because Kafka's layout has no field for it.
+"""
 
 from __future__ import annotations
 
@@ -51,7 +56,7 @@ def decode(record: JournalRecord) -> StoredTransaction | IdExpired:
     except ProtocolError as error:
         raise ValueError(f"a record of __transaction_state does not parse: {error}") from error
     if not 0 <= value.transaction_status < len(_STATES):
-        raise ValueError(f"a transaction has the unknown state {value.transaction_status}")
+        raise ValueError(f"a stored transaction has the unknown state {value.transaction_status}")
     return StoredTransaction(
         name,
         ProducerEpoch(value.producer_id, value.producer_epoch),

@@ -1,6 +1,8 @@
-"""Wraps the optional package `cedarpy`, which is imported when policies are first needed.
+"""Wraps the optional package `cedarpy`, which parses, validates and evaluates Cedar policies.
 
-Everything handed over and returned is text or an opaque handle. It must not decide anything.
+No other module imports it, and it is imported only when policies are first needed. Everything handed over and
+returned is text, JSON or a *handle*, an object of `cedarpy` that callers only pass back. This module decides
+nothing.
 """
 
 from __future__ import annotations
@@ -35,7 +37,9 @@ def cedarpy() -> Any:
 
 
 def parse_schema(text: str) -> Any:
-    """A schema handle from Cedar's schema syntax. Raises CedarRefused."""
+    """Parses a schema in Cedar's schema syntax, and returns `cedarpy`'s object for it. Raises
+    CedarRefused.
+    """
     try:
         return cedarpy().Schema.from_str(text, release_gil=True)
     except ValueError as error:
@@ -43,7 +47,7 @@ def parse_schema(text: str) -> Any:
 
 
 def parse_policy(text: str) -> dict[str, Any]:
-    """One policy statement as Cedar's JSON form of it. Raises CedarRefused; slots are refused too."""
+    """Parses one Cedar policy, and returns its JSON form. Raises CedarRefused, also for a policy template."""
     try:
         form = cedarpy().policies_to_json_str(text)
         check_json(form)
@@ -68,7 +72,9 @@ def count_policies(text: str) -> int:
 
 
 def compile_policies(policies: Mapping[str, Mapping[str, Any]]) -> Any:
-    """A handle that evaluates the policies (JSON form by the id they report). Raises CedarRefused."""
+    """Compiles Cedar policies, given in JSON form by their ids, into a `cedarpy` policy set. Raises
+    CedarRefused.
+    """
     document = {"staticPolicies": policies, "templates": {}, "templateLinks": []}
     try:
         return cedarpy().PolicySet.from_json_str(json.dumps(document), release_gil=True)

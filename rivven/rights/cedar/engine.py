@@ -1,4 +1,8 @@
-"""Cedar policies as an `Authorizer`.
+"""Decides authorization requests by Cedar policies, each of which is a *permit* or a *forbid*.
+
+Three classes build on each other. `CompiledPolicies` turns Cedar's result into a `Decision`, `_Memory` caches
+those decisions, and `CedarAuthorizer` is the `Authorizer` that the broker asks. An `Asker` is the caller as
+Cedar sees it: user, groups, roles, and the request's *context*, such as its address and the hour.
 
 A matching forbid denies, and so does a policy whose evaluation fails. Otherwise a matching permit allows, and
 without a match there is no opinion. As in Kafka, an effective permit for Read, Write, Delete or Alter implies
@@ -39,13 +43,15 @@ _OF_SESSION = {
 }
 """Maps each attribute of a Cedar request's context to the `Subject` attribute that supplies it."""
 
-_SILENT = Decision.no_opinion("no policy permits it", engine=ENGINE)
+_NO_PERMIT = Decision.no_opinion("no policy permits it", engine=ENGINE)
 _NOT_A_USER = Decision.no_opinion("policies are about users", engine=ENGINE)
-_NO_WORD = Decision.no_opinion("policies have no word for it", engine=ENGINE)
+_NOT_IN_SCHEMA = Decision.no_opinion("policies have no word for it", engine=ENGINE)
 
 
 class CompiledPolicies:
-    """Compiled policies. Compiling takes 0.1 ms per policy, so keep it off a serving event loop."""
+    """A set of Cedar policies, compiled for evaluation. `book` has the parsed policies. Compiling takes 0.1
+    ms per policy, so keep it off a serving event loop.
+    """
 
     def __init__(self, book: ValidatedPolicies) -> None:
         actions = binding.action_entities(book.schema)
@@ -78,7 +84,7 @@ class CompiledPolicies:
             outcome = self.exact.evaluate(asker, other, resource_type, name)
             if outcome.permitted:
                 return self._permitted(outcome)
-        return _SILENT
+        return _NO_PERMIT
 
     def on_some(self, asker: Asker, operation: Operation, resource_type: ResourceType) -> Decision:
         """Whether the policies permit the operation on some resource of the type, without naming one.
@@ -96,7 +102,7 @@ class CompiledPolicies:
             candidate = self._blindly(asker, other, resource_type)
             if candidate.permitted:
                 return self._permitted(candidate)
-        return _SILENT
+        return _NO_PERMIT
 
     def _blindly(self, asker: Asker, operation: Operation, resource_type: ResourceType) -> PolicyOutcome:
         outcome = self.blind.evaluate(asker, operation, resource_type, "")
@@ -153,22 +159,25 @@ class _Memory:
         self.hour = now_ms // HOUR_MS
         self._memberships = memberships
         self._mentioned = [name for name in _OF_SESSION if name in rules.book.context]
-        told = [_OF_SESSION[name] for name in self._mentioned]
+        """The attributes of the request's context that some policy reads. Only these are part of the cache
+        key.
+        """
+        subject_attributes = [_OF_SESSION[name] for name in self._mentioned]
         # attrgetter builds the whole key in C; a tuple written out would cost twice as much.
         self.key: Callable[[Subject], tuple[Any, ...]] = attrgetter(
-            "principal.kind", "principal.name", "groups", "scope", *told
+            "principal.kind", "principal.name", "groups", "scope", *subject_attributes
         )
         self._kept = lru_cache(ANSWERS_MAX)(self._exactly)
         """Caches decisions by (key, resource type << 8 | operation, name). The enums are packed into one
         number, because hashing them runs Python code and would take a third of the time."""
         self.on_some = lru_cache(ANSWERS_MAX)(self._on_some)
 
-    def exactly(self, key: tuple[Any, ...], question: int, name: str) -> Decision:
+    def exactly(self, key: tuple[Any, ...], packed_action: int, name: str) -> Decision:
         """Returns the Cedar decision about one named resource, and caches it unless the name is very long."""
-        return (self._kept if len(name) <= NAME_CHARACTERS_KEPT else self._exactly)(key, question, name)
+        return (self._kept if len(name) <= NAME_CHARACTERS_KEPT else self._exactly)(key, packed_action, name)
 
-    def _exactly(self, key: tuple[Any, ...], question: int, name: str) -> Decision:
-        operation, resource_type = Operation(question & 0xFF), ResourceType(question >> 8)
+    def _exactly(self, key: tuple[Any, ...], packed_action: int, name: str) -> Decision:
+        operation, resource_type = Operation(packed_action & 0xFF), ResourceType(packed_action >> 8)
         return self._answer(
             key,
             operation,
@@ -188,10 +197,11 @@ class _Memory:
         resource_type: ResourceType,
         decide: Callable[[Asker], Decision],
     ) -> Decision:
-        if key[0] != USER:
+        principal_kind = key[0]
+        if principal_kind != USER:
             return _NOT_A_USER
         if resource_type not in RESOURCES or not is_valid(operation, resource_type):
-            return _NO_WORD
+            return _NOT_IN_SCHEMA
         try:
             return decide(self.asker(key))
         except ValueError:
@@ -201,8 +211,8 @@ class _Memory:
     def asker(self, key: tuple[Any, ...]) -> Asker:
         """Build the `Asker` (Cedar's principal and request context) from a subject's cache key."""
         _kind, user, groups, scope, *values = key
-        told = dict(zip(self._mentioned, values, strict=True))
-        context = context_of({**told, **time_of(self.hour)})
+        known = dict(zip(self._mentioned, values, strict=True))
+        context = context_of({**known, **time_of(self.hour)})
         return Asker(user, groups, self._memberships.roles_of(user, groups), scope, context, self._tenant)
 
 
@@ -232,6 +242,7 @@ class CedarAuthorizer:
     """
 
     grants_erase = True
+    """Tells `AuthorizerChain` that this engine may allow ERASE, because only a permit that names it does."""
 
     def __init__(
         self,
@@ -252,7 +263,9 @@ class CedarAuthorizer:
         return list(self._source().book.policies.values())
 
     def authorize(self, subject: Subject, actions: Sequence[Action]) -> list[Decision]:
-        """One decision per action, in order."""
+        """Decides by the Cedar policies whether the subject may perform each action. The decisions are in the
+        same order.
+        """
         memory = self._current()
         key, exactly = memory.key(subject), memory.exactly
         return [exactly(key, kind << 8 | operation, name) for operation, kind, name in actions]
@@ -267,8 +280,10 @@ class CedarAuthorizer:
         returns.
         """
         decision = self.authorize(subject, [action])[0]
-        if decision.verdict is not Verdict.DENY or not decision.rule:
-            return [decision] if decision.verdict is Verdict.DENY else []
+        if decision.verdict is not Verdict.DENY:
+            return []
+        if not decision.rule:  # The evaluation failed as a whole, so there is no policy to list.
+            return [decision]
         memory = self._current()
         return memory.rules.refusals(memory.asker(memory.key(subject)), *action)
 

@@ -5,7 +5,9 @@ are grouped by their scope. In Cedar any forbid wins, and otherwise any permit. 
 matching groups therefore gives the same result as evaluating all policies, and unrelated policies add no
 cost.
 
-It must not cache answers (`engine` does) or read policy files.
+A *uid* identifies a Cedar entity, as (type, id).
+
+This module must not cache answers (`engine` does) or read policy files.
 """
 
 from __future__ import annotations
@@ -81,16 +83,16 @@ class Compiled:
         self.handle = binding.compile_policies({name: joined(policy) for name, policy in policies.items()})
 
 
-_PLAIN = frozenset(ACTIONS.values())
-_File = dict[tuple[str, str], Compiled]
+_BUILT_IN_ACTIONS = frozenset(ACTIONS.values())
+_ScopeGroup = dict[tuple[str, str], Compiled]
 """The compiled policies that share one principal and resource constraint, by (action, resource type)."""
 
 
-def _compile_file(policies: Mapping[str, Json]) -> _File:
+def _compile_group(policies: Mapping[str, Json]) -> _ScopeGroup:
     """Compile policies per action and resource type, because Cedar evaluates every policy it is given."""
     targets = {name: constraint_of(policy["resource"]) for name, policy in policies.items()}
     compiled: dict[tuple[str, ...], Compiled] = {}
-    file: _File = {}
+    by_action: _ScopeGroup = {}
     for resource_type, operations in NAMEABLE_OPERATIONS.items():
         kind = RESOURCES[resource_type]
         for action in (ACTIONS[operation] for operation in operations):
@@ -102,8 +104,8 @@ def _compile_file(policies: Mapping[str, Json]) -> _File:
             if names:
                 if names not in compiled:
                     compiled[names] = Compiled({name: policies[name] for name in names})
-                file[action, kind] = compiled[names]
-    return file
+                by_action[action, kind] = compiled[names]
+    return by_action
 
 
 def can_match(policy: Json, action: str) -> bool:
@@ -114,13 +116,13 @@ def can_match(policy: Json, action: str) -> bool:
     actions = actions_of(policy["action"])
     if action == ACTIONS[Operation.ERASE] and policy["effect"] == "permit":
         return (ACTION, action) in (actions or ())
-    return actions is None or any(name == action or name not in _PLAIN for _type, name in actions)
+    return actions is None or any(name == action or name not in _BUILT_IN_ACTIONS for _type, name in actions)
 
 
 def _reads_action(policy: Json) -> bool:
     """Whether the policy's result can differ between the actions that it is indexed under."""
     named = actions_of(policy["action"]) or ()
-    return mentions_of(policy).action or any(name not in _PLAIN for _type, name in named)
+    return mentions_of(policy).action or any(name not in _BUILT_IN_ACTIONS for _type, name in named)
 
 
 class Evaluator:
@@ -132,11 +134,11 @@ class Evaluator:
 
     def __init__(self, policies: Mapping[str, Json], actions: Iterable[Json] = ()) -> None:
         self._actions = list(actions)
-        filed: dict[tuple[Uid | None, Uid | None], dict[str, Json]] = {}
+        by_scope: dict[tuple[Uid | None, Uid | None], dict[str, Json]] = {}
         for name, policy in policies.items():
             key = (constraint_of(policy["principal"]).uid, constraint_of(policy["resource"]).uid)
-            filed.setdefault(key, {})[name] = policy
-        self._files = {key: _compile_file(found) for key, found in filed.items()}
+            by_scope.setdefault(key, {})[name] = policy
+        self._groups = {key: _compile_group(found) for key, found in by_scope.items()}
         self.reads_action = any(map(_reads_action, policies.values()))
         """Whether any policy's result can depend on which of its actions is requested."""
         self._principal = lru_cache(PRINCIPALS_MAX)(self._parse_principal)
@@ -158,6 +160,7 @@ class Evaluator:
             "context": asker.context,
         }
         entities = self._principal((asker.user, asker.groups, asker.roles, asker.scope, asker.tenants))
+        # If the resource is the asking user, its entity is there already.
         if resource != (USER, asker.user):
             entity = _resource_entity(resource, asker.tenants)
             entities = entities.with_added_json_str(binding.as_json([entity]))
@@ -171,11 +174,12 @@ class Evaluator:
         """The policies that can match an action. Equal sets of policies are the same objects."""
         kind = RESOURCES[resource_type]
         found, question = [], (ACTIONS[operation], kind)
+        # None stands for the policies whose scope names no particular principal, or no particular resource.
         for principal in (None, *dict.fromkeys(asker.uids)):
             for target in (None, (kind, name), *asker.tenants):
-                file = self._files.get((principal, target))
-                if file is not None and question in file:
-                    found.append(file[question])
+                by_action = self._groups.get((principal, target))
+                if by_action is not None and question in by_action:
+                    found.append(by_action[question])
         return tuple(found)
 
     def _parse_principal(self, principal: _Principal) -> Any:
@@ -193,12 +197,17 @@ class Evaluator:
 
 
 def _join(outcome: PolicyOutcome, allowed: bool, reasons: list[str], errors: list[str]) -> None:
-    (outcome.permits if allowed else outcome.forbids).extend(reasons)
+    """Adds Cedar's answer for one group of policies to `outcome`. `reasons` are the ids of the policies that
+    decided it.
+    """
+    if allowed:
+        outcome.permits.extend(reasons)
+    else:
+        outcome.forbids.extend(reasons)
     for error in errors:
         known = _POLICY_OF_ERROR.match(error)
-        outcome.errors.append(
-            (known[1], binding.one_line(known[2])) if known else ("", binding.one_line(error))
-        )
+        policy_id, reason = known.groups() if known else ("", error)
+        outcome.errors.append((policy_id, binding.one_line(reason)))
 
 
 def _json_uid(uid: Uid) -> Json:

@@ -1,7 +1,10 @@
-"""Reads from a policy's JSON form its scope, what its conditions refer to, and its effect when no resource is
-named.
+"""Inspects a Cedar policy in its JSON form, without evaluating it. Pure.
 
-Pure: values in, values out. It must not evaluate anything.
+A policy has an *effect* (permit or forbid), a *scope* that constrains its principal, action and resource, and
+*conditions* (``when`` and ``unless``). A condition is a tree of ``{operator: operands}``. For example,
+``context.tls`` is ``{".": {"left": {"Var": "context"}, "attr": "tls"}}``.
+
+The callers index policies by their scope, and learn from `mentions_of` what a cached decision depends on.
 """
 
 from __future__ import annotations
@@ -114,7 +117,9 @@ def mentions_of(policy: Json) -> Mentions:
 def unconditional(policy: Json) -> bool:
     """Whether no condition can keep the policy from applying within its scope."""
     return all(
-        condition["body"] == {"Value": condition["kind"] == "when"} for condition in policy["conditions"]
+        # Only `when { true }` and `unless { false }` are recognised.
+        condition["body"] == {"Value": condition["kind"] == "when"}
+        for condition in policy["conditions"]
     )
 
 
@@ -125,12 +130,12 @@ def without_resource(policy: Json) -> Json | None:
     resources only if neither its scope nor a condition depends on one; otherwise the result is None.
     """
     resource = constraint_of(policy["resource"])
-    blind = [c for c in policy["conditions"] if not _looks_at_resource(c["body"])]
+    independent = [c for c in policy["conditions"] if not _looks_at_resource(c["body"])]
     if policy["effect"] == "permit":
         kind = resource.kind or (resource.uid and resource.uid[0])
         scope = {"op": "is", "entity_type": kind} if kind else {"op": "All"}
-        return {**policy, "resource": scope, "conditions": blind}
-    if resource.uid is not None or len(blind) != len(policy["conditions"]):
+        return {**policy, "resource": scope, "conditions": independent}
+    if resource.uid is not None or len(independent) != len(policy["conditions"]):
         return None
     return policy
 

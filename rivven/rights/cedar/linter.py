@@ -40,7 +40,8 @@ class PolicyFinding(Struct, frozen=True):
 def lint(
     policies: Iterable[Policy], known: Mapping[str, Container[str]] | None = None
 ) -> list[PolicyFinding]:
-    """Returns all errors and warnings, in the order of the policies.
+    """Checks Cedar policies for likely mistakes, and returns all errors and warnings in the order of the
+    policies.
 
     `known` maps entity types (User, Group, Role) to their existing ids. Other types are not checked.
     """

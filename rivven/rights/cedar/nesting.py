@@ -4,6 +4,10 @@ Nesting above a limit is refused. A chain of ``||`` or ``&&`` parses as a tree t
 long, so brackets are added to balance it to logarithmic depth. The meaning is unchanged, because both
 operators are associative, also for errors and short-circuiting. This module reads only brackets and
 operators, and leaves the rest to Cedar's parser.
+
+For example, ``a || b || c || d`` becomes ``(a || b) || (c || d)``. `shallow` does that to a policy's text
+before it is parsed, and `joined` to its clauses before it is compiled. `check_schema` and `check_json` only
+refuse.
 """
 
 from __future__ import annotations
@@ -47,8 +51,11 @@ class NestedTooDeep(ValueError):
 
 @dataclass(slots=True)
 class _Bracket:
-    """The text read since a bracket opened: the finished part, and the current expression as a list of
-    alternatives, each of which is a list of conditions."""
+    """The part of a Cedar policy's text that was read since a bracket opened.
+
+    `text` is finished. The current expression is `alternatives` joined by ``||``. Its current alternative is
+    `conditions` joined by ``&&``, and `term` has the tokens of the current condition.
+    """
 
     text: list[str] = field(default_factory=list)
     alternatives: list[str] = field(default_factory=list)
@@ -89,42 +96,43 @@ def shallow(policy: str) -> str:
     ):
         return policy
     outer = _Bracket()
-    open_ones = [outer]
+    open_brackets = [outer]
     depth = 0  # of all open brackets but the last
     for token in _TOKEN.finditer(policy):
-        last, text = open_ones[-1], token.group()
+        innermost, text = open_brackets[-1], token.group()
         if text == "||":
-            last.end_alternative()
+            innermost.end_alternative()
         elif text == "&&":
-            last.end_condition()
+            innermost.end_condition()
         elif text in (",", ":", ";", "if", "then", "else"):
             # These tokens delimit a whole expression.
-            last.end_expression()
-            last.text.append(text)
+            innermost.end_expression()
+            innermost.text.append(text)
             if text == "if":
-                last.ifs += 1
+                innermost.ifs += 1
             elif text in (",", ";"):
-                last.ifs = 0
-        elif text in _CLOSING and len(open_ones) > 1:
-            last.end_expression()
-            open_ones.pop()
-            depth -= open_ones[-1].depth
-            open_ones[-1].term += *last.text, text
+                innermost.ifs = 0
+        elif text in _CLOSING and len(open_brackets) > 1:
+            innermost.end_expression()
+            open_brackets.pop()
+            depth -= open_brackets[-1].depth
+            open_brackets[-1].term += *innermost.text, text
         else:
-            last.term.append(text)
-            if text in _DEEPENING and last is not outer:
-                last.operators += 1
+            innermost.term.append(text)
+            # The outermost level has only the scope and the clauses, which do not nest.
+            if text in _DEEPENING and innermost is not outer:
+                innermost.operators += 1
             if text in _OPENING:
-                depth += last.depth
-                open_ones.append(_Bracket())
-        if depth + open_ones[-1].depth > NESTING_MAX:
+                depth += innermost.depth
+                open_brackets.append(_Bracket())
+        if depth + open_brackets[-1].depth > NESTING_MAX:
             raise NestedTooDeep(token.start())
     while True:  # leave unclosed brackets for Cedar's parser to refuse
-        last = open_ones.pop()
-        last.end_expression()
-        if not open_ones:
-            return "".join(last.text)
-        open_ones[-1].term += last.text
+        innermost = open_brackets.pop()
+        innermost.end_expression()
+        if not open_brackets:
+            return "".join(innermost.text)
+        open_brackets[-1].term += innermost.text
 
 
 def check_schema(schema: str) -> None:
@@ -132,7 +140,8 @@ def check_schema(schema: str) -> None:
     depth = declarations = 0
     for token in _TOKEN.finditer(schema):
         text = token.group()
-        declarations += text == ";"
+        if text == ";":
+            declarations += 1
         if declarations > DECLARATIONS_MAX:
             raise NestedTooDeep(
                 token.start(), f"the Cedar schema has more than {DECLARATIONS_MAX} declarations"
@@ -151,7 +160,7 @@ def check_json(policy: str) -> None:
         return
     depth = 0
     for found in _JSON_BRACKET.finditer(policy):
-        if found[1]:
+        if found[1]:  # An opening bracket. Strings are matched too, so that brackets in them are skipped.
             depth += 1
         elif found.group() in "]}":
             depth -= 1

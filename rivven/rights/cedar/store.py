@@ -2,6 +2,9 @@
 
 A change is read, parsed, validated and linted on a thread before it takes effect. A rejected change is logged
 and counted, and the previous policies stay. This module makes no access decisions.
+
+With `forbids_only`, a permit is an error. That is for the operator's policies over all tenants, which may
+restrict a tenant but grant nothing in it.
 """
 
 from __future__ import annotations
@@ -55,6 +58,7 @@ class PolicyStore:
         """Incremented at every successful reload of the policies."""
         self._problems: list[str] = []
         self._files = WatchedFiles("policies", self._paths, self._changed, refused=lambda: self._problems)
+        # The files' state is noted before they are read, so that a change during the read is noticed.
         self._files.mark()
         self._rules = read_rules(directory, schema, known(), forbids_only)
         observer.policies_loaded(len(self._rules.book.policies), clock.now_ms())
@@ -68,7 +72,8 @@ class PolicyStore:
     def stamp(self) -> tuple[int, int]:
         """A value that changes whenever an answer may change: the version, and the hour if a policy uses the
         time."""
-        return self.version, self._clock.now_ms() // HOUR_MS if self._rules.timed else 0
+        hour = self._clock.now_ms() // HOUR_MS if self._rules.timed else 0
+        return self.version, hour
 
     async def watch(self) -> None:
         """Reload the Cedar policies whenever their directory changes, until cancelled."""

@@ -145,16 +145,20 @@ def parse_policies(texts: Mapping[str, str], source: str, schema: Any) -> Valida
 
 
 def _parse(file: str, content: str, problems: list[PolicyProblem]) -> list[Policy]:
+    """Parses the Cedar policies of one file, each by itself so that an error has its line. Adds what is wrong
+    to `problems`.
+    """
     found: list[Policy] = []
-    whole: list[str] = []  # the file's text as it is passed to Cedar
+    balanced_file: list[str] = []  # the file's text as it is passed to Cedar
     end = 0
     statements = split_statements(content)
     for text, line, start in statements:
         try:
-            same = shallow(text)
-            whole += content[end:start], same
+            # Long chains of operators are bracketed first, because deep nesting would crash Cedar.
+            balanced = shallow(text)
+            balanced_file += content[end:start], balanced
             end = start + len(text)
-            parsed = binding.parse_policy(same)
+            parsed = binding.parse_policy(balanced)
         except NestedTooDeep as error:
             problems.append(PolicyProblem(file, line_of(content, start + error.at), str(error)))
             continue
@@ -170,7 +174,7 @@ def _parse(file: str, content: str, problems: list[PolicyProblem]) -> list[Polic
             continue
         found.append(Policy(name, file, line, text, parsed))
     if len(found) == len(statements):
-        _same_number(file, "".join((*whole, content[end:])), len(found), problems)
+        _same_number(file, "".join((*balanced_file, content[end:])), len(found), problems)
     return found
 
 
@@ -179,12 +183,14 @@ def _same_number(file: str, content: str, number: int, problems: list[PolicyProb
     `forbid`.
     """
     try:
-        whole = binding.count_policies(content)
+        cedars_count = binding.count_policies(content)
     except binding.CedarRefused as error:
         problems.append(PolicyProblem(file, 0, str(error)))
         return
-    if whole != number:
-        problems.append(PolicyProblem(file, 0, f"read as {number} policies here and as {whole} by Cedar"))
+    if cedars_count != number:
+        problems.append(
+            PolicyProblem(file, 0, f"read as {number} policies here and as {cedars_count} by Cedar")
+        )
 
 
 def _validate(policies: Mapping[str, Policy], source: str, schema: Any) -> list[PolicyProblem]:
