@@ -89,14 +89,18 @@ _BESIDE_A_MEMBER = frozenset({_Part.RESOLVED, _Part.REPORT})
 
 
 class Charges:
-    """Memory accounting for a `GroupMachine`, which calls `apply` before changing its `classic` groups."""
+    """Accounts for the memory of one state machine's groups and members, by principal. `classic` has the
+    machine's classic groups, which it must change only after it has called `apply`.
+    """
 
     def __init__(self, classic: Mapping[str, Group]) -> None:
         self.ledgers = {pool: ShardLedger() for pool in Pool}
         self._classic = classic
         self._holdings: dict[_Key, _Holding] = {}
         self._sets: dict[_SetKey, int] = {}
-        """Reference counts of the topic sets. The holdings keep each set alive, so its `id` is unique."""
+        """Reference counts of the sets of topic names that members share. The charges keep each set alive, so
+        its `id` is unique.
+        """
 
     @property
     def holding_count(self) -> int:
@@ -121,7 +125,8 @@ class Charges:
     def judge(
         self, outcome: Outcome, principal: str, room: Room | None, speaker: _Key | None = None
     ) -> Outcome | Pool:
-        """Returns the outcome with its new state charged to principals, or the pool that has no room for it.
+        """Charges the memory that a decision adds. Returns the outcome with the paying principals filled in,
+        or else the memory pool that has no room for it.
 
         `speaker` is the member that sent the request. Without `room`, nothing is refused.
         """
@@ -168,7 +173,9 @@ class Charges:
         added = Counter[Pool]()  # New groups and members. They get less room than growth does.
         uses = Counter[_SetKey]()  # New references to each set of topic names.
         for key, parts in after.items():
-            who, pool, before = payer(key), _pool(key), self._holdings.get(key, _NOTHING).parts
+            who = payer(key)
+            pool = _pool(key)
+            before = self._holdings.get(key, _NOTHING).parts
             if _is_member(key) or key[1] == _GROUP:
                 added[pool] += bool(parts) - bool(before)
             if before and not writes and _Part.RESOLVED in parts.keys() - before.keys():
@@ -292,7 +299,8 @@ class Charges:
         """Yields the changed costs of a member's resolved topics and reported task offsets."""
         key = event.group_id, event.member_id
         if event.resolved is not None:
-            cost, known = costs.resolved_topics(event.resolved), self._holdings.get(key, _NOTHING).parts
+            cost = costs.resolved_topics(event.resolved)
+            known = self._holdings.get(key, _NOTHING).parts
             if _identities(cost) != _identities(known.get(_Part.RESOLVED, Cost(0))):
                 yield key, _Part.RESOLVED, cost
         if event.report is not None:

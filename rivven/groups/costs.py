@@ -95,7 +95,8 @@ def generation(stored: GroupStored) -> Cost:
 
 def consumer_record(event: ConsumerStored) -> Cost:
     """The memory cost of one stored record of a consumer or streams group, by its kind."""
-    value, size = event.value, TABLE + text_bytes(event.group_id, event.member_id)
+    value = event.value
+    size = TABLE + text_bytes(event.group_id, event.member_id)
     match event.key:
         case Key.EPOCH:
             size += GROUP
@@ -128,7 +129,8 @@ def task_offsets(report: Any) -> Cost:
 
 def share_record(event: ShareStored) -> Cost:
     """The memory cost of one stored record of a share group."""
-    value, size = event.value, TABLE + text_bytes(event.group_id)
+    value = event.value
+    size = TABLE + text_bytes(event.group_id)
     if isinstance(event.key, str):  # A member.
         size += MEMBER + text_bytes(value.rack_id, value.client_id)
         size += _texts(value.names) + ENTRY * len(value.assigned)

@@ -47,7 +47,9 @@ class StoredMember(Struct, frozen=True):
 
 
 class GroupStored(Struct, frozen=True):
-    """Durable: a generation got its assignments, a group became empty, or a static member took a new id."""
+    """The stored state of a classic group. It is written when a generation gets its assignments, the group
+    becomes empty, or a static member takes a new id.
+    """
 
     group_id: str
     protocol_type: str
@@ -97,11 +99,13 @@ class Group:
     state_since_ms: int = -1
     members: dict[str, Member] = field(default_factory=dict)
     statics: dict[str, str] = field(default_factory=dict)
-    """Instance id -> member id (KIP-345)."""
+    """The member id of each static member, by its instance id (KIP-345)."""
     supporters: dict[str, int] = field(default_factory=dict)
     """Assignor name -> how many members know it."""
     pending: dict[str, int] = field(default_factory=dict)
-    """Ids given out with MEMBER_ID_REQUIRED and not used yet -> deadline (KIP-394)."""
+    """The member ids that were given out with MEMBER_ID_REQUIRED and not used yet, each with its deadline
+    (KIP-394).
+    """
     joining: dict[str, int | None] = field(default_factory=dict)
     syncing: dict[str, int | None] = field(default_factory=dict)
     unsynced: set[str] = field(default_factory=set)
@@ -212,7 +216,8 @@ class Group:
 
     def elect(self, steady_ms: int) -> None:
         """Begin the first rebalance of a group that was of type `consumer`, and so has no leader."""
-        self.state, self.join_deadline = GroupState.PREPARING, steady_ms + self.rebalance_timeout_ms()
+        self.state = GroupState.PREPARING
+        self.join_deadline = steady_ms + self.rebalance_timeout_ms()
 
     def _discount(self, member: Member) -> None:
         for name in {name for name, _ in member.protocols}:

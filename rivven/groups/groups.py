@@ -390,7 +390,8 @@ class GroupMachine:
         due, again = self._timers.due(now.steady_ms, GROUPS_PER_WAKE)
         others = self._consumers.wake(now) if self.consumer_groups else Outcome()
         shares = self._shares.wake(now.steady_ms) if self.share_groups else Outcome()
-        events, volatile = [*others.events, *shares.events], [*others.volatile, *shares.volatile]
+        events = [*others.events, *shares.events]
+        volatile = [*others.volatile, *shares.volatile]
         replies = list(others.replies)
         wakes = [at for at in (again, others.wake_at, shares.wake_at) if at is not None]
         for group_id in due:
@@ -427,7 +428,9 @@ class GroupMachine:
         if error is not ErrorCode.NONE:
             return _answer(ticket, (error,) * len(command.offsets))
         expire_ms = min(now.date_ms + command.retention_ms, INT64_MAX) if command.retention_ms >= 0 else -1
-        events, codes, topics = [], [], image.topics
+        events = []
+        codes = []
+        topics = image.topics
         allowance = Allowance(self.offsets_of(command.group_id), self._room, command.producer is not None)
         for offset in command.offsets:
             if not offsets.metadata_fits(offset.metadata, self._settings):
@@ -488,8 +491,10 @@ class GroupMachine:
             if group.protocol_type != offsets.CONSUMER:
                 return _answer(ticket, ErrorCode.NON_EMPTY_GROUP)
             in_use = offsets.subscribed_topics(group, self._image())
-        stored, pending = self.offsets_of(command.group_id), self.pending.partitions(command.group_id)
-        events, codes = [], []
+        stored = self.offsets_of(command.group_id)
+        pending = self.pending.partitions(command.group_id)
+        events = []
+        codes = []
         for topic, partition in command.partitions:
             if in_use is None or topic in in_use:
                 codes.append(ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC)
@@ -606,7 +611,8 @@ class GroupMachine:
         for group_id in self.group_ids():
             if not group_id.startswith(command.prefix):
                 continue
-            group, stored = self._groups.get(group_id), self.stored.get(group_id)
+            group = self._groups.get(group_id)
+            stored = self.stored.get(group_id)
             if consumers := self.consumer_groups.get(group_id):
                 listed.append(GroupListing(group_id, consumers.kind, consumers.state, consumers.kind))
             elif share := self.share_groups.get(group_id):

@@ -137,7 +137,8 @@ def _returned_static(
 
 
 def _join_again(transition: Transition, command: JoinGroup, ticket: int | None) -> None:
-    group, member_id = transition.group, command.member_id
+    group = transition.group
+    member_id = command.member_id
     member = group.members[member_id]
     same = member.protocols == command.protocols
     if same and group.state is GroupState.COMPLETING:

@@ -43,7 +43,8 @@ def _size(group: Group, command: SyncGroup) -> int:
 
 def sync(transition: Transition, command: SyncGroup, ticket: int | None) -> None:
     """Hold the member's request until the leader's request arrives, which answers all of them."""
-    group, member_id = transition.group, command.member_id
+    group = transition.group
+    member_id = command.member_id
     group.unsynced.discard(member_id)
     if group.state is GroupState.STABLE:
         transition.answer_sync(member_id, ticket)
@@ -66,7 +67,8 @@ def _assign(transition: Transition, assignments: dict[str, bytes]) -> None:
         group.members[member_id] = replace(member, assignment=assignments.get(member_id, b""))
     transition.become(GroupState.STABLE)
     transition.store()
-    syncing, group.syncing = group.syncing, {}
+    syncing = group.syncing
+    group.syncing = {}
     for member_id, ticket in syncing.items():
         transition.answer_sync(member_id, ticket)
 
@@ -122,7 +124,8 @@ def after_removal(transition: Transition, members_changed: bool) -> None:
 
 def deadlines_passed(transition: Transition) -> bool:
     """Expire the sessions and the join and sync deadlines that are due. Returns False if none was."""
-    group, now = transition.group, transition.now.steady_ms
+    group = transition.group
+    now = transition.now.steady_ms
     late_pending = [member_id for member_id, deadline in group.pending.items() if deadline <= now]
     late_members = [member_id for member_id, deadline in group.deadlines.items() if deadline <= now]
     for member_id in late_pending:

@@ -76,7 +76,9 @@ class Allowance:
 
     def take(self, offset: OffsetStored) -> bool:
         """Returns whether one more offset of the commit fits, and if so counts it against the free memory."""
-        group_id, topic, new = offset.group_id, offset.topic, offset.committed
+        group_id = offset.group_id
+        topic = offset.topic
+        new = offset.committed
         old = self._table.get(topic, {}).get(offset.partition)
         if old is not None:
             growth = max(0, costs.offset_text(new.metadata) - costs.offset_text(old.metadata))
@@ -92,7 +94,8 @@ class Allowance:
             return False
         if pending and self._pending + pending > self._left(Pool.PENDING, new.principal, True):
             return False
-        self._stored, self._pending = self._stored + growth, self._pending + pending
+        self._stored = self._stored + growth
+        self._pending = self._pending + pending
         if old is None:
             self._topics.add(topic)
         return True

@@ -145,12 +145,15 @@ def expired(
     An offset whose date lies in the future expires one retention time after a sweep has noticed that. Its
     date is not corrected, because this node's clock may be the wrong one.
     """
-    found, future = [], FutureStamps()
+    found = []
+    future = FutureStamps()
     for topic, partitions in offsets.items():
         if keep is None or topic in keep or is_kept(topic):
             continue
         for partition, committed in partitions.items():
-            key, begin, duration = (topic, partition), committed.commit_ms, retention_ms
+            key = (topic, partition)
+            begin = committed.commit_ms
+            duration = retention_ms
             # Old clients can give a commit its own retention, which always counts from the commit.
             if committed.expire_ms >= 0:
                 duration = committed.expire_ms - begin

@@ -26,7 +26,8 @@ from rivven.groups.transition import Transition
 
 def prepare(transition: Transition) -> None:
     """Start a rebalance; a group that was empty first waits for more members to come."""
-    group, now = transition.group, transition.now.steady_ms
+    group = transition.group
+    now = transition.now.steady_ms
     for member_id in list(group.syncing):
         transition.refuse_waiting(member_id, ErrorCode.REBALANCE_IN_PROGRESS)
         transition.renew_session(member_id)
@@ -108,7 +109,8 @@ def complete(transition: Transition) -> None:
     transition.become(GroupState.COMPLETING)
     group.unsynced = set(group.joining)
     group.sync_deadline = transition.now.steady_ms + group.rebalance_timeout_ms()
-    joining, group.joining = group.joining, {}
+    joining = group.joining
+    group.joining = {}
     for member_id, ticket in joining.items():
         transition.renew_session(member_id)
         transition.answer_join(member_id, ticket)

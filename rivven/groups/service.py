@@ -68,7 +68,9 @@ FORGET_OFFSETS_PER_TURN = 500
 """Offsets removed by one command when topics are deleted: each is a record to write (about 5 µs)."""
 
 MOVE_RETRY_SECONDS = 0.25
-"""The pause while offsets cannot follow their topic, because of an open transaction or a refused write."""
+"""The pause before another attempt to move committed offsets to their topic's new name, after an open
+transaction or a refused write has prevented it.
+"""
 
 _Shard = Shard[GroupMachine]
 
@@ -129,7 +131,8 @@ class GroupCoordinator(Coordinator[GroupMachine]):
 
     async def _resume(self, shard: _Shard) -> None:
         """Brings a newly loaded shard's offsets in line with the topics deleted or renamed meanwhile."""
-        machine, deleted = shard.runner.committed, self._deleted.pop(shard, ())
+        machine = shard.runner.committed
+        deleted = self._deleted.pop(shard, ())
         topics = set[str]().union(*machine.offsets.values())
         topics.update(staged.offset.topic for staged in machine.pending)
         # A deleted topic that is *kept* for undo has another name meanwhile, and its offsets follow it.
@@ -180,11 +183,13 @@ class GroupCoordinator(Coordinator[GroupMachine]):
         return await self.submit_to(self.shard_of(command.group_id), command)
 
     async def assign(self, group_id: str) -> None:
-        """Recompute a group's target assignment if it is outdated, in the caller's time slices.
+        """Recomputes a group's target assignment if it is outdated, in small steps between which other
+        requests run.
 
-        All callers that arrive during one round share the next, so nobody waits for more than two.
+        All callers that arrive during one computation share the next, so nobody waits for more than two.
         """
-        planning, turn = self._planning.setdefault(group_id, _Planning()), this_turn()
+        planning = self._planning.setdefault(group_id, _Planning())
+        turn = this_turn()
         # A round that has begun already may have missed the caller's change.
         rounds_before = planning.begun
         async with planning:
@@ -338,6 +343,7 @@ def _slices(machine: GroupMachine) -> Iterator[tuple[str, ...]]:
         work += 1 + sum(map(len, machine.offsets_of(group_id).values()))
         if work >= EXPIRE_OFFSETS_PER_TURN:
             yield tuple(portion)
-            portion, work = [], 0
+            portion = []
+            work = 0
     if portion:
         yield tuple(portion)

@@ -130,7 +130,8 @@ class Transition:
         A client that repeats its request has given up on the first one, which gets an error so that it does
         not hang.
         """
-        group, member_id = self.group, member.member_id
+        group = self.group
+        member_id = member.member_id
         waits_already = member_id in group.joining
         self.refuse_waiting(member_id, ErrorCode.REBALANCE_IN_PROGRESS)
         group.put(member)
@@ -148,7 +149,8 @@ class Transition:
         """A static member came back under a new id: the old one is fenced (KIP-345)."""
         group = self.group
         self.refuse_waiting(old_id, ErrorCode.FENCED_INSTANCE_ID)
-        unsynced, leads = old_id in group.unsynced, group.leader == old_id
+        unsynced = old_id in group.unsynced
+        leads = group.leader == old_id
         member = group.drop(old_id)
         group.put(replace(member, member_id=new_id))
         if unsynced:

@@ -93,7 +93,8 @@ class Archive:
             if head.counter < self.head.counter:
                 raise Altered("the head (root object) of the manifest was replaced by an earlier version")
             self._check(head)
-        self.head, self._etag = head, got.etag
+        self.head = head
+        self._etag = got.etag
         return True
 
     def _check(self, found: ManifestHead | None) -> None:
@@ -161,7 +162,8 @@ class Archive:
         return None
 
     def _span_at(self, offset: int) -> Page | Piece | None:
-        pages, pieces = from_offset(self.head.pages, offset), from_offset(self.head.pieces, offset)
+        pages = from_offset(self.head.pages, offset)
+        pieces = from_offset(self.head.pieces, offset)
         return pages[0] if pages else next(iter(pieces), None)
 
     async def entries(self, span: ManifestEntry) -> Sequence[Piece]:
@@ -188,6 +190,7 @@ class Archive:
         with self.store.reporting("reading pieces", key):
             # One byte more is asked for, so that an object with extra bytes fails the footer's digest.
             whole = (await self.store.bucket.get(key, 0, piece.size + piece.footer_size + 1)).data
-            footer, data = decode_footer(key, piece, whole[piece.size :]), memoryview(whole)[: piece.size]
+            footer = decode_footer(key, piece, whole[piece.size :])
+            data = memoryview(whole)[: piece.size]
             footer.check(key, data)
         return data, footer

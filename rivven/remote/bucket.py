@@ -104,10 +104,14 @@ class Bucket(Protocol):
         """All objects whose keys begin with `prefix`, sorted by key. `shallow` skips those in folders."""
 
     async def folders(self, prefix: str) -> Sequence[str]:
-        """The names between `prefix` and the next slash, sorted. Some servers also name empty folders."""
+        """Lists the folders directly under `prefix`, sorted: the parts of keys up to the next slash. Some
+        servers also list empty folders.
+        """
 
     async def holds(self, prefix: str) -> bool:
-        """Whether any key begins with `prefix`. MinIO names a folder for as long as it has old versions."""
+        """Whether any object's key begins with `prefix`. `folders` cannot tell that, because MinIO lists a
+        folder for as long as it has old versions of deleted objects.
+        """
 
     async def delete(self, keys: Sequence[str]) -> None:
         """Delete any number of objects. A key without an object is no error."""

@@ -39,9 +39,9 @@ LOADS_WAITING_MAX: Final = 4096
 Kept in: remote.cache."""
 
 OVERHEAD_BYTES: Final = 16 << 10
-"""The memory charged for each extent on top of its data. This also bounds the number of extents."""
+"""The memory charged for each cached byte range on top of its data. This also bounds their number."""
 IN_USE_SECONDS: Final = 2.0
-"""An extent counts as in use for this long after a read that did not reach its end."""
+"""A cached byte range counts as in use for this long after a read that did not reach its end."""
 IDLE_SECONDS: Final = 60.0
 SPARE_BUFFERS: Final = 2
 """How many evicted download buffers are kept for reuse. The page faults of a freshly allocated buffer cost
@@ -64,7 +64,9 @@ class Room:
 
 
 class ReadCache:
-    """Accounts for and evicts cached extents, whose bytes the readers hold. Use it only on the event loop."""
+    """Accounts for the memory of the byte ranges (extents) downloaded from the bucket, and evicts them. The
+    readers hold the bytes themselves. Use it only on the event loop.
+    """
 
     def __init__(self, tasks: Tasks | None = None, bytes_max: int = CACHE_BYTES_MAX) -> None:
         self._tasks = Tasks() if tasks is None else tasks
@@ -72,7 +74,9 @@ class ReadCache:
         self.memory = Ledger()
         self._loads = Ledger()
         self._filled: OrderedDict[Room, None] = OrderedDict()
-        """The loaded extents, least recently used first. Extents still being downloaded are not included."""
+        """The cached byte ranges, least recently used first. Those still being downloaded are not
+        included.
+        """
         self._lines: WeakValueDictionary[Hashable, asyncio.Lock] = WeakValueDictionary()
         """A lock for each tenant or principal, so that its reservations of cache memory are served in
         order.
@@ -93,7 +97,8 @@ class ReadCache:
         """Frees `size` bytes for a read-ahead, or returns False. Half of the cache is left to waiting
         readers. Only fully read ranges are evicted, or slow readers would evict each other's data.
         """
-        memory, size = self.memory, size + OVERHEAD_BYTES
+        memory = self.memory
+        size = size + OVERHEAD_BYTES
         if memory.used + size <= self._bytes_max // 2:
             return True
         spent = [room for room in self._filled if room.spent]
@@ -128,15 +133,17 @@ class ReadCache:
         """Marks a reservation as downloaded, which lets the cache evict it. `evicted` is called if it
         does.
         """
-        room.evicted, self._filled[room] = evicted, None
+        room.evicted = evicted
+        self._filled[room] = None
         self.use(room)
         if not self._sweeping:
             self._sweep()
 
     def use(self, room: Room, *, spent: bool = False) -> None:
-        """Marks an extent as recently used. `spent` means that a reader has reached the extent's end."""
+        """Marks a cached byte range as recently used. `spent` means that a reader has reached its end."""
         if room in self._filled:
-            room.used_at, room.spent = asyncio.get_running_loop().time(), spent
+            room.used_at = asyncio.get_running_loop().time()
+            room.spent = spent
             self._filled.move_to_end(room)
 
     def release(self, room: Room) -> None:
@@ -151,7 +158,8 @@ class ReadCache:
         """Evicts cached byte ranges until `size` bytes are free for `holder`. Returns False if it must
         wait.
         """
-        memory, unused_at = self.memory, asyncio.get_running_loop().time() - IN_USE_SECONDS
+        memory = self.memory
+        unused_at = asyncio.get_running_loop().time() - IN_USE_SECONDS
         while memory.used and memory.used + size > self._bytes_max:  # One batch may be larger than the cache.
             victim = next((room for room in self._filled if room.spent or room.used_at <= unused_at), None)
             if victim is None:
@@ -164,7 +172,9 @@ class ReadCache:
         return True
 
     def _sweep(self) -> None:
-        """Evicts the extents that have been idle for `IDLE_SECONDS`, and frees the spare buffers."""
+        """Evicts the cached byte ranges that have been idle for `IDLE_SECONDS`, and frees the spare
+        buffers.
+        """
         loop = asyncio.get_running_loop()
         while self._filled and (oldest := next(iter(self._filled))).used_at <= loop.time() - IDLE_SECONDS:
             self.release(oldest)

@@ -60,7 +60,8 @@ def uploadable_end(log: PartitionLog) -> int:
 
 
 async def cut_piece(log: PartitionLog, start: int, bound: int, limit: int) -> PieceCut | None:
-    """Reads the next piece: at most `limit` bytes of one segment, from offset `start` to at most `bound`.
+    """Reads the batches for the next upload: at most `limit` bytes of one segment, from offset `start` to at
+    most `bound`.
 
     Returns None if no batch ends below `bound`, or the segment was deleted. Raises KAFKA_STORAGE_ERROR.
     """
@@ -69,7 +70,8 @@ async def cut_piece(log: PartitionLog, start: int, bound: int, limit: int) -> Pi
     segment, segment_end = _segment_at(log, start)
     if start < log.log_start_offset:
         return None
-    context, bound = log.context, min(bound, segment_end)
+    context = log.context
+    bound = min(bound, segment_end)
     transactions: dict[int, int] = {}
     read = partial(
         _read, context, segment, start, bound, limit, log.config.index_interval_bytes, transactions
@@ -102,7 +104,8 @@ async def bytes_from(log: PartitionLog, offset: int) -> int:
     """Returns the size of the local log from `offset` to its end, in bytes. Raises KAFKA_STORAGE_ERROR."""
     if offset >= log.written_end:
         return 0
-    context, loaded = log.context, log.usable()
+    context = log.context
+    loaded = log.usable()
     segment, *later = loaded.segments[loaded.number_of(offset) :]
     find = partial(first_header_from, context, segment, offset, log.config.index_interval_bytes)
     try:
@@ -122,7 +125,9 @@ async def batch_mark(log: PartitionLog, offset: int) -> tuple[int, int, int] | N
     """
     if log.config.compacted or not log.log_start_offset <= offset < log.written_end:
         return None
-    context, notes, segment = log.context, log.usable().notes, _segment_at(log, offset)[0]
+    context = log.context
+    notes = log.usable().notes
+    segment = _segment_at(log, offset)[0]
     # `reaches` lists the segments that were rewritten with records removed, so their batches prove nothing.
     if segment.base_offset in notes.reaches or not segment.written_position:
         return None

@@ -37,7 +37,9 @@ EXTENT_BYTES: Final = 4 << 20
 range of this size, so a batch is never split.
 """
 WIDE_BYTES: Final = 16 << 20
-"""A sequential reader gets two read-aheads of this size, which cost a third less CPU time per byte."""
+"""The size of a read-ahead download for a sequential reader, which gets two of them. They cost a third less
+CPU time per byte than downloads of the usual size.
+"""
 FAILED_SECONDS: Final = (1.0, 30.0)
 """How long a failed download is remembered, in seconds: if a reader has seen the error, and if none has."""
 FAILURES_REMEMBERED_MAX: Final = 64
@@ -48,18 +50,22 @@ _end = attrgetter("end")
 
 @dataclass(slots=True, eq=False)
 class Extent:
-    """Cached blocks that cover the offsets from `start` to before `end`. Some offsets may have no batch."""
+    """A downloaded and cached byte range of an uploaded object. Its batches cover the offsets from `start` to
+    before `end`, though some offsets may have no batch.
+    """
 
     start: int
     end: int
     piece: Piece
     origin: int
-    """The byte position in the piece's object at which `data` begins."""
+    """The byte position in the uploaded object at which `data` begins."""
     data: memoryview
     blocks: tuple[Block, ...]
     aborted: list[Aborted]
     following: list[int]
-    """The start offsets of the next read-ahead ranges: at most two, and none past the next piece's start."""
+    """The offsets at which the next one or two read-ahead downloads begin. None lies beyond the start of the
+    next uploaded object.
+    """
     room: Room
     resume_offset: int = -1
     """The offset at which the last read of this extent ended, where a sequential read continues."""
@@ -82,7 +88,9 @@ class _Load(NamedTuple):
 
 
 class _Failure(NamedTuple):
-    """A failed download. It is remembered until a parked fetch has had time to come back for it."""
+    """A failed download. It is remembered until the fetch that waited for it has had time to ask again, and
+    so gets the error.
+    """
 
     error: RivvenError
     expires_at: float
@@ -135,7 +143,8 @@ class Extents:
         """Prefetches the data after the cached byte range `extent` and below offset `end`, if the cache has
         spare memory. A sequential reader (`goes_on`) gets two wide ranges, and any other one ordinary range.
         """
-        cache, size = self._archive.store.cache, 0
+        cache = self._archive.store.cache
+        size = 0
         for offset in extent.following[: 2 if goes_on else 1]:
             if offset >= end or offset in self._loads or offset in self._failed or self._at(offset):
                 continue
@@ -145,12 +154,16 @@ class Extents:
                 self._begin(offset)
 
     def forget(self, start: int = 0, end: int | None = None) -> None:
-        """Evicts the extents that overlap the offsets from `start` to before `end`; by default, all."""
+        """Evicts the cached byte ranges that overlap the offsets from `start` to before `end`; by default,
+        all.
+        """
         for old in [each for each in self._loaded if each.end > start and (end is None or each.start < end)]:
             self._archive.store.cache.release(old.room)
 
     def close(self) -> None:
-        """Evicts all extents and cancels downloads, which could report a deleted topic as missing data."""
+        """Evicts all cached byte ranges, and cancels the running downloads. Those could otherwise report the
+        objects of a deleted topic as missing.
+        """
         self._closed = True
         self.forget()
         for task, _ in self._loads.values():
@@ -199,7 +212,8 @@ class Extents:
 
     async def _load(self, offset: int, width: int) -> None:
         """Downloads and caches the blocks around `offset`, up to about `width` bytes. Raises RivvenError."""
-        archive, cache = self._archive, self._archive.store.cache
+        archive = self._archive
+        cache = self._archive.store.cache
         piece = await archive.piece_at(offset)
         if piece is None or piece.base_offset > offset:
             # Retention has moved the log start offset past it since the fetch began.
@@ -234,7 +248,8 @@ class Extents:
             raise
         following = _starts_from(piece, footer, stop)
         end = following[0]
-        blocks, aborted = footer.blocks[first:stop], footer.aborted_between(start, end)
+        blocks = footer.blocks[first:stop]
+        aborted = footer.aborted_between(start, end)
         extent = Extent(start, end, piece, origin, data, blocks, aborted, following, room)
         if (known := self._at(start)) is not None and known.end >= end:  # A read-ahead loaded it first.
             cache.release(room)
@@ -246,7 +261,8 @@ class Extents:
     async def _download(
         self, key: str, footer: Footer, first: int, stop: int, buffer: memoryview
     ) -> memoryview:
-        store, origin = self._archive.store, footer.start_of(first)
+        store = self._archive.store
+        origin = footer.start_of(first)
         # The fault's subject includes the position, or a successful read of another range would clear it.
         with store.reporting("reading pieces", f"{key} from position {origin}"):
             data = buffer[: await store.bucket.read_into(key, origin, buffer)]
@@ -255,7 +271,9 @@ class Extents:
 
 
 def _blocks_around(footer: Footer, offset: int, width: int) -> tuple[int, int]:
-    """The index of the first block of the extent that holds `offset`, and of the first block after it."""
+    """Chooses which checksummed blocks of an uploaded object to download for `offset`, about `width` bytes.
+    Returns the number of the first block, and of the block after the last.
+    """
     numbers = range(len(footer.blocks))
     at = footer.start_of(min(footer.block_of(offset), numbers[-1]))
     first = bisect_left(numbers, at - at % EXTENT_BYTES, key=footer.start_of)

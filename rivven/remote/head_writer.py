@@ -161,7 +161,8 @@ class HeadWriter(Archive):
         """Replaces the manifest's root object by a conditional write, which succeeds only if the bucket still
         has the version that was read last.
         """
-        counter, generation = self.head.counter + 1, self.store.check_writable().generation
+        counter = self.head.counter + 1
+        generation = self.store.check_writable().generation
         head = replace(head, generation=generation, epoch=self.epoch, writer=self._writer, counter=counter)
         content = await self.keys.sign(encode_head(head))
         self._check_open()
@@ -181,7 +182,8 @@ class HeadWriter(Archive):
                     self.store.faults.report(f"{self.folder}*", "conflict", message)
                 raise
             self.store.faults.clear("replacing manifests")
-        self._current, self._refusals = True, 0
+        self._current = True
+        self._refusals = 0
         self.store.faults.clear(f"{self.folder}*")
 
     def _name(self, offset: int) -> str:
@@ -270,7 +272,8 @@ class HeadWriter(Archive):
         Returns the keys that the manifest lists, and those that the bucket has.
         """
         async with self._changing():
-            found, listed = set(await self.store.list(self.folder)), {self.folder + HEAD_NAME}
+            found = set(await self.store.list(self.folder))
+            listed = {self.folder + HEAD_NAME}
             for span in (*self.head.pages, *self.head.pieces):
                 listed.update(map(self.key, (span, *await self.entries(span))))
             # This write proves that no later leader had taken over before the listing. It also fences this

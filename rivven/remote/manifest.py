@@ -63,7 +63,9 @@ class Piece(ManifestEntry, frozen=True, array_like=True, gc=False):
 
     footer_size: Annotated[int, Meta(gt=0, le=MANIFEST_BYTES_MAX)]
     position: Count
-    """The piece's byte position in its original segment. An encrypted batch decrypts only at its position."""
+    """The byte position of the uploaded batches in their original segment. An encrypted batch decrypts only
+    at its position.
+    """
     header: Annotated[bytes, Meta(max_length=SEGMENT_HEADER_BYTES)]
     """The encryption header of the source segment, with its data key wrapped by the topic's key for remote
     data. Empty for unencrypted batches.
@@ -75,7 +77,9 @@ class Piece(ManifestEntry, frozen=True, array_like=True, gc=False):
 
 
 class Page(ManifestEntry, frozen=True, array_like=True, gc=False):
-    """An immutable object that lists older pieces, whose entries were moved out of the manifest head."""
+    """The manifest's entry for a page: an immutable object that lists older uploaded objects, so that the
+    manifest's root object stays small.
+    """
 
 
 S = TypeVar("S", bound=ManifestEntry)
@@ -96,7 +100,9 @@ class ManifestHead(Struct, frozen=True, array_like=True):
     counter: Count = 0
     """Incremented by every write, so no two versions of the manifest's root object have the same ETag."""
     writer: str = ""
-    """A random id for each leadership. The epoch is not enough: a single node keeps it across restarts."""
+    """The random id of the leader that wrote the manifest, new for each leadership. The leader epoch is not
+    enough, because a single node keeps it across restarts.
+    """
     start: Count = 0
     end: Count = 0
     epochs: Epochs = ()
@@ -121,8 +127,8 @@ class ManifestHead(Struct, frozen=True, array_like=True):
 
 
 def topic_folder(topic_id: UUID, era: int = 0) -> str:
-    """The prefix of a topic's objects. Discarding its remote data starts a new era with a new prefix, so that
-    the cleanup spares later uploads.
+    """Returns the key prefix of a topic's objects in the bucket. `era` counts how often the topic's remote
+    data was discarded. Each time it gets a new prefix, so that the cleanup spares later uploads.
     """
     return f"{topic_id}.{era}/" if era else f"{topic_id}/"
 
@@ -164,7 +170,7 @@ def encode_head(head: ManifestHead) -> bytes:
 
 
 def decode_head(folder: str, content: bytes) -> ManifestHead:
-    """Decodes and validates the manifest head of `folder`. Raises Altered."""
+    """Decodes and validates the root object of the manifest under the key prefix `folder`. Raises Altered."""
     key = folder + HEAD_NAME
     head = unpack(key, content, HEAD_MAGIC, ManifestHead)
     if head.folder != folder:
@@ -190,7 +196,8 @@ def encode_page(name: str, pieces: Sequence[Piece]) -> tuple[Page, bytes]:
     """
     content = pack(PAGE_MAGIC, pieces)
     offsets = pieces[0].base_offset, pieces[-1].end_offset
-    size, latest = sum(piece.size for piece in pieces), max(piece.max_timestamp for piece in pieces)
+    size = sum(piece.size for piece in pieces)
+    latest = max(piece.max_timestamp for piece in pieces)
     return Page(*offsets, size, latest, name, sha256(content).digest()), content
 
 

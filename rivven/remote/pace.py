@@ -68,7 +68,8 @@ class WritePace:
 
     def _note(self, keys: Sequence[str]) -> None:
         """Records that these object keys were just written, and forgets the keys whose pause is over."""
-        now, free_at = self._now(), self._free_at
+        now = self._now()
+        free_at = self._free_at
         while free_at and next(iter(free_at.values())) <= now:
             free_at.popitem(last=False)
         for key in keys:

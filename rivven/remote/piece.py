@@ -33,7 +33,9 @@ from rivven.remote.manifest import Count, Piece, pack, unpack
 
 FOOTER_MAGIC = b"RVRF"
 BLOCK_BYTES = 64 << 10
-"""The target size of a block. A block ends with the first batch that brings it to this size."""
+"""The target size of a checksummed block of an uploaded object. A block ends with the first batch that brings
+it to this size.
+"""
 ENDED = -1
 """Stands in place of a producer's epoch in an uploaded object's footer, if its last batch there ends a
 transaction.
@@ -43,7 +45,9 @@ _CHECKED_FROM = 21
 
 
 class Block(NamedTuple):
-    """A run of whole batches in a piece, with one CRC. A block begins where the previous block ends."""
+    """Consecutive batches of an uploaded object that have one CRC. A block begins where the previous one
+    ends.
+    """
 
     end_offset: Count
     """The offset after the block's last batch."""
@@ -58,7 +62,9 @@ class Footer(Struct, frozen=True, array_like=True):
 
     blocks: tuple[Block, ...]
     aborted: tuple[Aborted, ...]
-    """Every aborted transaction that overlaps the piece, sorted. Its marker may lie in a later piece."""
+    """Every aborted transaction that overlaps the uploaded object, sorted. Its abort marker may lie in a
+    later object.
+    """
     wrong_timestamps: bool = False
     """True if the object's batch headers may state a wrong maximum timestamp, so that a search by time must
     read the records. Each block then carries the maximum of the whole segment.
@@ -81,7 +87,9 @@ class Footer(Struct, frozen=True, array_like=True):
 
     def check(self, key: str, data: Buffer, first: int = 0, stop: int | None = None) -> None:
         """Raises Altered unless `data` is exactly the blocks from number `first` to before `stop`."""
-        view, origin, at = memoryview(data), self.start_of(first), 0
+        view = memoryview(data)
+        origin = self.start_of(first)
+        at = 0
         for block in self.blocks[first:stop]:
             if block.end - origin > len(view) or _crc(view[at : block.end - origin]) != block.crc:
                 raise Altered(
@@ -104,9 +112,13 @@ def divide(
     Fills `transactions` for the footer. Raises CorruptBatch, so that a batch damaged on this disk is not
     uploaded in place of the other replicas' intact one.
     """
-    view, blocks = memoryview(data), []
+    view = memoryview(data)
+    blocks = []
     header_bytes, overhead = (FRAME_CLEAR_BYTES, FRAME_OVERHEAD_BYTES) if sealed else (HEADER_BYTES, 0)
-    block_position, position, next_offset, max_timestamp = 0, 0, -1, -1
+    block_position = 0
+    position = 0
+    next_offset = -1
+    max_timestamp = -1
     while position + header_bytes <= len(view) and next_offset < bound:
         header = parse_frame(view, position)[0] if sealed else parse_header(view, position)
         end = position + header.size_bytes + overhead
@@ -121,12 +133,14 @@ def divide(
             raise CorruptBatch(f"the batch at offset {header.base_offset} is damaged")
         if transactions is not None and header.is_transactional:
             transactions[header.producer_id] = ENDED if header.is_control else header.producer_epoch
-        position, next_offset = end, header.last_offset + 1
+        position = end
+        next_offset = header.last_offset + 1
         if header.record_count:  # An emptied batch keeps a timestamp that no record has.
             max_timestamp = max(max_timestamp, header.max_timestamp)
         if position - block_position >= BLOCK_BYTES:
             blocks.append(Block(next_offset, position, max_timestamp, _crc(view[block_position:position])))
-            block_position, max_timestamp = position, -1
+            block_position = position
+            max_timestamp = -1
     if position > block_position:
         blocks.append(Block(next_offset, position, max_timestamp, _crc(view[block_position:position])))
     return tuple(blocks)
@@ -135,7 +149,7 @@ def divide(
 def describe(
     name: str, base_offset: int, end_offset: int, footer: Footer, position: int, header: bytes
 ) -> tuple[Piece, bytes]:
-    """Returns the manifest entry for a piece, and the encoded footer that follows the piece's batches."""
+    """Returns the manifest entry for an object to upload, and the encoded footer that follows its batches."""
     content = pack(FOOTER_MAGIC, footer)
     size = footer.start_of(len(footer.blocks))
     latest = max((block.max_timestamp for block in footer.blocks), default=-1)
@@ -144,7 +158,9 @@ def describe(
 
 
 def decode_footer(key: str, piece: Piece, content: bytes) -> Footer:
-    """Decodes a piece's footer and checks it against the piece's manifest entry. Raises Altered."""
+    """Decodes an uploaded object's footer, and checks it against the object's manifest entry. Raises
+    Altered.
+    """
     footer = unpack(key, content, FOOTER_MAGIC, Footer, piece.digest)
     edges = [(piece.base_offset, 0), *((block.end_offset, block.end) for block in footer.blocks)]
     ascending = all(

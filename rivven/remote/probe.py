@@ -42,8 +42,11 @@ class BucketProbe:
     def __init__(
         self, bucket: Bucket, name: str, faults: BucketFaults, clock: Clock, entropy: Callable[[int], bytes]
     ) -> None:
-        self._bucket, self._name, self._faults = bucket, name, faults
-        self._clock, self._entropy = clock, entropy
+        self._bucket = bucket
+        self._name = name
+        self._faults = faults
+        self._clock = clock
+        self._entropy = entropy
         self._passed = asyncio.Event()
         self.pace = WritePace(clock)
         self.check_location: Callable[[str], None] | None = None

@@ -45,7 +45,9 @@ class RemoteBatches(NamedTuple):
 
     buffers: list[Buffer]
     next_offset: int
-    """The offset to read next. If `buffers` is empty, no batch lies between the requested offset and it."""
+    """The offset to read next. If `buffers` is empty, the log has no batch from the requested offset up to
+    this one.
+    """
     aborted: list[Aborted] | None
     """The aborted transactions among the batches, or None unless the read was `committed_only`."""
 
@@ -123,8 +125,11 @@ class RemoteReader:
         return RemoteBatches(buffers, offset, sorted(reported) if committed_only else None)
 
     def _take(self, extent: Extent, request: ReadRequest) -> ReadResult | None:
-        """Reads batches from a cached extent. Returns None if it has none from the requested offset on."""
-        piece, data = extent.piece, extent.data
+        """Reads batches from one cached byte range. Returns None if it has none from the requested offset
+        on.
+        """
+        piece = extent.piece
+        data = extent.data
         # An encrypted batch decrypts only at its byte position in the segment that it was uploaded from. So
         # the extent is presented to the log's own search functions at its place in that segment.
         data_position = piece.position + extent.origin
@@ -183,7 +188,8 @@ class RemoteReader:
         async for piece in self._archive.pieces(start, timestamp):
             if piece.base_offset >= end:
                 break
-            footer, offset = await self._archive.footer(piece), max(start, piece.base_offset)
+            footer = await self._archive.footer(piece)
+            offset = max(start, piece.base_offset)
             for block in footer.blocks[footer.block_of(offset) :]:
                 if block.max_timestamp >= timestamp:
                     batches = self._batches(offset, block.end_offset)

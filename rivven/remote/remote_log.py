@@ -84,7 +84,9 @@ class RemoteLog(HeadWriter):
         self._oldest: tuple[ManifestHead, Piece | None] | None = None
         """The oldest uploaded object, with the version of the manifest in which it was looked up."""
         self._upload_times: dict[str, int] = {}
-        """By object key, the upload time of pieces without timestamps. Retention uses it as their age."""
+        """By object key: the upload time of objects whose records have no timestamps. Retention uses it as
+        their age.
+        """
 
     def close(self) -> None:
         """Ends this leadership's use of the remote log, and evicts the partition from the read cache, so that
@@ -151,7 +153,7 @@ class RemoteLog(HeadWriter):
             self._check(self.head)
 
     async def cut_back(self) -> None:
-        """Drops from the manifest the pieces that diverge from the local log.
+        """Drops from the manifest the uploaded objects that diverge from the local log.
 
         Call it only if the local log has all of the partition's records.
         """
@@ -188,11 +190,15 @@ class RemoteLog(HeadWriter):
     # -- uploading -------------------------------------------------------------------------------------------
 
     def due(self, flush: bool = False) -> bool:
-        """Whether a full piece or a closed segment awaits upload. With `flush`, any stable record counts."""
-        log, start = self.log, max(self.end, self._log_start())
+        """Whether an upload is due: there are enough records for an object of full size, or a closed segment
+        is not uploaded yet. With `flush`, any committed record outside an open transaction is enough.
+        """
+        log = self.log
+        start = max(self.end, self._log_start())
         if start >= log.log_end_offset:
             return False
-        bound, loaded = uploadable_end(log), log.usable()
+        bound = uploadable_end(log)
+        loaded = log.usable()
         if flush:
             return start < log.stable_end(log.high_watermark())
         if start >= bound:
@@ -208,7 +214,9 @@ class RemoteLog(HeadWriter):
         return self.log.reader.bytes_available(start, end, size) >= size
 
     async def upload(self, flush: bool = False) -> bool:
-        """Uploads one piece and adds it to the manifest, if an upload is due. Returns whether it did."""
+        """Uploads one object with the next batches and adds it to the manifest, if an upload is due. Returns
+        whether it did.
+        """
         log = self.log
         if not self.due(flush):
             return False
@@ -219,12 +227,14 @@ class RemoteLog(HeadWriter):
         async with self.store.uploading if large else nullcontext(), self._changing():
             await self._advance(self._log_start())
             # An upload without a slot for large ones must stay small, even if the estimate was low.
-            start, limit = self.end, min(self.store.sizes.piece_bytes, LONG_MAX if large else 2 * LARGE_BYTES)
+            start = self.end
+            limit = min(self.store.sizes.piece_bytes, LONG_MAX if large else 2 * LARGE_BYTES)
             cut = await cut_piece(log, start, bound, limit) if start < bound else None
             if cut is None:
                 return False
             epochs = self._epochs(self.start, cut.end_offset)
-            end, last_batch = cut.end_offset, await batch_mark(log, cut.end_offset - 1)
+            end = cut.end_offset
+            last_batch = await batch_mark(log, cut.end_offset - 1)
             piece = await self._put_cut(start, cut)
             await self._replace(start, end, [piece], end=end, epochs=epochs, last_batch=last_batch)
         return True
@@ -239,7 +249,9 @@ class RemoteLog(HeadWriter):
         """Re-uploads the remote part from the compacted local log. Returns False if compaction interfered."""
         async with self.store.uploading, self._changing():
             await self._advance(self._log_start())
-            at, new, segments = self.start, [], []
+            at = self.start
+            new = []
+            segments = []
             while at < self.end:
                 cut = await cut_piece(self.log, at, self.end, self.store.sizes.piece_bytes)
                 if cut is None:
@@ -285,7 +297,8 @@ class RemoteLog(HeadWriter):
                 )
             if footer.wrong_timestamps:
                 blocks = tuple(block._replace(max_timestamp=old.max_timestamp) for block in blocks)
-            name, footer = self._name(old.base_offset), replace(footer, blocks=blocks)
+            name = self._name(old.base_offset)
+            footer = replace(footer, blocks=blocks)
             new, content = describe(name, old.base_offset, old.end_offset, footer, position, header)
             await self._put(new, data, content)
             await self._replace(old.base_offset, old.end_offset, [new])
@@ -295,7 +308,9 @@ class RemoteLog(HeadWriter):
     # -- the log start offset --------------------------------------------------------------------------------
 
     async def advance_start(self, offset: int) -> None:
-        """Saves a log start offset, at most the high watermark. The remote end is raised to it if lower."""
+        """Saves a new log start offset in the manifest, and drops the uploaded objects below it. The offset
+        must not exceed the high watermark. If the uploaded data ends below it, uploads continue from it.
+        """
         self._asked_start = max(self._asked_start, offset)
         try:
             if self.log.durable_end < offset <= self.log.high_watermark():
@@ -317,7 +332,9 @@ class RemoteLog(HeadWriter):
 
     async def retention_start(self) -> int:
         """The log start offset that retention.ms and retention.bytes allow. It is at most the remote end."""
-        log, config, head = self.log, self.log.config, self.head
+        log = self.log
+        config = self.log.config
+        head = self.head
         # A backup without tiering follows local retention: its size may include compacted-away records.
         two_tiers = config.remote_storage_enable or self._log_start() < log.log_start_offset
         if not (config.deletes and two_tiers and self.taken and self.fits()):
@@ -337,21 +354,25 @@ class RemoteLog(HeadWriter):
 
         if self._oldest is None or self._oldest[0].pages[:1] != head.pages[:1] or not head.pages:
             self._oldest = head, await self.piece_at(0)  # Cached, so that idle checks read no page.
-        start, piece = head.start, self._oldest[1]
+        start = head.start
+        piece = self._oldest[1]
         while piece is not None:
             is_expired = await expired(piece)
             if piece.end_offset > log.high_watermark() or (piece.size and not is_expired):
                 break
             # An unexpired piece here is empty. It is deleted with a later one, like a segment.
             if is_expired:
-                start, excess = piece.end_offset, excess - piece.size
+                start = piece.end_offset
+                excess = excess - piece.size
             piece = await self.piece_at(piece.end_offset)
         if start > head.start:
             self._upload_times.clear()
         return start
 
     async def _time_of(self, piece: Piece) -> int:
-        """Returns a piece's largest timestamp, or its object's upload time if the piece has no timestamp."""
+        """Returns an uploaded object's largest record timestamp, or its upload time if its records have
+        none.
+        """
         if piece.max_timestamp >= 0:
             return piece.max_timestamp
         if (key := self.key(piece)) not in self._upload_times:

@@ -85,7 +85,8 @@ class S3Bucket:
             ".amazonaws.com"
         )
         self._threads = threads = LoopThreads(asyncio.get_running_loop())
-        self._reader, self._writer = _S3Process(config), _S3Process(config)
+        self._reader = _S3Process(config)
+        self._writer = _S3Process(config)
         downloads = threads.worker("download", DOWNLOADS_MAX)
         self._lanes = {
             "upload": (threads.worker("upload", UPLOADS_MAX), self._writer),
@@ -164,7 +165,8 @@ class S3Bucket:
         return {"EU": "eu-west-1"}.get(region, region) or ("us-east-1" if self._at_aws else None)
 
     async def _listing(self, prefix: str, **query: str) -> tuple[Sequence[Any], Sequence[str]]:
-        objects, folders = [], []
+        objects = []
+        folders = []
         while True:
             page, _ = await self._call("small", "list", prefix, (), Prefix=self._prefix + prefix, **query)
             more_objects, more_folders, token = page
@@ -200,7 +202,8 @@ class S3Bucket:
                 raise OSError("the request to the bucket was cancelled, as the broker stops")
             (error, value), data = await on_worker(self._threads, worker, ask)
         except OSError as lost:
-            error, value = "NoVerdict", f"the worker process failed: {lost}"
+            error = "NoVerdict"
+            value = f"the worker process failed: {lost}"
         finally:
             abandoned = True  # A cancelled call that is still queued for a thread is skipped.
         if error == "Redirected":
@@ -250,7 +253,8 @@ class _S3Process:
 
     def _end(self) -> None:
         if self._running is not None:
-            (process, control), self._running = self._running, None
+            (process, control) = self._running
+            self._running = None
             control.close()
             process.kill()
             process.wait()

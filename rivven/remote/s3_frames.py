@@ -1,4 +1,9 @@
-"""The framing of requests and responses between the broker and an S3 worker process: JSON, then bytes."""
+"""The framing of requests and responses between the broker and an S3 worker process: JSON, then bytes.
+
+A frame is the size of the JSON (4 bytes), the size of the body (8 bytes), the JSON and the body. The body is
+an object's content, which is thus never encoded. Both sides use blocking sockets, each call on its own
+thread.
+"""
 
 from __future__ import annotations
 

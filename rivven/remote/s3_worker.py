@@ -39,7 +39,9 @@ _PASSING: Final = ("RequestTimeout", "BadDigest", "IncompleteBody")
 """The S3 error codes of a request that was damaged in transit, and may succeed if it is repeated."""
 _LARGE_BYTES: Final = 1 << 20
 _UPLOAD_NICENESS: Final = 10
-"""Uploads get a low priority, lest they slow producers: a piece's MD5 costs more CPU than storing it did."""
+"""The niceness of a thread that uploads a large object. Its MD5 costs more CPU time than storing the records
+did, so at normal priority it would slow producers.
+"""
 
 
 class _Redirected(Exception):
@@ -112,7 +114,9 @@ class S3Calls:
 
     def _new_client(self) -> Any:
         settings = self._settings
-        region, seconds, endpoint = settings["region"], settings["timeout_secs"], settings["endpoint_url"]
+        region = settings["region"]
+        seconds = settings["timeout_secs"]
+        endpoint = settings["endpoint_url"]
         limits = ClientConfig(
             connect_timeout=seconds,
             read_timeout=seconds,
@@ -248,7 +252,8 @@ def _refusal(error: ClientError, *, conditional: bool) -> list[str]:
 
 
 def main() -> None:
-    calls, control = S3Calls(json.loads(sys.argv[1])), socket.socket(fileno=0)
+    calls = S3Calls(json.loads(sys.argv[1]))
+    control = socket.socket(fileno=0)
     with contextlib.suppress(OSError):
         while descriptors := socket.recv_fds(control, 1, 1)[1]:
             threading.Thread(target=calls.serve, args=(socket.socket(fileno=descriptors[0]),)).start()

@@ -4,6 +4,10 @@ object (*head*). No I/O.
     signed head    "RVRS" | id of the remote key 16 | HMAC-SHA-256 32 | the head
 
 The head holds the digest of every page and footer, so its signature covers the whole manifest.
+
+A *piece* is an uploaded object with batches and a checksummed *footer*, and *pages* list older pieces. The
+*remote key* is the topic's key for its data in the bucket. It signs the head, and wraps each segment's data
+key.
 """
 
 from __future__ import annotations
@@ -28,9 +32,10 @@ class PieceKeys(Protocol):
     """The keys of one partition's objects. KeyUnavailable means retry later; its message gives the cause."""
 
     async def admit(self, header: SegmentHeader | None) -> bytes:
-        """Checks that a segment may be uploaded; call it before each upload. `header` is None if plain.
+        """Checks that a segment with this encryption header may be uploaded. Call it before each upload.
 
-        Returns the manifest's header, with the data key wrapped by the remote key; empty for a plain piece.
+        Returns the header to store in the manifest, with its data key wrapped by the topic's key for remote
+        data. For an unencrypted segment `header` is None, and the result is empty.
         """
 
     async def sign(self, content: bytes) -> bytes:

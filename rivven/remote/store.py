@@ -43,9 +43,11 @@ OWNER_BYTES_MAX = 4096
 CHANGES_MAX = 16
 """The most partitions of a node that may change their manifests concurrently."""
 LARGE_UPLOADS_MAX = 4
-"""The most partitions of a node that may hold a large piece in memory for upload at once."""
+"""The most partitions of a node that may hold a large object in memory for upload at once."""
 REMEMBERED_BYTES_MAX = 4 << 20
-"""The limit of the page and footer cache, in stored bytes. Decoded, they take about eight times as much."""
+"""The limit of the cache of manifest pages and object footers, in stored bytes. Decoded, they take about
+eight times as much.
+"""
 STALE_SECONDS = 900
 """A fault of an action, such as listing, is cleared once it has not recurred for this long, since nothing may
 be retrying that action.
@@ -70,7 +72,9 @@ class BucketChange(Enum):
     """The kind of a write to the bucket. It decides which checks the write fence makes first."""
 
     PIECE = auto()
-    """Uploads a piece or page under a new name. The object has no effect until a manifest head lists it."""
+    """Uploads batches, or a manifest page, under a new key. The object has no effect until the manifest lists
+    it.
+    """
     HEAD = auto()
     DELETION = auto()
     BACKUP = auto()
@@ -80,7 +84,9 @@ class BucketChange(Enum):
 
 
 class WriteFence(Protocol):
-    """The part of `features.tiered_storage.fence.Fence` that this package uses."""
+    """The guard that keeps an old copy or a clone of this cluster from writing to the bucket.
+    `features.tiered_storage.fence.Fence` implements it.
+    """
 
     admitted: bool
     superseded: bool
@@ -243,7 +249,7 @@ class RemoteStore:
             return await self.pace.write([key], put)
 
     async def put(self, key: str, parts: Sequence[Body]) -> None:
-        """Write an object whose name is used only once, or a heartbeat."""
+        """Writes an object unconditionally: one whose key is used only once, or the backup's heartbeat."""
         await self._permit(BucketChange.HEARTBEAT if key.startswith(BACKUP_FOLDER) else BucketChange.PIECE)
         with self.reporting("uploading"):
             await self.pace.write([key], partial(self.bucket.put, key, parts))
@@ -264,7 +270,9 @@ class RemoteStore:
             return [found.key for found in await self.bucket.list(prefix)]
 
     async def decoded(self, key: str, start: int, size: int, decode: Callable[[bytes], T]) -> T:
-        """Returns a decoded page or footer, from the cache if possible. `decode` may raise Altered."""
+        """Downloads and decodes a manifest page or an object's footer, unless it is cached. `decode` may
+        raise Altered.
+        """
         if key in self._remembered:
             self._remembered.move_to_end(key)
             known: T = self._remembered[key][0]
@@ -280,5 +288,5 @@ class RemoteStore:
         return value
 
     def remembered(self, key: str) -> Any:
-        """Returns the cached page or footer for `key`, or None. Makes no request."""
+        """Returns the cached manifest page or object footer for `key`, or None. Makes no request."""
         return self._remembered.get(key, (None,))[0]

@@ -56,7 +56,8 @@ class Access:
         subject = self.subject
         if subject is None:
             return False
-        chain, action = self._chain, Action(operation, resource_type, name)
+        chain = self._chain
+        action = Action(operation, resource_type, name)
         decision = chain.decide(subject, action)
         if decision.allowed:
             chain.observer.decided(subject, action, decision)
@@ -64,7 +65,8 @@ class Access:
 
     def sees(self, operation: Operation, resource_type: ResourceType, name: str) -> bool:
         """Whether the subject may perform `operation` on the named resource. The decision is not audited."""
-        self.used, subject = True, self.subject
+        self.used = True
+        subject = self.subject
         action = tuple.__new__(Action, (operation, resource_type, name))
         return subject is not None and self._chain.decide(subject, action).allowed
 
@@ -72,7 +74,9 @@ class Access:
         """Whether the subject may perform all the actions. Only then are the decisions audited; otherwise the
         caller must check each action separately.
         """
-        subject, chain, decided = self.subject, self._chain, []
+        subject = self.subject
+        chain = self._chain
+        decided = []
         if subject is None:
             return False
         for action in actions:
@@ -88,7 +92,8 @@ class Access:
         """Whether the subject may perform the action. A grant is audited, but a denial is not. Every repeated
         Produce calls this.
         """
-        subject, chain = self.subject, self._chain
+        subject = self.subject
+        chain = self._chain
         if subject is None or not (decision := chain.decide(subject, action)).allowed:
             return False
         chain.observer.decided(subject, action, decision)
@@ -101,7 +106,9 @@ class Access:
         return self.probe(operation, ResourceType.CLUSTER, CLUSTER_NAME)
 
     def vetoed(self, operation: Operation, resource_type: ResourceType, name: str) -> bool:
-        """Whether an operator's policy forbids the action, overriding a tenant's cluster permission."""
+        """Whether a policy of the cluster's operator forbids the action. Such a policy overrides a tenant's
+        permission on the cluster, which would otherwise cover the resource.
+        """
         return self.subject is None or self._chain.vetoes(
             self.subject, Action(operation, resource_type, name)
         )
@@ -127,7 +134,8 @@ class Access:
         if subject is None:
             return _NOBODY
         # Action's own constructor is Python code, and slower.
-        chain, action = self._chain, tuple.__new__(kind, (operation, resource_type, name))
+        chain = self._chain
+        action = tuple.__new__(kind, (operation, resource_type, name))
         decision = chain.decide(subject, action)
         chain.observer.decided(subject, action, decision)
         return decision

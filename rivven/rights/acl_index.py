@@ -143,7 +143,9 @@ class AclIndex:
     def matching(
         self, principals: Iterable[str], host: str, resource_type: ResourceType, name: str
     ) -> list[AclBinding]:
-        """Rules about the named resource for any of the principals (or everyone) from `host`."""
+        """Returns the ACLs on the named resource that apply to any of the principals, or to everyone, from
+        `host`.
+        """
         found: list[AclBinding] = []
         for patterns in self._groups(principals, host, resource_type):
             found.extend(patterns.matching(name))

@@ -110,7 +110,8 @@ class Adviser:
 
     def _by_role(self, member: str, action: Action, may_create: bool) -> Iterator[Remedy]:
         """Suggests an existing role that allows exactly the action, or else, if `may_create`, a new one."""
-        allows, who = f"allows {_described(action)}", shell_word(member)
+        allows = f"allows {_described(action)}"
+        who = shell_word(member)
         for role in self._roles.roles():
             if _allows_exactly(role, action) and not self._named(role.name):
                 words = f"-- {role.name}" if role.name.startswith("-") else role.name
@@ -162,7 +163,8 @@ def _rule(member: str, action: Action, host: str) -> Remedy:
     if WILDCARD in action.resource_name:
         command += " --pattern literal"
     if host != WILDCARD:
-        text, command = f"{text}, only from {host}", f"{command} --host {shell_word(host)}"
+        text = f"{text}, only from {host}"
+        command = f"{command} --host {shell_word(host)}"
     return Remedy("acl", text, command, host)
 
 

@@ -158,7 +158,8 @@ def start_shadow(
     if policies is not None:
         settings = replace(settings, policies=lambda: policies.rules)
         tasks.spawn(policies.watch(), "policies of the candidate")
-    rules, acl = parts.rules, None
+    rules = parts.rules
+    acl = None
     if wanted.acl.file is not None:
         acl = AclFile(wanted.acl.file, metrics)
         acl.open()
@@ -194,7 +195,8 @@ def start_shadow(
 
 
 def _event(difference: Difference) -> AuditEvent:
-    subject, action = difference.subject, difference.action
+    subject = difference.subject
+    action = difference.action
     return AuditEvent(
         AUTHORIZATION,
         action_word(action.operation, action.resource_type),

@@ -155,7 +155,8 @@ class AuthorizerChain:
         """All engines with their names, starting with those whose decisions may be cached."""
         # Without a stamp nothing would tell that an answer is stale, so no engine is cached.
         remembered = len(lasting) if stamp is not None else 0
-        self._lasting, self._others = self._pairs[:remembered], self._pairs[remembered:]
+        self._lasting = self._pairs[:remembered]
+        self._others = self._pairs[remembered:]
         self._by_session = bool(settled)
         """Whether the cache is keyed by `Subject.session_key` instead of `Subject.key`."""
         self._ceiling = ceiling
@@ -428,7 +429,7 @@ class AuthorizerChain:
         return answer if isinstance(known, Decision) else _no_answer(name)
 
     def _within(self, subject: Subject, action: Action, decision: Decision) -> Decision:
-        """Turn a grant into a denial if the scope of the subject's token does not include the action."""
+        """Turns a grant into a denial if the scope of the subject's token does not include the action."""
         if not decision.allowed:
             return decision
         assert subject.scope is not None

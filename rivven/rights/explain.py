@@ -255,7 +255,8 @@ class Explainer:
 
     def unlisted(self) -> list[str]:
         """Engines whose permissions cannot be listed, only asked about."""
-        engines, listed = self._chain.engines.items(), self._policies()
+        engines = self._chain.engines.items()
+        listed = self._policies()
         return [
             name
             for name, engine in engines

@@ -40,7 +40,7 @@ from rivven.rights.quotas import (
 
 PRODUCE_RECORDS: Final = "producer_record_rate"
 BUSY_LOOP: Final = "busy_loop"
-"""The name of the throttle of `features.tenants.usage.cpu_shares` in the metrics."""
+"""The metrics' name for throttling that enforces a tenant's share of CPU time on the event loop."""
 
 COUNTERS: Final[Mapping[str, str]] = {
     PRODUCE_BYTES: "produced_bytes",
@@ -63,8 +63,9 @@ THROTTLED_PART: Final = 0.25
 the node needs only slightly more, and must not take half of the rate from a busy node."""
 
 LINGER_S: Final = 30.0
-"""How long an idle rate is still reported. Only after that does it restart with an even share, so a client
-gains little by moving between nodes."""
+"""How long a node keeps reporting a rate quota that no client uses. Only after that does its share of the
+quota start again as an even one, so a client gains little by moving between nodes.
+"""
 
 DEBT_S: Final = 60.0
 """The cap on a bucket's debt, in seconds of quota. A refused request may claim billions of partitions."""
@@ -79,7 +80,9 @@ class SharedRate:
     __slots__ = ("bucket", "name", "quota", "share", "used", "used_at", "waited_s")
 
     def __init__(self, name: str, quota: float, share: float, now: float, burst: float | None = None) -> None:
-        self.name, self.quota, self.share = name, quota, share
+        self.name = name
+        self.quota = quota
+        self.share = share
         rate = quota * share
         self.bucket = TokenBucket(rate, rate * BURST_S if burst is None else burst, now)
         self.used = 0.0  # The usage since the last report.
@@ -91,7 +94,8 @@ class SharedRate:
         change would let the node exceed the quota.
         """
         self.bucket.use(0, now)
-        self.quota, self.share = quota, share
+        self.quota = quota
+        self.share = share
         self.bucket.rate = quota * share
         self.bucket.burst = self.bucket.rate * BURST_S
 
@@ -105,7 +109,8 @@ class SharedRate:
         """
         bucket = self.bucket
         if amount:
-            self.used, self.used_at = self.used + amount, now
+            self.used = self.used + amount
+            self.used_at = now
         if not (wait := bucket.use(amount, now)):
             return 0.0
         self.waited_s += wait
@@ -140,7 +145,10 @@ class Meter:
     )  # fmt: skip
 
     def __init__(self, meters: Meters, name: str, number: int, tenant: Meter | None) -> None:
-        self.meters, self.name, self.number, self.tenant = meters, name, number, tenant
+        self.meters = meters
+        self.name = name
+        self.number = number
+        self.tenant = tenant
         self.flows = tuple(map(Flow, COUNTERS))
         self.produced, self.records, self.fetched, self.busy, self.mutations = self.flows
         self.requests = self.refusals = 0
@@ -178,26 +186,33 @@ class Meter:
         return self.wait_ms(*flows)
 
     def fetch_room(self) -> float:
-        """Returns the most bytes that a Fetch may take. The longest throttle time must repay them, or large
-        responses on many connections would exceed the quota."""
-        now, room = self.meters.now(), math.inf
+        """Returns the most bytes that a Fetch response may have under the tenant's quotas. The longest
+        throttle time must be enough to pay for them, or large responses on many connections would exceed the
+        quota.
+        """
+        now = self.meters.now()
+        room = math.inf
         for rate in self._rates_of(self.fetched, now):
             rate.owes(now)
             room = min(room, rate.bucket.level + rate.quota * WAIT_MAX_S)
         return room
 
     def wait_ms(self, *flows: Flow, told: bool = True) -> int:
-        """Charge the flows' new usage to the token buckets, and return the throttle time in milliseconds.
+        """Charges the new usage of these counters to their token buckets, and returns the throttle time in
+        milliseconds.
 
         Pass `told=False` if no response reports the throttle time; it is then left out of the metrics.
         """
-        now, longest, cause = self.meters.now(), 0.0, ""
+        now = self.meters.now()
+        longest = 0.0
+        cause = ""
         self.meters.active[self] = now
         for flow in flows:
             if flow.total >= flow.until:
                 wait, name = self._charge(flow, now)
                 if wait > longest:
-                    longest, cause = wait, name
+                    longest = wait
+                    cause = name
         if longest and told:
             self.throttled_s += longest
             self.meters.throttled(cause, longest)
@@ -209,10 +224,13 @@ class Meter:
         """
         amount = flow.total - flow.charged
         flow.charged = flow.total
-        longest, cause, slack = 0.0, "", math.inf
+        longest = 0.0
+        cause = ""
+        slack = math.inf
         for rate in self._rates_of(flow, now):
             if (wait := rate.use(amount, now)) > longest:
-                longest, cause = wait, rate.name
+                longest = wait
+                cause = rate.name
             slack = min(slack, rate.bucket.level, rate.bucket.rate * SLACK_S)
         # The next charge is due before any bucket could run dry. With a bucket in debt, it is due at once.
         flow.until = flow.total + slack
@@ -315,7 +333,9 @@ class Meter:
 
 
 class Meters:
-    """The meters of one node, and its side of the exchange with the `QuotaAllocator`."""
+    """The usage meters of all tenants and namespaces on one node. It reports their usage to the controller,
+    and applies the quota shares that the controller grants.
+    """
 
     def __init__(
         self,
@@ -323,7 +343,9 @@ class Meters:
         throttled: Callable[[str, float], None],
         refused: Callable[[str], None],
     ) -> None:
-        self.now, self.throttled, self.refused = now, throttled, refused
+        self.now = now
+        self.throttled = throttled
+        self.refused = refused
         self.even_share = 1.0
         """The initial share of a rate quota, until the controller grants one."""
         self.by_number: dict[int, Meter] = {}
@@ -340,11 +362,14 @@ class Meters:
         self._closed: set[int] = set()
         """The numbers of deleted tenants and namespaces, kept until the controller has been told."""
         # The name and version of the allocator that answered last. Without a name, a report has all meters.
-        self._book, self._seen, self._reported_at = "", 0, now()
+        self._book = ""
+        self._seen = 0
+        self._reported_at = now()
 
     def open(self, name: str, number: int, quotas: Mapping[str, float], tenant: Meter | None) -> Meter:
         meter = self.by_number[number] = Meter(self, name, number, tenant)
-        meter.quotas, meter.elsewhere = quotas, self.elsewhere.get(number, {})
+        meter.quotas = quotas
+        meter.elsewhere = self.elsewhere.get(number, {})
         meter.full = meter.refusal("storage")
         return meter
 
@@ -352,7 +377,8 @@ class Meters:
         """Remove the meter of a deleted tenant or namespace."""
         for name, amount in list(meter.here.items()):
             meter.add(name, -amount)
-        meter.quotas, meter.tenant = {}, None  # Later releases must not reduce the tenant's sums twice.
+        meter.quotas = {}
+        meter.tenant = None  # Later releases must not reduce the tenant's sums twice.
         del self.by_number[meter.number]
         self.elsewhere.pop(meter.number, None)
         self.active.pop(meter, None)
@@ -364,7 +390,8 @@ class Meters:
         that have changed. If no answer comes, the caller need not undo anything.
         """
         now = self.now()
-        seconds, self._reported_at = max(now - self._reported_at, REPORT_S / 10), now
+        seconds = max(now - self._reported_at, REPORT_S / 10)
+        self._reported_at = now
         for meter in self.active:
             meter.settle(now)
         self.unreported.update(self.active)
@@ -388,7 +415,8 @@ class Meters:
     def granted(self, report: UsageReport, grant: UsageGrant) -> None:
         """Apply the controller's grant: this node's new shares, and the other nodes' totals."""
         now = self.now()
-        self._book, self._seen = grant.book, grant.version
+        self._book = grant.book
+        self._seen = grant.version
         # The controller has this report now. Figures that changed while it was on its way stay unreported.
         self._closed -= report.figures.keys()
         self.unreported = {

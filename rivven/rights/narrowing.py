@@ -36,9 +36,10 @@ _RBAC_BITS = bits(RBAC_ACTIONS.values())
 
 
 def rights_of(grants: Iterable[Grant], *, implied: bool) -> Rights:
-    """Returns operation bits by pattern, with implied operations such as Describe only if `implied`.
+    """Converts grants to a bit field of operations for each resource pattern.
 
-    Requested rights leave them out, or publishing and subscribing would overlap in Describe.
+    Implied operations, such as Describe with Read, are included only if `implied`. Requested permissions
+    leave them out, or a request to produce and a permission to consume would overlap in Describe.
     """
     rights: Rights = {}
     for operation, pattern in grants:

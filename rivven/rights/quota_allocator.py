@@ -57,7 +57,9 @@ class UsageReport(Struct, frozen=True):
 
     book: str
     seen: int
-    """The allocator's version up to which the node has received the other nodes' totals."""
+    """The version of the controller's usage records up to which this node has received the other nodes'
+    totals.
+    """
     rates: dict[int, dict[str, RateUse]]
     figures: dict[int, Figures]
 
@@ -95,7 +97,9 @@ class QuotaAllocator:
     """
 
     def __init__(self, name: str, sums: Collection[str], now: float) -> None:
-        self._name, self._sums, self._opened = name, sums, now
+        self._name = name
+        self._sums = sums
+        self._opened = now
         self._reported: dict[int, Collection[tuple[int, str]]] = {}
         """The rates in the last report of each node."""
         self._rates: dict[tuple[int, str], dict[int, RateUse]] = {}
@@ -148,7 +152,8 @@ class QuotaAllocator:
         """Returns a node's new share. It grows only by the fraction that no other node holds, so that the
         shares do not add up to more than the quota, and it does not grow beyond `most`.
         """
-        own, least = uses[node], RESERVE / nodes
+        own = uses[node]
+        least = RESERVE / nodes
         demands = {each: 1.0 if use.throttled else use.used * HEADROOM + least for each, use in uses.items()}
         parts = divide(1.0, demands)
         # What nobody asks for is spread evenly, so that any node can speed up before its next report.

@@ -56,7 +56,9 @@ class RequestRate(NamedTuple):
 
 
 class RequestRates(Struct, frozen=True):
-    """The configured limits on requests (``rate_limiting``, ``limits.rate_limit_per_ip``); None = none."""
+    """The configured limits on request rates (``rate_limiting``, ``limits.rate_limit_per_ip``). None means no
+    limit.
+    """
 
     everybody: RequestRate | None = None
     per_client: RequestRate | None = None
@@ -76,7 +78,7 @@ class Limit(NamedTuple):
 
 
 class TokenBucket:
-    """An allowance that may go into debt. A client waits until the debt is repaid."""
+    """A token bucket whose level may become negative. A client then waits until it has refilled to zero."""
 
     __slots__ = ("at", "burst", "level", "rate")
 
@@ -86,7 +88,7 @@ class TokenBucket:
         self.at = now
 
     def use(self, amount: float, now: float) -> float:
-        """Take `amount`; returns the seconds until the allowance is out of debt (0 = go on)."""
+        """Takes `amount` from the bucket. Returns the seconds for which the client must wait, or 0."""
         rate = self.rate
         self.level = min(self.burst, self.level + max(0.0, now - self.at) * rate) - amount
         self.at = now
@@ -102,7 +104,8 @@ class Allowances:
         self._known: OrderedDict[tuple[str, ...], TokenBucket] = OrderedDict()
 
     def use(self, key: tuple[str, ...], rate: float, burst: float, amount: float, now: float) -> float:
-        """Take `amount`; returns the seconds until the allowance is out of debt (0 = go on).
+        """Takes `amount` from the token bucket `key`. Returns the seconds for which the client must wait, or
+        0.
 
         A changed rate resets this bucket and cancels its debt. Other buckets are not affected.
         """
@@ -243,7 +246,9 @@ def resolve(
     table: Mapping[QuotaEntity, Mapping[str, float]], key: str, user: str, client_id: str
 ) -> Limit | None:
     """The quota of `key` that applies to a user's client, None without one."""
-    pair, of_user, of_client = ("both", user, client_id), ("user", user), ("client-id", client_id)
+    pair = ("both", user, client_id)
+    of_user = ("user", user)
+    of_client = ("client-id", client_id)
     # Each level is (the entity that has the quota, the key of the bucket to charge). None means the default.
     levels: tuple[tuple[QuotaEntity, tuple[str, ...]], ...] = (
         ((("client-id", client_id), ("user", user)), pair),

@@ -115,7 +115,8 @@ class _Scope:
     """A token's scope in compiled form: the permissions that it lists, and the roles that it names."""
 
     def __init__(self, entries: tuple[str, ...], in_namespace: bool) -> None:
-        permits, roles = [], []
+        permits = []
+        roles = []
         for entry in entries:
             parsed = parse_entry(entry)
             if isinstance(parsed, Permit):

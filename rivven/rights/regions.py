@@ -87,7 +87,8 @@ class RegionGuard:
     ) -> RivvenError:
         """Report a refusal, unless it was reported lately, and return it as an error."""
         if (now := self._clock.monotonic()) - self._began >= QUIET_SECONDS:
-            self._began, self._reported = now, {}
+            self._began = now
+            self._reported = {}
         tenant = tenant_of(realm)
         reported = self._reported.setdefault(tenant, set())
         if (resource, reason) in reported or len(reported) >= REFUSALS_MAX:

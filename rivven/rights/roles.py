@@ -134,7 +134,7 @@ class Memberships(Protocol):
 
 
 class NoRoles:
-    """`Memberships` where roles do not exist."""
+    """An implementation of `Memberships` in which no user has any role."""
 
     version = 0
 
@@ -175,7 +175,8 @@ def _below(store: Store, above: Store) -> Store:
 
     def current() -> RoleStore | None:
         nonlocal joined
-        own, tenant = store(), above()
+        own = store()
+        tenant = above()
         if own is None or tenant is None:
             return None
         if joined is None or joined.own is not own or joined.tenant is not tenant:
@@ -231,7 +232,8 @@ class RoleDirectory:
     def version(self) -> int:
         """Rises whenever a role, a binding or a user has changed."""
         # This runs twice per decision, so check for changes here before calling `_refresh`.
-        store, users = self._store(), self._users
+        store = self._store()
+        users = self._users
         if (
             store is None
             or store is not self._seen
@@ -248,7 +250,8 @@ class RoleDirectory:
         Undefined roles are included, because rules and policies may name them.
         """
         self._refresh()
-        known, key = self._compiled.of_user, (user, groups)
+        known = self._compiled.of_user
+        key = (user, groups)
         found = known.get(key)
         if found is None:
             if len(known) >= REMEMBERED_MAX:
@@ -263,7 +266,7 @@ class RoleDirectory:
         return [found[name] for name in sorted(found)]
 
     def find(self, name: str) -> Role | None:
-        """The role of that name; in a namespace that has none, its tenant's."""
+        """Returns the role of that name, or None. A namespace that does not define it gets its tenant's."""
         return next(iter(self.parts_of(name)), None)
 
     def parts_of(self, name: str) -> list[Role]:
@@ -335,7 +338,8 @@ class RoleDirectory:
         """Recompile the roles if a source has changed. A change of users only drops the cached
         memberships.
         """
-        store, users = self._store(), self._users
+        store = self._store()
+        users = self._users
         stored = -1 if store is None else store.version
         of_users = -1 if users is None else users.version
         # A rebuilt image restarts its version numbers, so the object is compared too.
@@ -348,7 +352,9 @@ class RoleDirectory:
             self._compile(store)
         self._compiled.of_user = {}
         self._version += 1
-        self._seen, self._seen_stored, self._seen_users = store, stored, of_users
+        self._seen = store
+        self._seen_stored = stored
+        self._seen_users = of_users
         self._seen_generation = self._generation
 
     def _compile(self, store: RoleStore | None) -> None:

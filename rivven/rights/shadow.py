@@ -28,7 +28,9 @@ SLICE_S, PAUSE_S = 0.002, 0.02
 """The length of a time slice for comparing decisions, and of the pause between slices."""
 
 KNOWN_MAX = 10_000
-"""The most differences kept for deduplication. An evicted one is recorded again."""
+"""How many differences between live and candidate rules are remembered, so that each is recorded only once.
+One that was evicted is recorded again.
+"""
 
 RECORDS_PER_MINUTE = 60
 """The rate limit on recording new differences, as clients choose the names. Metrics count them all."""
@@ -100,16 +102,19 @@ class Shadow:
 
     def compare_some(self) -> None:
         """Compare queued decisions for at most SLICE_S."""
-        queue, clock = self._queue, self._clock
+        queue = self._queue
+        clock = self._clock
         if not queue:
             return
         if self._candidate.version != self._candidate_version:
             self._candidate_version = self._candidate.version
             self._known.clear()  # With changed rules, every difference is news again.
         began = clock.monotonic()
-        end, minute = began + SLICE_S, int(began // 60)
+        end = began + SLICE_S
+        minute = int(began // 60)
         if minute != self._minute:
-            self._minute, self._records = minute, 0
+            self._minute = minute
+            self._records = 0
         while queue:
             self._compare(*queue.popleft())
             if clock.monotonic() >= end:

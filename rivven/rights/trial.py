@@ -174,7 +174,8 @@ class Candidate:
         operation, resource_type, name = question.action
         if question.principal.kind != USER or not is_valid(operation, resource_type):
             return TrialAnswer(_NOT_IN_SCHEMA)
-        user, groups = question.principal.name, question.groups or ()
+        user = question.principal.name
+        groups = question.groups or ()
         roles = self._roles.roles_of(user, groups)
         asker = Asker(user, groups, roles, question.scope, context_of(question.context))
         # This loop only looks for unknowns that matter. It ends once the answer is certain, and the broker's
@@ -212,7 +213,8 @@ class Candidate:
             read = _LACKING.search(reason)
             if read and read[1] in unknown:
                 lacking.setdefault(name, set()).add(f"context.{read[1]}")
-        unsure, names = [], dict[str, None]()
+        unsure = []
+        names = dict[str, None]()
         for policy in _reaching(rules, question, asked):
             found = lacking.get(policy.id, set()) | self._silently(policy, question, unknown)
             if found:
@@ -261,11 +263,13 @@ def _looked_at(acls: Iterable[AclBinding]) -> dict[ResourceType, set[str]]:
 
 def _reaching(rules: CompiledPolicies, question: Question, asked: Operation) -> Iterator[Policy]:
     """Returns the Cedar policies whose scope can match the authorization request."""
-    action, kind = ACTIONS[asked], RESOURCES[question.action.resource_type]
+    action = ACTIONS[asked]
+    kind = RESOURCES[question.action.resource_type]
     for policy in rules.book.policies.values():
         if not can_match(policy.json, action):
             continue
-        who, target = policy.principal.uid, policy.resource
+        who = policy.principal.uid
+        target = policy.resource
         if who is not None and who[0] == USER and who[1] != question.principal.name:
             continue
         if not target.reaches_type(kind):

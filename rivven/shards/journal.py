@@ -67,10 +67,11 @@ class _Append:
 
 
 class PartitionJournal(Journal):
-    """Implements `machine.journal.Journal` over a `PartitionStore`. It belongs to the event loop.
+    """Stores a coordinator's events in one partition of its internal topic. It belongs to the event loop.
 
-    `index_key` is the key of its indexes, which no command can write. Without one it writes none. Journals
-    with the same `turns` share one time slice in each turn of the loop while they load.
+    `index_key` is the record key of the indexes that speed up a load, and no command can write it. Without
+    one, no index is written. Journals with the same `turns` share one time slice in each turn of the loop
+    while they load.
     """
 
     def __init__(
@@ -98,7 +99,9 @@ class PartitionJournal(Journal):
         self._written = 0
         """Batches in the log that are not committed yet."""
         self._refused: list[_Append] = []
-        """Appends that fail as soon as everything before them is committed."""
+        """The appends that cannot be written because the log has refused a write. They fail as soon as
+        everything before them is committed.
+        """
         self._refusal: RivvenError | None = None
         """The error with which the log refused a write, for as long as the journal fails new appends because
         of it.
@@ -125,7 +128,8 @@ class PartitionJournal(Journal):
         loader = Loader(store, end, live, TimeSlice(self._turns, None))
         async for record in loader.records():
             yield record
-        self.records_read, self.records_loaded = loader.records_read, len(live)
+        self.records_read = loader.records_read
+        self.records_loaded = len(live)
         if self._index_key is not None:
             self._indexer = Indexer(store, self._index_key, self._clock, live, end, loader.tail)
 
@@ -167,13 +171,15 @@ class PartitionJournal(Journal):
 
     def _write(self) -> None:
         """Write the appends of this loop iteration, in as few batches as the size limit allows."""
-        appends, self._unwritten = self._unwritten, []
+        appends = self._unwritten
+        self._unwritten = []
         batch: list[_Append] = []
         size = 0
         for append in appends:
             if batch and size + append.size > BATCH_BYTES_MAX:
                 self._write_batch(batch)
-                batch, size = [], 0
+                batch = []
+                size = 0
             batch.append(append)
             size += append.size
         if batch:
@@ -245,7 +251,8 @@ class PartitionJournal(Journal):
         """Fail the refused appends, and all that are made before their callers learn of the failure."""
         error = self._refusal
         assert error is not None
-        refused, self._refused = self._refused, []
+        refused = self._refused
+        self._refused = []
         for append in refused:
             append.fail(error)
         # Callbacks run in the order in which futures are settled: this one after all of theirs.

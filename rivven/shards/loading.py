@@ -104,7 +104,8 @@ class Loader:
 
     async def records(self) -> AsyncIterator[JournalRecord]:
         """The live records in offset order. Raises JournalCorrupt, or what reading the log raises."""
-        live, turn = self._live, self._turn
+        live = self._live
+        turn = self._turn
         # A record that a later one replaces is dropped at once, so memory holds only what is live.
         live.on_history = self._found.pop
         index = await self._newest_index()
@@ -131,7 +132,8 @@ class Loader:
 
         It searches backwards from the end, so that the search costs no more than a few times the tail.
         """
-        below, width = self._end, FIRST_WINDOW
+        below = self._end
+        width = FIRST_WINDOW
         while below > self._store.log_start_offset:
             first = max(below - width, self._store.log_start_offset)
             if (stored := await self._last_index_in(first, below)) is not None:
@@ -140,7 +142,8 @@ class Loader:
                 except ValueError as error:
                     _log.warning("an index of live records is ignored, so the whole log is read: %s", error)
                     return None
-            below, width = first, 4 * width
+            below = first
+            width = 4 * width
         return None
 
     async def _last_index_in(self, offset: int, below: int) -> bytes | None:
@@ -191,7 +194,8 @@ class Loader:
         their transaction's marker.
         """
         _check(data, position, header)
-        body, producer = batch_body(data, position, header), _producer_of(header)
+        body = batch_body(data, position, header)
+        producer = _producer_of(header)
         for span in _spans(header, body):
             offset = header.base_offset + span.offset_delta
             if offset in wanted:
@@ -214,7 +218,9 @@ class Loader:
                     await self._turn.next()
 
     async def _take_batch(self, data: bytes, position: int, header: BatchHeader) -> None:
-        """Takes all records of one batch of the tail, or ends a transaction if the batch is its marker."""
+        """Loads all records of one batch after the newest index, or ends a transaction if the batch is its
+        marker.
+        """
         _check(data, position, header)
         self.tail += tail_length(max(1, header.record_count), header.size_bytes)
         if not header.record_count:
@@ -225,7 +231,8 @@ class Loader:
                 commit = read_marker(data, position, header).commit
                 self._live.end_transaction(header.producer_id, commit=commit)
             return
-        body, producer = batch_body(data, position, header), _producer_of(header)
+        body = batch_body(data, position, header)
+        producer = _producer_of(header)
         for span in _spans(header, body):
             self._take(body, span, header.base_offset + span.offset_delta, producer)
             if self._turn.over():

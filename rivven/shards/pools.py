@@ -39,7 +39,8 @@ def charged(record: JournalRecord, principal: str, topic_id: bytes = b"") -> Jou
     if not (principal or topic_id):
         return record
     result = ChargedRecord(*record)
-    result.principal, result.topic_id = principal, topic_id
+    result.principal = principal
+    result.topic_id = topic_id
     return result
 
 
@@ -53,7 +54,8 @@ def topic_id_of(record: JournalRecord) -> bytes:
 
 def headers_of(record: JournalRecord) -> tuple[tuple[str, bytes], ...]:
     """The headers with which a record is stored."""
-    principal, topic_id = principal_of(record), topic_id_of(record)
+    principal = principal_of(record)
+    topic_id = topic_id_of(record)
     headers = ((PRINCIPAL_HEADER, principal.encode(errors="surrogatepass")),) if principal else ()
     return (*headers, (TOPIC_ID_HEADER, topic_id)) if topic_id else headers
 
@@ -81,7 +83,8 @@ def room_on_node(ledgers: Iterable[ShardLedger], principal: str, bound: int) -> 
     Growth, a failover or an upgrade can leave a principal above its share. The excess does not block others.
     """
     parts = list(ledgers)
-    held, used = sum(each.held(principal) for each in parts), sum(each.used for each in parts)
+    held = sum(each.held(principal) for each in parts)
+    used = sum(each.used for each in parts)
     tenant = tenant_of_holder(principal)
     # `held` is the principal's bytes, `own` those of its whole tenant, and `used` everybody's.
     own = sum(each.tenants.get(tenant, 0) for each in parts) if tenant else held

@@ -45,8 +45,12 @@ RELOAD_SECONDS = 5.0
 """Interval between attempts to load unreadable shards. An attempt costs one read if nothing has changed."""
 
 WRITE_PAUSE_SECONDS = 1.0
-"""How long writing commands are refused at once after the log refused a write (disk full). Each refusal makes
-the runner rebuild the deciding machine, which must not happen for every commit of every client."""
+"""How long a coordinator refuses writing commands at once after its log has refused a write, as on a full
+disk.
+
+Each refused write makes it rebuild its in-memory state, which must not happen for every commit of every
+client.
+"""
 
 COMMANDS_AT_ONCE = 50
 """How many commands of a bulk operation are decided before their write is awaited."""
@@ -131,7 +135,9 @@ class Coordinator(ABC, Generic[M]):
     contents: ClassVar[str]
     """A phrase for log messages that says what the internal topic stores."""
     index_key: ClassVar[bytes]
-    """The key of the topic's indexes of live records. Every reader of the topic must be able to parse it."""
+    """The record key of the indexes that speed up loading the internal topic. Every reader of the topic must
+    be able to parse it.
+    """
     writers: ClassVar[tuple[type, ...]]
     """The types of commands that write, and so are refused at once while the partition cannot be written."""
     refusals: ClassVar[tuple[type[RivvenError], ...]] = (EntryRefused,)
@@ -254,7 +260,8 @@ class Coordinator(ABC, Generic[M]):
         began = self._clock.monotonic()
         try:
             await shard.runner.start()
-            shard.loaded, shard.failed = True, False
+            shard.loaded = True
+            shard.failed = False
             self._report_load(index, shard.journal, self._clock.monotonic() - began)
             await self._resume(shard)
         except (RivvenError, OSError, ValueError) as error:
@@ -287,7 +294,8 @@ class Coordinator(ABC, Generic[M]):
         """Retry a shard that could not be read, because its keys may become available later."""
         await asyncio.sleep(RELOAD_SECONDS)
         fresh = self._new_shard(shard.store)
-        shard.journal, shard.runner = fresh.journal, fresh.runner
+        shard.journal = fresh.journal
+        shard.runner = fresh.runner
         await self._load(index, shard)
         if shard.loaded:
             _log.warning("%s of %s-%d are here again", self.contents, self.topic, index)

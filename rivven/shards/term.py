@@ -105,7 +105,8 @@ class Term:
     def end(self) -> None:
         """Fail the appends that still wait. They may be committed all the same."""
         self._ended = True
-        waiting, self._waiting = self._waiting, {}
+        waiting = self._waiting
+        self._waiting = {}
         for callback, timer in waiting.items():
             timer.cancel()
             callback(_ended())

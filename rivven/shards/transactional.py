@@ -48,5 +48,7 @@ class TransactionalRecord(ChargedRecord):
         topic_id: bytes = b"",
     ) -> Self:
         record = cls(key, value)
-        record.part, record.principal, record.topic_id = part, principal, topic_id
+        record.part = part
+        record.principal = principal
+        record.topic_id = topic_id
         return record

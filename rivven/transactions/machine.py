@@ -138,7 +138,7 @@ class MarkersPending(TransactionRefused):
 
 
 class NeedsProducerId(TransactionRefused):
-    """The command must be repeated with a `fresh_id`."""
+    """The command needs an unused producer id, and must be repeated with one as its `fresh_id`."""
 
 
 class _Timed(Struct, frozen=True):
@@ -159,7 +159,9 @@ class _Resumed(Struct, frozen=True):
 
 
 _Decided = tuple[StoredTransaction | None, Any]
-"""The result of a command: the changed transaction, if any, and the reply."""
+"""The result of a command to the transaction state machine: the changed transaction, if any, and the
+reply.
+"""
 
 
 class TransactionMachine:
@@ -176,14 +178,16 @@ class TransactionMachine:
         self.by_id: dict[str, StoredTransaction] = {}
         self.open: dict[str, StoredTransaction] = {}
         """The part of `by_id` whose transactions are ongoing, or wait for their markers."""
-        self.id_bytes, self.open_bytes = ShardLedger(), ShardLedger()
+        self.id_bytes = ShardLedger()
+        self.open_bytes = ShardLedger()
         self._by_age: dict[str, dict[str, int | None]] = {}
         """The ids of each principal, beginning with the one that has not changed for the longest time. Each
         has the monotonic time of that change, or None if it was read from the log."""
         self._resumed_ms: int | None = None
         """The monotonic time of the first wake after the log was read."""
         # Timeouts of ongoing transactions are monotonic times. Expiries of idle ids are dates.
-        self._timeouts, self._expiries = Timers[str](), Timers[str]()
+        self._timeouts = Timers[str]()
+        self._expiries = Timers[str]()
 
     def decide(self, command: Any, ticket: int | None, now: Moment) -> Outcome:
         if isinstance(command, Wake):
@@ -204,7 +208,8 @@ class TransactionMachine:
         if isinstance(event, _Resumed):
             self._resumed_ms = event.steady_ms
         elif isinstance(event, _Timed):
-            key, known = event.transactional_id, self.by_id[event.transactional_id]
+            key = event.transactional_id
+            known = self.by_id[event.transactional_id]
             self._by_age[known.principal][key] = event.steady_ms
             # A timeout begins only once, so adding partitions does not extend a transaction.
             if self._timeouts.get(key) == _LOADED:
@@ -495,7 +500,9 @@ def _end_again(command: EndTransaction, known: StoredTransaction) -> _Decided:
 
 
 def _fenced(known: StoredTransaction, former: ProducerEpoch) -> StoredTransaction:
-    """Abort with a higher epoch, so that every partition refuses late batches once it has the marker."""
+    """Returns the transaction as aborting, with a higher producer epoch, so that every partition refuses late
+    batches once it has the abort marker.
+    """
     return replace(
         known, state=State.PREPARE_ABORT, producer=_raised(known.producer), former=former, version=2
     )

@@ -170,7 +170,8 @@ class Markers:
         self, node_id: int, ended: TransactionEnded, ids: dict[_Target, UUID], wanted: Callable[[], bool]
     ) -> list[ErrorCode]:
         """Has one node write markers, and returns an error code for each partition in `ids`."""
-        targets, topic_ids = list(ids), list(ids.values())
+        targets = list(ids)
+        topic_ids = list(ids.values())
         if self._links is None or self._membership is None or node_id == self._metadata.node_id:
             return await self._write_all(ended, targets, topic_ids, wanted)
         # Below this cluster level no deleted topic is kept for undo, and older nodes do not know the field.

@@ -47,7 +47,8 @@ def encode(event: StoredTransaction | IdExpired) -> JournalRecord:
 
 def decode(record: JournalRecord) -> StoredTransaction | IdExpired:
     """Decode a record of `__transaction_state`. Raises ValueError if it is unreadable."""
-    key, data = record.key or b"", record.value
+    key = record.key or b""
+    data = record.value
     try:
         name = parse_data("TransactionLogKey", int.from_bytes(key[:2]), key, 2).transactional_id
         if data is None:

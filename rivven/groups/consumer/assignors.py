@@ -125,7 +125,9 @@ class _Shares:
         """Moves partitions from the most to the least loaded member until they differ by at most one. Returns
         whether any has moved.
         """
-        loads, takers, moved = self._loads, self._takers(), False
+        loads = self._loads
+        takers = self._takers()
+        moved = False
         yield
         givers = [(-loads[member], member) for member, held in self._held.items() if held]
         heapify(givers)

@@ -35,7 +35,8 @@ from rivven.groups.settings import name_fits
 
 
 def join(transition: ConsumerTransition, request: MemberRequest) -> JoinReply | Subscription | Unassigned:
-    command, group = request.command, transition.group
+    command = request.command
+    group = transition.group
     # Only the checks of the request itself apply, so it is checked as a first join to no group.
     if error := joining.check(replace(command, member_id=""), None, transition.settings):
         return JoinReply(error, command.member_id)
@@ -85,10 +86,12 @@ def sync(transition: ConsumerTransition, request: MemberRequest) -> SyncReply | 
 def heartbeat(
     transition: ConsumerTransition, request: MemberRequest
 ) -> ErrorCode | Subscription | Unassigned:
-    member_id, member = request.command.member_id, _caller(transition, request.command)
+    member_id = request.command.member_id
+    member = _caller(transition, request.command)
     if pending_work := transition.admit(request, member_id, member):
         return pending_work
-    duty, rejoin = transition.group.duties.get(member_id), _must_rejoin(transition.group, member_id)
+    duty = transition.group.duties.get(member_id)
+    rejoin = _must_rejoin(transition.group, member_id)
     if rejoin and duty is None:
         duty = transition.now.steady_ms + member.rebalance_timeout_ms
     transition.renew(member_id, member, duty)
@@ -97,7 +100,8 @@ def heartbeat(
 
 def leave(transition: ConsumerTransition, command: LeaveGroup) -> tuple[ErrorCode, ...]:
     """Handle LeaveGroup, which administrators also use to remove members of either protocol."""
-    errors, leaving = [], dict[str, None]()
+    errors = []
+    leaving = dict[str, None]()
     for named, instance_id in command.members:
         member_id = named or transition.group.static_member(instance_id) or ""
         try:

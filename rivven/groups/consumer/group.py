@@ -108,12 +108,14 @@ class Basis(NamedTuple):
     """The inputs from which the group's target assignment was last computed."""
 
     changes: int
-    """The group's count of membership changes (`ConsumerGroup.changes`) when the plan began."""
+    """The group's count of membership changes when the computation of its target assignment began."""
     metadata_version: object
     sizes_hash: int
-    """A hash of the partition counts that the plan used, to recognise metadata changes that do not matter."""
+    """A hash of the partition counts from which the target assignment was computed, to recognise metadata
+    changes that do not matter.
+    """
     outline: Any = None
-    """For a streams group: the task layout and hosts that the plan found (`streams.planning.Outline`)."""
+    """For a streams group: the task counts and the hosts that were computed with the target assignment."""
 
 
 class ConsumerGroup:
@@ -239,7 +241,9 @@ class ConsumerGroup:
         return [self.event(self.group_id, e.key, e.member_id, None) for e in reversed(self.events())]
 
     def apply(self, event: ConsumerStored) -> None:
-        values, member_id, new = self.stored[event.key], event.member_id, event.value
+        values = self.stored[event.key]
+        member_id = event.member_id
+        new = event.value
         old = values.pop(member_id, None)
         if new is not None:
             values[member_id] = new
@@ -267,9 +271,10 @@ class ConsumerGroup:
         self.resolved[member_id] = resolved
 
     def _spread(self, resolved: Resolved) -> None:
-        """Add newly matching topics to other members with a regex, so that no member is assigned too much.
+        """Adds the topics that one member has newly found for a regex to the other members with a regex, so
+        that the first is not assigned all their partitions.
 
-        Their `rights` are cleared, so that their next request checks ACLs before they get a partition.
+        The others' `rights` are cleared, so that their next request checks ACLs before they get a partition.
         """
 
         @cache
@@ -305,7 +310,8 @@ class ConsumerGroup:
         for assignment, step in ((new, 1), (old, -1)):
             if assignment is not None:
                 _count(self.stages, (assignment.epoch, assignment.progress), step)
-        before, after = old.held if old else frozenset(), new.held if new else frozenset()
+        before = old.held if old else frozenset()
+        after = new.held if new else frozenset()
         self.holders.update(after - before)
         for partition in before - after:
             _count(self.holders, partition, -1)

@@ -128,10 +128,12 @@ class ConsumerGroups:
             case Reshuffle(group_id):
                 group = self._groups[group_id]
                 # Counting a change outdates the target, so that a new plan is made.
-                group.reshuffled, group.changes = group.epoch, group.changes + 1
+                group.reshuffled = group.epoch
+                group.changes = group.changes + 1
             case SetTargets(group_id):
                 group = self._groups[group_id]
-                group.basis, group.revision = event.basis, event.revision
+                group.basis = event.basis
+                group.revision = event.revision
             case TargetsPlanned(group_id, steady_ms):
                 self._groups[group_id].planned_ms = steady_ms
             case DelayTimed(group_id, ends_ms):
@@ -140,7 +142,8 @@ class ConsumerGroups:
 
     def _store(self, event: ConsumerStored) -> None:
         """Applies a durable event. A group exists from its first stored value until its last tombstone."""
-        group_id, group = event.group_id, self._groups.get(event.group_id)
+        group_id = event.group_id
+        group = self._groups.get(event.group_id)
         if group is None or group.event is not type(event):
             if event.value is None:
                 return
@@ -162,7 +165,7 @@ class ConsumerGroups:
         """Decides a member's join, sync or heartbeat, and changes the group's type if the request needs that.
 
         `classic` is the classic group with the same id, if there is one. `ticket` identifies the waiting
-        request. The reply may be work for the handler, as the module's table shows.
+        request. Instead of an answer, the reply may be work that the handler must do before it asks again.
         """
         command = request.command
         group = self._groups.get(command.group_id)
@@ -208,7 +211,8 @@ class ConsumerGroups:
         now: Moment,
     ) -> Outcome:
         """Decides a command other than a member's join, sync or heartbeat."""
-        group, image = self._groups.get(command.group_id), self._image()
+        group = self._groups.get(command.group_id)
+        image = self._image()
         if isinstance(command, DescribeStreams):
             return _outcome([], ticket, group.describe() if isinstance(group, StreamsGroup) else None)
         if isinstance(command, SetTargets):
@@ -280,7 +284,8 @@ class ConsumerGroups:
         # Older versions of OffsetCommit have a generation where the member epoch belongs.
         if plain and not member.classic and not command.knows_missing_groups:
             return ErrorCode.UNSUPPORTED_VERSION
-        assignment, image = group.assignments[command.member_id], self._image()
+        assignment = group.assignments[command.member_id]
+        image = self._image()
         held = (
             held_since(assignment, group.key_of(offset.topic, image), offset.partition, epoch)
             for offset in command.offsets
@@ -300,7 +305,8 @@ def _outcome(
     """Merges the transitions into one outcome, with `reply` for the request `ticket`. `again` is the time of
     a further wake, if one is needed.
     """
-    events, volatile = [], []
+    events = []
+    volatile = []
     replies = [] if ticket is None else [(ticket, reply)]
     wakes = [] if again is None else [again]
     for transition in transitions:

@@ -88,8 +88,11 @@ def advance(
     available: Available | None = None,
 ) -> tuple[Assignment, bool]:
     """Reconcile an admitted member with its target. Returns its assignment, and whether to send it."""
-    command, member_id, group = request.command, request.command.member_id, transition.group
-    before, after = group.assignments[member_id], transition.reconcile(member_id, command.owned, available)
+    command = request.command
+    member_id = request.command.member_id
+    group = transition.group
+    before = group.assignments[member_id]
+    after = transition.reconcile(member_id, command.owned, available)
     duty = None
     if after.revoking:
         # The time for revoking runs on until the assignment changes, however often the member calls.
@@ -106,7 +109,8 @@ def _is_long(group: ConsumerGroup, request: MemberRequest) -> bool:
     """Whether the member has so many topics that its assignment must be computed outside the state
     machine."""
     command = request.command
-    assignment, target = group.assignments[command.member_id], group.targets.get(command.member_id, ())
+    assignment = group.assignments[command.member_id]
+    target = group.targets.get(command.member_id, ())
     if len(assignment.assigned) + len(assignment.revoking) + len(target) <= TOPICS_AT_ONCE:
         return False
     return (
@@ -162,7 +166,8 @@ def leave(transition: ConsumerTransition, command: ConsumerHeartbeat, member: Co
 
 def _updated(member: ConsumerMember, command: ConsumerHeartbeat) -> ConsumerMember:
     """Returns the member with the heartbeat's fields. A field that is not sent keeps its value."""
-    (names, pattern), timeout_ms = member.subscription, command.rebalance_timeout_ms
+    (names, pattern) = member.subscription
+    timeout_ms = command.rebalance_timeout_ms
     return ConsumerMember(
         member.instance_id,
         command.rack_id or member.rack_id,

@@ -62,7 +62,8 @@ def check_upgrade(transition: ConsumerTransition, old: classic.Group) -> None:
 
 def convert(old: classic.Group, image: MetadataImage) -> Steps[_Converted]:
     """Convert a classic group's members to records of a `consumer` group, outside the state machine."""
-    converted, epoch = _Converted(_basis(old, image), []), max(old.generation, 1)
+    converted = _Converted(_basis(old, image), [])
+    epoch = max(old.generation, 1)
     for member_id, member in old.members.items():
         try:
             new, owned = embedded.read_member(old.group_id, member, image)
@@ -130,7 +131,8 @@ def downgrade(transition: ConsumerTransition) -> bool:
 
     All members must first have the same epoch. It becomes the generation, so that no commit is refused.
     """
-    group, settings = transition.group, transition.settings
+    group = transition.group
+    settings = transition.settings
     if group.members and not (
         settings.downgrades and group.classic_count == len(group.members) <= settings.max_size
     ):

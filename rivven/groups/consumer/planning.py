@@ -64,7 +64,8 @@ def outdated(group: ConsumerGroup, image: MetadataImage) -> bool:
 def too_soon(group: ConsumerGroup, image: MetadataImage, steady_ms: int) -> bool:
     """Whether the group's last target assignment is so recent that a new one must wait for a later heartbeat.
     A group without assigned partitions never waits."""
-    name, broker = f"{group.kind}.assignment.interval.ms", image.broker.values(image.broker_configs)
+    name = f"{group.kind}.assignment.interval.ms"
+    broker = image.broker.values(image.broker_configs)
     interval_ms = image.of(GroupConfigs).value(group.group_id, name, broker)
     return (
         group.basis is not None
@@ -78,13 +79,18 @@ class Plan:
     """One computation of a consumer group's target assignment. `steps` yields often, and returns commands."""
 
     def __init__(self, group: ConsumerGroup, image: MetadataImage, assignor: str) -> None:
-        self._group_id, self._revision = group.group_id, group.revision
+        self._group_id = group.group_id
+        self._revision = group.revision
         self._assignor = assignor
-        self._view, self._version = image.view(), group.metadata_version(image)
-        self._members, self._targets = group.members.copy(), group.targets.copy()
+        self._view = image.view()
+        self._version = group.metadata_version(image)
+        self._members = group.members.copy()
+        self._targets = group.targets.copy()
         self._resolved = group.resolved.copy()
-        self._epoch, self._target_epoch = group.epoch, group.target.epoch
-        self._changes, self._basis = group.changes, group.basis
+        self._epoch = group.epoch
+        self._target_epoch = group.target.epoch
+        self._changes = group.changes
+        self._basis = group.basis
 
     def steps(self) -> Steps[list[SetTargets]]:
         # A static member keeps its place in this order when it comes back with a new id.
@@ -98,7 +104,9 @@ class Plan:
         return (yield from self._parts(zip(ids, after, strict=True), basis))
 
     def _unchanged(self, sizes_hash: int) -> list[SetTargets]:
-        """Returns a plan without changes if only topics that the group does not use changed, else []."""
+        """Returns the one command that marks the target assignment as current, if only topics that the group
+        does not use have changed. Otherwise returns an empty list.
+        """
         if self._basis and (self._basis.changes, self._basis.sizes_hash) == (self._changes, sizes_hash):
             return [self._part(self._epoch, {}, self._basis._replace(metadata_version=self._version))]
         return []
@@ -106,7 +114,9 @@ class Plan:
     def _parts(self, targets: Iterable[tuple[str, Partitions]], basis: Basis) -> Steps[list[SetTargets]]:
         """Splits the targets that have changed into commands of about `TARGETS_AT_ONCE` members and
         topics."""
-        parts, epoch, size = [], self._epoch, 0
+        parts = []
+        epoch = self._epoch
+        size = 0
         changed: dict[str, Partitions] = {}
         for member_id, new in targets:
             if new != self._targets.get(member_id, {}):
@@ -116,12 +126,14 @@ class Plan:
                 size += 1 + len(new)
             if size >= TARGETS_AT_ONCE:
                 parts.append(self._part(epoch, changed))
-                changed, size = {}, 0
+                changed = {}
+                size = 0
             yield
         return [*parts, self._part(epoch, changed, basis)]
 
     def _part(self, epoch: int, targets: dict[str, Partitions], basis: Basis | None = None) -> SetTargets:
-        follows, self._revision = self._revision, object()
+        follows = self._revision
+        self._revision = object()
         return SetTargets(self._group_id, follows, self._revision, epoch, targets, basis)
 
     def _pools(self, ids: list[str]) -> Steps[tuple[list[TopicPool], int]]:
@@ -169,7 +181,8 @@ class Plan:
         """By regular expression: the matching topics that some member may read and that are in no member's
         target assignment yet.
         """
-        topics, taken = self._view.topics, set[UUID]().union(*self._targets.values())
+        topics = self._view.topics
+        taken = set[UUID]().union(*self._targets.values())
         new = defaultdict[str, set[str]](set)
         for visible, matches in {each.topics: each.matches for each in self._resolved.values()}.items():
             free = {name for name in visible if name in topics and topics[name].topic_id not in taken}

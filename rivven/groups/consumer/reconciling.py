@@ -32,11 +32,9 @@ def reconcile(
     group: ConsumerGroup, member_id: str, reported: Partitions | None, available: Available
 ) -> Steps[Assignment]:
     """Returns the member's next assignment. `reported` has the partitions that it claims to own, if sent."""
-    current, epoch, target = (
-        group.assignments[member_id],
-        group.target.epoch,
-        group.targets.get(member_id, {}),
-    )
+    current = group.assignments[member_id]
+    epoch = group.target.epoch
+    target = group.targets.get(member_id, {})
     # After a `Reshuffle`, a test aid, a member keeps nothing on its way into that command's epoch. A static
     # member that was away has a negative epoch.
     may_keep = {} if max(current.epoch, 0) < group.reshuffled <= epoch else target
@@ -94,7 +92,9 @@ def _steps(
 
 
 def still_owns(reported: Partitions | None, revoking: Owned) -> bool:
-    """Whether the member may still own a partition of `revoking`. Without a report, it must be assumed to."""
+    """Whether the member may still own one of the partitions that it must give up. If its heartbeat does not
+    list its partitions, it is assumed to.
+    """
     if reported is None:
         return bool(revoking)
     return any(
@@ -105,7 +105,8 @@ def still_owns(reported: Partitions | None, revoking: Owned) -> bool:
 def free(group: ConsumerGroup, own: Assignment, topic_id: object, indexes: frozenset[int]) -> list[int]:
     """Returns those of a topic's partitions `indexes` that no other member holds. `own` is the asking
     member's assignment."""
-    key, held = hashed(topic_id), {*own.revoking.get(topic_id, ()), *own.assigned.get(topic_id, ())}
+    key = hashed(topic_id)
+    held = {*own.revoking.get(topic_id, ()), *own.assigned.get(topic_id, ())}
     # `holders` counts the asking member too, so a partition that it holds itself is free at a count of 1.
     return sorted(index for index in indexes if group.holders.get((key, index), 0) == int(index in held))
 

@@ -64,7 +64,8 @@ def encode(event: ConsumerStored) -> JournalRecord:
 
 def decode(kind: Key, key: bytes, data: bytes | None) -> ConsumerStored:
     key_layout, layout = _LAYOUTS[kind]
-    names, value = parse_data(key_layout, 0, key, 2), None
+    names = parse_data(key_layout, 0, key, 2)
+    value = None
     if data is not None:
         value = _read(kind, parse_data(layout.__name__, int.from_bytes(data[:2]), data, 2))
     return ConsumerStored(names.group_id, kind, getattr(names, "member_id", ""), value)
@@ -141,10 +142,13 @@ def _owned_bytes(owned: Owned) -> bytes:
     """Encodes a member's partitions by topic. The epochs at which it got them are in the tagged field 0. A
     topic with the same partitions and epochs as the one before reuses its bytes.
     """
-    topics, previous, tail = [], None, b""
+    topics = []
+    previous = None
+    tail = b""
     for key, since in owned.items():
         if since != previous:
-            previous, epochs = since, _ints(since.values())
+            previous = since
+            epochs = _ints(since.values())
             tail = _ints(since) + _ONLY_TAG_0 + uvarint(len(epochs)) + epochs
         topics.append(key.bytes + tail)
     return _array(topics)

@@ -104,11 +104,13 @@ class ConsumerTransition:
         A `Subscription` must be resolved. After `Unassigned`, the target is computed and the request
         repeated.
         """
-        group, known = self.group, self.group.resolved.get(member_id)
+        group = self.group
+        known = self.group.resolved.get(member_id)
         # A static member that has restarted comes with a new member id, and replaces its former one.
         former_id = group.static_member(member.instance_id) or member_id
         former = group.members.get(former_id)
-        settings, subscription = self.settings, group.subscription_of(member)
+        settings = self.settings
+        subscription = group.subscription_of(member)
         size_max = settings.streams_max_size if group.kind == "streams" else settings.consumer_max_size
         if former is None and len(group.members) >= size_max:
             raise RivvenError(
@@ -160,7 +162,8 @@ class ConsumerTransition:
         """Precomputes a member's next assignment, and the part of it that the member may see, in steps
         outside the state machine. Changes no state.
         """
-        current, basis = self.group.assignments[member_id], self._basis(member_id)
+        current = self.group.assignments[member_id]
+        basis = self._basis(member_id)
         reconciling = reconcile(self.group, member_id, reported, partial(self._free, current))
 
         def steps() -> Steps[PreparedAssignment]:

@@ -87,8 +87,11 @@ class Run(NamedTuple):
     deliveries: int
     holder: str = ""
     until_ms: int = 0
-    """The end of the lock: a date in a stored window, and a time of the monotonic clock for the functions
-    here. It is negative, such as REJECTED, while the records wait for their dead letters."""
+    """When the lock on these records ends: a date in stored state, and a time of the monotonic clock in
+    memory.
+
+    A negative value, such as REJECTED, means that the records have failed and wait for the dead-letter topic.
+    """
 
 
 class Window(NamedTuple):
@@ -363,7 +366,8 @@ def acknowledge(window: Window, spans: Sequence[Span], terms: Terms) -> tuple[Wi
     it did not, nothing changes. Only a share group that runs jobs applies the rest, because its member must
     still acknowledge the records that a worker has taken over.
     """
-    runs, not_held = [], size(spans)
+    runs = []
+    not_held = size(spans)
     for run, span in cut(window.runs, spans):
         if span is None:
             runs.append(run)
@@ -388,7 +392,7 @@ def acknowledge(window: Window, spans: Sequence[Span], terms: Terms) -> tuple[Wi
 
 
 def archive(window: Window, leader_epoch: int, spans: Sequence[Span]) -> Window:
-    """Finishes the records in `spans`, whose dead letters are written.
+    """Marks the failed records in `spans` as finished, once they are written to the dead-letter topic.
 
     Nothing changes if the leader epoch has, because other records may have those offsets after an election.
     """
@@ -428,7 +432,9 @@ def cut(runs: Iterable[Run], spans: Sequence[Span]) -> Iterator[tuple[Run, Span 
 
 
 def _joined(runs: Iterable[Run]) -> tuple[Run, ...]:
-    """Merges neighbouring runs with the same state, and drops empty ones. `runs` must be ascending."""
+    """Merges neighbouring ranges of records that have the same state, and drops empty ones. `runs` must be
+    ascending.
+    """
     joined: list[Run] = []
     for run in runs:
         # `[2:]` is a run's state: `deliveries`, `holder` and `until_ms`.

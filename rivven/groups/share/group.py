@@ -115,7 +115,8 @@ class ShareGroup(Struct):
         self, image: MetadataImage, steady_ms: int
     ) -> Iterator[tuple[str, dict[int, OpenRecords]]]:
         """Yield each topic's partitions as of `steady_ms`. The group may change between two topics."""
-        terms, topics = terms_of(image, self.group_id, "", steady_ms), dict[UUID, list[Place]]()
+        terms = terms_of(image, self.group_id, "", steady_ms)
+        topics = dict[UUID, list[Place]]()
         for place in self.windows:
             topics.setdefault(place[0], []).append(place)
         for topic_id, places in topics.items():
@@ -126,7 +127,8 @@ class ShareGroup(Struct):
         """Returns a partition's delivery state with only the failed records that wait for the dead-letter
         topic. A deleted topic has none.
         """
-        window, topic = self.windows.get(place), image.topics_by_id.get(place[0])
+        window = self.windows.get(place)
+        topic = image.topics_by_id.get(place[0])
         if window is None or not window.runs or topic is None or topic.kept:
             return Window(0)
         return window._replace(runs=tuple(filter(delivery.archiving, self.current(place, terms).runs)))

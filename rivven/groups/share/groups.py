@@ -146,7 +146,8 @@ class ShareGroups:
             return
         # A durable event. The type of its key says what it stores, and a group exists while it has anything.
         group = self._groups.setdefault(event.group_id, ShareGroup(event.group_id))
-        key, value = event.key, event.value
+        key = event.key
+        value = event.value
         if key is None:
             group.epoch = value or 0
         elif isinstance(key, str):
@@ -184,7 +185,9 @@ class ShareGroups:
 
         A refused command stores none of the changes that it has collected.
         """
-        group_id, command, steady_ms = request.group_id, request.command, now.steady_ms
+        group_id = request.group_id
+        command = request.command
+        steady_ms = now.steady_ms
         group = self._groups.get(group_id) or ShareGroup(group_id)
         changes: _Changes = {}
         reported_causes: Causes = {}
@@ -223,9 +226,10 @@ class ShareGroups:
     def _causes(
         self, group: ShareGroup, changes: _Changes, reported_causes: Causes, principal: str, steady_ms: int
     ) -> Iterator[CausesKept]:
-        """Yields the failure causes to keep for the dead letters of the changed windows.
+        """Yields the reasons why jobs have failed, to be kept until those jobs are written to the dead-letter
+        topic.
 
-        New causes take at most half of the principal's free memory, so that deliveries still have room.
+        New reasons take at most half of the principal's free memory, so that deliveries still have room.
         """
         if not changes or not (group.causes or has_jobs(self._image(), group.group_id)):
             return
@@ -253,7 +257,9 @@ class ShareGroups:
         return ShareMemberSeen(group_id, member_id, steady_ms + timeout_ms, steady_ms if assigned else None)
 
     def _too_soon(self, group_id: str, member_id: str, steady_ms: int) -> bool:
-        """Whether new topics and partitions wait for the end of the member's assignment interval."""
+        """Whether a member got its last assignment so recently that new topics and partitions must wait
+        (share.assignment.interval.ms).
+        """
         last_ms = self._assigned_ms.get((group_id, member_id))
         interval_ms = setting(self._image(), group_id, "share.assignment.interval.ms")
         return last_ms is not None and steady_ms - last_ms < interval_ms
@@ -325,7 +331,8 @@ class ShareGroups:
         topics = self._image().topics_by_id
         chosen = {place: window for place, window in windows.items() if window and place[0] in topics}
         sizes = growth.known_sizes({topic_id for topic_id, _ in chosen}, (), chosen)
-        known, after = growth.known_sizes(sizes, (), group.windows), group.windows | chosen
+        known = growth.known_sizes(sizes, (), group.windows)
+        after = group.windows | chosen
         reached, added = growth.grow(sizes, known, after, windows_at_once(group.group_id))
         if reached != sizes:
             raise InvalidRequest(
@@ -371,14 +378,18 @@ class ShareGroups:
         new = ShareMember(
             group.epoch + 1, beat.epoch, rack_id, beat.client_id, beat.client_host, names, assigned
         )
-        changes[None], changes[beat.member_id] = new.epoch, new
+        changes[None] = new.epoch
+        changes[beat.member_id] = new
         return new
 
     def _acquire(
         self, group: ShareGroup, command: Acquire, changes: _Changes, terms: Terms, turn: _JobTurn
     ) -> list[tuple[Run, ...]]:
-        """Locks offered records, and returns the locked runs for each partition that was handled."""
-        granted, wanted = [], command.records_max
+        """Locks records that the partitions' leader has read, for a member. Returns the locked offset ranges
+        of each partition that was handled.
+        """
+        granted = []
+        wanted = command.records_max
         for place, offer in _first(group, command.offers):
             old = group.window(place, terms)
             window = old or Window(offer.first)
@@ -490,7 +501,9 @@ def _job_position(
 ) -> SharePosition:
     """Returns where a share group that runs jobs reads a partition next, after making its due jobs
     available."""
-    window, oldest, due_in_ms = delivery.current(window, terms), None, None
+    window = delivery.current(window, terms)
+    oldest = None
+    due_in_ms = None
     if (waiting := group.waiting.get(place)) is not None:
         if waiting.due_ms > turn.expiry_ms:
             due_in_ms = waiting.due_ms - turn.expiry_ms
@@ -551,7 +564,8 @@ def _apply_notes(
     A stale note changes nothing, and does not stop the others. In a group that is no longer a group of jobs,
     workers can still finish the jobs that they have taken over.
     """
-    codes, by_place = [], dict(command.notes)
+    codes = []
+    by_place = dict(command.notes)
     for place, sent in _first(group, ((place, each.notes) for place, each in command.notes)):
         if not terms.jobs and not all(note.taken for note in sent):
             codes.append(ErrorCode.GROUP_ID_NOT_FOUND)  # As Kafka answers a commit for a share group.

@@ -28,7 +28,8 @@ def known_sizes(
     topic_ids: Iterable[UUID], members: Iterable[ShareMember], windows: Windows
 ) -> dict[UUID, int]:
     """How many partitions the group knows of each of these topics. Topics that are new to it are left out."""
-    missing, sizes = set(topic_ids), dict[UUID, int]()
+    missing = set(topic_ids)
+    sizes = dict[UUID, int]()
     for member in members:
         if not missing:
             break
@@ -47,11 +48,13 @@ def known_sizes(
 def grow(
     sizes: Mapping[UUID, int], known: Mapping[UUID, int], windows: Windows, room: int
 ) -> tuple[dict[UUID, int], dict[Place, Window]]:
-    """Makes windows at offset 0 for the partitions that were added to topics, at most `room` of them.
+    """Creates a share group's delivery state, at offset 0, for at most `room` partitions that were added to
+    its topics. `sizes` has the topics' partition counts, and `known` those that the group knew.
 
-    Returns how many partitions of each topic are covered then, and the new windows.
+    Returns how many partitions of each topic are covered then, and the new delivery states.
     """
-    reached, added = dict(sizes), dict[Place, Window]()
+    reached = dict(sizes)
+    added = dict[Place, Window]()
     for topic_id, count in sizes.items():
         for index in range(known.get(topic_id, count), count):
             if (topic_id, index) not in windows:

@@ -58,9 +58,10 @@ def is_due(due_ms: int, expiry_ms: int) -> bool:
 
 
 def with_due(window: Window, pages: PageChanges, terms: Terms, expiry_ms: int, most: int) -> Window:
-    """Moves at most `most` due jobs from the pages into the window, unless it has available jobs already.
+    """Makes at most `most` delayed jobs whose time has come available for delivery, unless some jobs are
+    available already. Returns the partition's new delivery state, and removes those jobs from `pages`.
 
-    It moves few, because each command costs more in a large window.
+    It moves few, because each command costs more when more records are in flight.
     """
     if pages.stored is None or any(map(delivery.available, window.runs)):
         return window
@@ -112,8 +113,8 @@ def acquire(
 ) -> tuple[Window, tuple[Run, ...]]:
     """Locks jobs for a member, as `delivery.acquire` does, but sets delayed jobs aside in `pages`.
 
-    Returns the new window, and the runs that were locked. A group that is `full` has too many waiting jobs,
-    and delivers only those that are in the window already.
+    Returns the partition's new delivery state, and the ranges that were locked. A group that is `full` has
+    too many waiting jobs, and delivers only those that are in flight already.
     """
     # First remove what the log no longer has, so that none of it is delivered.
     if offer.epoch_end is not None:
@@ -153,7 +154,7 @@ def acquire(
 
 
 def is_scanned(offer: Offer, first: int) -> bool:
-    """Whether the offer lists the delays of all records from `first` on.
+    """Whether the partition's leader has reported the delay headers of all records from offset `first` on.
 
     An operator may have reset the group to an earlier offset after the leader began to read.
     """

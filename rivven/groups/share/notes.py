@@ -86,7 +86,9 @@ def apply(
     them that were not stale, and the jobs that now wait for a retry.
     """
     by_offset = {note.offset: note for note in sent.notes}
-    runs, applied, waiting = [], [], []
+    runs = []
+    applied = []
+    waiting = []
     spans = [Span(offset, offset + 1) for offset in by_offset]
     for run, span in delivery.cut(delivery.current(window, terms).runs, spans):
         if span is None or not is_about(note := by_offset[span.first], run, sent.holder):

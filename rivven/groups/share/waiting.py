@@ -45,7 +45,9 @@ def is_page(page: bytes) -> bool:
 
 
 class _PageIndex:
-    """A value for each page, such as its earliest due time, and the cached minimum of these values."""
+    """Keeps one value for each stored page of delayed jobs, such as its earliest due time, and caches the
+    minimum of these values.
+    """
 
     __slots__ = ("_least", "by_page")
 
@@ -87,7 +89,8 @@ class WaitingJobs:
         self.retrying = 0
         """How many of the waiting jobs were delivered before, and wait for a retry. The others are
         delayed."""
-        self._dues, self._offsets = _PageIndex(), _PageIndex()
+        self._dues = _PageIndex()
+        self._offsets = _PageIndex()
 
     @property
     def due_ms(self) -> int:
@@ -122,14 +125,19 @@ class WaitingJobs:
 
     def copy(self) -> WaitingJobs:
         other = WaitingJobs()
-        other.pages, other.with_room = self.pages.copy(), self.with_room.copy()
-        other.count, other.retrying = self.count, self.retrying
-        other._dues.by_page, other._offsets.by_page = self._dues.by_page.copy(), self._offsets.by_page.copy()
+        other.pages = self.pages.copy()
+        other.with_room = self.with_room.copy()
+        other.count = self.count
+        other.retrying = self.retrying
+        other._dues.by_page = self._dues.by_page.copy()
+        other._offsets.by_page = self._offsets.by_page.copy()
         return other
 
 
 class PageChanges:
-    """What one command does to a partition's waiting jobs. The stored ones stay as they are."""
+    """Collects one command's changes to a partition's delayed and retrying jobs, as new pages. The stored
+    pages stay as they are until the command is applied.
+    """
 
     def __init__(self, stored: WaitingJobs | None) -> None:
         self.stored = stored
@@ -141,7 +149,8 @@ class PageChanges:
         """Removes and returns at most `most` jobs for which `chosen` is true, from the numbered pages."""
         taken: list[WaitingJob] = []
         for number in pages:
-            kept, before = list[WaitingJob](), len(taken)
+            kept = list[WaitingJob]()
+            before = len(taken)
             for job in jobs_of(self._page(number)):
                 if len(taken) < most and chosen(job):
                     taken.append(job)
@@ -155,13 +164,16 @@ class PageChanges:
 
     def add(self, jobs: list[WaitingJob]) -> None:
         """Adds waiting jobs. Pages with room are filled first, so that there are as few pages as possible."""
-        data, size, stored = page_of(jobs) or b"", PAGE_JOBS * _JOB.size, self.stored or WaitingJobs()
+        data = page_of(jobs) or b""
+        size = PAGE_JOBS * _JOB.size
+        stored = self.stored or WaitingJobs()
         with_room = reversed(stored.with_room)
         while data:
             if (number := next(with_room, None)) is None:
                 number = max((*stored.pages, *self.changed), default=-1) + 1
             both = self._page(number) + data
-            self.changed[number], data = both[:size], both[size:]
+            self.changed[number] = both[:size]
+            data = both[size:]
 
     def _page(self, number: int) -> bytes:
         """Returns a page of waiting jobs with this command's changes. A missing or deleted page is empty."""
@@ -170,7 +182,9 @@ class PageChanges:
 
 
 class OpenRecords(NamedTuple):
-    """All that a share group has not finished in a partition."""
+    """The records that a share group has not finished in a partition: those in flight (`window`), and the
+    delayed and retrying jobs (`waiting`).
+    """
 
     window: Window
     waiting: WaitingJobs | None

@@ -149,7 +149,8 @@ class _Placement:
         """Yields members whose process has state of the task, best first: its former holders, then the least
         loaded thread of their processes, then that of each process with state on disk, newest first.
         """
-        former, on_disk = self._was_active[task] + self._was_standby[task], self._on_disk[task]
+        former = self._was_active[task] + self._was_standby[task]
+        on_disk = self._on_disk[task]
         yield from former
         processes = [self._members[member].process_id for member in former]
         for process_id in processes + sorted(on_disk, key=on_disk.__getitem__, reverse=True):

@@ -134,5 +134,8 @@ class StreamsGroup(ConsumerGroup):
         super().apply(event)
         if event.key is Key.TOPOLOGY and event.value is not None:
             self.topology = event.value
-            self._readers, self._subscription = self.topology.readers(), Subscription(self.topology.names())
-            self.basis, self.revision = None, object()  # Void any running plan: it has the old topology.
+            self._readers = self.topology.readers()
+            self._subscription = Subscription(self.topology.names())
+            # Void the targets, and any running computation of them, because both have the old topology.
+            self.basis = None
+            self.revision = object()

@@ -34,7 +34,8 @@ def heartbeat(
     transition: ConsumerTransition, request: MemberRequest
 ) -> StreamsReply | Subscription | Unassigned:
     """Decides a heartbeat. Returns the reply, or work that the caller must do before it asks again."""
-    command, group = request.command, transition.group
+    command = request.command
+    group = transition.group
     assert isinstance(group, StreamsGroup)
     known = heartbeats.caller(transition, command)
     if request.resolved and request.resolved.topics != request.resolved.subscription.names:
@@ -126,8 +127,11 @@ def _answer(
     # assignment for the present topology.
     if group.basis is None:
         return Unassigned(request.command)
-    member_id, (layout, hosts) = request.command.member_id, group.basis.outline
-    member, statuses, missing = group.members[member_id], layout.problem.copy(), layout.missing
+    member_id = request.command.member_id
+    (layout, hosts) = group.basis.outline
+    member = group.members[member_id]
+    statuses = layout.problem.copy()
+    missing = layout.missing
     if stale := member.topology_epoch < group.topology.epoch:
         # A member with a stale topology did not ask for these topics, so none is created on its behalf.
         missing = ()
@@ -156,7 +160,8 @@ def _available(group: StreamsGroup, member_id: str) -> Available:
     @cache
     def locked() -> dict[str, set[int]]:
         """By subtopology: the tasks that other threads of the member's process hold or are revoking."""
-        tasks, process_id = defaultdict[str, set[int]](set), group.members[member_id].process_id
+        tasks = defaultdict[str, set[int]](set)
+        process_id = group.members[member_id].process_id
         for other, assignment in group.assignments.items():
             if other != member_id and group.members[other].process_id == process_id:
                 for role, indexes in (*assignment.assigned.items(), *assignment.revoking.items()):
@@ -164,7 +169,8 @@ def _available(group: StreamsGroup, member_id: str) -> Available:
         return tasks
 
     def available(role: TaskRole, indexes: frozenset[int]) -> list[int]:
-        own, indexes = group.assignments[member_id], indexes - locked()[role.subtopology]
+        own = group.assignments[member_id]
+        indexes = indexes - locked()[role.subtopology]
         # A task keeps its role within an epoch, even if the next target is known.
         if own.epoch == group.target.epoch:
             indexes = indexes.difference(own.assigned.get(TaskRole(role.subtopology, not role.active), ()))

@@ -25,7 +25,9 @@ from rivven.groups.streams.topology import TaskLayout, lay_out
 
 
 class Outline(NamedTuple):
-    """What a plan has found besides the target assignment, for the replies to heartbeats."""
+    """The task counts and the hosts of a streams group, which are computed with its target assignment and
+    sent in the replies to heartbeats.
+    """
 
     layout: TaskLayout
     hosts: tuple[Host, ...]
@@ -36,8 +38,10 @@ class TaskPlan(Plan):
 
     def __init__(self, group: StreamsGroup, image: MetadataImage) -> None:
         super().__init__(group, image, "sticky")
-        self._topology, self._standbys = group.topology, group.standbys(image)
-        self._threads, self._reports = group.members.copy(), group.reports.copy()
+        self._topology = group.topology
+        self._standbys = group.standbys(image)
+        self._threads = group.members.copy()
+        self._reports = group.reports.copy()
         # Until the first task has started, only the state on the members' disks is worth keeping.
         self._kept = self._targets if group.holders else {}
         """The previous target assignment, which the assignor tries to preserve. Empty if no member holds a

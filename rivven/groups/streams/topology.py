@@ -80,7 +80,9 @@ class StreamsTopology(NamedTuple):
 
 
 class TaskLayout(Struct, frozen=True):
-    """A topology's partition and task counts, given the existing topics. A `problem` means no tasks."""
+    """The partition and task counts of a streams topology, given the topics that exist. If `problem` has an
+    entry, the topology cannot run yet and has no tasks.
+    """
 
     sizes: dict[str, int] = {}
     """The partition count of each input and changelog topic."""
@@ -97,7 +99,8 @@ def invalid(reason: str) -> RivvenError:
 
 def check(topology: StreamsTopology) -> Steps[None]:
     """Refuse a topology that could not run, whichever topics exist."""
-    parts, readers = topology.parts.values(), topology.readers()
+    parts = topology.parts.values()
+    readers = topology.readers()
     if not parts or not all(part.inputs for part in parts):
         raise invalid("the topology is empty, or a subtopology reads nothing")
     # `readers` has each topic once, so it is shorter than all inputs if one is repeated.
@@ -134,7 +137,8 @@ def lay_out(topology: StreamsTopology, topics: Mapping[str, Topic]) -> Steps[Tas
         )
     sources = {name: topics[name].partitions for name in names}
     sizes = yield from _input_sizes(topology, sources)
-    tasks, internal = {}, {}
+    tasks = {}
+    internal = {}
     for key, part in topology.parts.items():
         if unequal := _copartition(part, sizes):
             return _mismatch(f"these topics need the same number of partitions: {_some(unequal)}")
@@ -145,7 +149,8 @@ def lay_out(topology: StreamsTopology, topics: Mapping[str, Topic]) -> Steps[Tas
     for key, part in topology.parts.items():
         for topic in part.changelogs:
             if topic.name not in inputs:  # A table may use its source as its changelog.
-                internal[topic.name], sizes[topic.name] = topic, max(tasks[key], sizes.get(topic.name, 0))
+                internal[topic.name] = topic
+                sizes[topic.name] = max(tasks[key], sizes.get(topic.name, 0))
     if sum(tasks.values()) > TASKS_MAX:
         return _mismatch(f"the partitions make more than {TASKS_MAX} tasks")
     missing = []
@@ -166,7 +171,9 @@ def lay_out(topology: StreamsTopology, topics: Mapping[str, Topic]) -> Steps[Tas
 def _input_sizes(topology: StreamsTopology, sources: dict[str, int]) -> Steps[dict[str, int]]:
     """Returns the partition count of each input topic. A repartition topic that states none gets the largest
     count among the inputs that lead to it."""
-    readers, unvisited, sizes = topology.readers(), topology.parts.copy(), sources.copy()
+    readers = topology.readers()
+    unvisited = topology.parts.copy()
+    sizes = sources.copy()
     for part in topology.parts.values():
         sizes.update({topic.name: topic.partitions for topic in part.repartition_sources if topic.partitions})
     # Largest first, so that the first size to reach a repartition topic is the largest that leads to it.

@@ -118,7 +118,9 @@ class CompiledPolicies:
     def refusals(
         self, asker: Asker, operation: Operation, resource_type: ResourceType, name: str
     ) -> list[Decision]:
-        """All denials, starting with that of `exactly`: every failed policy and every matching forbid."""
+        """Returns a denial for every Cedar policy that fails on an action or forbids it. The first is the one
+        that `exactly` returns.
+        """
         outcome = self.exact.evaluate(asker, operation, resource_type, name)
         failed = [self._failed(PolicyOutcome(errors=[error])) for error in sorted(outcome.errors)]
         return [
@@ -177,7 +179,8 @@ class _Memory:
         return (self._kept if len(name) <= NAME_CHARACTERS_KEPT else self._exactly)(key, packed_action, name)
 
     def _exactly(self, key: tuple[Any, ...], packed_action: int, name: str) -> Decision:
-        operation, resource_type = Operation(packed_action & 0xFF), ResourceType(packed_action >> 8)
+        operation = Operation(packed_action & 0xFF)
+        resource_type = ResourceType(packed_action >> 8)
         return self._answer(
             key,
             operation,
@@ -267,11 +270,12 @@ class CedarAuthorizer:
         same order.
         """
         memory = self._current()
-        key, exactly = memory.key(subject), memory.exactly
+        key = memory.key(subject)
+        exactly = memory.exactly
         return [exactly(key, kind << 8 | operation, name) for operation, kind, name in actions]
 
     def authorize_any(self, subject: Subject, operation: Operation, resource_type: ResourceType) -> Decision:
-        """Whether policies leave some resource of the type on which the operation is permitted (KIP-679)."""
+        """Whether the Cedar policies permit the operation on at least one resource of the type (KIP-679)."""
         memory = self._current()
         return memory.on_some(memory.key(subject), operation, resource_type)
 

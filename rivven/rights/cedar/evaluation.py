@@ -35,7 +35,8 @@ _Principal = tuple[str, tuple[str, ...], tuple[str, ...], tuple[str, ...] | None
 
 @dataclass(frozen=True, slots=True)
 class Asker:
-    """A user's name, groups, roles and scope, and the request's context in Cedar's JSON.
+    """The caller of a request as Cedar sees it: the user's name, groups, roles and token scope, and the
+    request's context in Cedar's JSON.
 
     Unknown attributes are omitted. A policy that reads one fails, which denies the request.
     """
@@ -171,9 +172,12 @@ class Evaluator:
     def reached(
         self, asker: Asker, operation: Operation, resource_type: ResourceType, name: str
     ) -> tuple[Compiled, ...]:
-        """The policies that can match an action. Equal sets of policies are the same objects."""
+        """Returns the compiled groups of policies whose scope can match an action. Equal groups are the same
+        object, so results can be compared.
+        """
         kind = RESOURCES[resource_type]
-        found, question = [], (ACTIONS[operation], kind)
+        found = []
+        question = (ACTIONS[operation], kind)
         # None stands for the policies whose scope names no particular principal, or no particular resource.
         for principal in (None, *dict.fromkeys(asker.uids)):
             for target in (None, (kind, name), *asker.tenants):

@@ -124,7 +124,7 @@ def unconditional(policy: Json) -> bool:
 
 
 def without_resource(policy: Json) -> Json | None:
-    """What a policy says about *some* resource of a type, without naming one.
+    """Rewrites a Cedar policy for the question whether an action is allowed on *some* resource of a type.
 
     A permit keeps its scope and the conditions that do not read the resource. A forbid applies to all
     resources only if neither its scope nor a condition depends on one; otherwise the result is None.

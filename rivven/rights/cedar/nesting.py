@@ -28,7 +28,7 @@ JSON_LEVELS_MAX = 110
 """The depth limit of a policy's JSON form. The rest of Cedar's 128 levels is for joining its clauses."""
 
 DECLARATIONS_MAX = 1_000
-"""Most declarations in a schema. Each may refer to the next, and the engine follows them all."""
+"""The most declarations in a Cedar schema. Each may refer to the next, and Cedar follows them recursively."""
 
 CHAIN_MAX = 16
 """The longest operator chain, or list of policy clauses, that is not rebalanced."""
@@ -72,7 +72,8 @@ class _Bracket:
 
     def end_condition(self) -> None:
         self.conditions.append("".join(self.term))
-        self.term, self.operators = [], 0
+        self.term = []
+        self.operators = 0
 
     def end_alternative(self) -> None:
         self.end_condition()
@@ -99,7 +100,8 @@ def shallow(policy: str) -> str:
     open_brackets = [outer]
     depth = 0  # of all open brackets but the last
     for token in _TOKEN.finditer(policy):
-        innermost, text = open_brackets[-1], token.group()
+        innermost = open_brackets[-1]
+        text = token.group()
         if text == "||":
             innermost.end_alternative()
         elif text == "&&":

@@ -106,7 +106,8 @@ class PolicyStore:
             self._observer.policy_reload_failed()  # an unexpected error is a failed reload too
             self._problems = [f"{self._directory}: the broker's log says why"]
             raise
-        self._rules, self._problems = rules, []
+        self._rules = rules
+        self._problems = []
         self.version += 1
         self._observer.policies_loaded(len(rules.book.policies), self._clock.now_ms())
         _log.info("%d policies of %s are in force", len(rules.book.policies), self._directory)
