@@ -166,7 +166,7 @@ async def test_bad_checksum_stops_the_group_journal_load_and_is_reported() -> No
     store = MemoryStore()
     await PartitionJournal(store, SystemClock()).append([A])
     store.batches[0][-1] ^= 1
-    with pytest.raises(JournalCorrupt, match=r"^bad checksum at offset 0$"):
+    with pytest.raises(JournalCorrupt, match=r"^the coordinator's log has a bad checksum at offset 0$"):
         await loaded(store)
 
 

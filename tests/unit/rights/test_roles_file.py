@@ -122,8 +122,11 @@ def test_roles_file_may_be_empty(text: bytes) -> None:
         (b"bindings:\n  ghost: {users: [a]}", "r.yaml:2: there is no role 'ghost'"),
         (b"bindings:\n  admin: {user: [a]}", "r.yaml:2: unknown key 'user'"),
         (b"bindings:\n  admin: {users: a}", "r.yaml:2: actions, users and groups must be a list of texts"),
-        (b"bindings:\n  admin:\n    users:\n      - ''", "r.yaml:4: a user or group name has"),
-        (b"bindings:\n  admin:\n    users: ['Group:a']", "r.yaml:3: 'Group:a' does not belong under users"),
+        (b"bindings:\n  admin:\n    users:\n      - ''", "r.yaml:4: a user or group name must have"),
+        (
+            b"bindings:\n  admin:\n    users: ['Group:a']",
+            "r.yaml:3: the member 'Group:a' does not belong under users",
+        ),
         (b"- a", "r.yaml: the file: must hold a mapping"),
         (b"roles: [", "r.yaml: line "),
         (b"a: &a 1\nb: *a", "aliases are not accepted"),
