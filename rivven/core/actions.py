@@ -195,12 +195,12 @@ def parse_resource(text: str, pattern: str | None = None) -> list[Pattern]:
         raise WordError(f"No such resource type {word!r}; there are: {', '.join(RESOURCE_TYPES)}.")
     if kind is ResourceType.CLUSTER:
         if name not in ("", WILDCARD, CLUSTER_NAME):
-            raise WordError(f"There is one cluster: write cluster, not {text!r}.")
+            raise WordError(f"The cluster resource takes no name: write cluster, not {text!r}.")
         return [Pattern(kind, CLUSTER_NAME, PatternType.LITERAL)]
     if not colon or not name:
-        raise WordError(f"A resource is written TYPE:NAME, not {text!r}.")
+        raise WordError(f"A resource must be written TYPE:NAME, not {text!r}.")
     if len(name) > NAME_LENGTH_MAX:
-        raise WordError(f"A name has at most {NAME_LENGTH_MAX} characters.")
+        raise WordError(f"A resource's name may have at most {NAME_LENGTH_MAX} characters.")
     return [Pattern(kind, *_name_pattern(name, pattern))]
 
 
@@ -209,7 +209,7 @@ def grants_of(permit: Permit) -> list[Grant]:
     if not permit.actions:
         raise WordError(f"The permission on {permit.resource!r} names no action.")
     if len(permit.actions) > ACTIONS_MAX:
-        raise WordError(f"A permission has at most {ACTIONS_MAX} actions.")
+        raise WordError(f"A permission may have at most {ACTIONS_MAX} actions.")
     if permit.resource == EVERY_NAMESPACE:
         of_tenant = (ResourceType.USER, ResourceType.DELEGATION_TOKEN)
         patterns = [each for each in parse_resource(WILDCARD) if each.resource_type not in of_tenant]
@@ -254,7 +254,7 @@ def parse_member(text: str) -> str:
     word, colon, name = text.partition(":")
     kind = MEMBER_TYPES.get(word.lower())
     if kind is None or not colon or not name or len(name) > NAME_LENGTH_MAX:
-        raise WordError(f"A member is written user:NAME or group:NAME, not {text!r}.")
+        raise WordError(f"A member must be written user:NAME or group:NAME, not {text!r}.")
     return f"{kind}:{name}"
 
 
@@ -262,7 +262,8 @@ def check_role_name(name: str) -> str:
     """Return the name if it is valid for a role: at most 100 letters, digits, ``.``, ``_`` and ``-``."""
     if not 0 < len(name) <= 100 or not all(c.isascii() and (c.isalnum() or c in "._-") for c in name):
         raise WordError(
-            f"A role's name is up to 100 letters, digits, '.', '_' and '-', not {cut_short(name, 120)!r}."
+            "A role's name must be up to 100 letters, digits, '.', '_' and '-',"
+            f" not {cut_short(name, 120)!r}."
         )
     return name
 
@@ -283,7 +284,7 @@ def _name_pattern(name: str, pattern: str | None) -> tuple[str, PatternType]:
     if name == WILDCARD:
         if pattern == "prefixed":
             # Kafka accepts this, but it matches only names that begin with a star, which nobody intends.
-            raise WordError("A prefix * matches nothing; leave --pattern away to mean every name.")
+            raise WordError("The name * matches nothing as a prefix; omit --pattern to mean every name.")
         return WILDCARD, PatternType.LITERAL
     if pattern is not None:
         return name, PatternType[pattern.upper()]
@@ -356,7 +357,9 @@ def parse_object(text: str) -> RuleObject:
         return RuleObject(kind, _realm(parts[:1], text), EVERY_NAMESPACE)
     realm = _realm(parts[:2], text)
     if len(parts) < len(form) or not parts[-1]:
-        raise WordError(f"This object is written {kind}:{'/'.join(form)}, not {cut_short(text, 120)!r}.")
+        raise WordError(
+            f"The policy's object must be written {kind}:{'/'.join(form)}, not {cut_short(text, 120)!r}."
+        )
     if kind not in _OBJECTS:
         return RuleObject(kind, realm, WILDCARD)
     name = parts[2]
@@ -364,7 +367,8 @@ def parse_object(text: str) -> RuleObject:
         name = name.removesuffix("/*")  # Everything in a stream is that stream.
         if not re.fullmatch(r"[A-Za-z0-9._-]+\*?|\*", name):
             raise WordError(
-                f"A {kind} is named by letters, digits, '.', '_', '-' and a last *, "
+                f"The name of a {kind} must consist of letters, digits, '.', '_',"
+                " '-' and an optional final *, "
                 f"not {cut_short(name, 120)!r}."
             )
     parse_resource(_OBJECTS[kind] + name)
@@ -421,7 +425,8 @@ def _policy_action(action: str) -> tuple[str, tuple[str, ...]]:
 def _realm(names: list[str], text: str) -> str:
     if any(WILDCARD in name for name in names):
         raise WordError(
-            f"{cut_short(text, 120)!r} is too wide: an object names its tenant, and a stream its namespace."
+            f"{cut_short(text, 120)!r} is too wide:"
+            " a policy's object cannot have * in the name of its tenant or namespace."
         )
     if not all(re.fullmatch("[a-z0-9-]{1,30}", name) for name in names):
         raise WordError(f"{cut_short(text, 120)!r} does not name a tenant or namespace.")

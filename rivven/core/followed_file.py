@@ -30,7 +30,7 @@ class FollowedFile:
         with self.path.open("rb") as file:
             content = file.read(self._bytes_max + 1)
         if len(content) > self._bytes_max:
-            raise ValueError(f"larger than {self._bytes_max} bytes")
+            raise ValueError(f"the file is larger than {self._bytes_max} bytes")
         check_finished(content, self._good, self._none)
         return content
 

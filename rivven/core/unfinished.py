@@ -22,7 +22,10 @@ def check_finished(content: bytes, before: bytes, to_mean_none: str) -> None:
     file without entries. Raises Unfinished.
     """
     if _BLANK.fullmatch(content):
-        raise Unfinished(f"is empty; if that is meant, write {to_mean_none}")
+        raise Unfinished(f"the file is empty; if that is meant, write {to_mean_none}")
     following = before[len(content) : len(content) + 1]
     if following.strip(b"\r\n") and not content.endswith(b"\n") and before.startswith(content):
-        raise Unfinished("ends within a line that went on before; if that is meant, end it with a new line")
+        raise Unfinished(
+            "the file ends within a line that was longer before, so it may be cut off; if that is meant,"
+            " end it with a new line"
+        )

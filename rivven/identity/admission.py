@@ -176,7 +176,7 @@ class Admission:
         peer = peer_of(host)
         held = self._per_peer.get(peer, 0)
         if held == 0:
-            raise ValueError(f"no connection of {peer} was admitted")
+            raise ValueError(f"a connection of {peer} cannot be released, because none was admitted")
         if held == 1:
             del self._per_peer[peer]
         else:

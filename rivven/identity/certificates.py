@@ -77,7 +77,7 @@ def read_certificate(der: bytes) -> ClientCertificate:
         x509.InvalidVersion,
         x509.UnsupportedGeneralNameType,
     ) as error:
-        raise MalformedCertificate(f"an unreadable certificate: {error}") from None
+        raise MalformedCertificate(f"the client certificate is unreadable: {error}") from None
 
 
 class CertificateAuthentication:

@@ -65,7 +65,8 @@ class Decoys:
     def __init__(self, key: bytes, shapes: Sequence[VerifierShape] = DEFAULT_SHAPES) -> None:
         if not 0 < len(shapes) <= SHAPES_MAX:
             raise ValueError(
-                f"decoy verifiers need 1 to {SHAPES_MAX} shapes (iteration count and salt length)"
+                f"the fake SCRAM verifiers for unknown users need 1 to {SHAPES_MAX} shapes (iteration count"
+                " and salt length)"
             )
         self._key = key
         self._shapes = tuple(shapes)

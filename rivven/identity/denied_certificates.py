@@ -67,7 +67,10 @@ def parse_denied(lines: Iterable[str]) -> DeniedCertificates:
             raise DeniedEntryError(f"the list of denied certificates has more than {ENTRIES_MAX} entries")
         found = _ENTRY.fullmatch(text)
         if found is None:
-            raise DeniedEntryError(f"entry {number}: not sha256:FINGERPRINT or serial:NUMBER [issuer:NAME]")
+            raise DeniedEntryError(
+                f"entry {number}: a denied certificate must be written sha256:FINGERPRINT or serial:NUMBER"
+                " [issuer:NAME]"
+            )
         if found["fingerprint"] is not None:
             try:
                 fingerprints.add(normal_fingerprint(found["fingerprint"]))

@@ -79,13 +79,20 @@ class JwkSet:
         fitting = [key for key in named if algorithm in key.verifiers]
         if not fitting:
             allowed = sorted({name for key in named for name in key.verifiers})
-            raise NoMatchingKey(f"alg: {algorithm} is not what the key is for ({', '.join(allowed)})")
+            raise NoMatchingKey(
+                f"alg: {algorithm} is not what the key is for,"
+                f" so the token cannot be verified ({', '.join(allowed)})"
+            )
         if len(fitting) == 1:
             return fitting[0]
         if kid is not None:
-            raise NoMatchingKey(f"kid: {shown(kid)} names {len(fitting)} keys")
+            raise NoMatchingKey(
+                f"kid: {shown(kid)} names {len(fitting)} keys of the issuer, so the token's key is ambiguous"
+            )
         if len(fitting) > TRIED_MAX:
-            raise NoMatchingKey(f"kid: missing, and {len(fitting)} keys of the issuer are for {algorithm}")
+            raise NoMatchingKey(
+                f"kid: missing from the token, and {len(fitting)} keys of the issuer are for {algorithm}"
+            )
         return VerificationKey(None, {algorithm: partial(_verified_by_any, fitting, algorithm)})
 
 
@@ -99,9 +106,9 @@ def parse_jwk_set(document: bytes) -> JwkSet:
     except MalformedJwt as error:
         raise UnusableKeySet(str(error)) from None
     if not isinstance(found, list):
-        raise UnusableKeySet("key set: no list of keys")
+        raise UnusableKeySet("key set: the JWKS document has no list of keys")
     if len(found) > KEYS_MAX:
-        raise UnusableKeySet(f"key set: more than {KEYS_MAX} keys")
+        raise UnusableKeySet(f"key set: the JWKS document has more than {KEYS_MAX} keys")
     keys: list[VerificationKey] = []
     left_out: list[str] = []
     for index, jwk in enumerate(found):
@@ -119,7 +126,7 @@ def _key(jwk: Any) -> VerificationKey:
         raise UnusableKeySet("the key is not a JSON object")
     kid = jwk.get("kid")
     if kid is not None and (not isinstance(kid, str) or not 0 < len(kid) <= KID_CHARACTERS_MAX):
-        raise UnusableKeySet("the key's kid is not a short text")
+        raise UnusableKeySet(f"the key's kid is not a string of 1 to {KID_CHARACTERS_MAX} characters")
     operations = jwk.get("key_ops", ["verify"])
     if jwk.get("use", "sig") != "sig" or not isinstance(operations, list) or "verify" not in operations:
         raise UnusableKeySet("the key is not for signatures")

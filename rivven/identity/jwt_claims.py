@@ -48,7 +48,9 @@ class TokenIdentity:
 def read_header(header: dict[str, Any], issuer: TrustedIssuer) -> SignatureHeader:
     """The algorithm and key id. Raises ClaimRefused."""
     if "crit" in header:  # we understand no extension, and b64=false would change what is signed
-        raise ClaimRefused(f"crit: extensions are not understood: {shown(header['crit'])}")
+        raise ClaimRefused(
+            f"crit: the token's header requires extensions that are not supported: {shown(header['crit'])}"
+        )
     algorithm = header.get("alg")
     if not isinstance(algorithm, str) or algorithm not in issuer.algorithms:
         raise ClaimRefused(f"alg: {shown(algorithm)} is not accepted from this issuer")
@@ -57,7 +59,7 @@ def read_header(header: dict[str, Any], issuer: TrustedIssuer) -> SignatureHeade
         raise ClaimRefused(f"typ: {shown(kind)} is not accepted from this issuer")
     kid = header.get("kid")
     if kid is not None and (not isinstance(kid, str) or not 0 < len(kid) <= KID_CHARACTERS_MAX):
-        raise ClaimRefused("kid: not a short text")
+        raise ClaimRefused(f"kid: the token's key id is not a string of 1 to {KID_CHARACTERS_MAX} characters")
     return SignatureHeader(algorithm, kid)
 
 
@@ -66,7 +68,9 @@ def read_claims(claims: dict[str, Any], issuer: TrustedIssuer, now_ms: int) -> T
     _check_audience(claims.get("aud"), issuer)
     expires_at_ms, issued_at_ms = _check_times(claims, issuer.clock_skew_ms, now_ms)
     if "cnf" in claims:  # RFC 7800: a key-bound token needs proof of possession
-        raise ClaimRefused("cnf: the token is bound to a key, which is not checked here")
+        raise ClaimRefused(
+            "cnf: the token is bound to a key, and the broker does not support proof of possession"
+        )
     return TokenIdentity(
         name=_text(claims, issuer.principal_claim),
         groups=_groups(claims, issuer.groups_claim),
@@ -80,7 +84,7 @@ def read_claims(claims: dict[str, Any], issuer: TrustedIssuer, now_ms: int) -> T
 def _check_audience(audience: object, issuer: TrustedIssuer) -> None:
     named = [audience] if isinstance(audience, str) else audience
     if not isinstance(named, list) or not all(isinstance(name, str) for name in named):
-        raise ClaimRefused("aud: missing, or neither a text nor a list of texts")
+        raise ClaimRefused("aud: the token's audience is missing, or neither a string nor a list of strings")
     if issuer.audiences.isdisjoint(named):
         raise ClaimRefused(f"aud: {shown(audience)} names no accepted audience")
 
@@ -95,7 +99,9 @@ def _check_times(claims: dict[str, Any], skew_ms: int, now_ms: int) -> tuple[int
     for name in ("nbf", "iat"):
         start_ms = _time(claims, name)
         if start_ms is not None and start_ms > now_ms + skew_ms:
-            raise ClaimRefused(f"{name}: {(start_ms - now_ms) // 1000} s in the future")
+            raise ClaimRefused(
+                f"{name}: {(start_ms - now_ms) // 1000} s in the future, so the token is not valid yet"
+            )
     # The clock skew only helps a late login. A session that began in time ends at the token's expiry.
     ends_at_ms = expires_at_ms if expires_at_ms > now_ms else expires_at_ms + skew_ms
     return ends_at_ms, _time(claims, "iat")
@@ -107,23 +113,23 @@ def _time(claims: dict[str, Any], name: str) -> int | None:
     if value is None and name not in claims:
         return None
     if isinstance(value, bool) or not isinstance(value, int | float):
-        raise ClaimRefused(f"{name}: not a number")
+        raise ClaimRefused(f"{name}: the token's claim is not a number")
     if not 0 <= value <= LAST_SECOND:  # false for NaN, and no conversion that a whole number could overflow
-        raise ClaimRefused(f"{name}: not a time")
+        raise ClaimRefused(f"{name}: the token's claim is not a valid Unix time")
     return int(value * 1000)
 
 
 def _text(claims: dict[str, Any], path: str) -> str:
     value = _at(claims, path)
     if not isinstance(value, str) or not value:
-        raise ClaimRefused(f"{path}: missing, or not a text")
+        raise ClaimRefused(f"{path}: the token's claim is missing, or not a string")
     return value
 
 
 def _optional_text(claims: dict[str, Any], name: str) -> str:
     value = claims.get(name, "")
     if not isinstance(value, str):
-        raise ClaimRefused(f"{name}: not a text")
+        raise ClaimRefused(f"{name}: the token's claim is not a string")
     return value
 
 
@@ -136,7 +142,7 @@ def _groups(claims: dict[str, Any], path: str | None) -> tuple[str, ...]:
         return ()
     names = [found] if isinstance(found, str) else found
     if not isinstance(names, list) or not all(isinstance(name, str) and name for name in names):
-        raise ClaimRefused(f"{path}: neither a text nor a list of texts")
+        raise ClaimRefused(f"{path}: the token's claim is neither a string nor a list of strings")
     return tuple(dict.fromkeys(names))
 
 

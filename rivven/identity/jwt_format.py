@@ -47,9 +47,9 @@ def parse_jwt(text: str) -> UnverifiedJwt:
         raise MalformedJwt(f"a token of more than {TOKEN_CHARACTERS_MAX} characters is not accepted")
     parts = text.split(".")
     if len(parts) == 5:
-        raise MalformedJwt("an encrypted token (JWE), which is not accepted")
+        raise MalformedJwt("the token is encrypted (JWE), which is not accepted")
     if len(parts) != 3:
-        raise MalformedJwt(f"not a signed JWT: {len(parts)} parts instead of 3")
+        raise MalformedJwt(f"the token is not a signed JWT: it has {len(parts)} parts instead of 3")
     header, claims, signature = (_decoded(part) for part in parts)
     signing_input = text[: len(parts[0]) + 1 + len(parts[1])].encode("ascii")
     return UnverifiedJwt(
@@ -77,9 +77,9 @@ def strict_object(data: bytes, what: str) -> dict[str, Any]:
     except MalformedJwt as error:
         raise MalformedJwt(f"{what}: {error}") from None
     except (ValueError, RecursionError):  # invalid UTF-8 or JSON, a huge number or too deep nesting
-        raise MalformedJwt(f"{what}: not JSON") from None
+        raise MalformedJwt(f"{what}: the content is not JSON") from None
     if not isinstance(found, dict):
-        raise MalformedJwt(f"{what}: not a JSON object")
+        raise MalformedJwt(f"{what}: the content is not a JSON object")
     return found
 
 
@@ -91,4 +91,4 @@ def _unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 
 def _no_constant(name: str) -> float:
-    raise MalformedJwt(f"{name} is not a number")
+    raise MalformedJwt(f"{name} is not a number that JSON allows")

@@ -78,7 +78,7 @@ def parse_message(data: bytes) -> ClientMessage:
         values[key] = value
     bearer = _BEARER.fullmatch(values.get("auth", ""))
     if bearer is None:
-        raise MalformedMessage("auth is missing or not a bearer token")
+        raise MalformedMessage("the OAUTHBEARER message's field auth is missing or not a bearer token")
     return ClientMessage(bearer["token"], _authzid(match["authzid"]), values.get("namespace", ""))
 
 

@@ -111,7 +111,7 @@ def own_token(path: Path) -> str:
         raise FetchFailed(f"token_path: {path}: {why_failed(error)}") from None
     # httpx quotes a header that it refuses, and its error is logged.
     if len(token) > TOKEN_CHARACTERS_MAX or not re.fullmatch(rb"[!-~]+", token.strip()):
-        raise FetchFailed(f"token_path: {path}: holds no token, or more than one")
+        raise FetchFailed(f"token_path: {path}: the file holds no token, or more than one")
     return token.strip().decode()
 
 
@@ -265,14 +265,14 @@ async def _get(
         request = client.build_request("POST" if data else "GET", url, data=data, headers=headers)
         async with aclosing(await _answer(client, request, addresses)) as response:
             if response.status_code not in statuses:
-                raise FetchFailed(f"{url}: answered {response.status_code} instead of 200")
+                raise FetchFailed(f"{url}: the server answered {response.status_code} instead of 200")
             if response.headers.get("content-encoding", "identity") != "identity":
                 raise FetchFailed(f"{url}: the answer is compressed")
             body = bytearray()
             async for chunk in response.aiter_raw():
                 body += chunk
                 if len(body) > DOCUMENT_BYTES_MAX:
-                    raise FetchFailed(f"{url}: more than {DOCUMENT_BYTES_MAX} bytes")
+                    raise FetchFailed(f"{url}: the response has more than {DOCUMENT_BYTES_MAX} bytes")
             return bytes(body)
     except (httpx.HTTPError, httpx.InvalidURL, OSError, ValueError) as error:  # ValueError: no host name
         raise FetchFailed(f"{url}: {type(error).__name__}: {error}".rstrip(": ")) from None
@@ -288,12 +288,14 @@ def _object(document: bytes, what: str, url: str) -> dict[str, Any]:
 def _discovered(document: bytes, source: KeySource, url: str) -> dict[str, Any]:
     found = _object(document, "discovery document", url)
     if found.get("issuer") != source.issuer:
-        raise FetchFailed(f"{url}: is the document of another issuer: {shown(found.get('issuer'))}")
+        raise FetchFailed(
+            f"{url}: the discovery document belongs to another issuer: {shown(found.get('issuer'))}"
+        )
     return found
 
 
 def _key_set_url(document: bytes, source: KeySource, url: str) -> str:
     address = _discovered(document, source, url).get("jwks_uri")
     if not isinstance(address, str):
-        raise FetchFailed(f"{url}: names no jwks_uri")
+        raise FetchFailed(f"{url}: the discovery document names no jwks_uri")
     return address

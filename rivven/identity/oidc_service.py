@@ -219,7 +219,7 @@ def _check_writers(path: Path) -> None:
     except OSError as error:
         raise ConfigError.of(str(path), why_failed(error)) from None
     if mode & stat.S_IWOTH:
-        raise ConfigError.of(str(path), f"every user of this machine may change it: chmod o-w {path}")
+        raise ConfigError.of(str(path), f"every user of this machine may change the file: chmod o-w {path}")
 
 
 def missing_modules() -> list[str]:

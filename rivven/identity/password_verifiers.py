@@ -74,7 +74,10 @@ class Argon2Password:
         """The hash's cost parameters. Raises ValueError."""
         found = _ARGON2ID.fullmatch(self.phc)
         if found is None:
-            raise ValueError("not an Argon2id hash: $argon2id$v=19$m=...,t=...,p=...$salt$hash expected")
+            raise ValueError(
+                "the password hash is not an Argon2id hash:"
+                " $argon2id$v=19$m=...,t=...,p=...$salt$hash expected"
+            )
         return Argon2Shape(*map(int, found.groups()))
 
     def __post_init__(self) -> None:

@@ -53,7 +53,7 @@ def generate_password(entropy: Entropy) -> str:
         password = "-".join(text[i : i + _GROUP_LENGTH] for i in range(0, len(text), _GROUP_LENGTH))
         if not complexity_problems(password):
             return password
-    raise ValueError("the source of entropy is not random")
+    raise ValueError("no password could be generated: the source of entropy is not random")
 
 
 def hash_argon2id(password: str, entropy: Entropy) -> str:
@@ -79,7 +79,7 @@ def _draw(entropy: Entropy, length: int) -> str:
         drawn.extend(_ALPHABET[byte % len(_ALPHABET)] for byte in entropy(length * 2) if byte < limit)
         if len(drawn) >= length:
             return "".join(drawn[:length])
-    raise ValueError("the source of entropy is not random")
+    raise ValueError("no password could be generated: the source of entropy is not random")
 
 
 def complexity_problems(password: str) -> list[str]:

@@ -52,13 +52,13 @@ class PlainAuthenticator:
 def parse_message(token: bytes) -> tuple[str, str]:
     """(user, password). Raises ValueError if the message violates RFC 4616 or acts for another user."""
     if len(token) > MESSAGE_BYTES_MAX:
-        raise ValueError("PLAIN: a message longer than any name and password")
+        raise ValueError("PLAIN: the message is longer than any valid user name and password")
     try:
         parts = token.decode().split("\0")
     except UnicodeDecodeError:
         raise ValueError("PLAIN: the message is not UTF-8") from None
     if len(parts) != 3:
-        raise ValueError("PLAIN: [authzid] NUL user NUL password expected")
+        raise ValueError("PLAIN: the message must have the form [authzid] NUL user NUL password")
     authzid, user, password = parts
     if not user or not password:
         raise ValueError("PLAIN: user or password is empty")

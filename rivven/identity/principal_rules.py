@@ -82,7 +82,7 @@ class PrincipalRules:
 
     def __init__(self, rules: Sequence[str]) -> None:
         if not 0 < len(rules) <= RULES_MAX:
-            raise RuleError(f"there must be 1 to {RULES_MAX} rules")
+            raise RuleError(f"the mapping of certificates to principals must have 1 to {RULES_MAX} rules")
         self._rules = [_parse(rule) for rule in rules]
 
     def apply(self, distinguished_name: str) -> MappedName | Unmapped:

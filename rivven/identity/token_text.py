@@ -94,7 +94,7 @@ def new_token(entropy: Entropy) -> NewToken:
 def format_token(token_id: str, secret: bytes) -> str:
     """The text form. Raises ValueError for an id or secret of another size."""
     if not is_token_id(token_id) or len(secret) != SECRET_BYTES:
-        raise ValueError("a token has an id of 16 characters and a secret of 32 bytes")
+        raise ValueError("an API token must have an id of 16 characters and a secret of 32 bytes")
     body = PREFIX + token_id + _base62(int.from_bytes(secret), _SECRET_LENGTH)
     return body + _checksum(body)
 
@@ -102,12 +102,12 @@ def format_token(token_id: str, secret: bytes) -> str:
 def parse_token(text: str) -> tuple[str, bytes]:
     """(id, secret) of a token's text. Raises MalformedToken."""
     if not looks_like_token(text):
-        raise MalformedToken(f"a token begins with {PREFIX}")
+        raise MalformedToken(f"an API token must begin with {PREFIX}")
     if len(text) != TEXT_LENGTH:
-        raise MalformedToken(f"a token has {TEXT_LENGTH} characters, this text has {len(text)}")
+        raise MalformedToken(f"an API token must have {TEXT_LENGTH} characters, but this one has {len(text)}")
     match = _FORM.fullmatch(text)
     if match is None:
-        raise MalformedToken("the text has a character that no token has")
+        raise MalformedToken("the API token contains an invalid character")
     if not hmac.compare_digest(_checksum(text[:-_CHECKSUM_LENGTH]), match[3]):
         raise MalformedToken("the checksum does not match: the token was mistyped")
     value = _number(match[2])
@@ -121,7 +121,7 @@ class TokenHashKey:
 
     def __init__(self, key: bytes) -> None:
         if len(key) != KEY_BYTES:
-            raise ValueError(f"a token hash key has {KEY_BYTES} bytes")
+            raise ValueError(f"a token hash key must have {KEY_BYTES} bytes")
         self._key = key
         self.key_id = hmac.digest(key, b"rivven token hash key id", "sha256")[:6].hex()
         """An identifier of the key that does not reveal it."""

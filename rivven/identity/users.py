@@ -31,9 +31,9 @@ Limit (Users, ACLs and quotas): name of a user made over the Admin API, in chara
 def check_user_name(name: str) -> None:
     """Raises ValueError for an empty, overlong or unprintable name, or the wildcard."""
     if not name or len(name) > USER_NAME_LENGTH_MAX:
-        raise ValueError(f"a user name has 1 to {USER_NAME_LENGTH_MAX} characters")
+        raise ValueError(f"a user name must have 1 to {USER_NAME_LENGTH_MAX} characters")
     if not name.isprintable() or name != name.strip():
-        raise ValueError("a user name has no control characters and no space at its ends")
+        raise ValueError("a user name must have no control characters and no space at its ends")
     if name == WILDCARD:
         raise ValueError("a user cannot be called *: ACLs for User:* mean everybody")
 

@@ -56,7 +56,7 @@ def read_users_file(
     except (OSError, ValueError) as error:
         raise UsersFileError(f"{path}: {why(error)}") from None
     if mode & stat.S_IWOTH:
-        raise UsersFileError(f"{path}: every user of this machine may change it: chmod o-w {path}")
+        raise UsersFileError(f"{path}: every user of this machine may change the file: chmod o-w {path}")
     open_to_others = f"{path} is open to other users, who can guess at its passwords: chmod o-r {path}"
     return content, parse_users(content, str(path), of_file), open_to_others if mode & stat.S_IROTH else None
 
@@ -73,7 +73,7 @@ def first_users(
     try:
         return read_users_file(file, of_file)
     except UsersFileError as error:
-        raise StartFailed(f"auth.users_file: {error}", "mend the users file", ExitCode.CONFIG) from None
+        raise StartFailed(f"auth.users_file: {error}", "correct the users file", ExitCode.CONFIG) from None
 
 
 class UsersFile:

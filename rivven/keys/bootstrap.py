@@ -61,7 +61,9 @@ class MetadataKey:
         if content is None:
             return None
         if content["cluster"] != cluster_id:
-            raise KeyFileRefused(f"{path}: belongs to cluster {content['cluster']}, not to {cluster_id}")
+            raise KeyFileRefused(
+                f"{path}: the metadata key file belongs to cluster {content['cluster']}, not to {cluster_id}"
+            )
         if content["provider"] != provider.name:
             raise KeyRefused(
                 f"{path}: the metadata key was wrapped by the provider {content['provider']}, "
@@ -138,7 +140,7 @@ def _read(files: Files, path: str) -> dict[str, Any] | None:
             return None
         raw = files.open(path, "read").read(_BYTES_MAX + 1, 0)
     if not raw:
-        raise KeyFileRefused(f"{path}: is empty; restore it from the newest backup")
+        raise KeyFileRefused(f"{path}: the metadata key file is empty; restore it from the newest backup")
     try:
         content = json.loads(raw)
         version = content["version"]
@@ -149,6 +151,8 @@ def _read(files: Files, path: str) -> dict[str, Any] | None:
             if not isinstance(content[name], str):
                 raise TypeError(name)
     except (ValueError, KeyError, TypeError):
-        raise KeyFileRefused(f"{path}: is damaged; restore it from the newest backup") from None
+        raise KeyFileRefused(
+            f"{path}: the metadata key file is damaged; restore it from the newest backup"
+        ) from None
     found: dict[str, Any] = content
     return found

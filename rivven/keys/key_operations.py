@@ -258,7 +258,9 @@ class KeyOperations:
         if stored and not await self._topics.has_lost(
             found, set(stored.key_ids), anywhere=topic in COORDINATOR_TOPICS
         ):
-            raise KeyOperationRefused(f"no key of the topic {topic} is lost: there is nothing to give up")
+            raise KeyOperationRefused(
+                f"no key of the topic {topic} is lost, so `rivven keys start-over` has nothing to give up"
+            )
 
     async def start_over(self, topic: str) -> str:
         """Gives new keys to a topic whose keys are lost. Its existing records stay unreadable.
@@ -275,7 +277,9 @@ class KeyOperations:
             if topic in COORDINATOR_TOPICS:
                 begun += await self._topics.delete_lost(found, known)
         if not made and not begun:
-            raise KeyOperationRefused(f"no key of the topic {topic} is lost: there is nothing to give up")
+            raise KeyOperationRefused(
+                f"no key of the topic {topic} is lost, so `rivven keys start-over` has nothing to give up"
+            )
         _log.warning("topic %s starts over under key %s", topic, stored.key_ids[-1].hex())
         return stored.key_ids[-1].hex()
 

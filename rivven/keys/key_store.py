@@ -139,9 +139,11 @@ class KeyStore:
         try:
             stored = topic_of(json.loads(found[1]))
         except (ValueError, KeyError, TypeError):
-            raise KeyFileRefused(f"{path}: does not hold the keys of a topic") from None
+            raise KeyFileRefused(f"{path}: the file does not hold the keys of a topic") from None
         if stored.topic_id != topic_id:
-            raise KeyFileRefused(f"{path}: holds the keys of {stored.topic_id}, which is another topic")
+            raise KeyFileRefused(
+                f"{path}: the file holds the keys of {stored.topic_id}, which is another topic"
+            )
         return stored
 
     def _topic_ids(self) -> list[UUID]:
@@ -234,7 +236,7 @@ def _read_state(files: Files, path: str) -> dict[str, Any]:
     state = f"{path}/{STATE_NAME}"
     found = key_file.read(files, state, STATE_MAGIC, "state of a key store")
     if found is None:
-        raise ProviderUnavailable(f"{state}: is gone, but the key store needs this file")
+        raise ProviderUnavailable(f"{state}: the file is gone, but the key store needs it")
     try:
         content = json.loads(found[1])
     except ValueError:

@@ -57,5 +57,5 @@ class PublicKeys:
 def safe_name(name: str) -> str:
     """Check that the name is a plain file name. Raises KeyRefused."""
     if not _SAFE_NAME.fullmatch(name):
-        raise KeyRefused("a name in the key store is at most 100 characters of a-z 0-9 . _ -")
+        raise KeyRefused("a name in the key store must be at most 100 characters of a-z 0-9 . _ -")
     return name

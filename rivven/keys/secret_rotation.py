@@ -123,7 +123,8 @@ class SecretRotation:
             secret = self._sharing.in_use[TOKEN_HASH]
         if secret is None or not self._is_loaded(secret):
             raise RivvenError(
-                "the token-hash key is not the one that was loaded: restart the broker first",
+                "the stored token-hash key is not the one that the broker loaded at its start:"
+                " restart the broker first",
                 ErrorCode.POLICY_VIOLATION,
             )
         used = self._used()

@@ -92,7 +92,7 @@ def topics_in(copy: Mapping[str, bytes]) -> dict[UUID, StoredTopic]:
             try:
                 stored = topic_of(json.loads(framed_file.decode(name, content, TOPIC_MAGIC, VERSION)[1]))
             except (framed_file.FramedFileDamaged, framed_file.FormatTooNew, ValueError, KeyError, TypeError):
-                raise KeyFileRefused(f"{name}: does not hold the keys of a topic") from None
+                raise KeyFileRefused(f"{name}: the file does not hold the keys of a topic") from None
             found[stored.topic_id] = stored
     return found
 
@@ -104,7 +104,9 @@ def keks_in(copy: Mapping[str, bytes]) -> dict[str, str]:
         try:
             found |= json.loads(framed_file.decode("keks", copy["keks"], KEKS_MAGIC, VERSION)[1])
         except (framed_file.FramedFileDamaged, framed_file.FormatTooNew, ValueError, TypeError):
-            raise KeyFileRefused("keks: does not hold the history of KEKs") from None
+            raise KeyFileRefused(
+                "keks: this file of the key store's backup does not hold the history of KEKs"
+            ) from None
     return found
 
 

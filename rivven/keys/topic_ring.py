@@ -125,7 +125,9 @@ class TopicRing:
 
     def _copies_with_room(self) -> list[TopicKey]:
         if len(self.keys) >= KEYS_MAX:
-            raise KeyRefused(f"segments of the topic use {KEYS_MAX} keys already: re-encrypt it first")
+            raise KeyRefused(
+                f"segments of the topic use {KEYS_MAX} keys already, which is the limit: re-encrypt it first"
+            )
         return [key.copy() for key in self.keys]
 
     def without(self, key_ids: Iterable[bytes]) -> TopicRing:

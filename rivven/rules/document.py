@@ -86,12 +86,14 @@ def unused_mask_patterns(config: MaskField) -> list[str]:
 
 def _rule(document: Mapping[str, Any]) -> DataRule:
     if not _NAME.fullmatch(document["name"]):
-        raise RuleFault("name", "a rule's name is up to 100 letters, digits, '.', '_' and '-'")
+        raise RuleFault("name", "a rule's name must be up to 100 letters, digits, '.', '_' and '-'")
     if not document["topics"]:
         raise RuleFault("topics", "a rule needs a topic; '*' stands for all")
     for place, topic in enumerate(document["topics"]):
         if not _TOPICS.fullmatch(topic):
-            raise RuleFault(f"topics.{place}", "write the name of a topic, a prefix and '*', or '*'")
+            raise RuleFault(
+                f"topics.{place}", "a rule's topic must be the name of a topic, a prefix and '*', or '*'"
+            )
     if document["type"] not in TYPES:
         raise RuleFault("type", f"the rule's type is unknown; there are {', '.join(TYPES)}")
     rule = DataRule(
@@ -108,7 +110,7 @@ def _config(
     given = dict(given)
     for key in _ENTRIES:
         if isinstance(given.get(key), list) and len(given[key]) > RULE_PATTERNS_MAX:
-            raise RuleFault(f"config.{key}", f"a rule has at most {RULE_PATTERNS_MAX} {key}")
+            raise RuleFault(f"config.{key}", f"a rule may have at most {RULE_PATTERNS_MAX} {key}")
     if isinstance(given.get("patterns"), list):
         given["patterns"] = [{"name": each} if isinstance(each, str) else each for each in given["patterns"]]
     _check_keys("config", kind, given)
@@ -134,14 +136,19 @@ def _check_keys(where: str, kind: type[Struct], given: Mapping[str, Any]) -> Non
     for key in given:
         if key not in known:
             shown = key[:100].encode(errors="replace").decode()
-            raise RuleFault(f"{where}.{shown}", f"there is no such key; there are {', '.join(known)}")
+            raise RuleFault(
+                f"{where}.{shown}", f"there is no such key in a rule; the valid keys are {', '.join(known)}"
+            )
 
 
 def _faults(rule: DataRule) -> Iterator[tuple[str, str]]:
     config = rule.config
     for place, pattern in enumerate(patterns_of(rule)):
         if not _NAME.fullmatch(pattern.name):
-            yield f"patterns.{place}.name", "a rule's name is up to 100 letters, digits, '.', '_' and '-'"
+            yield (
+                f"patterns.{place}.name",
+                "a pattern's name must be up to 100 letters, digits, '.', '_' and '-'",
+            )
         if len(pattern.regex.encode()) > REGEX_BYTES_MAX:
             yield f"patterns.{place}.regex", f"an expression has at most {REGEX_BYTES_MAX} bytes"
         if pattern.check not in ("", "none"):

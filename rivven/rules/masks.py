@@ -101,7 +101,9 @@ class Tokenizer:
                     number = self.shuffled(number, width, negative)
                 return ~number if negative else number
             least = 1 << width
-        raise NotUnderstood("a selected number of the key is too large, so it cannot become a token")
+        raise NotUnderstood(
+            "a masked number in the record's key is too large, so it cannot become a token (a pseudonym)"
+        )
 
     def shuffled(self, number: int, width: int, negative: bool) -> int:
         """A keyed permutation of the numbers of `width` bits: a Feistel network with HMAC in its rounds."""
@@ -211,7 +213,8 @@ class Mask:
         self.count()
         if self._keys:
             raise NotUnderstood(
-                "a selected field of this type cannot become a token, and a zero would make keys equal"
+                "a masked field of the record's key has a type that cannot become a token (a pseudonym),"
+                " and a zero in its place would make keys equal"
             )
 
     def number(self, number: int, bits: int) -> int:

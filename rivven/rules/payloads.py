@@ -218,7 +218,10 @@ class PayloadRules:
         check = self._checkers.get(schema.id)
         try:
             if end - self._start > CHECKED_JSON_BYTES_MAX:
-                raise NotUnderstood(f"a JSON Schema checks at most {CHECKED_JSON_BYTES_MAX} bytes")
+                raise NotUnderstood(
+                    "the payload is too large to validate against a JSON Schema:"
+                    f" the limit is {CHECKED_JSON_BYTES_MAX} bytes"
+                )
             if check is None:
                 check = self._checkers[schema.id] = checker_of(schema.shape)
             check(data[self._start : end])
@@ -247,7 +250,9 @@ class PayloadRules:
         self._tally.take(self.inspector.found, self._part)
         if changed is not None and self._keys and self.schema is not None:
             raise RecordRefused(
-                self._detector, self._part, "the key breaks its schema, so no field can become a token"
+                self._detector,
+                self._part,
+                "the record's key does not fit its schema, so its fields cannot be masked with tokens",
             )
         return changed
 

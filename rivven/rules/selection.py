@@ -375,11 +375,16 @@ class Selection:
         """Count one more cached state or transition. Raises NotUnderstood beyond `STEPS_KEPT_MAX`."""
         self.steps_kept += 1
         if self.steps_kept > STEPS_KEPT_MAX:
-            raise NotUnderstood("the rules select the record's fields in too many different ways")
+            raise NotUnderstood(
+                "the record is too complex to check:"
+                " the rules select the record's fields in too many different ways"
+            )
 
     def lone(self) -> Spot:
         if self._selectors and not self._keys:
-            raise NotUnderstood("a lone text or number has no field that a rule could select")
+            raise NotUnderstood(
+                "the payload is a single string or number, so it has no field that a rule could select"
+            )
         whole = _Cover(True, True, TOKEN_MASK, False, TOKEN_MASK)
         spot = self._spot(tuple([whole for _ in self._selectors]), frozenset())
         if spot.mask is not None:

@@ -73,7 +73,7 @@ class Tally:
         for (rule, field, pattern, severity, action), count in found.items():
             finding = Finding(rule, self.field(part, field), pattern, severity, action)
             if action == "reject" and self._rejects and refused is None:
-                refused = RecordRefused(rule, finding.field, f"it holds what matches the pattern {pattern}")
+                refused = RecordRefused(rule, finding.field, f"the content matches the pattern {pattern}")
             if finding not in self.findings and len(self.findings) >= FINDINGS_MAX:
                 finding = Finding(rule, "*", pattern, severity, action)
             self.findings[finding] = self.findings.get(finding, 0) + count

@@ -124,7 +124,7 @@ class AvroWalker(Walker):
             if root.kind != _RECORD and root.kind != _ARRAY and root.kind != _MAP and root.kind != _EMPTY:
                 root = self._lone(root)
             if self._value(root, data, at, 0) != end:
-                raise NotUnderstood("bytes follow the end of the value")
+                raise NotUnderstood("extra bytes follow the end of the value")
             if not self._changed:
                 return None
             self._parts.append(data[self._copied : end])
@@ -139,7 +139,10 @@ class AvroWalker(Walker):
         place = self._places.get((index, spot, field))
         if place is None:
             if len(self._places) >= PLACES_MAX:
-                raise NotUnderstood("the rules select the record's fields in too many different ways")
+                raise NotUnderstood(
+                    "the record is too complex to check:"
+                    " the rules select the record's fields in too many different ways"
+                )
             kind, size, logical, _ = self._table[index]
             place = self._places[index, spot, field] = _AvroPlace(index, kind, size, logical, spot, field)
         return place
@@ -228,7 +231,7 @@ class AvroWalker(Walker):
         start = self._read_number(place, data, at)
         end = self._behind(place, start, self._number)
         if not is_utf8(data, start, end):
-            raise NotUnderstood("a text is not UTF-8", place.field)
+            raise NotUnderstood("an Avro string is not UTF-8", place.field)
         mask, hook = place.mask, self._hook
         if mask is not None:
             text = data[start:end]
@@ -246,7 +249,10 @@ class AvroWalker(Walker):
         if hook is None or hook.text(text, place.field) is None:
             return None
         if self._keys:
-            raise NotUnderstood("a pattern matches a field that cannot become a token", place.field)
+            raise NotUnderstood(
+                "a pattern matches a field of the record's key that cannot become a token (a pseudonym)",
+                place.field,
+            )
         return place.zero or bytes(place.size)
 
     def _bytes(self, place: _AvroPlace, data: bytes, at: i64) -> i64:
@@ -300,7 +306,8 @@ class AvroWalker(Walker):
                     count -= 1
             elif count > EMPTY_ITEMS_MAX - self._empty_items:
                 raise NotUnderstood(
-                    f"in the value's Avro arrays, more than {EMPTY_ITEMS_MAX} items take no bytes",
+                    f"the value's Avro arrays have more than {EMPTY_ITEMS_MAX} items of zero bytes,"
+                    " such as nulls",
                     place.field,
                 )
             else:
@@ -353,7 +360,7 @@ class AvroWalker(Walker):
                 return at
             shift += 7
             if shift > 28:
-                raise NotUnderstood("a length, count or index is too large", place.field)
+                raise NotUnderstood("a length, count or index is too large in the Avro data", place.field)
         raise NotUnderstood(_CUT_OFF, place.field)
 
     def _behind(self, place: _AvroPlace, at: i64, size: i64) -> i64:

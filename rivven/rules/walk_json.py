@@ -232,7 +232,11 @@ class JsonTexts:
             finally:
                 self.level -= 1
         if self._selects and self._names_selected(text, spot):
-            raise NotUnderstood("a text holds a selected field in JSON that is malformed or too deep", field)
+            raise NotUnderstood(
+                "a string contains JSON with a field that a rule selects,"
+                " but that JSON is malformed or too deep",
+                field,
+            )
         return None
 
     def _names_selected(self, text: bytes, spot: Spot) -> bool:
@@ -433,7 +437,7 @@ class JsonWalker(Walker):
                 ascii_only = False
                 at += 1
         if not ascii_only and not is_utf8(data, start, at):
-            raise NotUnderstood("a text is not UTF-8", "", True)
+            raise NotUnderstood("a JSON string is not UTF-8", "", True)
         return at + 1
 
     def _content(self, data: bytes, start: i64, end: i64) -> bytes:

@@ -253,7 +253,9 @@ class ProtobufWalker(Walker):
         else:
             new = self._texts.replacement(text, slot.spot, hook, 0, slot.name)
         if new is not None and slot.kind == _STRING and not is_utf8(new, 0, len(new)):
-            raise NotUnderstood("a pattern would cut a character in two", slot.name)
+            raise NotUnderstood(
+                "masking the match of a pattern would cut a UTF-8 character in two", slot.name
+            )
         return new
 
     def _opaque(self, data: bytes, start: i64, end: i64, name: str) -> bytes | None:
@@ -263,7 +265,9 @@ class ProtobufWalker(Walker):
         hook = self._hook
         found = hook is not None and hook.text(data[start:end], name) is not None
         if self._keys and (found or self._masking):
-            raise NotUnderstood("a mask would drop a part of the key, and so make keys equal", name)
+            raise NotUnderstood(
+                "a mask would drop a part of the record's key, and so make different keys equal", name
+            )
         return _LEFT_OUT if found or self._masking else None
 
     def _size(self, data: bytes, at: i64, end: i64, name: str) -> i64:
@@ -280,7 +284,7 @@ class ProtobufWalker(Walker):
                 self._at = at
                 return size
             shift += 7
-        raise NotUnderstood("a tag or a length is cut off or too large", name)
+        raise NotUnderstood("a tag or a length is cut off or too large in the Protobuf message", name)
 
     def _skip(self, data: bytes, at: i64, end: i64, tag: i64, depth: i64, name: str) -> i64:
         """Returns the end of the value that follows this tag."""
@@ -382,7 +386,7 @@ def _after_number(data: bytes, at: i64, end: i64, wire: i64, name: str) -> i64:
             at += 1
             if byte < 128:
                 return at
-        raise NotUnderstood("a number is cut off or too long", name)
+        raise NotUnderstood("a number is cut off or too long in the Protobuf message", name)
     at += 8 if wire == _FIXED64 else 4
     if at > end:
         raise NotUnderstood(_CUT, name)

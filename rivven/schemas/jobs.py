@@ -50,7 +50,9 @@ def parse_schema(source: Plain, normalize: bool) -> Answer:
         # One record of a schema that no rule can walk would stop all masked readers of its partition.
         shape = functions.shape(SchemaSource(source[0], text, source[2]))
         if len(msgpack.encode(shape)) > SHAPE_BYTES_MAX:
-            raise InvalidSchema(f"the paths and tags of its fields take more than {SHAPE_BYTES_MAX} bytes")
+            raise InvalidSchema(
+                f"the paths and tags of the schema's fields take more than {SHAPE_BYTES_MAX} bytes"
+            )
         return text, identity, flaw
 
     return _answer(source[0], parse)

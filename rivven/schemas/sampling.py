@@ -29,7 +29,7 @@ class SampleBudget:
     def spend(self, steps: int = 1) -> None:
         self._steps += steps
         if self._steps > _STEPS_MAX:
-            raise InvalidValue("the schema's values have too many parts")
+            raise InvalidValue("a sample value for the schema would have too many fields and items")
 
     def allows_optional(self, depth: int) -> bool:
         return self._steps < _OPTIONAL_STEPS and depth < _OPTIONAL_DEPTH

@@ -98,6 +98,6 @@ class SchemaFormat(Protocol):
 def format_of(schema_type: str) -> SchemaFormat:
     """The functions for a type of schema. It imports libraries, so a broker leaves it to its workers."""
     if schema_type not in SCHEMA_TYPES:
-        raise InvalidSchema(f"the type of a schema is one of {', '.join(SCHEMA_TYPES)}")
+        raise InvalidSchema(f"the type of a schema must be one of {', '.join(SCHEMA_TYPES)}")
     with importing("registry"):
         return cast(SchemaFormat, import_module(_MODULES[schema_type]))

@@ -21,7 +21,7 @@ def sample_text(source: SchemaSource) -> str:
     """
     text = json.dumps(format_of(source.type).sample(source), indent=2, ensure_ascii=False)
     if len(text.encode()) > SCHEMA_BYTES_MAX:
-        raise InvalidValue("the schema's values are too large")
+        raise InvalidValue("a sample value for the schema would be too large")
     payload_of(source, text)
     return text
 

@@ -90,14 +90,15 @@ def parse_crls(pem: bytes, now_ms: int) -> list[Crl]:
         if end < 0:
             raise UnusableCrl("a revocation list has no END line")
         if len(found) >= LISTS_MAX:
-            raise UnusableCrl(f"more than {LISTS_MAX} revocation lists")
+            raise UnusableCrl(f"the file has more than {LISTS_MAX} revocation lists")
         found.append(_parse(pem[position : end + len(_END)], now_ms, ENTRIES_MAX - entries))
         entries += len(found[-1].revoked)
         position = pem.find(_BEGIN, end)
     for crl in found:
         if not any(candidate.users for candidate in found if candidate.name == crl.name):
             raise UnusableCrl(
-                f"the revocation list of {crl.issuer} is about authorities only, and none about users"
+                f"the revocation list of {crl.issuer} covers authorities only,"
+                " and there is none that covers end-entity certificates"
             )
     return found
 
@@ -109,9 +110,9 @@ def check_signatures(crls: Sequence[Crl], authorities: Sequence[x509.Certificate
         named = [authority for authority in authorities if crl.may_be_of(authority)]
         signers = [name for name in named if crl.is_of(name)]
         if named and not signers:
-            raise UnusableCrl(f"the revocation list of {crl.issuer} is not signed by it")
+            raise UnusableCrl(f"the revocation list of {crl.issuer} is not signed by that authority")
         if signers and not any(map(may_sign, signers)):
-            raise UnusableCrl(f"the revocation list of {crl.issuer} does not count: {NO_CRL_SIGN}")
+            raise UnusableCrl(f"the revocation list of {crl.issuer} cannot be used: {NO_CRL_SIGN}")
 
 
 def check_newer(crls: Sequence[Crl], before: Sequence[Crl]) -> None:
@@ -138,7 +139,9 @@ def check_kept(crls: Sequence[Crl], before: Sequence[Crl], authorities: Sequence
         if len(has) < len(had):  # a distribution point may have moved
             lost = "no list" if not has else f"{len(has)} instead of {len(had)} lists"
             issuer = next(iter(had.values()))
-            raise UnusableCrl(f"has {lost} of {issuer} any more, which is still in ca_path")
+            raise UnusableCrl(
+                f"the file now has {lost} of {issuer}, although that authority is still in ca_path"
+            )
 
 
 def may_sign(authority: x509.Certificate) -> bool:
@@ -169,7 +172,7 @@ def _parse(pem: bytes, now_ms: int, entries_max: int) -> Crl:
         serials: set[int] = set()
         for entry in crl:
             if len(serials) >= entries_max:
-                raise UnusableCrl(f"more than {ENTRIES_MAX} revoked certificates")
+                raise UnusableCrl(f"the revocation lists name more than {ENTRIES_MAX} revoked certificates")
             serials.add(entry.serial_number)
         updated, due = crl.last_update_utc, crl.next_update_utc
         key_id = _authority_key_id(crl)
@@ -177,12 +180,16 @@ def _parse(pem: bytes, now_ms: int, entries_max: int) -> Crl:
     except UnusableCrl:
         raise
     except (ValueError, TypeError, KeyError, x509.DuplicateExtension, x509.InvalidVersion) as error:
-        raise UnusableCrl(f"a damaged revocation list: {error}") from None
+        raise UnusableCrl(f"the file has a damaged revocation list: {error}") from None
     if due is None:
-        raise UnusableCrl(f"the revocation list of {issuer} does not say when the next one comes")
+        raise UnusableCrl(
+            f"the revocation list of {issuer} does not say when the next one comes (nextUpdate)"
+        )
     this_ms, next_ms = int(updated.timestamp() * 1000), int(due.timestamp() * 1000)
     if this_ms > now_ms + CLOCK_SKEW_MS:
-        raise UnusableCrl(f"the revocation list of {issuer} begins at {updated:%Y-%m-%dT%H:%M:%SZ}")
+        raise UnusableCrl(
+            f"the revocation list of {issuer} is not valid yet: it begins at {updated:%Y-%m-%dT%H:%M:%SZ}"
+        )
     where = "" if point is None else repr(point)
     return Crl(issuer, name, key_id, this_ms, next_ms, frozenset(serials), where, users, authorities, crl)
 
@@ -199,7 +206,8 @@ def _distribution_point(
         if isinstance(value, x509.IssuingDistributionPoint):
             if value.indirect_crl or value.only_contains_attribute_certs or value.only_some_reasons:
                 raise UnusableCrl(
-                    f"the revocation list of {issuer} covers only a part, or is not its own authority's"
+                    f"the revocation list of {issuer} covers only a part (some reasons,"
+                    " or attribute certificates), or is an indirect CRL"
                 )
             point = value
         elif extension.critical and isinstance(value, x509.UnrecognizedExtension):

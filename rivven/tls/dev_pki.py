@@ -95,7 +95,7 @@ def _make_server(ca_path: Path, ca_key_path: Path, now: datetime) -> tuple[bytes
         authority = pki.load_authority(read_bounded(ca_path) or b"", read_private(ca_key_path) or b"", None)
     except pki.PkiError as error:
         raise PrivateFileError(
-            f"{ca_path} with {ca_key_path}: {error}; remove both to have them made"
+            f"{ca_path} with {ca_key_path}: {error}; remove both files to have them made anew"
         ) from None
     key = pki.make_key()
     names = tuple(pki.alternative_name(name) for name in (*DNS_NAMES, *ADDRESSES))

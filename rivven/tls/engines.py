@@ -47,7 +47,10 @@ def rustls_of(tls: TlsConfig, files: TlsFiles, where: str) -> Callable[[str], Tl
     `ssl` has to serve this section."""
     if tls.client_auth != "none":
         # The engine checks the client's signature, and rustls knows fewer keys: no P-521, Ed448 or RSA-PSS.
-        raise ValueError(f"{where}.client_auth asks for certificates, and rustls would refuse some")
+        raise ValueError(
+            f"{where}.client_auth asks for client certificates,"
+            " and rustls does not support all their key types"
+        )
     if problem := wheel_problem():
         raise ValueError(problem)
     own = _settings(files.pairs)
@@ -66,7 +69,7 @@ def rustls_pair(pair: KeyPair) -> tuple[tuple[bytes, ...], bytes]:
             pair.key, pair.password.encode() or None, unsafe_skip_rsa_key_validation=True
         )
     except (TypeError, ValueError, UnsupportedAlgorithm):
-        raise ValueError("only OpenSSL reads the key") from None
+        raise ValueError("the private key has a format that only OpenSSL can read") from None
     plain = serialization.NoEncryption()
     return pair.chain, key.private_bytes(serialization.Encoding.DER, serialization.PrivateFormat.PKCS8, plain)
 

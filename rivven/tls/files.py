@@ -123,7 +123,8 @@ def check_kinds(pairs: tuple[KeyPair, ...]) -> None:
         kind = key_algorithm(pair.chain[0])
         if kind in seen:
             raise TlsConfigError(
-                f"{pair.where}.cert_path: {pair.cert_path}: is for the same kind of key as {seen[kind]}"
+                f"{pair.where}.cert_path: {pair.cert_path}: the certificate is for the same kind of key as"
+                f" {seen[kind]}; only one for each kind can be used"
             )
         seen[kind] = pair.where
 
@@ -189,5 +190,5 @@ def _read(path: Path, key: str, bytes_max: int = PEM_BYTES_MAX) -> bytes:
     except OSError as error:
         raise TlsConfigError(f"{key}: {path}: {why_failed(error)}") from None
     if len(content) > bytes_max:
-        raise TlsConfigError(f"{key}: {path}: larger than {bytes_max} bytes")
+        raise TlsConfigError(f"{key}: {path}: the file is larger than {bytes_max} bytes")
     return content

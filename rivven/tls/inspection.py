@@ -143,7 +143,7 @@ def read_pem(path: Path) -> str:
     except OSError as error:
         raise CertificateFileError(f"{path}: {why_failed(error)}") from None
     if len(content) > CRL_BYTES_MAX:
-        raise CertificateFileError(f"{path}: larger than {CRL_BYTES_MAX} bytes")
+        raise CertificateFileError(f"{path}: the file is larger than {CRL_BYTES_MAX} bytes")
     return content.decode("ascii", errors="replace").replace("\ufffd", "?")
 
 

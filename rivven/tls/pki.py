@@ -171,10 +171,12 @@ def issue(
     if not LIFETIME_MIN <= request.lifetime <= LIFETIME_MAX:
         raise PkiError(f"a certificate's lifetime must be from 24 hours to {LIFETIME_MAX.days} days")
     if len(request.names) > NAMES_MAX:
-        raise PkiError(f"more than {NAMES_MAX} alternative names")
+        raise PkiError(f"the certificate would have more than {NAMES_MAX} alternative names")
     serves = ExtendedKeyUsageOID.SERVER_AUTH in PROFILES[request.profile]
     if serves and not any(isinstance(name, x509.DNSName | x509.IPAddress) for name in request.names):
-        raise PkiError("clients look for a host name or address: name at least one")
+        raise PkiError(
+            "a server certificate needs a host name or address among its alternative names: name at least one"
+        )
     starts = now - CLOCK_SKEW
     ends = min(now + request.lifetime, starts + LIFETIME_MAX)
     if ends > authority.certificate.not_valid_after_utc:

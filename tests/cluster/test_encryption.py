@@ -185,7 +185,7 @@ def test_encrypted_node_grows_into_a_cluster_and_its_keys_rotate_on_all_nodes(tm
         before = keys.topic("orders")
         assert len(before["keks"]) == 2
         assert (
-            "does not start a topic over"
+            "start-over` is not possible in a cluster"
             in keys.web.post("/v1/keys/start-over", {"topic": "orders"}).json["detail"]
         )
         keys("rotate", "--signing", "erasure")

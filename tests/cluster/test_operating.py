@@ -79,7 +79,7 @@ def move(**changed):
     ("path", "body", "status", "words"),
     [
         ("nodes/9/drain", {}, 404, "no node 9"),
-        ("nodes/one/remove", {}, 404, "by its id"),
+        ("nodes/one/remove", {}, 404, "node id in the path must be a number"),
         ("topics/missing/replicas", {"replicas": 3}, 404, "no topic"),
         ("topics/__consumer_offsets/replicas", {"replicas": 1}, 422, "keep 3 replicas"),
         ("elections", {"unclean": True}, 422, "name of a topic"),

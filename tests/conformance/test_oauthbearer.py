@@ -107,7 +107,7 @@ def attacks(issuer: ScriptedIssuer) -> list[tuple[str, str]]:
         (issuer.token(aud=None), "aud: "),
         (issuer.token(exp=None), "exp: missing"),
         (issuer.token(exp=now - 3600), "exp: expired"),
-        (issuer.token(exp=10**400), "exp: not a time"),
+        (issuer.token(exp=10**400), "exp: the token's claim is not a valid Unix time"),
         (issuer.token(nbf=now + 3600), "nbf: "),
         (issuer.token(iat=now + 3600), "iat: "),
         (issuer.token(sub=None), "sub: "),
@@ -235,7 +235,7 @@ WRONG_ANSWERS = {
     redirected: "answered 302",
     huge: "more than 262144 bytes",
     compressed: "is compressed",
-    of_another_issuer: "is the document of another issuer",
+    of_another_issuer: "the discovery document belongs to another issuer",
     in_the_clear: "must be https",
     at_no_host: "InvalidCodepoint",
 }

@@ -78,7 +78,9 @@ def broker(plane):
     pod.start()
     try:
         pod.wait_until_ready()
-        until(lambda: "/openid/v1/jwks: answered 401" in pod.log.read_text(), why=pod.log.read_text)
+        until(
+            lambda: "/openid/v1/jwks: the server answered 401" in pod.log.read_text(), why=pod.log.read_text
+        )
         pod.token = token(plane, "default", "rivven")
         pod.refresh()
         until(lambda: f"keys of {ISSUER} fetched" in pod.log.read_text(), 120, pod.log.read_text)

@@ -332,7 +332,7 @@ def test_admin_api_accepts_api_tokens_but_does_not_let_them_manage_tokens(
     with pytest.raises(ClientFailed) as caught:
         by_token.make()
     assert caught.value.kind is FailureKind.DENIED
-    assert "not managed with a token" in caught.value.reason
+    assert "cannot be managed with a token" in caught.value.reason
 
 
 def test_managing_api_tokens_of_other_users_needs_permissions(

@@ -99,7 +99,9 @@ def _checked(
         kind, pattern = ResourceType(resource.resource_type), PatternType(resource.pattern_type)
         operation, permission = Operation(acl.operation), Permission(acl.permission_type)
     except ValueError:
-        raise InvalidRequest("the ACL has a code that this version does not know") from None
+        raise InvalidRequest(
+            "the ACL has an operation or permission code that this version does not know"
+        ) from None
     name = resource.resource_name
     binding = AclBinding(kind, name, pattern, acl.principal, acl.host, operation, permission)
     check_binding(binding)

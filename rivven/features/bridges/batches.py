@@ -87,7 +87,9 @@ def whole_batches(records: memoryview, offset: int) -> Iterator[tuple[memoryview
             raise corrupt(offset, "the batch's CRC does not match its bytes")
         if not offset <= header.last_offset < INT64_MAX or (position and header.base_offset < offset):
             raise corrupt(
-                offset, f"the batch claims the offsets {header.base_offset} to {header.last_offset}"
+                offset,
+                f"the batch claims the offsets {header.base_offset} to {header.last_offset},"
+                " which are out of order or out of range",
             )
         yield records[position : position + header.size_bytes], header
         position, offset = position + header.size_bytes, header.last_offset + 1
@@ -122,13 +124,19 @@ def adopt(batch: memoryview, header: BatchHeader, leader_epoch: int) -> BatchHea
     if attributes & ~_KNOWN or header.codec > ZSTD:
         raise corrupt(header.base_offset, f"the batch's attributes {attributes:#x} are unknown")
     if producer_id > INT64_MAX:
-        raise CannotMirror(f"the producer id at offset {header.base_offset} is too large for another bridge")
+        raise CannotMirror(
+            f"the producer id at offset {header.base_offset} is too large for another bridge to copy:"
+            " each bridge maps producer ids into a higher range"
+        )
     if len(batch) == HEADER_BYTES:  # An emptied batch neither begins nor ends a transaction.
         attributes &= LOG_APPEND_TIME
     elif attributes & TRANSACTIONAL and producer_id < 0:
         raise corrupt(header.base_offset, "the batch is transactional, and has no producer id")
     elif attributes & CONTROL and (header.codec or len(batch) > MARKER_BYTES_MAX):
-        raise corrupt(header.base_offset, "the control batch is no marker of a transaction")
+        raise corrupt(
+            header.base_offset,
+            "the control batch is compressed or too large, so it is no marker of a transaction",
+        )
     adopted = header._replace(leader_epoch=leader_epoch, attributes=attributes, producer_id=producer_id)
     HEADER.pack_into(batch, 0, *adopted)
     if producer_id != header.producer_id or attributes != header.attributes:

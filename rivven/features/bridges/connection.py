@@ -188,7 +188,7 @@ class SourceConnection:
             frame = await self._exchange(asked, reserve)
             correlation_id, position = codec.parse_response_header(key, version, frame)
             if correlation_id != header.correlation_id:
-                raise ProtocolError("the response answers another request")
+                raise ProtocolError("the response answers another request: its correlation id differs")
             turn = this_turn()
             turn.again()
             return await turn.through(_counted(codec.parse_response_in_pieces(key, version, frame, position)))
@@ -198,7 +198,7 @@ class SourceConnection:
                 raise SourceFailed("protocol", f"the answer of {self.address} is unusable: {error}") from None
             if isinstance(error, OSError):
                 what = "does not answer" if isinstance(error, TimeoutError) else "has closed the connection"
-                raise SourceFailed("address", f"{self.address} {what}") from None
+                raise SourceFailed("address", f"the source broker at {self.address} {what}") from None
             raise
 
     async def _exchange(self, request: bytes, reserve: Reserve | None) -> bytearray:

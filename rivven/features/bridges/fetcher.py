@@ -282,7 +282,9 @@ class BridgeFetching:
     async def _take(self, node: int, asked: _Asked, answer: FetchResponse) -> list[PartitionCopy]:
         """Stores the records of a Fetch response. Returns the partitions that made progress."""
         if answer.error_code:
-            raise SourceFailed("protocol", f"the source answers {error_name(answer.error_code)}")
+            raise SourceFailed(
+                "protocol", f"the source answers {error_name(answer.error_code)} to a Fetch request"
+            )
         led, moved, astray = self._led[node], [], []
         # `pop` makes sure that a partition is taken once, and only if it was asked for.
         entries = (

@@ -333,11 +333,13 @@ class PartitionCopy:
             if latest < end and self._keys.unmatched:
                 offset = min(self._keys.unmatched.values())
                 self._check_outdated(offset)
-                raise CannotMirror(f"{TRUNCATED}: only one side has the record at offset {offset}")
+                raise CannotMirror(
+                    f"{TRUNCATED}: only one side has the record at offset {offset} (the source or its mirror)"
+                )
         elif latest < end:
             # The source is shorter than the mirror. That is harmless only within an accepted gap.
             if gap is None or (gap.cause != "truncated" and latest < self.partition.log_end_offset):
-                raise CannotMirror(f"{TRUNCATED}: it ends at offset {latest}, this mirror at {end}")
+                raise CannotMirror(f"{TRUNCATED}: its log ends at offset {latest}, this mirror at {end}")
             self.awaits_source = True
         elif end < earliest <= processed:
             # Kafka Streams has deleted records that it had processed, so nothing is lost.
@@ -380,7 +382,9 @@ class PartitionCopy:
                 return False
             if entry.diverging_epoch is not None and entry.diverging_epoch.end_offset >= 0:
                 offset = min(entry.diverging_epoch.end_offset, asked.offset)
-                raise CannotMirror(f"{TRUNCATED}: it differs from offset {offset} on, or earlier")
+                raise CannotMirror(
+                    f"{TRUNCATED}: its log differs from this mirror from offset {offset} on, or earlier"
+                )
             records = entry.records if isinstance(entry.records, memoryview) else memoryview(b"")
             self.awaits_source = self.awaits_source and entry.high_watermark < asked.offset
             if asked.compares:
@@ -564,7 +568,7 @@ class PartitionCopy:
         if config.compacted and clock.now_ms() - level_ms > allowed_ms:
             if clock.expiry_ms() - level_ms <= allowed_ms:
                 raise RivvenError(
-                    "this node's clock is in doubt, so the mirror's lag is unknown",
+                    "this node's clock may be wrong, so the mirror's lag is unknown",
                     ErrorCode.REQUEST_TIMED_OUT,
                 )
             raise CannotMirror(
@@ -581,7 +585,8 @@ class PartitionCopy:
         if config.compacted and paused_ms > config.delete_retention_ms:
             raise CannotMirror(
                 f"{PAUSED} for longer than delete.retention.ms;"
-                " another resume goes on, unless the source has compacted what is missing"
+                " resume the mirror again to continue,"
+                " which works unless the source has compacted the missing records"
             )
 
     def _note_level(self, source_end: int) -> None:

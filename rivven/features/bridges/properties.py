@@ -75,7 +75,10 @@ def _servers(text: str) -> tuple[Address, ...]:
 
 def _check_tls(settings: SourceSettings) -> None:
     if settings["enable.ssl.certificate.verification"].lower() in ("false", "0"):
-        raise ValueError("a bridge always verifies the source's certificate: name its authority instead")
+        raise ValueError(
+            "enable.ssl.certificate.verification cannot be false:"
+            " a bridge always verifies the source's certificate; give its authority in ssl.ca.pem instead"
+        )
     for name, value in settings.given.items():
         if value and name.startswith(("ssl.", "https.")) and name.endswith(".location"):
             raise ValueError(f"{name}: nodes read no files for a bridge: give the content as PEM")

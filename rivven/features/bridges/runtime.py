@@ -74,7 +74,9 @@ class LiveBridges:
         try:
             return SourceCluster(properties, client_id(self._s.config.region), os.urandom, self._s.clock)
         except ValueError as error:
-            raise InvalidRequest(f"the properties of the source: {error}") from None
+            raise InvalidRequest(
+                f"the connection properties of the source cluster are invalid: {error}"
+            ) from None
 
     async def _source_of(self, bridge: Bridge) -> SourceCluster:
         return self._connect(opened_properties(bridge, await self._secret.get()))

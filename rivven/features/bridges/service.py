@@ -152,7 +152,10 @@ class BridgeService:
         validate_only: bool,
     ) -> Bridge:
         if key_id is not None and properties is None:
-            raise InvalidRequest("a bridge's key_id names its credentials, so it changes only with them")
+            raise InvalidRequest(
+                "a bridge's key_id identifies its credentials,"
+                " so it can be changed only together with the connection properties"
+            )
         change = ChangeBridge(
             bridge.name,
             bridge.bridge_id,
@@ -196,7 +199,7 @@ class BridgeService:
         _check_size(properties)
         if bridge.key_id and not properties.get("security.protocol", "").upper().endswith("SSL"):
             raise InvalidRequest(
-                "a bridge with a key_id is encrypted: its security.protocol is SSL or SASL_SSL"
+                "a bridge with a key_id must be encrypted: set its security.protocol to SSL or SASL_SSL"
             )
         async with _within(_TRY_SECONDS, bridge.address):
             with closing(self._connect(properties)) as source:
@@ -207,7 +210,8 @@ class BridgeService:
                     and survey.ports & self._own_ports
                 ):
                     raise InvalidRequest(
-                        "the source is this cluster itself; namespaces share topics by exports"
+                        "the bridge's source is this cluster itself; to share topics between namespaces,"
+                        " export them"
                     )
                 await self._parts.agree(source, bridge, dict.fromkeys([*survey.topics][:1], ""))
                 if denied := await survey.unreadable():
@@ -274,7 +278,9 @@ class BridgeService:
 
 def _check_size(properties: Mapping[str, str]) -> None:
     if sum(map(len, (*properties, *properties.values()))) > PROPERTY_CHARACTERS_MAX:
-        raise InvalidRequest(f"the properties of a source have at most {PROPERTY_CHARACTERS_MAX} characters")
+        raise InvalidRequest(
+            f"the connection properties of a bridge may have at most {PROPERTY_CHARACTERS_MAX} characters"
+        )
 
 
 @asynccontextmanager

@@ -201,7 +201,11 @@ class SourceCluster:
                 if own := {name for name in names if name.startswith(f"{group.group_id}-")}:
                     offsets, codes = await self.committed(node, group.group_id)
                     if code := codes.get(""):
-                        raise SourceFailed("protocol", f"the source answers {error_name(code)} for a group")
+                        raise SourceFailed(
+                            "protocol",
+                            f"the source answers {error_name(code)} when asked for a group's committed"
+                            " offsets",
+                        )
                     # If several groups match, only what all of them have processed counts.
                     for place in (each for each in wanted if each[0] in own and each in offsets):
                         found[place] = min(offsets[place][0], found.get(place, offsets[place][0]))

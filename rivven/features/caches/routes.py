@@ -33,7 +33,7 @@ class PutQuery(Input):
     @classmethod
     def _is_a_time(cls, ttl: str | None) -> str | None:
         if ttl is not None and not _milliseconds(ttl):
-            raise ValueError("write seconds, or a time such as 30m")
+            raise ValueError("the ttl must be a number of seconds, or a time such as 30m")
         return ttl
 
 
@@ -44,12 +44,12 @@ def _milliseconds(ttl: str) -> int:
 def routes(entry_of: Callable[[AdminRequest, bytes], CacheEntry]) -> list[Route]:
     def entry(call: AdminRequest) -> CacheEntry:
         if len(key := call.path["key"].encode()) > KEY_BYTES_MAX:
-            raise InvalidRequest(f"a key has at most {KEY_BYTES_MAX} bytes")
+            raise InvalidRequest(f"a cache key may have at most {KEY_BYTES_MAX} bytes")
         return entry_of(call, key)
 
     async def get(call: AdminRequest) -> Raw:
         if (value := await entry(call).get()) is None:
-            raise RivvenError("this key has no value", ErrorCode.RESOURCE_NOT_FOUND)
+            raise RivvenError("this key has no value in the cache", ErrorCode.RESOURCE_NOT_FOUND)
         return Raw(value)
 
     async def put(call: AdminRequest) -> None:

@@ -77,7 +77,7 @@ class CacheEntry:
         # The cache's TTL applies without a header too, so it is harmless if this node misses a default.
         longest_ms = ttl_of(running_config(self._settings, {})) if "retention.ms" in self._settings else None
         if ttl_ms is not None and longest_ms is not None and ttl_ms > longest_ms:
-            raise InvalidRequest(f"an entry's ttl is at most the cache's own, {longest_ms} ms")
+            raise InvalidRequest(f"a cache entry's ttl must be at most the cache's own ttl, {longest_ms} ms")
         await self._check_key_is_kept(ttl_ms or longest_ms)
         batch = entry_batch(self._key, value, self._call.now_ms, ttl_ms or longest_ms)
         await self._at_leader(lambda leader: self._write(leader, batch))

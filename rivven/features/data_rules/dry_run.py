@@ -63,7 +63,7 @@ class RuleTrial:
         image = self._kafka.metadata.image
         topic = image.topics.get(self._stored)
         if topic is not None and topic.internal:
-            raise Problem(422, "no rule covers the broker's own topics")
+            raise Problem(422, "data rules do not apply to the broker's internal topics")
         if is_imported(call, self._stored):
             return await self._of_import()
         covering = in_force = image.rules_covering(self._stored)
@@ -100,7 +100,11 @@ class RuleTrial:
         The response names no data rule, because the rules belong to the exporting namespace.
         """
         if self._body.records is not None:
-            raise Problem(422, "an imported topic takes no writes, so only its stored records can be tried")
+            raise Problem(
+                422,
+                "an imported topic is read-only, so rules can be tried only on its stored records:"
+                " send no sample records",
+            )
         self._masks_of_reader(())  # Adds a note if the reader may not read the topic at all.
         self._notes.append(
             f"{self._body.topic} is imported, so all readers here get it under the exporter's masks alone"

@@ -82,7 +82,10 @@ class RuleReview:
                     raise RuleFault(where, reason)
                 sets.setdefault(patterns, where)
         if len(sets) > PATTERN_SETS_MAX:
-            raise RuleFault("rules", f"there are more than {PATTERN_SETS_MAX} patterns and sets of them")
+            raise RuleFault(
+                "rules",
+                f"the rules use more than {PATTERN_SETS_MAX} different patterns and combinations of patterns",
+            )
         if sets and (unusable := await self._workers.run("first_unusable", msgpack.encode(list(sets)))):
             raise RuleFault(list(sets.values())[unusable[0]], unusable[1])
 

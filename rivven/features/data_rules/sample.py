@@ -66,7 +66,8 @@ class RecordSample:
         entry = response.responses[0].partitions[0]
         if entry.error_code in (ErrorCode.NOT_LEADER_OR_FOLLOWER, ErrorCode.OFFSET_OUT_OF_RANGE):
             raise RivvenError(
-                "the partition has changed meanwhile; try again", ErrorCode.BROKER_NOT_AVAILABLE
+                "the partition's leader or offsets have changed while its records were sampled; try again",
+                ErrorCode.BROKER_NOT_AVAILABLE,
             )
         aborted = [
             (each.first_offset, each.producer_id) for each in checked(entry).aborted_transactions or ()

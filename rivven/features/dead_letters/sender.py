@@ -126,7 +126,9 @@ class LetterSender:
             return b"", max(offset + 1, entry.log_start_offset)
         if not checked(entry).records:
             raise RivvenError(
-                "the leader is catching up, or a quota is used up", ErrorCode.LEADER_NOT_AVAILABLE
+                "the failed records cannot be read yet: the partition's leader is catching up,"
+                " or a quota is used up",
+                ErrorCode.LEADER_NOT_AVAILABLE,
             )
         return bytes(entry.records), offset
 

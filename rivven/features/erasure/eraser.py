@@ -432,7 +432,8 @@ class Eraser:
             era = self._metadata.image.of(RemoteFolders).era(partition.topic_id)
             if await store.list(f"{topic_folder(partition.topic_id, era)}{partition.index}/"):
                 raise NotYet(
-                    "the bucket has a backup that is no longer updated; turn it on again, or delete it"
+                    "the erasure waits because the bucket has a backup that is no longer updated;"
+                    " turn the backup on again, or delete it"
                 )
             return True
 

@@ -38,7 +38,7 @@ class SearchedPartition(Input):
         if any(one >= other for one, other in pairwise((self.start - 1, *self.offsets, self.end))):
             raise ValueError("the offsets must ascend, and be at least `start` and below `end`")
         if len(self.offsets) != len(self.timestamps):
-            raise ValueError("each offset needs its timestamp")
+            raise ValueError("`offsets` and `timestamps` differ in length: each offset needs its timestamp")
         return self
 
 
@@ -56,7 +56,8 @@ class SearchedTopics(Input):
         places = [(topic.topic_id, each.partition) for topic in self.topics for each in topic.partitions]
         if len(places) > ORDER_PARTITIONS_MAX or self.records > ORDER_RECORDS_MAX:
             raise ValueError(
-                f"an order takes at most {ORDER_RECORDS_MAX} records in {ORDER_PARTITIONS_MAX} partitions"
+                f"an erasure order may name at most {ORDER_RECORDS_MAX} records in {ORDER_PARTITIONS_MAX}"
+                " partitions"
             )
         if len(set(places)) < len(places) or len({each.topic_id for each in self.topics}) < len(self.topics):
             raise ValueError("a topic or a partition is listed twice")

@@ -97,7 +97,7 @@ class ObjectErasure:
     async def _upload_again(self) -> None:
         began = self._clock.monotonic()
         if not await self.remote.replace_from_log():
-            raise NotYet("the log changed while it was uploaded again")
+            raise NotYet("the partition's log changed while the erasure was uploading it to the bucket again")
         self._from_log = False
         await self._throttle.spend(self.remote.size_bytes, began)
 
@@ -169,7 +169,10 @@ class ObjectErasure:
 
     async def _delete(self, replaced: Replaced) -> None:
         if self._clock.monotonic() < replaced.due_at:
-            raise NotYet("the bucket's old objects are deleted once their readers have had time to finish")
+            raise NotYet(
+                "the erasure waits to delete the bucket's old objects until their readers have had time to"
+                " finish"
+            )
         await self.remote.store.delete(sorted(replaced.old))
         listed, found = await self.remote.sweep()
         if left := self._of_the_search(found - listed - replaced.listed):

@@ -226,7 +226,7 @@ class ReplicaErasure:
         if behind:
             raise NotYet(behind)
         if partition.log is not log or log.usable() is not loaded:
-            raise NotYet("the replica was truncated meanwhile")
+            raise NotYet("the replica was truncated while the erasure was working on it")
         self._clean = True
         return True
 
@@ -265,7 +265,10 @@ class ReplicaErasure:
             if has_other_copies and segment.holes and segment.base_offset >= log.log_start_offset:
                 # A rewrite would drop the note of the lost range, which `_lack` must keep seeing.
                 if await self._tools.segments.find(log, segment, self._search):
-                    raise NotYet("a segment has records that a repair gave up; trim the topic past them")
+                    raise NotYet(
+                        "a segment cannot be rewritten for the erasure,"
+                        " because a repair marked some of its offsets as lost; trim the topic past them"
+                    )
             else:
                 await self._tools.segments.erase(log, segment, self._search)
             self.done_bytes += size
@@ -351,7 +354,10 @@ class ReplicaErasure:
         unchanged = state == last.state
         if unchanged and began < last.retry_at:
             if log.tombstones_end >= log.high_watermark():  # It must rise with each drop, and cannot.
-                raise NotYet("compaction drops no further tombstone until the partition gets one more record")
+                raise NotYet(
+                    "compaction cannot remove the remaining tombstones until the partition gets one more"
+                    " record"
+                )
             raise NotYet(
                 "compaction waits for min.compaction.lag.ms, an open transaction, an upload or disk space"
             )

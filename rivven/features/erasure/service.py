@@ -147,7 +147,8 @@ class ErasureService:
             order = await self._named(call)
             if (status := self._family.status[key]).state != "complete":
                 raise RivvenError(
-                    f"the order is {status.state}, so it has no certificate", ErrorCode.POLICY_VIOLATION
+                    f"the erasure order is {status.state}, so it has no certificate",
+                    ErrorCode.POLICY_VIOLATION,
                 )
             return Raw(await self._shelf.issue(order, status))
         try:
@@ -157,7 +158,8 @@ class ErasureService:
             raise StorageFailed("this node cannot read the certificate; ask another one") from None
         if content is None or not all(_sees(call, call.stored(name)) for name in names):
             raise not_found(
-                "no such order; if it is an old one, ask a node that was in the cluster when it ended"
+                "there is no such erasure order; if it is an old one,"
+                " ask a node that was in the cluster when it ended"
             )
         return Raw(content)
 
@@ -174,7 +176,8 @@ class ErasureService:
         order = self._family.orders.get(_key_of(call, call.path["id"]))
         if order is None or not seen(_sees(call, topic.name) for topic in order.topics):
             raise not_found(
-                "no such order; if it is an old one, ask a node that was in the cluster when it ended"
+                "there is no such erasure order; if it is an old one,"
+                " ask a node that was in the cluster when it ended"
             )
         return order
 

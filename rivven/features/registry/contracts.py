@@ -32,7 +32,7 @@ class RuleSet(Struct, omit_defaults=True, rename="camel"):
         for rules in (self.migration_rules, self.domain_rules, self.encoding_rules):
             names = [rule.get("name") for rule in rules or ()]
             if not all(name and isinstance(name, str) for name in names) or len(set(names)) < len(names):
-                raise RegistryRefusal(42210, "Each rule of a rule set needs a name of its own")
+                raise RegistryRefusal(42210, "Each rule of a rule set must have a unique name")
 
 
 def merged(*layers: Metadata | RuleSet | dict[str, Any] | None) -> str:

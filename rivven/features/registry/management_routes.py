@@ -98,7 +98,9 @@ async def get_config(request: RegistryRequest) -> Any:
 async def put_config(request: RegistryRequest) -> Any:
     request.check_name(request.named, scope=True)
     if len(request.body) > SETTINGS_BYTES_MAX:
-        raise RegistryRefusal(42209, f"Settings have at most {SETTINGS_BYTES_MAX >> 10} KiB")
+        raise RegistryRefusal(
+            42209, f"The registry settings in the request may have at most {SETTINGS_BYTES_MAX >> 10} KiB"
+        )
     changes = to_builtins(request.document(OfferedSettings, 42203))
     # The typed document cannot tell a missing setting from null, which removes it. So read it again.
     for name, value in request.document(dict[str, Any], 42203).items():

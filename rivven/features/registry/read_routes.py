@@ -134,7 +134,9 @@ async def list_contexts(request: RegistryRequest) -> Any:
 
 async def list_schemas(request: RegistryRequest) -> Any:
     if request.flag("aliases") or request.text("ruleType"):
-        raise RegistryRefusal(400, "This list has neither aliases nor a filter by ruleType")
+        raise RegistryRefusal(
+            400, "The parameters aliases and ruleType are not supported when listing schemas"
+        )
     turn, first = this_turn(), -1 if request.flag("latestOnly") else 0
     found: list[tuple[SubjectVersion, StoredSchema]] = []
     for name in await _subjects(request):

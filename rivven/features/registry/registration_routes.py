@@ -178,10 +178,12 @@ class CandidateSchema:
         """
         offered, context, found = self.offered.references or [], split_subject(subject)[0], []
         if len(offered) > REFERENCES_MAX:
-            raise RegistryRefusal(42209, f"A schema has at most {REFERENCES_MAX} references")
+            raise RegistryRefusal(42209, f"A schema may have at most {REFERENCES_MAX} references")
         for reference in offered:
             if not reference.name or max(len(reference.name), len(reference.subject)) > SUBJECT_BYTES_MAX:
-                raise RegistryRefusal(42201, f"A reference has a name of 1 to {SUBJECT_BYTES_MAX} characters")
+                raise RegistryRefusal(
+                    42201, f"A schema reference must have a name of 1 to {SUBJECT_BYTES_MAX} characters"
+                )
             latest = (
                 index.live(in_context(context, reference.subject))[-1:] if reference.version == -1 else []
             )
@@ -265,7 +267,7 @@ def _by_age(reason: str, reader: str, writer: str) -> str:
 
 def _check_size(schema: StoredSchema) -> None:
     if len((schema.text + schema.metadata + schema.rule_set).encode()) > SCHEMA_BYTES_MAX:
-        raise RegistryRefusal(42209, f"A schema has at most {SCHEMA_BYTES_MAX >> 10} KiB")
+        raise RegistryRefusal(42209, f"A schema may have at most {SCHEMA_BYTES_MAX >> 10} KiB")
 
 
 def _digests_needed(index: SubjectIndex, schema: StoredSchema) -> tuple[str, ...]:
@@ -277,7 +279,9 @@ def _digests_needed(index: SubjectIndex, schema: StoredSchema) -> tuple[str, ...
         digests.setdefault(name, needed.digest)
         if (size := size + len(needed.text)) > NEEDED_BYTES_MAX or count > NEEDED_SCHEMAS_MAX:
             bound = f"{NEEDED_SCHEMAS_MAX} schemas with {NEEDED_BYTES_MAX >> 20} MiB"
-            raise RegistryRefusal(42209, f"The references of a schema lead to at most {bound}")
+            raise RegistryRefusal(
+                42209, f"The direct and indirect references of a schema may total at most {bound}"
+            )
     return tuple(sorted(digests.values()))
 
 

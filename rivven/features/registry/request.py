@@ -68,7 +68,7 @@ class RegistryRequest(RegistryView):
     def page(self, items: Sequence[T]) -> Sequence[T]:
         offset, limit = number_in(self.text("offset") or "0"), number_in(self.text("limit") or "-1")
         if offset is None or limit is None:
-            raise RegistryRefusal(400, "offset and limit are whole numbers")
+            raise RegistryRefusal(400, "The parameters offset and limit must be integers")
         rest = items[max(0, offset) :]
         return rest if limit <= 0 else rest[:limit]
 

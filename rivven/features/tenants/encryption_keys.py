@@ -27,7 +27,9 @@ class TenantKeys:
         encryption = self._encryption
         if self._has_keyring:
             if asked is not None and not is_key_name(encryption.provider.named(asked)):
-                raise InvalidRequest("the name of a key is at most 128 of A-Z a-z 0-9 . _ -")
+                raise InvalidRequest(
+                    "the name of an encryption key must be at most 128 characters of A-Z a-z 0-9 . _ -"
+                )
             return asked or f"tenant-{tenant}"
         if not asked:
             raise InvalidRequest(
@@ -40,7 +42,9 @@ class TenantKeys:
         if kek == encryption.metadata_key.kek_id or any(
             topic.wrapped.key_id == kek and topic.key_name != asked for topic in stored
         ):
-            raise RivvenError("this key is in use under another name", ErrorCode.DUPLICATE_RESOURCE)
+            raise RivvenError(
+                "this encryption key is in use under another name", ErrorCode.DUPLICATE_RESOURCE
+            )
         return asked
 
     def _of_a_tenant(self, name: str, kek: str) -> bool:

@@ -93,7 +93,9 @@ class TenantRules:
         if not self._administers(self._within) and not any(
             self._standing(each).has_some(Operation.RBAC_VIEW) for each in self._places(self._within)
         ):
-            raise NotDelegated("the login has RBAC_VIEW on nothing, so it may see no policy")
+            raise NotDelegated(
+                "listing policies needs the permission RBAC_VIEW, which you do not have on any resource"
+            )
         return self._with_rules(self._within)
 
     # -- changing: each raises NotDelegated or RivvenError ---------------------------------------------------
@@ -136,7 +138,10 @@ class TenantRules:
         for each in bound or [realm]:
             self._check(each, Operation.RBAC_ASSIGNMENT_MANAGE, role)
         if not bound:
-            raise RivvenError(f"there is no such grouping in {realm}", ErrorCode.RESOURCE_NOT_FOUND)
+            raise RivvenError(
+                f"there is no such grouping (assignment of a role to a member) in {realm}",
+                ErrorCode.RESOURCE_NOT_FOUND,
+            )
         return self._change(realm, dict.fromkeys(bound, RevokeRole(role, (member,))))
 
     def _check(self, realm: str, right: Operation, role: str, *added: Permit) -> None:
@@ -144,7 +149,9 @@ class TenantRules:
         if self._administers(realm):
             return
         if self._in_policy(role):
-            raise NotDelegated(f"a policy of the operator names the role {role}")
+            raise NotDelegated(
+                f"you may not change or assign the role {role}, because a policy of the operator names it"
+            )
         if reason := objection(map(self._standing, self._places(realm)), right, role, added):
             raise NotDelegated(reason)
 

@@ -32,7 +32,9 @@ class TenantRuntime:
         if self._keys is not None and self._encrypts:
             return await self._keys.name_for(tenant, asked)
         if asked is not None:
-            raise InvalidRequest("a tenant has a key only where storage.encryption is enabled")
+            raise InvalidRequest(
+                "a tenant can have an encryption key only where storage.encryption is enabled"
+            )
         return None
 
     async def end(

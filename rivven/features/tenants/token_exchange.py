@@ -182,7 +182,10 @@ def _within(own: str, wishes: Sequence[Wish]) -> tuple[str, list[tuple[str | Non
         if own in (name, tenant_of(name)):
             by_realm.setdefault(name, []).append((action, each))
     if len(by_realm) > 1:
-        raise WordError("A token is for one namespace, or for the whole tenant: ask for one at a time.")
+        raise WordError(
+            "The requested resources lie in several namespaces, but a token is for one namespace,"
+            " or for the whole tenant: ask for one at a time."
+        )
     return next(iter(by_realm.items()), ("", []))
 
 

@@ -151,7 +151,10 @@ class Fence:
         except BucketError:
             raise
         except RivvenError as error:
-            raise NotWritable(f"the bucket's fence needs a change of the metadata: {error.message}") from None
+            raise NotWritable(
+                "the bucket cannot be written, because its fence (the guard against a second writer) could"
+                f" not be recorded in the metadata: {error.message}"
+            ) from None
         self._store.check_writable()
 
     async def _poll(self) -> None:
@@ -246,7 +249,9 @@ class Fence:
                     if newest.number >= goal:
                         break
         else:
-            raise NotWritable(f"the object {FENCE_KEY} keeps changing")
+            raise NotWritable(
+                f"the object {FENCE_KEY} keeps changing in the bucket, so this node cannot update it"
+            )
         self._covered = changes
         self._admit(began)
 
@@ -264,7 +269,8 @@ class Fence:
                 before, (mark, etag) = etag, await self._fetch()
                 if etag == before:
                     raise self._refuse(
-                        "another copy of this cluster has used the bucket since the copy was made"
+                        "this cluster's data is outdated or cloned:"
+                        " another copy of this cluster has used the bucket since"
                     )
             self.superseded = False
             self._store.faults.clear(FENCE_KEY)
@@ -317,7 +323,9 @@ class Fence:
             # A busy node can use up every write that the store allows, and its token may serve this one too.
             with suppress(Missing):
                 if (await bucket.get(FENCE_KEY, 0, OWNER_BYTES_MAX)).etag != etag:
-                    raise Conflict(f"the object {FENCE_KEY} has changed") from None
+                    raise Conflict(
+                        f"the object {FENCE_KEY} has changed in the bucket since this node read it"
+                    ) from None
             raise
 
     async def _catch_up(self) -> None:

@@ -247,9 +247,11 @@ class RemoteKeyManager:
         topic = self._metadata.image.topics_by_id.get(request.topic_id)
         # Only replicas may hold the key, because an erasure reaches only them.
         if topic is None or not _hosts(topic, self._metadata.node_id if request.back_up else peer.node_id):
-            raise KeyUnavailable("only the replicas of a topic keep its remote key")
+            raise KeyUnavailable(
+                "the node is not a replica of the topic, and only replicas may hold the topic's remote key"
+            )
         if request.key_id not in self.stored(topic.topic_id):
-            raise KeyUnavailable("the node that was asked does not have the key")
+            raise KeyUnavailable("the node that was asked does not have the topic's remote key")
         if request.back_up:
             await self._copies.renew()
             return [b""]

@@ -152,7 +152,8 @@ class PartitionKeys:
         while not (usable := self._usable(from_round)):
             if (pause := next(self._pauses, None)) is None:
                 raise KeyUnavailable(
-                    "the remote key waits until all in-sync replicas and a majority of all replicas have it"
+                    "the topic's remote key cannot be used for uploads until all in-sync replicas and a"
+                    " majority of all replicas have it"
                 )
             await asyncio.sleep(pause)
         if self._used != usable[-1]:

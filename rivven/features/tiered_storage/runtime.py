@@ -109,7 +109,7 @@ def _identity(s: Services) -> tuple[str, int]:
 async def _check_owner(s: Services, store: RemoteStore) -> None:
     await store.check_owner(*_identity(s))
     if store.superseded:
-        raise ForeignPrefix("another copy of this cluster uses the prefix")
+        raise ForeignPrefix("another copy of this cluster uses the prefix in the bucket")
 
 
 def _place_of(directory: Path) -> str:

@@ -145,7 +145,11 @@ class TransformDesk:
     async def deploy(self, call: AdminRequest) -> TransformInfo:
         rights, name, asked = self._rights(call), _managed(call), call.body.model_dump()
         if not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9_-]{0,63}", name):
-            raise Problem(422, "a transform's name is a letter or digit and up to 63 of A-Z a-z 0-9 _ -")
+            raise Problem(
+                422,
+                "a transform's name must be a letter or digit,"
+                " followed by up to 63 characters of A-Z a-z 0-9 _ -",
+            )
         self._services.metadata.image.nodes.require_level(WASM_LEVEL, "transforms")
         await self._feature.modules.catch_up()
         module = rights.metadata.image.of(WasmModules).usable(asked["module"] or name, asked["version"] or 0)
@@ -209,7 +213,7 @@ class TransformDesk:
             stored = _stored(call, name) if kind is ResourceType.TOPIC else call.stored(name)
             if not call.access.allowed(operation, kind, stored):
                 lacking = f"{operation.name} on {pattern_text(*pattern)}"
-                raise Problem(403, f"a transform has its deployer's rights, and you lack {lacking}")
+                raise Problem(403, f"a transform runs with its deployer's rights, and you lack {lacking}")
         for topic in topics:
             if _stored(call, topic) not in self._services.metadata.image.topics:
                 raise not_found(f"there is no topic {topic}; create it first")
@@ -221,7 +225,8 @@ class TransformDesk:
         if not anonymous and (credential.kind != "password" or users.find(who.name) is None):
             raise Problem(
                 403,
-                "the broker cannot follow the rights of this login while you are away; "
+                "a transform cannot be deployed with this kind of login,"
+                " because the broker could not check your rights later; "
                 "deploy with an API token, or with the password of a user of this cluster",
             )
         label, scope = f"transform {deployment.name}", rights.scope(deployment, call.subject.scope)
@@ -259,7 +264,9 @@ class TransformDesk:
         readable = {view for view in views if _reads_as_well(call, rights, *view)}
         if current not in readable:
             raise Problem(
-                403, "logs can hold records, so you must be able to read the input as the deployer can"
+                403,
+                "a transform's logs can hold records,"
+                " so you must be able to read its input topic as its deployer can",
             )
         items = [
             TransformLogLine(at_ms=at_ms, serial=serial, runner=runner, text=text)

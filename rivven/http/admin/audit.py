@@ -281,7 +281,8 @@ async def _search(
     while not query.cursor and wanted.since and page.next and len(items) < query.limit:
         if loop.time() > deadline:
             raise InvalidRequest(
-                f"the search has looked only back to {page.searched_to}: name a later time, search the audit "
+                f"the audit search ran out of time, and has looked only back to {page.searched_to}:"
+                " name a later time, search the audit "
                 "files, or use a client of 0.6.0 or later, which follows the cursor"
             )
         page = await page_before(page.next, query.limit - len(items))

@@ -185,7 +185,11 @@ class RequestAuthentication:
 
     def _without_tls(self, authorization: Sequence[str]) -> tuple[Authenticated, str]:
         if authorization:
-            raise Problem(400, "passwords and tokens are taken over TLS only; change the one you sent")
+            raise Problem(
+                400,
+                "passwords and tokens are accepted over TLS only; the one you sent was not encrypted,"
+                " so change it",
+            )
         if not self._anonymous:
             raise unauthenticated()
         return Authenticated(ANONYMOUS), NONE

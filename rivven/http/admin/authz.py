@@ -218,7 +218,9 @@ class AuthzRoutes:
             if call.realm is not None and _is_policy(action, resource):
                 name, (resource, (action,)) = parse_policy(action, resource)
                 if resource == EVERY_NAMESPACE:
-                    raise WordError("Name one namespace.")
+                    raise WordError(
+                        "A permission cannot be checked for all namespaces at once. Name one namespace."
+                    )
                 resource = CLUSTER if resource == WILDCARD else resource
             actions = parse_question(action, resource)
         except WordError as error:

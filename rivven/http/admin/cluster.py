@@ -166,7 +166,7 @@ class _Changes:
     async def of_node(self, command: type, call: AdminRequest) -> None:
         """Submit `command` for the node in the path. The body's fields are named like the command's."""
         if not re.fullmatch("[0-9]{1,10}", call.path["node"]):
-            raise not_found("a node is named by its id, which is a number")
+            raise not_found("the node id in the path must be a number")
         await self._submit(call, command(int(call.path["node"]), **call.body.model_dump(exclude={"dry_run"})))
 
     async def unheard(self, _call: AdminRequest) -> Unheard:
@@ -207,7 +207,9 @@ class _Changes:
         if moves:
             await self._reassign(call, moves, call.body.throttle)
         elif call.body.throttle is None:
-            raise InvalidRequest("name some partition moves, or a throttle for the moves that are under way")
+            raise InvalidRequest(
+                "the request must name partition moves, or a throttle for the moves that are under way"
+            )
         else:
             await self._submit(call, Reassign((), throttle=call.body.throttle))
 
@@ -220,7 +222,9 @@ class _Changes:
             await self._submit(call, ChooseReplicas(topic.topic_id, "voters"))
             return await _listed([], {})
         if topic.internal and copies < DEFAULT_REPLICAS:
-            raise InvalidRequest(f"the broker's own topics keep {DEFAULT_REPLICAS} replicas where they can")
+            raise InvalidRequest(
+                f"the replication factor of an internal topic cannot be set below {DEFAULT_REPLICAS}"
+            )
         moves = await this_turn().through(
             plan_replication_factor(image.nodes, image.of(Topics), topic, copies)
         )
@@ -235,7 +239,10 @@ class _Changes:
             for name, index, before, after, *_ in some:
                 topic = self._topic(name)
                 if index >= len(topic.rows) or topic.rows[index].target not in (before, after):
-                    raise InvalidRequest(f"{name}-{index} is not where the plan expects it; plan again")
+                    raise InvalidRequest(
+                        f"partition {name}-{index} is not where the plan expects it,"
+                        " because its replicas have changed; plan again"
+                    )
                 targets.append(((topic.topic_id, index), after))
             # A plan that is overtaken by the growth of an internal topic must not undo that.
             keeps = all(len(move.before) == len(move.after) for move in some)

@@ -95,7 +95,7 @@ class _DebugHandlers:
 
     def _node(self, call: AdminRequest) -> int:
         if not re.fullmatch("[0-9]{1,10}", call.path["node"]):
-            raise not_found("a node is named by its id, which is a number")
+            raise not_found("the node id in the path must be a number")
         node = int(call.path["node"])
         if self._services.membership is None and node != self._services.broker.node_id:
             raise not_found(f"there is no node {node}")
@@ -116,7 +116,7 @@ def _configs(change: LevelChange, present: NodeLoggers) -> list[_Alter.Alterable
     value = KAFKA_NAMES[logging.getLevelNamesMapping()[(change.level or present.configured).upper()]]
     if change.duration_ms is not None:
         if change.level is None:
-            raise Problem(422, "duration_ms needs a level to set for that time")
+            raise Problem(422, "duration_ms needs a log level to set for that time")
         value += f":{change.duration_ms}ms"
     names = change.loggers or ([ROOT] if change.level else [each.logger for each in present.loggers])
     return [

@@ -99,7 +99,7 @@ class DenialRoutes:
         except WordError as error:
             raise Problem(422, str(error)) from None
         if principal.startswith("Group:"):
-            raise Problem(422, "Denials are kept by user: write user:NAME.")
+            raise Problem(422, "Denied requests are recorded by user, not by group: write user:NAME.")
         # Where the caller oversees a realm, it sees everybody's denials. Elsewhere it sees only its own.
         overseen = [name for name, there in places.items() if _oversees(there)]
         if not overseen and principal not in ("", own):

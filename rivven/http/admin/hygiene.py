@@ -128,7 +128,7 @@ class Hygiene:
         if codings and lengths:
             return Problem(400, "a request cannot have Content-Length beside Transfer-Encoding")
         if lengths and (not lengths[0].isdigit() or (int(lengths[0]) > BODY_BYTES_MAX and not upload)):
-            return Problem(413, f"a body has at most {BODY_BYTES_MAX} bytes")
+            return Problem(413, f"the request body may have at most {BODY_BYTES_MAX} bytes")
         origins = header_values(headers, b"origin")
         if origins and origins != [f"{scope['scheme']}://{hosts[0]}" if hosts else ""]:
             return Problem(403, "pages of other sites may not use the Admin API")
@@ -170,7 +170,7 @@ class _Body:
         if not message.get("more_body", False):
             self.unread = False
         if self._bytes > self._bytes_max:
-            raise Problem(413, f"a body has at most {self._bytes_max} bytes")
+            raise Problem(413, f"the request body may have at most {self._bytes_max} bytes")
         return message
 
     def dropped_before(self, send: Send) -> Send:

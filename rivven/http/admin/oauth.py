@@ -73,7 +73,9 @@ def check_head(content_types: Sequence[str], codings: Sequence[str], length: str
     if [each.partition(";")[0].strip().lower() for each in content_types] != [FORM] or codings:
         raise _invalid(f"the body must be sent as {FORM}")
     if int(length or 0) > FORM_BYTES_MAX:
-        raise OAuthProblem(413, "invalid_request", f"a form has at most {FORM_BYTES_MAX} bytes")
+        raise OAuthProblem(
+            413, "invalid_request", f"the form in the request body may have at most {FORM_BYTES_MAX} bytes"
+        )
 
 
 def read_form(body: bytes, authorization: Sequence[str], tenant: str) -> TokenForm:
@@ -99,7 +101,11 @@ def read_form(body: bytes, authorization: Sequence[str], tenant: str) -> TokenFo
             400, "unsupported_grant_type", f"the supported grant types are: {', '.join(_WRONG_CREDENTIAL)}"
         )
     if set(audiences) - {"rivven"}:
-        raise OAuthProblem(400, "invalid_target", "the only audience is rivven; name a namespace in scope")
+        raise OAuthProblem(
+            400,
+            "invalid_target",
+            "the parameter audience must be rivven; to choose a namespace, name it in the parameter scope",
+        )
     return TokenForm(grant_type, credential, tuple(form.get("scope", "").split()), tuple(resources))
 
 

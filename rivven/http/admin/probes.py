@@ -25,7 +25,7 @@ def verdict(broker: BrokerView, path: str) -> dict[str, bool]:
 
 def _holds(word: str, condition: Callable[[], bool]) -> dict[str, bool]:
     if not condition():
-        raise Problem(503, f"not {word}")
+        raise Problem(503, f"the broker is not {word}")
     return {word: True}
 
 

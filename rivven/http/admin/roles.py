@@ -183,7 +183,7 @@ class RoleRoutes:
                     422, f"{permit.resource}:{','.join(permit.actions)} is only for a tenant's roles"
                 )
             if permit.resource == EVERY_NAMESPACE and self._roles.in_namespace:
-                raise Problem(422, f"a role of a namespace cannot reach {EVERY_NAMESPACE}")
+                raise Problem(422, f"a role of a namespace cannot have permissions on {EVERY_NAMESPACE}")
         await self._metadata.submit(PutRole(DynamicRole(name, permits, body.description), replace))
         return _shown(self._find(name))
 

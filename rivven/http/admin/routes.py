@@ -205,7 +205,10 @@ class Route:
         if not _PATH.fullmatch(self.path):
             raise ValueError(f"{self.path!r} is not a path of lower case words and {{parameters}}")
         if (self.reach is Reach.OPEN) != isinstance(self.permission, Open):
-            raise ValueError(f"{self.method} {self.path}: the reach OPEN and the rule `Open` go together")
+            raise ValueError(
+                f"{self.method} {self.path}: a route must have both Reach.OPEN and the permission `Open`,"
+                " or neither"
+            )
         if (self.method in UNSAFE) != (self.audited is not None or self.relayed or self.only_asks):
             raise ValueError(
                 f"{self.method} {self.path}: set `audited` exactly if the method changes something"
@@ -217,9 +220,14 @@ class Route:
                 f"{self.method} {self.path}: a route with a body needs `facts` for the audit log"
             )
         if (self.response is None) != (self.status == 204):
-            raise ValueError(f"{self.method} {self.path}: status 204 and no response go together")
+            raise ValueError(
+                f"{self.method} {self.path}: a route must have status 204 exactly if it has no response model"
+            )
         if self.in_realms and self.reach in (Reach.OPEN, Reach.OPERATOR):
-            raise ValueError(f"{self.method} {self.path}: the reach {self.reach.name} has no realm")
+            raise ValueError(
+                f"{self.method} {self.path}:"
+                f" a route with Reach.{self.reach.name} cannot be served for a tenant or namespace"
+            )
         named = self.permission.name if isinstance(self.permission, Permission) else ""
         missing = set(_PARAMETER.findall(named + self.target)) - set(self.parameters)
         if missing:

@@ -99,7 +99,7 @@ class SourceRoutes:
 
         call.require(Operation.WRITE, *_resource(call, call.path["name"]))
         if not re.fullmatch(r"[A-Za-z0-9_-]{1,50}", call.path["name"]):
-            raise Problem(422, "a source's name is 1 to 50 letters, digits, _ and -")
+            raise Problem(422, "a source connector's name must be 1 to 50 letters, digits, _ and -")
         facts = SourceFacts(**call.body.model_dump(), principal=str(call.subject.principal))
         await self._tell_all_nodes(call, facts)
 
@@ -110,7 +110,7 @@ class SourceRoutes:
         if not call.dry_run:
             await self._tell_all_nodes(call, None)  # Other nodes may know it even if this one does not.
         if not known:
-            raise not_found("no runner has reported this source")
+            raise not_found("there is no such source connector: no runner has reported it")
 
     def _reports(self, call: AdminRequest) -> dict[str, tuple[SourceFacts, float]]:
         self._require_level()

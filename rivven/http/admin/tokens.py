@@ -109,7 +109,9 @@ class TokenRequest(BaseModel):
         if scope is None:
             return None
         if any(len(entry) > SCOPE_CHARACTERS_MAX for entry in scope):
-            raise ValueError(f"a scope entry has at most {SCOPE_CHARACTERS_MAX} characters")
+            raise ValueError(
+                f"an entry of a token's scope may have at most {SCOPE_CHARACTERS_MAX} characters"
+            )
         if doubt := next(filter(None, map(doubt_about_scope, scope)), ""):
             raise ValueError(never_matches(doubt))
         try:
@@ -253,7 +255,7 @@ def _refuse_tokens(call: AdminRequest) -> None:
     call.access.about_oneself()
     if not may_manage_tokens(call.subject, call.identity.credential):
         raise RivvenError(
-            "tokens are not managed with a token or anonymously: log in as a user",
+            "API tokens cannot be managed with a token or anonymously: log in as a user",
             ErrorCode.DELEGATION_TOKEN_REQUEST_NOT_ALLOWED,
         )
 

@@ -135,7 +135,7 @@ class AdminTopicRoutes:
         partitions, settings, dry_run = call.body.partitions, call.body.settings, call.dry_run
         changes, stored = self._changes(call, call.path["topic"]), call.stored_topic(call.path["topic"])
         if not partitions and not settings:
-            raise Problem(422, "give `partitions` or `settings`")
+            raise Problem(422, "the request changes nothing in the topic: give `partitions` or `settings`")
         await self._catch_up()
         unchanged = partitions == self._metadata.partition_count(stored)
         if unchanged and call.access.sees(Operation.ALTER, _TOPIC, stored):
@@ -150,7 +150,9 @@ class AdminTopicRoutes:
         except RivvenError as error:
             if dry_run or not partitions:
                 raise
-            raise RivvenError(f"the partitions were added, but then: {error}", error.code) from None
+            raise RivvenError(
+                f"the partitions were added, but changing the topic's settings failed: {error}", error.code
+            ) from None
 
     async def delete(self, call: AdminRequest) -> DeletionResult:
         await self._catch_up()

@@ -245,7 +245,7 @@ class UserRoutes:
             return lambda: verifiers_of(password, self._entropy)
         problems = complexity_problems(password)
         if problems:
-            raise wrong_field("body.password", f"needs {', '.join(problems)}")
+            raise wrong_field("body.password", f"the password needs {', '.join(problems)}")
         return lambda: verifiers_of(password, self._entropy, self._iterations)
 
 

@@ -120,7 +120,7 @@ def _words(rule: AclBinding) -> dict[str, str]:
 
 def _creations(rule: NewRule) -> list[Any]:
     if rule.resource == WILDCARD:
-        raise WordError("Name a type of resource, as in topic:*.")
+        raise WordError("An ACL cannot be for all types of resource. Name a type of resource, as in topic:*.")
     (pattern,) = parse_resource(rule.resource, rule.pattern)
     kind, prefixed = TYPE_WORDS[pattern.resource_type], pattern.pattern_type is types.PatternType.PREFIXED
     if doubt := doubt_about_acl(parse_member(rule.principal), kind, pattern.name, prefixed):

@@ -71,7 +71,7 @@ async def ranked(figures: Mapping[T, float | None], query: SortedQuery) -> tuple
     """
     after, sign = query.after or "0", 1 if query.ascending else -1
     if not (after.isdecimal() and len(after) < 10):
-        raise Problem(422, "in a sorted list, `after` is a number of rows")
+        raise Problem(422, "in a sorted list, the parameter `after` must be a number of rows")
     end, first = int(after) + query.limit, list[tuple[bool, float, T]]()
     async for some in this_turn().slices(figures.items()):
         first += [(figure is None, sign * (figure or 0), item) for item, figure in some]

@@ -181,7 +181,7 @@ class _ConsoleLogs:
         entry = (await kafka.send(call, ApiKey.PRODUCE, request, leader)).responses[0].partition_responses[0]
         if entry.error_code in _BAD_CONTENT:
             reason = entry.error_message or ErrorCode(entry.error_code).name
-            raise Stuck(f"{topic} refuses its record: {reason}")
+            raise Stuck(f"the topic {topic} refuses the dead letter that is sent back to it: {reason}")
         checked(entry)
 
     async def positions(self, group: str, topic: str) -> dict[int, int]:
@@ -204,7 +204,9 @@ class LetterRoutes:
     def _logs(self, call: AdminRequest) -> Iterator[_ConsoleLogs]:
         who = call.subject.principal
         if self._running[who] >= REQUESTS_PER_PRINCIPAL_MAX:
-            raise Problem(429, "wait for your other requests about dead letters to end")
+            raise Problem(
+                429, "too many requests at once: wait for your other requests about dead letters to end"
+            )
         self._running[who] += 1
         try:
             yield _ConsoleLogs(self._kafka, self._workers, self._rules, call)
@@ -263,7 +265,7 @@ class LetterRoutes:
         if not call.access.allowed(Operation.READ, ResourceType.GROUP, bookmark := call.stored(name)):
             raise lacks(Operation.READ, ResourceType.GROUP, name)
         if bookmark in self._sending:
-            raise Problem(409, "another run is sending these dead letters")
+            raise Problem(409, "another request is already sending these dead letters again")
         self._sending.add(bookmark)
         try:
             return await self._step(call, dry_run=False)

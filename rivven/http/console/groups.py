@@ -178,7 +178,11 @@ class GroupRoutes:
         node = self._consumers.coordinator(call, call.body.group)
         (result,) = (await self._kafka.send(call, ApiKey.DELETE_GROUPS, request, node)).results
         if result.error_code == ErrorCode.NON_EMPTY_GROUP:
-            raise Problem(409, f"{_HAS_MEMBERS}. A share group also stays while its dead letters wait")
+            raise Problem(
+                409,
+                f"{_HAS_MEMBERS}. A share group also cannot be deleted while its dead letters wait to be"
+                " written",
+            )
         checked(result)
 
     async def _readers(self, call: AdminRequest, groups: dict[str, Any]) -> dict[str, int]:

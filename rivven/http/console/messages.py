@@ -228,7 +228,7 @@ def routes(kafka: Kafka, workers: WorkerPool, schemas: ConsoleSchemas, rules: Co
     async def search(call: AdminRequest, **more: Any) -> Raw:
         who = call.subject.principal
         if running[who] >= SEARCHES_PER_PRINCIPAL_MAX:
-            raise Problem(429, "wait for your other searches to end")
+            raise Problem(429, "too many searches at once: wait for your other searches to end")
         running[who] += 1
         try:
             return await _Search(kafka, workers, schemas, call).run(**more)

@@ -94,7 +94,7 @@ class RecordRoutes:
         topic = self._kafka.topic(call, call.path["topic"])
         key, value = await self._bytes(call, "key"), await self._bytes(call, "value")
         if key and len(key) > KEY_BYTES_MAX:
-            raise InvalidRequest(f"in the console, a key has at most {KEY_BYTES_MAX} bytes")
+            raise InvalidRequest(f"in the console, a record's key may have at most {KEY_BYTES_MAX} bytes")
         if (index := body.partition) is None:
             index = call.now_ms % topic.partitions if key is None else partition_of(key, topic.partitions)
         if index >= topic.partitions:
@@ -160,7 +160,10 @@ class RecordRoutes:
             except ValueError:
                 raise InvalidRequest(f"the {part} is not hex: write two digits for each byte") from None
         if any(name == f"__{part}_schema_id" for name, _ in call.body.headers):
-            raise InvalidRequest(f"leave out the header __{part}_schema_id: readers would prefer it")
+            raise InvalidRequest(
+                f"the header __{part}_schema_id must be left out:"
+                " consumers would use it instead of the schema that you chose"
+            )
         subject = given.subject or f"{call.path['topic']}-{part}"
         if (found := self._schemas.find(call, subject, given.version or -1)) is None:
             raise not_found(f"there is no such subject or version for the {part}")

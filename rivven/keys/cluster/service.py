@@ -143,11 +143,12 @@ class ClusterKeys:
             if error.code is not ErrorCode.DUPLICATE_RESOURCE:
                 raise
             raise InvalidConfig(
-                f"{KEY_SETTING}: two nodes would use the same KEK; {{node}} in a name stands for each id"
+                f"{KEY_SETTING}: two nodes would use the same KEK;"
+                f" {{node}} in a key name stands for each node's id"
             ) from None
         if away:
             raise KeyOperationRefused(
-                f"a new key name is checked at every node, and node {min(away)} is away"
+                f"a new key name must be checked at every node, and node {min(away)} is not reachable"
             )
 
     # -- rotation and re-encryption --------------------------------------------------------------------------
@@ -175,8 +176,8 @@ class ClusterKeys:
 
     async def check_start_over(self, topic: str) -> NoReturn:
         raise KeyOperationRefused(
-            "a cluster does not start a topic over with new keys, because its replicas would differ:"
-            " restore that node's"
+            "`rivven keys start-over` is not possible in a cluster, because its replicas would differ:"
+            " restore the affected node's"
             " key store, or run `rivven cluster replace` for it and let it join with empty directories, or"
             " delete the topic"
         )
@@ -364,5 +365,6 @@ class ClusterKeys:
                 await self._worker.work()
                 return {part.part_of: part.problem for part in parts if part.problem} | self._worker.problems
         raise InvalidRequest(
-            "this node does not know that question about keys from another node; finish the upgrade"
+            "this node does not support the request about encryption keys that another node sent;"
+            " finish the upgrade"
         )

@@ -177,7 +177,8 @@ def verify_whole(content: bytes, public_pem: bytes) -> Verified:
         return whole
     if not isinstance(fields.get("parts"), list):
         raise CertificateRefused(
-            "the certificate is only the part of one node, and says nothing about the other copies"
+            "the erasure certificate is only the part of one node,"
+            " and proves nothing about the other replicas"
         )
     signers: dict[str, int] = {}
     holders: set[int] = set()

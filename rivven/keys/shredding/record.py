@@ -274,4 +274,6 @@ def decode(content: Mapping[str, Any]) -> Erasure:
     except MalformedErasure:
         raise
     except (ValueError, KeyError, TypeError, AttributeError) as error:
-        raise MalformedErasure(f"not the record of an erasure ({type(error).__name__})") from None
+        raise MalformedErasure(
+            f"the stored operation is not a valid record of an erasure ({type(error).__name__})"
+        ) from None

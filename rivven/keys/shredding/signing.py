@@ -56,7 +56,8 @@ class ErasureSigning:
         pem = self._secrets.public.all(ERASURE_SIGNING).get(signed_with)
         if pem is None:
             raise CertificateRefused(
-                f"the certificate was signed with key {signed_with[:80]}, which is not kept here"
+                f"the certificate was signed with key {signed_with[:80]},"
+                " which is not in this node's key store"
             )
         fields = verify(pending, pem).fields
         if fields["state"] != PENDING:

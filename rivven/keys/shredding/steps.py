@@ -214,7 +214,8 @@ class Shredder:
                 continue  # A KEK named by its ARN cannot be rotated, but it wraps only this topic's keys.
             if fresh in erasure.old_ids:
                 raise StillInUse(
-                    f"the provider made no new key of {name or 'the default'}: the rotation returned"
+                    f"the key provider made no new version of the key {name or '(default)'}:"
+                    " the rotation returned"
                     f" {fresh}, which is to be destroyed"
                 )
 
@@ -250,7 +251,7 @@ class Shredder:
             found = await asyncio.to_thread(self._provider.destroy, key_id)
             until_ms = None if found.complete else found.until_ms
             if not found.complete and until_ms is None:
-                raise StorageFailed(f"the provider does not say when {key_id} will be destroyed")
+                raise StorageFailed(f"the key provider does not report when {key_id} will be destroyed")
         except KeyGone:
             until_ms = None  # destroyed before a crash, or by its owner
         assert self.running is not None

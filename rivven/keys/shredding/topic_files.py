@@ -63,7 +63,10 @@ class TopicErasure:
     async def remove(self, topic_ids: Collection[UUID]) -> None:
         image = self._metadata.image
         if any(topic_id in image.topics_by_id for topic_id in topic_ids):
-            raise StorageFailed("the metadata is older than this erasure; erase the tenant again")
+            raise StorageFailed(
+                "the metadata is older than this erasure, and still lists the erased topics;"
+                " erase the tenant again"
+            )
         await self._replicas.sync_with(image, topic_ids)
         await self._files_gone(topic_ids)
 
@@ -72,7 +75,7 @@ class TopicErasure:
             if not await asyncio.to_thread(self._files_of, topic_ids):
                 return
             await asyncio.sleep(_POLL_SECONDS)
-        raise StorageFailed("files of the deleted topic are still there; the log says why")
+        raise StorageFailed("files of the deleted topic are still on disk; the broker's log says why")
 
     def _files_of(self, topic_ids: Collection[UUID]) -> list[str]:
         prefixes = {f"{topic_id}-" for topic_id in topic_ids}

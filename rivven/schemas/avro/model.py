@@ -118,7 +118,7 @@ def _joined(name: str, space: str) -> str:
 
 
 def _no_constant(name: str) -> None:
-    raise ValueError(f"{name} needs quotes")
+    raise ValueError(f"{name} needs quotes: JSON has no such constant")
 
 
 def _loaded(text: str) -> Any:

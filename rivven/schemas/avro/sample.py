@@ -33,7 +33,7 @@ def _value(of: AvroType, name: str, within: tuple[AvroType, ...], budget: Sample
             with suppress(NoSample):
                 value = _value(branch, name, within, budget)
                 return None if value is None else {branch.full_name: value}
-        raise NoSample(f"no branch of the union {name} has a value")
+        raise NoSample(f"no sample value can be generated for any branch of the union {name}")
     if of.inner:
         items = []
         with suppress(NoSample):

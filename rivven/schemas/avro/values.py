@@ -48,7 +48,7 @@ def decoded(root: AvroType, payload: bytes) -> Any:
     except _Misfit as misfit:
         raise misfit.named() from None
     if decoder.at != len(payload):
-        raise InvalidValue("bytes follow the end of the value")
+        raise InvalidValue("extra bytes follow the end of the value")
     return value
 
 
@@ -67,7 +67,7 @@ class _AvroCoder:
     def _step(self, of: AvroType, depth: int, steps: int = 1) -> None:
         self._steps -= steps
         if self._steps < 0:
-            raise InvalidValue("the value has too many parts")
+            raise InvalidValue("the Avro value has too many fields and items")
         if depth >= NESTING_MAX and of.kind in ("record", "array", "map"):
             raise InvalidValue(f"the value has more than {NESTING_MAX} levels of nesting")
 

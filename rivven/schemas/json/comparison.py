@@ -140,7 +140,10 @@ class SchemaComparison:
             raise InvalidSchema("the schemas refer too deep within themselves to be compared") from None
         except (TypeError, AttributeError, KeyError, ArithmeticError):
             # The library checks only the keywords of a schema's own draft.
-            raise InvalidSchema("a keyword of another draft has a value of the wrong type") from None
+            raise InvalidSchema(
+                "the schemas cannot be compared:"
+                " a keyword of another JSON Schema draft has a value of the wrong type"
+            ) from None
 
     def _step(self, count: int = 1) -> None:
         self._steps += count

@@ -260,8 +260,12 @@ class SchemaDocuments:
             )
         if id(schema) not in counted or counted[id(schema)][1] > NESTING_MAX:
             raise InvalidSchema(
-                f"$ref and combinations form a loop, or a chain of more than {NESTING_MAX}, for one value"
+                "the schema's $ref and combinations (such as allOf) form a loop,"
+                f" or a chain of more than {NESTING_MAX}, for one value"
             )
         if counted[id(schema)][0] > APPLIED_MAX:
-            raise InvalidSchema(f"$ref and combinations apply more than {APPLIED_MAX} schemas to one value")
+            raise InvalidSchema(
+                f"the schema's $ref and combinations (such as allOf) apply more than {APPLIED_MAX} schemas"
+                " to one value"
+            )
         return counted[id(schema)]

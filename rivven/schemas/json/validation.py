@@ -55,7 +55,7 @@ def _object(members: list[tuple[str, Any]]) -> dict[str, Any]:
     by_name = dict(members)
     if len(by_name) != len(members):
         # Parsers differ in which duplicate they use, so validating one would not cover the other.
-        raise InvalidValue("an object has the same name twice")
+        raise InvalidValue("a JSON object in the payload has the same name twice")
     return by_name
 
 
@@ -66,7 +66,7 @@ def _no_number(_: str) -> NoReturn:
 def _finite(text: str) -> float:
     number = float(text)
     if math.isinf(number):
-        raise InvalidValue("a number is too large")
+        raise InvalidValue("a number is too large in the JSON payload")
     return number
 
 
@@ -144,7 +144,7 @@ def _compiled(documents: SchemaDocuments, backtracking: bool) -> jsonschema_rs.V
         where = "/".join(["#", *map(str, error.instance_path)])
         why = error.message[:300].replace(BASE, "")
         if '"regex"' in error.message[-20:]:
-            raise BadPattern(f"at {where[:300]}: {why}, or it is too large") from None
+            raise BadPattern(f"at {where[:300]}: {why}, or the pattern is too large") from None
         raise InvalidSchema(f"at {where[:300]}: {why}") from None
     except (ValueError, jsonschema_rs.ReferencingError) as error:
         raise InvalidSchema(str(error)[:300].replace(BASE, "")) from None

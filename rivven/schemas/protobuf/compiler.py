@@ -90,7 +90,7 @@ def compile_file(name: str, texts: Mapping[str, str]) -> list[FileDescriptorProt
         if imported not in names:
             names.append(imported)
             if sum(len(texts.get(each, "")) for each in names) > COMPILED_BYTES_MAX:
-                raise InvalidSchema(f"a schema and its imports have at most {COMPILED_BYTES_MAX} bytes")
+                raise InvalidSchema(f"a schema and its imports may have at most {COMPILED_BYTES_MAX} bytes")
         return f"rivven-{names.index(imported)}.proto"
 
     def named(text: str) -> str:
@@ -125,7 +125,9 @@ def _make_map_entry(message: DescriptorProto) -> None:
     fields = sorted(message.field, key=lambda each: each.number)
     plain = all(each.label == each.LABEL_OPTIONAL and each.type != each.TYPE_GROUP for each in fields)
     if [each.number for each in fields] != [1, 2] or not plain or fields[0].type_name:
-        raise InvalidSchema(f"{message.name} is no entry of a map: it needs a scalar key = 1 and a value = 2")
+        raise InvalidSchema(
+            f"{message.name} is not a valid map entry: it needs a scalar key = 1 and a value = 2"
+        )
     message.reserved_name.remove(_MAP_ENTRY)
     message.options.map_entry = True
 
@@ -156,7 +158,7 @@ def _prepared(text: str, stand_in: Callable[[str], str]) -> str:
             path = at + 1 + (words[at + 1] in ("public", "weak", "option"))
             if words[path].startswith(_QUOTES):
                 if words[path + 1].startswith(_QUOTES):
-                    raise InvalidSchema("the name of an import must be one text")
+                    raise InvalidSchema("the name of an import must be a single string literal")
                 imports.add(words[path][1:-1])
                 changes[path] = f'"{stand_in(words[path][1:-1])}"'
         elif word == "option" and words[at + 1 : at + 4] == ["map_entry", "=", "true"]:
@@ -202,7 +204,7 @@ def _run(texts: list[str], given: bytes) -> bytes:
     faults = [line[:300] for line in lines if _NUMBERED.match(line) and ": warning:" not in line]
     if status != 1 or not faults:
         raise InvalidSchema(
-            f"the compiler gave up on this schema: it has {COMPILER_SECONDS_MAX} s "
+            f"the Protobuf compiler gave up on this schema: it is limited to {COMPILER_SECONDS_MAX} s "
             f"and {COMPILER_BYTES_MAX >> 20} MiB of memory"
         )
     raise InvalidSchema(" ".join(faults[:3]))

@@ -42,7 +42,7 @@ def load(source: SchemaSource) -> ProtoFiles:
     with refusing():
         for name, text in (*source.references, (_OWN, source.text)):
             if len(text.encode()) > SCHEMA_BYTES_MAX:
-                raise InvalidSchema(f"a schema has at most {SCHEMA_BYTES_MAX} bytes")
+                raise InvalidSchema(f"a schema may have at most {SCHEMA_BYTES_MAX} bytes")
             if name not in GOOGLE_FILES:
                 texts[name] = _as_text(text, texts)
         *imported, own = compile_file(_OWN, texts)
@@ -65,7 +65,7 @@ def refusing() -> Iterator[None]:
     except InvalidSchema as error:
         raise InvalidSchema(str(error).replace(_OWN, "the schema")) from None
     except (DecodeError, TypeError, ValueError, LookupError, RecursionError) as error:
-        raise InvalidSchema(f"this is no valid Protobuf schema: {str(error)[:300]}") from None
+        raise InvalidSchema(f"the text is not a valid Protobuf schema: {str(error)[:300]}") from None
 
 
 def _as_text(text: str, known: Mapping[str, str]) -> str:

@@ -33,7 +33,9 @@ def decoded(files: ProtoFiles, payload: bytes) -> Any:
             descriptor_pool=files.pool,
         )
     except (DecodeError, json_format.Error, TypeError, ValueError, RecursionError):
-        raise InvalidValue(f"the payload is no {kind.full_name} that JSON can show") from None
+        raise InvalidValue(
+            f"the payload is not a valid {kind.full_name} message, or cannot be converted to JSON"
+        ) from None
     return value if indexes == (0,) or not isinstance(value, dict) else {TYPE_MEMBER: kind.full_name, **value}
 
 

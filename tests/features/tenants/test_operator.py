@@ -75,9 +75,9 @@ def test_client_library_updates_a_tenants_settings(broker):
         ({"quotas": {"namespaces": 0}}, "quota namespaces=0"),
         ({"networks": ["10.0.0.1/8"]}, "no network"),
         ({"password": "short"}, "the password needs"),
-        ({"invite": True, "admin": "alice"}, "with an invitation"),
+        ({"invite": True, "admin": "alice"}, "an invitation must not name administrators"),
         ({"key": "alias/acme"}, "storage.encryption"),
-        ({"initial_admin_principals": ["group:"]}, "A member is written"),
+        ({"initial_admin_principals": ["group:"]}, "A member must be written"),
     ],
 )
 def test_invalid_tenant_create_request_creates_no_tenant(broker, body, reason):

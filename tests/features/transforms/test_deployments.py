@@ -379,7 +379,7 @@ def test_transform_logs_need_the_same_read_access_as_the_deployer(broker, place)
     job.prints("printed " + CARD)
     assert job.logs(unmasked) == ["printed " + CARD]
     for account in (masked, place.user({"group:transform.*": ["describe"]} | UNMASK)):
-        assert "as the deployer can" in refusal(job.logs, account)
+        assert "as its deployer can" in refusal(job.logs, account)
     job.deploy(masked)
     job.prints("stars")
     assert job.logs(masked) == ["stars"] and len(job.logs(unmasked)) == 2
@@ -387,7 +387,7 @@ def test_transform_logs_need_the_same_read_access_as_the_deployer(broker, place)
     assert job.assigned()
     place.admin.delete_role(role)
     job.prints("remembered " + CARD)
-    assert "as the deployer can" in refusal(job.logs, masked)
+    assert "as its deployer can" in refusal(job.logs, masked)
     assert not holding(broker.data, b"printed 4111") and "printed 4111" not in broker.logged()
 
 

@@ -132,7 +132,7 @@ async def the_backup_is_turned_on_or_off(world):
     await world.write_tombstones(key := await world.order(1, "t", "c"))
     if not world.backup:
         await world.stays_open(key)
-        assert "turn it on again" in str(world.problems(key))
+        assert "turn the backup on again" in str(world.problems(key))
         await switch()
     await completes(world, key)
 

@@ -69,7 +69,7 @@ def test_action_on_all_resources_covers_every_resource_type_it_applies_to() -> N
         (Permit("topic", ("produce",)), "TYPE:NAME"),
         (Permit("topic:a*b", ("produce",)), "end of a name"),
         (Permit("queue:x", ("produce",)), "No such resource type"),
-        (Permit("cluster:mine", ("describe",)), "one cluster"),
+        (Permit("cluster:mine", ("describe",)), "cluster resource takes no name"),
         (Permit("topic:" + "x" * 2000, ("produce",)), "at most"),
         (Permit("topic:x", ("produce",) * 200), "at most"),
     ],
@@ -83,7 +83,7 @@ def test_role_member_must_be_a_user_or_group_with_a_name() -> None:
     assert parse_member("user:alice") == "User:alice"
     assert parse_member("Group:a:b") == "Group:a:b"
     for text in ("alice", "user:", "role:x", "", "user:" + "x" * 2000):
-        with pytest.raises(WordError, match="A member is written"):
+        with pytest.raises(WordError, match="A member must be written"):
             parse_member(text)
 
 

@@ -132,7 +132,12 @@ def test_jwk_set_chooses_the_key_by_kid_and_none_for_an_unknown_kid() -> None:
     ("jwks", "kid", "algorithm", "reason"),
     [
         ([ES.jwk(), RS.jwk()], None, "ES384", r"alg: ES384 is not what the key is for \(ES256, RS256\)"),
-        ([ES.jwk()] * 17, None, "ES256", "kid: missing, and 17 keys of the issuer are for ES256"),
+        (
+            [ES.jwk()] * 17,
+            None,
+            "ES256",
+            "kid: missing from the token, and 17 keys of the issuer are for ES256",
+        ),
         ([ES.jwk(), RS.jwk()], "rs", "ES256", r"alg: ES256 is not what the key is for \(RS256\)"),
         ([RS.jwk()], None, "HS256", "alg: HS256 is not"),
         ([ES.jwk(), OTHER_ES.jwk(kid="es")], "es", "ES256", "names 2 keys"),

@@ -81,29 +81,32 @@ def test_claims_of_a_valid_jwt_are_read() -> None:
 @pytest.mark.parametrize(
     ("members", "reason"),
     [
-        ({"aud": None}, "aud: missing"),
+        ({"aud": None}, "aud: the token's audience is missing"),
         ({"aud": "else"}, "aud: 'else' names no"),
         ({"aud": ["else", "rivven2"]}, "aud: "),
         ({"aud": []}, "aud: "),
-        ({"aud": {"rivven": 1}}, "aud: missing, or neither"),
-        ({"aud": [AUDIENCE, 7]}, "aud: missing, or neither"),
+        ({"aud": {"rivven": 1}}, "aud: the token's audience is missing, or neither"),
+        ({"aud": [AUDIENCE, 7]}, "aud: the token's audience is missing, or neither"),
         ({"exp": None}, "exp: missing"),
         ({"exp": NOW_S - 30}, "exp: expired 30 s ago"),
         ({"exp": NOW_S - 1e9}, "exp: expired"),
-        ({"exp": "1900000000"}, "exp: not a number"),
-        ({"exp": True}, "exp: not a number"),
-        ({"exp": 1e300}, "exp: not a time"),
-        ({"exp": 10**400}, "exp: not a time"),  # more than a floating point number can hold
-        ({"exp": -1}, "exp: not a time"),
+        ({"exp": "1900000000"}, "exp: the token's claim is not a number"),
+        ({"exp": True}, "exp: the token's claim is not a number"),
+        ({"exp": 1e300}, "exp: the token's claim is not a valid Unix time"),
+        (
+            {"exp": 10**400},
+            "exp: the token's claim is not a valid Unix time",
+        ),  # more than a floating point number can hold
+        ({"exp": -1}, "exp: the token's claim is not a valid Unix time"),
         ({"nbf": NOW_S + 31}, "nbf: 31 s in the future"),
-        ({"nbf": "soon"}, "nbf: not a number"),
+        ({"nbf": "soon"}, "nbf: the token's claim is not a number"),
         ({"iat": NOW_S + 31}, "iat: 31 s in the future"),
-        ({"iat": []}, "iat: not a number"),
+        ({"iat": []}, "iat: the token's claim is not a number"),
         ({"cnf": {"jkt": "x"}}, "cnf: "),
         ({"sub": None}, "sub: missing"),
         ({"sub": ""}, "sub: missing"),
-        ({"sub": 7}, "sub: missing, or not a text"),
-        ({"jti": 7}, "jti: not a text"),
+        ({"sub": 7}, "sub: the token's claim is missing, or not a string"),
+        ({"jti": 7}, "jti: the token's claim is not a string"),
     ],
 )
 def test_invalid_jwt_claims_are_refused(members: dict[str, Any], reason: str) -> None:
@@ -113,7 +116,7 @@ def test_invalid_jwt_claims_are_refused(members: dict[str, Any], reason: str) ->
 
 def test_null_time_claim_is_refused_and_not_treated_as_missing() -> None:
     for name in ("exp", "nbf", "iat"):
-        with pytest.raises(ClaimRefused, match=f"^{name}: not a number"):
+        with pytest.raises(ClaimRefused, match=f"^{name}: the token's claim is not a number"):
             read_claims(good() | {name: None}, ISSUER, NOW)
 
 

@@ -47,8 +47,8 @@ async def test_oidc_keys_are_fetched_by_discovery_or_from_a_direct_url(
 @pytest.mark.parametrize(
     ("members", "reason"),
     [
-        ({"issuer": "https://evil.example"}, "is the document of another issuer: 'https://evil.example'"),
-        ({"issuer": None}, "of another issuer"),
+        ({"issuer": "https://evil.example"}, "document belongs to another issuer: 'https://evil.example'"),
+        ({"issuer": None}, "belongs to another issuer"),
         ({"jwks_uri": None}, "names no jwks_uri"),
         ({"jwks_uri": ["x"]}, "names no jwks_uri"),
         ({"jwks_uri": "http://localhost/keys"}, "must be https"),
@@ -104,8 +104,8 @@ def cut_off(handler: BaseHTTPRequestHandler) -> bool:
         (status(404), "answered 404"),
         (status(503), "answered 503"),
         (status(204), "answered 204"),
-        (body(b"<html>"), "key set: not JSON"),
-        (body(b"[]"), "key set: not a JSON object"),
+        (body(b"<html>"), "key set: the content is not JSON"),
+        (body(b"[]"), "key set: the content is not a JSON object"),
         (body(b'{"keys": []}'), "no usable key"),
         (body(b"\x1f\x8b", Content_Encoding="gzip"), "is compressed"),
         (body(b" " * 262_145), "more than 262144 bytes"),

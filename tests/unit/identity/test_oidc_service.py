@@ -137,7 +137,7 @@ async def test_world_writable_issuers_file_stops_the_start(tmp_path: Path) -> No
     path = tmp_path / "issuers.yaml"
     write(path, ONE)
     path.chmod(0o666)
-    with pytest.raises(StartFailed, match="every user of this machine may change it: chmod o-w"):
+    with pytest.raises(StartFailed, match="every user of this machine may change the file: chmod o-w"):
         World(config({"issuers_file": str(path)})).oidc.start(Sessions())
     path.chmod(0o664)
     world = World(config({"issuers_file": str(path)}))

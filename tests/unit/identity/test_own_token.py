@@ -62,7 +62,7 @@ async def test_brokers_token_is_not_sent_to_a_url_that_only_the_issuer_names(clu
 @pytest.mark.parametrize("text", ["", "first-secret\nsecond-secret", "secret" * 3000], ids=len)
 async def test_invalid_token_file_is_neither_sent_nor_shown_in_errors(cluster, text):
     project(cluster.file, text)
-    with pytest.raises(FetchFailed, match=r"^token_path: \S+: holds no token, or more than one$"):
+    with pytest.raises(FetchFailed, match=r"^token_path: \S+: the file holds no token, or more than one$"):
         await fetch_keys(source(cluster))
     assert not cluster.requests
 

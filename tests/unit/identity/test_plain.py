@@ -51,9 +51,9 @@ async def test_sasl_plain_without_tls_is_refused_before_the_password_is_checked(
 @pytest.mark.parametrize(
     ("token", "reason"),
     [
-        (b"", "user NUL password expected"),
-        (b"ann\0correct", "user NUL password expected"),
-        (b"\0ann\0correct\0", "user NUL password expected"),
+        (b"", "must have the form .authzid. NUL user NUL password"),
+        (b"ann\0correct", "must have the form .authzid. NUL user NUL password"),
+        (b"\0ann\0correct\0", "must have the form .authzid. NUL user NUL password"),
         (b"\0\0correct", "empty"),
         (b"\0ann\0", "empty"),
         (b"bob\0ann\0correct", "acting as another user"),

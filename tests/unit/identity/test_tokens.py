@@ -42,7 +42,7 @@ def test_token_of_an_external_owner_gets_no_local_groups(store: Store) -> None:
 def test_refused_token_has_a_precise_reason_for_the_operator_and_counts_as_no_use(store: Store) -> None:
     new = store.make()
     other = new_token(os.urandom)
-    assert store.refused("password").startswith("malformed API token: a token begins with rvn_")
+    assert store.refused("password").startswith("malformed API token: an API token must begin with rvn_")
     assert "checksum" in store.refused(new.text[:-1] + ("a" if new.text[-1] != "a" else "b"))
     assert store.refused(other.text) == f"unknown API token {other.token_id}"
     forged = NewToken(new.token_id, other.secret).text

@@ -55,7 +55,7 @@ def test_users_file_may_be_empty(text: bytes) -> None:
         ("users:\n  ann:\n    groups: [' x']\n", "u: line 3: users.ann.groups: a name is printable"),
         ("users:\n  ann:\n    groups: ['*']\n", "u: line 3: users.ann.groups: a name is printable"),
         ("users:\n  '*': {}\n", "u: line 2: users.*: a user cannot be called *"),
-        ("users:\n  ' x': {}\n", "u: line 2: users. x: a user name has no control characters"),
+        ("users:\n  ' x': {}\n", "u: line 2: users. x: a user name must have no control characters"),
         ("users:\n  ann: {}\n  ann: {}\n", "u: line 3 column 3: the key 'ann' is given twice"),
         ("users: [\n", "u: line 2 column 1: "),
         (

@@ -41,7 +41,7 @@ def test_world_readable_users_file_warns_and_world_writable_one_is_refused(path:
     path.chmod(0o644)
     assert "chmod o-r" in str(read(path)[2])
     path.chmod(0o646)
-    with pytest.raises(UsersFileError, match="may change it: chmod o-w"):
+    with pytest.raises(UsersFileError, match="may change the file: chmod o-w"):
         read(path)
 
 

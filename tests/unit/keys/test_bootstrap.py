@@ -74,7 +74,9 @@ def test_key_provider_without_the_kek_neither_opens_nor_changes_the_master_key_f
 def test_master_key_file_of_another_cluster_or_key_provider_is_refused() -> None:
     files, provider = CrashFiles(), ScriptedProvider()
     loaded(files, provider)
-    with pytest.raises(KeyFileRefused, match=r"^/encryption.key: belongs to cluster c, not to d"):
+    with pytest.raises(
+        KeyFileRefused, match=r"^/encryption.key: the metadata key file belongs to cluster c, not to d"
+    ):
         loaded(files, provider, "d")
     provider.name = "kms"
     with pytest.raises(KeyRefused, match=r"wrapped by the provider file, .*key_source is kms"):

@@ -169,7 +169,7 @@ def test_primitive_avro_value_is_valid_but_has_no_field_to_mask(schema, payload)
         (
             array(record(field("b", "null"), name="S")),
             written("long", EMPTY_ITEMS_MAX) + b"\2\0",
-            "take no bytes",
+            "items of zero bytes",
         ),
         (["null", "R"], b"\2" * 64 + b"\0", "levels of nesting"),
     ],

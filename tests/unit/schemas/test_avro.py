@@ -260,7 +260,7 @@ def test_value_that_does_not_fit_its_avro_schema_is_refused(value, reason):
     [
         (record(field("a", "string")), b"\xfe\xff\xff\xff\x0f", "the field a is cut off"),
         ("int", b"\0\0", "bytes follow"),
-        (array("null"), b"\xfe" + b"\xff" * 8 + b"\x01\0", "too many parts"),
+        (array("null"), b"\xfe" + b"\xff" * 8 + b"\x01\0", "too many fields and items"),
         (LIST, b"\0\2" * 100, "levels of nesting"),
     ],
 )
@@ -290,8 +290,8 @@ def try_hostile_schemas():
     doubling = [record(name="R0")]
     doubling += [record(*(field(x, f"R{n}", default={}) for x in "ab"), name=f"R{n + 1}") for n in range(60)]
     refused("defaults", avro.parse, source(doubling), False)
-    refused("too many parts", avro.decode, source("R60", doubling), b"")
-    refused("too many parts", avro.encode, source("R60", doubling), {})
+    refused("too many fields and items", avro.decode, source("R60", doubling), b"")
+    refused("too many fields and items", avro.encode, source("R60", doubling), {})
     for count in (60, 4000):
         ints, longs = source(chain(count, "a", "b")), source(chain(count, "a", "b", first="long"))
         assert avro.parse(ints, True) and avro.incompatibilities(longs, ints, False) == []

@@ -254,10 +254,10 @@ HOSTILE = {
     "open comments": (three("/* " * 30_000), "comment"),
     "errors without end": (three("? ;" * 20_000), "line 1"),
     "cycle": (three('import "a";', ("a", 'import "b";'), ("b", 'import "a";')), "a -> b -> a"),
-    "pieces of a name": (three('import "google/type/date.proto" "x";'), "one text"),
+    "pieces of a name": (three('import "google/type/date.proto" "x";'), "a single string literal"),
     "half a character": (three("// \ud800"), "no valid"),
     "bad descriptor": (source(base64.b64encode(b"\x22\x05\x0a\x03a{b").decode()), "no valid name"),
-    "no entry": (three("message A { option map_entry = true; }"), "no entry of a map"),
+    "no entry": (three("message A { option map_entry = true; }"), "not a valid map entry"),
 }
 
 

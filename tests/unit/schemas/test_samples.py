@@ -111,11 +111,11 @@ def test_sample_value_uses_optional_members_and_the_schemas_examples():
     ("kind", "schema", "reason"),
     [
         ("AVRO", record("Loop", "Loop"), "contains itself"),
-        ("AVRO", {"type": "fixed", "name": "Huge", "size": 2**30}, "too many parts"),
+        ("AVRO", {"type": "fixed", "name": "Huge", "size": 2**30}, "too many fields and items"),
         ("PROTOBUF", 'syntax = "proto2"; message Loop { required Loop next = 1; }', "contains itself"),
         ("PROTOBUF", 'syntax = "proto3"; enum Only { A = 0; }', "no message"),
         ("JSON", False, "add `examples`"),
-        ("JSON", {"minLength": 2**40}, "too many parts"),
+        ("JSON", {"minLength": 2**40}, "too many fields and items"),
     ],
 )
 def test_schema_without_a_possible_sample_value_gives_a_clear_error(kind, schema, reason):

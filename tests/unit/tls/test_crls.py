@@ -70,7 +70,7 @@ def test_crl_for_cas_only_needs_a_crl_for_users_beside_it() -> None:
         authority.crl(extensions=[point(**{f"only_contains_{kind}_certs": True})]) for kind in ("user", "ca")
     )
     assert len(parse_crls(authorities + users, now_ms())) == 2
-    assert "is about authorities only, and none about users" in refusal(
+    assert "covers authorities only, and there is none that covers end-entity" in refusal(
         authorities + Authority("other").crl()
     )
 
@@ -110,7 +110,7 @@ def test_crl_must_be_signed_by_the_ca_that_it_names() -> None:
     check_signatures(crl, [Authority("other").certificate])
     check_signatures(crl, [successor.certificate])  # its key id says that it is not this one's
     forged = parse_crls(authority.crl(signed_by=successor.key), now_ms())
-    with pytest.raises(UnusableCrl, match="not signed by it"):
+    with pytest.raises(UnusableCrl, match="not signed by that authority"):
         check_signatures(forged, [authority.certificate])
 
 

@@ -85,7 +85,7 @@ def test_client_certificates_select_the_ssl_engine(start, tmp_path, asked, setti
     (tmp_path / "ca.crt").write_bytes(ROOT.pem)
     found = start(pair(tmp_path) | {"ca_path": tmp_path / "ca.crt", "client_auth": asked}, setting)
     assert found[:2] == ("ssl", level)
-    assert "on ssl: server.tls.client_auth asks for certificates" in found[2]
+    assert "on ssl: server.tls.client_auth asks for client certificates" in found[2]
 
 
 @pytest.mark.parametrize(

@@ -283,7 +283,7 @@ def test_inspecting_a_file_that_is_no_certificate_fails_with_its_path(
 
 def test_certificate_inspection_refuses_a_huge_file_a_missing_one_and_a_directory(tmp_path: Path) -> None:
     (tmp_path / "huge.pem").write_bytes(b" " * (CRL_BYTES_MAX + 1))
-    with pytest.raises(CertificateFileError, match=r"huge\.pem: larger than"):
+    with pytest.raises(CertificateFileError, match=r"huge\.pem: the file is larger than"):
         certificate_facts(tmp_path / "huge.pem")
     with pytest.raises(CertificateFileError, match="No such file"):
         certificate_facts(tmp_path / "none.pem")

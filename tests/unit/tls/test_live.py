@@ -191,7 +191,7 @@ def test_tls_reload_refuses_a_forged_or_older_crl(world: World) -> None:
     world.crl.write_bytes(world.clients.crl(alice))
     assert world.again().changed == ("server.tls.crl_path",)
     for content, why in (
-        (world.clients.crl(signed_by=Authority().key), "not signed by it"),
+        (world.clients.crl(signed_by=Authority().key), "not signed by that authority"),
         (world.clients.crl(begin=-1200), "older than the one in force"),
     ):
         world.crl.write_bytes(content)
@@ -208,7 +208,7 @@ def test_tls_reload_does_not_drop_a_crl_while_its_ca_is_trusted(world: World) ->
     assert world.again().problems == ()
     world.crl.write_bytes(other.crl(begin=-1))
     (problem,) = world.again().problems
-    assert problem.endswith("has no list of CN=clients any more, which is still in ca_path")
+    assert problem.endswith("has no list of CN=clients, although that authority is still in ca_path")
     assert not world.trusts(alice)
     world.ca.write_bytes(other.pem)
     assert world.again().problems == (), "both go together"
@@ -227,7 +227,7 @@ def test_tls_reload_refuses_cas_that_contradict_the_crls(world: World) -> None:
     twin = Authority("clients", key=world.clients.key)
     world.ca.write_bytes(twin.pem)
     reload = world.again()
-    assert "not signed by it" in reload.problems[0]
+    assert "not signed by that authority" in reload.problems[0]
     assert reload.changed == ("server.tls.ca_path",), "the authorities alone are sound"
 
 

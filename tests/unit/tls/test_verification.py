@@ -261,7 +261,7 @@ def test_tls_verify_reports_crls_that_match_no_ca(shop: Workshop, tmp_path: Path
     forged_list = forged.crl(live=11)
     shop.ca.write_bytes(pki.certificate_pem(shop.authority.certificate))
     texts = [text for _, _, text in bad(judged(asking(shop, crl_path=str(forged_list))))]
-    assert any("no list of CN=Example CA" in text or "not signed by it" in text for text in texts)
+    assert any("no list of CN=Example CA" in text or "not signed by that authority" in text for text in texts)
     only(
         judged(asking(shop, crl_path=str(shop.ca))), PROBLEM, "server.tls.crl_path", "no PEM revocation list"
     )

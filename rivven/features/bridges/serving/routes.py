@@ -128,7 +128,9 @@ class ConsentRoutes:
             reason = "a consent is given neither with a token nor by nobody: log in as a user"
             raise RivvenError(reason, ErrorCode.DELEGATION_TOKEN_REQUEST_NOT_ALLOWED)
         if call.realm is not None and not manages(call.subject, call.realm.tenant.chain):
-            raise Problem(403, "only an administrator of the whole tenant consents to a bridge")
+            raise Problem(
+                403, "only an administrator of the whole tenant may allow a bridge to copy its topics"
+            )
         self._services.metadata.image.nodes.require_level(REGIONS_LEVEL, "bridges")
         realm, region = call.realm.name if call.realm else "", asked.region or guard.region or ""
         if reason := guard.refusal(realm, region, "the target"):
@@ -166,7 +168,7 @@ class ConsentRoutes:
             each for each in self._given(call) if each.consent and each.consent.name == call.path["name"]
         ]
         if not named:
-            raise not_found("there is no such consent")
+            raise not_found("there is no such consent for a bridge to copy topics")
         newest = max(named, key=lambda each: (each.state(call.now_ms) == "active", each.issued_at_ms))
         return self._shown(call, newest if call.dry_run else await self._tokens(call).revoke(newest.token_id))
 

@@ -29,7 +29,7 @@ def _bytes(text: str | None, encoded: str | None) -> bytes | None:
     if encoded is None:
         return None if text is None else text.encode()
     if text is not None:
-        raise ValueError("give a text or its base64, not both")
+        raise ValueError("a record's key or value must be given as text or as base64, not both")
     return base64.b64decode(encoded, validate=True)
 
 
@@ -64,7 +64,9 @@ class RecordGiven(RecordShown):
             for name, _ in self.parts()[2]:
                 name.encode()
         except UnicodeError:
-            raise ValueError("a text holds half of a surrogate pair") from None
+            raise ValueError(
+                "a string in the record holds half of a surrogate pair, which is not valid Unicode"
+            ) from None
         return self
 
 

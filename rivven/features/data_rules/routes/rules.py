@@ -132,7 +132,7 @@ def _kept(family: DataRules, number: int) -> RulesRevision:
         if revision.number == number:
             return revision
     kept = f"; kept are {family.revisions[0].number} to {family.revision}" if family.revisions else ""
-    raise not_found(f"there is no revision {number}{kept}")
+    raise not_found(f"the data rules have no revision {number}{kept}")
 
 
 def facts_of_rules(call: AdminRequest) -> dict[str, Fact]:

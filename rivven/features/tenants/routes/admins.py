@@ -82,7 +82,10 @@ def digest_of(token: str) -> str:
 def invite(asked: FirstAdmins, entropy: Entropy, now_ms: int) -> tuple[Invitation, WayIn]:
     """Creates an invitation and its token. Raises InvalidRequest if the request also names administrators."""
     if asked.names_somebody:
-        raise InvalidRequest("with an invitation, the tenant names its administrators and issuers itself")
+        raise InvalidRequest(
+            "a request for an invitation must not name administrators or issuers:"
+            " the tenant names them itself when it accepts"
+        )
     token = "rvi_" + urlsafe_b64encode(entropy(32)).decode().rstrip("=")
     stored = Invitation(digest_of(token), now_ms + INVITATION_MS)
     return stored, WayIn(invitation=token, invitation_expires_at_ms=stored.expires_at_ms)

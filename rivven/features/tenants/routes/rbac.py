@@ -204,7 +204,7 @@ def routes(realms: LiveRealms) -> list[Route]:
 
 def _role(text: str) -> str:
     if not text.startswith("role:"):
-        raise Problem(422, f"a role is written role:NAME, not {text!r}")
+        raise Problem(422, f"a role must be written role:NAME, not {text!r}")
     return _parsed(check_role_name, text.removeprefix("role:"))
 
 

@@ -78,7 +78,10 @@ class ImportInfo(BaseModel):
 
 def _namespace(call: AdminRequest) -> Realm:
     if call.realm is None or "/" not in call.realm.name:
-        raise InvalidRequest("only namespaces share topics; log in as user@tenant/namespace")
+        raise InvalidRequest(
+            "only namespaces share topics, and this request is not for a namespace;"
+            " log in as user@tenant/namespace"
+        )
     return call.realm
 
 

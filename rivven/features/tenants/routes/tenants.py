@@ -234,7 +234,9 @@ class TenantRoutes:
 
     def _check_keys(self, key: str | None, days: int | None) -> None:
         if (key is not None or days) and self._services.keys is None:
-            raise InvalidRequest("a tenant has a key only where storage.encryption is enabled")
+            raise InvalidRequest(
+                "a tenant can have an encryption key only where storage.encryption is enabled"
+            )
 
     async def _check_root_ids(self) -> None:
         """Raises a 409 if a group id or transactional id outside of tenants would be mistaken for a
@@ -247,7 +249,9 @@ class TenantRoutes:
         found = sorted({*found, *await of_all_nodes(self._services)})
         if found:
             raise Problem(
-                409, f"these ids look like those of a namespace; delete them first: {', '.join(found[:10])}"
+                409,
+                "these existing group or transactional ids begin like the ids of a tenant's namespace;"
+                f" delete them first: {', '.join(found[:10])}",
             )
 
     async def _affected(self) -> list[str]:

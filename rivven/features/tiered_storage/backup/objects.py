@@ -101,7 +101,9 @@ def unseal(key: str, stored: bytes, secret: bytes) -> bytes:
     try:
         return zlib.decompress(AESGCM(secret).decrypt(rest[:_NONCE_BYTES], rest[_NONCE_BYTES:], line))
     except (InvalidTag, ValueError):
-        raise Altered(f"the backup object {key} is not what was written") from None
+        raise Altered(
+            f"the backup object {key} is not what was written: it is damaged or was altered"
+        ) from None
 
 
 def tag_of(sealed: bytes, secret: bytes) -> bytes:
@@ -112,7 +114,7 @@ def tag_of(sealed: bytes, secret: bytes) -> bytes:
 def check_tag(key: str, stored: bytes, secret: bytes) -> None:
     """Verifies the HMAC at the end of a key store object. Raises Altered on a mismatch."""
     if not hmac.compare_digest(tag_of(stored[:-TAG_BYTES], secret), stored[-TAG_BYTES:]):
-        raise Altered(f"the backup object {key} is not what was written")
+        raise Altered(f"the backup object {key} is not what was written: it is damaged or was altered")
 
 
 def label_in(key: str, stored: bytes, kind: type[L]) -> L:
@@ -120,7 +122,9 @@ def label_in(key: str, stored: bytes, kind: type[L]) -> L:
     try:
         label = json.decode(stored.partition(b"\n")[0], type=kind)
     except (ValueError, RecursionError):
-        raise Altered(f"the backup object {key} is not what was written") from None
+        raise Altered(
+            f"the backup object {key} is not what was written: it is damaged or was altered"
+        ) from None
     if label.version != VERSION:
         raise Altered(f"{key} has format {label.version}, but this version reads {VERSION}")
     if not key.startswith(f"{FOLDER}{label.generation}/"):

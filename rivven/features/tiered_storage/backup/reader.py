@@ -95,7 +95,9 @@ class OpenedBackup:
             file = json.decode(label.bootstrap)
             wrapped = WrappedKey(str(file["provider"]), str(file["kek"]), b64decode(file["wrapped"]))
         except (ValueError, KeyError, TypeError):
-            raise Altered(f"the backup object {key} is not what was written") from None
+            raise Altered(
+                f"the backup object {key} is not what was written: it is damaged or was altered"
+            ) from None
         for provider in self._providers:
             try:
                 secret = bytearray(provider.unwrap(wrapped, KeyContext(cluster_id).metadata()))

@@ -80,7 +80,7 @@ def _realm(call: AdminRequest) -> str:
 def _version(call: AdminRequest) -> int:
     text = call.path["version"]
     if not (text.isascii() and text.isdigit() and len(text) <= 10 and int(text)):
-        raise not_found("a module's version is a whole number from 1")
+        raise not_found("a module's version must be an integer of at least 1")
     return int(text)
 
 
@@ -139,7 +139,11 @@ class _WasmHandlers:
     async def remove(self, call: AdminRequest) -> None:
         name, version = call.path["name"], _version(call)
         if using := self._metadata(call).image.of(Transforms).using(name, version):
-            raise Problem(409, f"the transform {using[0]} has this module; delete that first, or revoke it")
+            raise Problem(
+                409,
+                f"the transform {using[0]} uses this module; delete the transform first,"
+                " or revoke the module",
+            )
         await self._change(call, ChangeWasm(WasmDropped("module", f"{name}/{version}")))
 
     async def revocations(self, call: AdminRequest) -> Listing[WasmRevocationInfo]:

@@ -184,7 +184,7 @@ async def test_user_beyond_the_user_limit_is_refused_before_its_password_is_hash
 async def test_user_routes_refuse_simple_passwords_without_quoting_them(world: World) -> None:
     problem = await world.refused("POST", LIST, name="ann", password="canarysimple")
     assert (problem.status, problem.fields[0].field) == (422, "body.password")
-    assert problem.fields[0].reason == "needs an upper case letter, a digit, a special character"
+    assert problem.fields[0].reason == "the password needs an upper case letter, a digit, a special character"
     assert not leaks(["canarysimple"], {"problem": problem.body(), "repr": repr(vars(problem))})
     assert world.users.find("ann") is None
 

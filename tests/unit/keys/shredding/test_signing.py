@@ -71,7 +71,7 @@ def test_only_pending_certificates_signed_by_this_broker_are_completed(tmp_path:
     forged = first.replace(b'"orders"', b'"others"')
     for content, reason in (
         (forged, "was changed"),
-        (signing(tmp_path / "theirs").certificate(PENDING), "not kept here"),
+        (signing(tmp_path / "theirs").certificate(PENDING), "not in this node's key store"),
         (ours.certificate(FINISHED), "not pending"),
         (ours.completion(first, "22" * 16, 1, ["k2"]), "not pending"),
         (b"", "not JSON"),

@@ -286,7 +286,7 @@ async def test_shredding_does_not_destroy_a_kek_that_came_into_use_again() -> No
 async def test_shredding_destroys_no_kek_if_the_provider_cannot_create_a_new_one() -> None:
     world = World()
     world.rotate = lambda key: "k2"  # type: ignore[method-assign]
-    with pytest.raises(StillInUse, match="no new key"):
+    with pytest.raises(StillInUse, match="no new version of the key"):
         await world.whole()
     assert world.keks == {"k1": "alive", "k2": "alive"}
     assert (world.record, world.topics) == (None, {TOPIC_ID, KEEPER})
@@ -379,7 +379,7 @@ async def test_shredding_does_not_endlessly_retry_a_destruction_that_the_provide
 async def test_shredding_issues_no_certificate_for_a_pending_destruction_without_a_date() -> None:
     world = World()
     world.destroy = lambda key_id: Destruction(False, None)  # type: ignore[method-assign]
-    with pytest.raises(StorageFailed, match="does not say when"):
+    with pytest.raises(StorageFailed, match="does not report when"):
         await world.whole()
     assert not world.certificates
 
