@@ -40,8 +40,9 @@ class Ages:
         return ages
 
     def reader(self, expiry_ms: int) -> Callable[[int], int]:
-        """Returns a function that tells the least age of a date now. It is for a look at a few dates between
-        the regular calls of `of`, and must not be kept."""
+        """Returns a function that gives the minimum age of a stored timestamp, as of now. It is meant for
+        checking a few timestamps between the regular calls of `of`, and must not be kept.
+        """
         now_ms, now = self._clock.now_ms(), self._clock.monotonic()
         unsure = now_ms < self._reached_ms - BACK_MS or expiry_ms < now_ms - BACK_MS
         new_ms = now_ms - 1000 * (now - self._asked_at) - BACK_MS

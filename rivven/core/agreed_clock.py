@@ -79,7 +79,7 @@ class ClockState(Struct, frozen=True, omit_defaults=True):
     """What a node reports about its own clock."""
 
     doubt: Doubt = ""
-    """Why deletion by age is held back, if it is."""
+    """The reason why this node distrusts the time, and so suspends deletion by age. Empty if it does not."""
     hold_seconds: int = 0
     """If this node's clock has leaped ahead: the seconds until deletion by age goes by the new time."""
     leap_ms: int = 0
@@ -103,8 +103,10 @@ def seconds_with_sleep() -> float:
 
 
 class AgreedClock:
-    """Implements `Clock`, whose methods any thread may call. The other methods are for the event loop, which
-    must call `look` every second."""
+    """A clock that checks this machine's time against the other nodes', so that a wrong clock deletes no data
+    early. Implements `Clock`, whose methods any thread may call. The other methods are for the event loop,
+    which must call `look` every second.
+    """
 
     def __init__(
         self, own: Clock | None = None, *, clustered: bool = False, hold_seconds: float = HOLD_SECONDS
@@ -265,7 +267,9 @@ class AgreedClock:
     # -- judging ---------------------------------------------------------------------------------------------
 
     def look(self) -> None:
-        """Reads the own clock, and decides anew which time counts."""
+        """Reads this machine's clock, compares it with the other machines' reports, and decides which time to
+        trust.
+        """
         self._follow_own()
         now = self._last.at
         others = self.others()
@@ -287,7 +291,9 @@ class AgreedClock:
                 return _ClockReading(own_ms - now * 1000, now)
 
     def _follow_own(self) -> None:
-        """Reads the own clock, notes a pause or a leap, and updates the sliding minimum."""
+        """Reads this machine's clock, detects a pause of the process or a jump of the clock, and updates the
+        sliding minimum of its offsets.
+        """
         before, lowest = self._last, self._lowest
         offset, now = self._last = self._read()
         if now - before.at > HEARD_SECONDS:

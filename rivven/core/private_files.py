@@ -62,7 +62,9 @@ def write_for_service(path: Path, content: bytes, *, public: bool = False, of_fo
 
 
 def read_bounded(path: Path) -> bytes | None:
-    """The content, None when there is no such file. Raises PrivateFileError."""
+    """Returns the content of a small file, or None if there is no such file. Raises PrivateFileError, also if
+    the file is too large.
+    """
     try:
         with path.open("rb") as file:
             content = file.read(_READ_BYTES_MAX + 1)

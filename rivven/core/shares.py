@@ -28,7 +28,7 @@ def room(held: int, used: int, bound: int) -> int:
 def tenant_room(held: int, of_tenant: int, parties: int, used: int, bound: int) -> int:
     """How much more of a shared pool a tenant's principal may take, if its tenant holds `of_tenant`. Once the
     pool is half full, the tenant gets at most an equal share among the `parties`: itself, other tenants that
-    hold anything, and the root.
+    hold anything, and the clients outside of tenants.
     """
     equal = max(bound // 2 - used, -(-bound // parties) - of_tenant, 0)
     more = min(room(of_tenant, used, bound), equal)

@@ -165,11 +165,11 @@ class TimeSlice:
         return self._busy_s + time.perf_counter() - self._began
 
     def over(self) -> bool:
-        """Whether the slice is used up, so that the work must yield."""
+        """Whether this time slice on the event loop is used up, so that the work must yield."""
         return time.perf_counter() >= self._until
 
     def again(self) -> None:
-        """Begin a new slice after the work awaited something else and so left the loop free."""
+        """Begins a new time slice, after the work has awaited something else and so let other tasks run."""
         self._began = now = time.perf_counter()
         self._until = now + self._turns.seconds
 

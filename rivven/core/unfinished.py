@@ -12,7 +12,7 @@ _BLANK = re.compile(rb"(\xef\xbb\xbf|\xff\xfe|\xfe\xff)?[\s\0]*")  # first a byt
 
 
 class Unfinished(ValueError):
-    """The content of a file looks incomplete. The message is worded to follow the file's name."""
+    """The content of a file looks incomplete. The caller puts the file's name before the message."""
 
 
 def check_finished(content: bytes, before: bytes, to_mean_none: str) -> None:

@@ -184,7 +184,9 @@ class Admission:
         self._open -= 1
 
     def entered(self, stranger: PendingConnection, host: str) -> None:
-        """Register an admitted connection. The caller must call `left` later."""
+        """Track an admitted connection that has not logged in yet, so that it can be closed to make room. The
+        caller must call `left` later.
+        """
         self._strangers[stranger] = None
         self._strangers_of.setdefault(peer_of(host), {})[stranger] = None
 

@@ -24,9 +24,9 @@ class BearerAuthentication:
     def verify(
         self, text: str, host: str, now_ms: int, finish: Finish | None = None, realm: str = ""
     ) -> Step | Deferred:
-        """Returns Authenticated or Rejected (through `finish`, if given), or Deferred during a key fetch.
-
-        `realm` is the realm that the client selected. It is ignored while no tenant exists.
+        """Verifies a bearer token. Returns Authenticated or Rejected (through `finish`, if given), or
+        Deferred while the issuer's keys are fetched. `realm` is the tenant or namespace that the client
+        selected. It is ignored while no tenant exists.
         """
         end = finish or _as_it_is
         if text.startswith(OWN_PREFIX):

@@ -32,7 +32,7 @@ _ENTRY = re.compile(
 
 
 class DeniedEntryError(ValueError):
-    """An entry that cannot be read, with the reason."""
+    """An entry of the list of denied certificates cannot be parsed. The message says which, and why."""
 
 
 class DeniedCertificates(Struct, frozen=True):

@@ -46,7 +46,7 @@ class TokenIdentity:
 
 
 def read_header(header: dict[str, Any], issuer: TrustedIssuer) -> SignatureHeader:
-    """The algorithm and key id. Raises ClaimRefused."""
+    """Checks a JWT's header, and returns its signature algorithm and key id. Raises ClaimRefused."""
     if "crit" in header:  # we understand no extension, and b64=false would change what is signed
         raise ClaimRefused(
             f"crit: the token's header requires extensions that are not supported: {shown(header['crit'])}"

@@ -35,7 +35,7 @@ because the result may have to wait for a key fetch.
 
 
 class SigningKeys(Protocol):
-    """The issuers' keys."""
+    """The interface by which the JWT verifier gets the public keys of the trusted issuers."""
 
     def find(self, issuer: str, kid: str | None, algorithm: str) -> VerificationKey | None:
         """Returns the key that a token names, or None if it is not known yet. Raises NoMatchingKey."""

@@ -47,7 +47,7 @@ _BEARER = re.compile(r"(?i:bearer) +(?P<token>[A-Za-z0-9._~+/-]+=*)", re.ASCII)
 
 
 class MalformedMessage(ValueError):
-    """A first message that is not RFC 7628's."""
+    """A client's first OAUTHBEARER message does not have the form that RFC 7628 requires."""
 
 
 @dataclass(frozen=True, slots=True)

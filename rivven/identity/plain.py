@@ -50,7 +50,9 @@ class PlainAuthenticator:
 
 
 def parse_message(token: bytes) -> tuple[str, str]:
-    """(user, password). Raises ValueError if the message violates RFC 4616 or acts for another user."""
+    """Parses a SASL PLAIN message, and returns (user, password). Raises ValueError if the message violates
+    RFC 4616 or acts for another user.
+    """
     if len(token) > MESSAGE_BYTES_MAX:
         raise ValueError("PLAIN: the message is longer than any valid user name and password")
     try:

@@ -32,7 +32,7 @@ _CASES: dict[str, Callable[[str], str]] = {"": str, "L": str.lower, "U": str.upp
 
 
 class RuleError(ValueError):
-    """A rule that cannot be used, with the reason."""
+    """A rule that maps certificates to principal names is invalid. The message says why."""
 
 
 class CertificateNames(Struct, frozen=True):
@@ -78,7 +78,9 @@ class _Rule(Struct, frozen=True):
 
 
 class PrincipalRules:
-    """An ordered list of rules. Raises RuleError for one that is malformed."""
+    """An ordered list of rules that map a certificate's distinguished name to a principal name. Raises
+    RuleError for a malformed rule.
+    """
 
     def __init__(self, rules: Sequence[str]) -> None:
         if not 0 < len(rules) <= RULES_MAX:
@@ -86,7 +88,9 @@ class PrincipalRules:
         self._rules = [_parse(rule) for rule in rules]
 
     def apply(self, distinguished_name: str) -> MappedName | Unmapped:
-        """The name that the first matching rule makes."""
+        """Returns the principal name that the first matching rule derives from a certificate's distinguished
+        name.
+        """
         if len(distinguished_name) > DN_CHARACTERS_MAX:
             return Unmapped(f"the subject is longer than {DN_CHARACTERS_MAX} characters")
         for rule in self._rules:
@@ -100,7 +104,9 @@ NameMapping = Callable[[CertificateNames], MappedName | Unmapped]
 
 
 def name_mapping(kind: str, rules: Sequence[str] = ()) -> NameMapping:
-    """The mapping of a ``type`` of ``auth.mtls_mapping``. Raises RuleError; KeyError for another type."""
+    """Returns the function that maps a client certificate to a principal name, for the ``type`` set in
+    ``auth.mtls_mapping``. Raises RuleError, or KeyError for an unknown type.
+    """
     if kind == "rules":
         return _by_rules(PrincipalRules(rules))
     return _MAPPINGS[kind]

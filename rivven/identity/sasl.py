@@ -31,7 +31,9 @@ from rivven.protocol.api import ApiKey
 from rivven.types import Principal
 
 REAUTHENTICATION_INTERVAL_MS = 1_000
-"""Kafka's floor between two re-authentications of one connection: each costs a conversation."""
+"""The minimum interval between two re-authentications of one connection, as in Kafka. Each costs a full SASL
+exchange.
+"""
 
 REAUTHENTICATION_JITTER = 0.1
 """A session's lifetime is shortened by up to this share: clients that came at the same time, after a restart,
@@ -72,9 +74,10 @@ def refusal_text(mechanism: str) -> str:
 
 
 class SaslExchange:
-    """The conversation of one connection. `max_reauth_ms` is ``connections.max.reauth.ms`` (0 = none).
+    """The SASL authentication of one connection. `max_reauth_ms` is ``connections.max.reauth.ms`` (0 = none).
 
-    With `logins`, each conversation gets its credentials from there, for the realm that `selected` names.
+    With `logins`, each conversation gets its credentials from there, for the tenant or namespace that
+    `selected` names.
     """
 
     def __init__(
@@ -108,10 +111,11 @@ class SaslExchange:
         self._reauthentication_started_ms: int | None = None
 
     def permits(self, api_key: int) -> bool:
-        """Whether a request of this API is legal now (its header may be read and it may be handled).
+        """Whether the SASL state of the connection allows a request of this API now.
 
-        Before authentication: ApiVersions, SaslHandshake, and SaslAuthenticate after a handshake v1. During
-        a re-authentication the same; after it everything (an untimely SASL request is answered with 34).
+        Before authentication: ApiVersions, SaslHandshake, and SaslAuthenticate after a handshake v1. During a
+        re-authentication the same; after it everything (an untimely SASL request is answered with
+        ILLEGAL_SASL_STATE).
         """
         if self.state is SaslState.AUTHENTICATED:
             return True
@@ -139,9 +143,11 @@ class SaslExchange:
         return session is not None and session.expires_at_ms is not None and now_ms >= session.expires_at_ms
 
     def handshake(self, mechanism: str, now_ms: int, version: int = 1) -> tuple[ErrorCode, list[str]]:
-        """SaslHandshake: (error code, offered mechanisms). After an error other than 34 on a live session the
-        state is FAILED: answer, then close. `now_ms` must come from a monotonic clock; only the difference
-        between two calls is used."""
+        """Handles a SaslHandshake request, and returns the error code and the offered mechanisms. After any
+        error but ILLEGAL_SASL_STATE on a live session, the state is FAILED: the caller must answer, and then
+        close the connection. `now_ms` must come from a monotonic clock; only the difference between two calls
+        is used.
+        """
         if self.state is SaslState.AUTHENTICATED:
             if not self._may_reauthenticate(now_ms):
                 return ErrorCode.ILLEGAL_SASL_STATE, self._mechanisms
@@ -179,7 +185,7 @@ class SaslExchange:
         return step if isinstance(step, Deferred) else self.conclude(step, now_ms)
 
     def conclude(self, step: Step, now_ms: int) -> Step:
-        """Update the state of the conversation from an authenticator's result."""
+        """Updates the state of the SASL exchange from an authenticator's result."""
         if self.state is not SaslState.TOKENS:
             return self._fail(Rejected("an answer outside a conversation"))
         if isinstance(step, Challenge):

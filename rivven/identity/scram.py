@@ -40,11 +40,11 @@ from rivven.protocol.scram import (
 from rivven.text import HIDDEN
 
 NONCE_BYTES = 24
-"""192 random bits, 32 characters on the wire."""
+"""The size of the server's SCRAM nonce: 192 random bits, which are 32 characters on the wire."""
 
 
 class ScramLogins(Protocol):
-    """Looks up the credentials for a conversation: users by name, or tokens by id."""
+    """Looks up the credentials for a SCRAM exchange: users by name, or API tokens by id."""
 
     what: str
 
@@ -59,7 +59,9 @@ class ScramLogins(Protocol):
         ...
 
     def decoy(self, name: str) -> ScramVerifier:
-        """The decoy verifier for an unknown name."""
+        """Returns a fake SCRAM verifier for an unknown name, so that the challenge does not reveal that the
+        name is unknown.
+        """
         ...
 
     def identity(self, name: str, verifier: ScramVerifier, now_ms: int) -> Authenticated | Rejected:

@@ -1,4 +1,6 @@
-"""Sets up the users, decoys and mechanisms for authentication, and announces their changes."""
+"""Sets up authentication: the users, the fake verifiers for unknown users (decoys), and the SASL mechanisms.
+It also announces their changes.
+"""
 
 from __future__ import annotations
 

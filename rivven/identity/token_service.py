@@ -194,12 +194,12 @@ class TokenService:
         return token, new
 
     async def renew(self, secret: bytes, by: Principal, period_ms: int) -> Token:
-        """Move the expiry of the token with this secret. Raises RivvenError."""
+        """Extends the validity of the API token that has this secret. Raises RivvenError."""
         token: Token = await self._metadata.submit(RenewToken(self._digest_of(secret), by.plain, period_ms))
         return token
 
     async def expire(self, secret: bytes, by: Principal, period_ms: int) -> Token:
-        """Bring the expiry forward. A negative period expires the token now. Raises RivvenError."""
+        """Makes an API token expire earlier. A negative period expires it now. Raises RivvenError."""
         token: Token = await self._metadata.submit(ExpireToken(self._digest_of(secret), by.plain, period_ms))
         return token
 
@@ -225,8 +225,10 @@ class TokenService:
         return token, new
 
     def _salt_of(self, token_id: str) -> bytes:
-        """A token keeps one salt, because SCRAM sends the salt before the client shows which of two valid
-        secrets it has. Secrets of 256 random bits do not need separate salts."""
+        """Returns the SCRAM salt of an existing API token, for its new secret. A token keeps one salt,
+        because SCRAM sends the salt before the client shows which of two valid secrets it has. Secrets of 256
+        random bits do not need separate salts.
+        """
         token = self._tokens.find(token_id)
         return token.secret.verifiers[0].salt if token is not None else self._entropy(SALT_BYTES)
 

@@ -30,7 +30,9 @@ HASH_KEYS_MAX = 16
 """The most token hash keys. A login with a token's text computes one hash per key, about 2 µs each."""
 
 SCRAM_ITERATIONS = 4_096
-"""The lowest count that every client accepts: 256 random bits need no slow hash, and clients pay for it."""
+"""The SCRAM iteration count for API tokens. It is the lowest that every client accepts: 256 random bits need
+no slow hash, and clients pay for each iteration.
+"""
 
 SALT_BYTES = 32
 
@@ -87,12 +89,14 @@ def secret_in(text: str) -> bytes | None:
 
 
 def new_token(entropy: Entropy) -> NewToken:
-    """Generate a random id and secret."""
+    """Generates a random id and secret for a new API token."""
     return NewToken(b32encode(entropy(_ID_BYTES)).decode().lower(), entropy(SECRET_BYTES))
 
 
 def format_token(token_id: str, secret: bytes) -> str:
-    """The text form. Raises ValueError for an id or secret of another size."""
+    """Returns an API token's text, as clients send it. Raises ValueError for an id or a secret of the wrong
+    size.
+    """
     if not is_token_id(token_id) or len(secret) != SECRET_BYTES:
         raise ValueError("an API token must have an id of 16 characters and a secret of 32 bytes")
     body = PREFIX + token_id + _base62(int.from_bytes(secret), _SECRET_LENGTH)
@@ -100,7 +104,7 @@ def format_token(token_id: str, secret: bytes) -> str:
 
 
 def parse_token(text: str) -> tuple[str, bytes]:
-    """(id, secret) of a token's text. Raises MalformedToken."""
+    """Parses an API token's text, and returns its id and its secret. Raises MalformedToken."""
     if not looks_like_token(text):
         raise MalformedToken(f"an API token must begin with {PREFIX}")
     if len(text) != TEXT_LENGTH:
@@ -131,7 +135,7 @@ class TokenHashKey:
         return hmac.digest(self._key, b"rivven token\0" + secret, "sha256")
 
     def decoy_key(self) -> bytes:
-        """The key of the challenges that unknown token ids get."""
+        """The key from which the fake SCRAM challenges for unknown token ids are derived."""
         return hmac.digest(self._key, b"rivven token decoys", "sha256")
 
 
@@ -139,7 +143,9 @@ class TokenHashKeys:
     """The keys of token hashes. New secrets are hashed under the newest, and older keys stay valid."""
 
     def __init__(self, secret: bytes) -> None:
-        """`secret` is `token-hash` as it is kept: keys of KEY_BYTES, the newest first. Raises ValueError."""
+        """Loads the keys that hash API tokens from the stored secret `token-hash`, which holds keys of
+        KEY_BYTES each, the newest first. Raises ValueError.
+        """
         self._keys = _split_keys(secret)
 
     def replace(self, secret: bytes) -> None:
@@ -165,8 +171,10 @@ class TokenHashKeys:
         return {key.key_id: key.digest(secret) for key in self._keys}
 
     def decoy_key(self) -> bytes:
-        """The key of the challenges for unknown ids. It comes from the oldest key, so a rotation does not
-        change them. Otherwise an unchanged challenge would reveal that an id belongs to a real token."""
+        """The key from which the fake SCRAM challenges for unknown token ids are derived. It comes from the
+        oldest hash key, so a rotation does not change those challenges. Otherwise an unchanged challenge
+        would reveal that an id belongs to a real token.
+        """
         return self._keys[-1].decoy_key()
 
 

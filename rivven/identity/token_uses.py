@@ -38,7 +38,8 @@ class TokenUses:
     def due(
         self, stored: Callable[[str], LastUse | None], lag_ms: int = STORED_EVERY_MS
     ) -> list[tuple[str, int, str]]:
-        """Uses whose stored time lags by `lag_ms` or more; entries of deleted tokens are dropped.
+        """Returns the last uses of API tokens that should be stored now, because the stored time lags by
+        `lag_ms` or more. Entries of deleted tokens are dropped.
 
         `stored` gives what is stored about a token, None when there is no such token. A lag of 0 is
         everything that is newer than what is stored.

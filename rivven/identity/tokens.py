@@ -156,7 +156,9 @@ class TokenAuthentication:
         return [token for token in found if token is not None]
 
     def decoy_verifier(self, token_id: str, mechanism: ScramMechanism) -> ScramVerifier:
-        """The decoy verifier for an unknown id. The same id always gets the same one."""
+        """Returns a fake SCRAM verifier for an unknown token id, so that the challenge does not reveal that
+        the id is unknown. The same id always gets the same one.
+        """
         return Decoys(self._keys.decoy_key(), DECOY_SHAPES).verifier(token_id, mechanism)
 
     def proved(
@@ -217,7 +219,9 @@ class TokenAuthentication:
         )
 
     def _owner_problem(self, token: StoredToken) -> str | None:
-        """Why the owner may not act, None if it may. Users of other sources are not known here."""
+        """Returns why an API token's owner may not act, or None if the owner may. Users of external sources,
+        such as identity providers, are not checked here.
+        """
         owner = self._owners.find(token.owner.name) if token.owner.kind == "User" else None
         if owner is None:
             return "its owner was deleted" if token.local_owner else None
@@ -227,7 +231,9 @@ class TokenAuthentication:
         return None if owner.enabled else "its owner was disabled"
 
     def _origin_problem(self, token: StoredToken) -> str | None:
-        """Why the token's consent, or the external identity that created it, is invalid, or None."""
+        """Returns why an API token is no longer valid because of its origin, or None. The origin is a
+        bridge's consent, or the external identity that created the token.
+        """
         origin = token.origin
         if token.consent is not None and (refusal := self.consents(token.namespace, token.consent)):
             return refusal

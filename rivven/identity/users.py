@@ -105,7 +105,9 @@ class Users:
         self._generation = 0
         self._groups: tuple[int, frozenset[str]] | None = None
         self._other = (-1, "")
-        """(store version, name of any metadata user), for the constant-time lookup in `_looked_up`."""
+        """Any one stored user, as (the user store's version, the user's name). It stands in for an unknown
+        name, so that the lookup in `_looked_up` takes constant time.
+        """
         self.argon2: tuple[Argon2Shape, ...] = ()
         """The distinct cost parameters of the Argon2id hashes in the users file."""
         self.on_change: list[Callable[[], None]] = []

@@ -79,7 +79,9 @@ class _Attempt:
 
 
 class _Lanes:
-    """The queue of waiting attempts. It counts and orders them, and does not use threads."""
+    """The fair queue of password checks that wait for a thread. It only counts and orders them, and uses no
+    threads itself.
+    """
 
     def __init__(self, per_address_max: int, total_max: int) -> None:
         self._per_address_max = per_address_max
@@ -92,7 +94,9 @@ class _Lanes:
         return len(self._known) + sum(self._held.values())
 
     def add(self, attempt: _Attempt, known: bool) -> list[_Attempt]:
-        """Queue an attempt. Returns the displaced attempts, which may include this one."""
+        """Queues a password check. Returns the checks that were evicted from a full queue, which may include
+        this one.
+        """
         if known:  # bounded by REMEMBERED_MAX: each is a password that was right, and it is here once
             self._known.append(attempt)
             return []
@@ -106,7 +110,9 @@ class _Lanes:
         return []
 
     def remove(self, attempt: _Attempt) -> None:
-        """Forget an attempt nobody waits for any more; one that is being served is not here."""
+        """Removes a password check from the queue, because no login waits for it any more. A check that is
+        already running is not in the queue.
+        """
         if attempt in self._known:
             self._known.remove(attempt)
             return

@@ -26,7 +26,8 @@ _BYTES: Final = 32
 
 
 class AgreedSecret:
-    """A secret checked against its digest in the metadata. Use it only on the event loop.
+    """A secret that all nodes must have in common, and that is checked against its digest in the metadata.
+    Use it only on the event loop.
 
     `value` is this node's stored copy, or empty. `purpose` completes the error "so it cannot ...".
     `hand_over` is called with the old and the new secret before a rotation.

@@ -33,7 +33,7 @@ class DataKeys:
         return len(self._kept)
 
     def get(self, header: SegmentHeader, unwrap: Callable[[SegmentHeader], Sealer]) -> Sealer:
-        """A segment's sealer. A cache miss calls `unwrap` and passes on its exceptions."""
+        """Returns the cipher of a segment. A cache miss calls `unwrap` and passes on its exceptions."""
         with self._lock:
             kept = self._kept.get(header)
             sealer = unwrap(header) if kept is None else kept.sealer
@@ -41,7 +41,7 @@ class DataKeys:
             return sealer
 
     def put(self, header: SegmentHeader, sealer: Sealer) -> None:
-        """Keep the sealer of a new segment."""
+        """Caches the cipher of a new segment."""
         with self._lock:
             self._keep(header, sealer)
 

@@ -73,7 +73,9 @@ Each pause is shortened by up to half, at random.
 Pause = Callable[[float], Awaitable[None]]
 
 TracesOf = Callable[[Collection[UUID]], Traces]
-"""Finds which topics have directories and sealed segments on the disk. It blocks and raises OSError."""
+"""A function that finds which topics have directories and encrypted segments on the disk. It blocks and
+raises OSError.
+"""
 
 _log = logging.getLogger("rivven.keys")
 
@@ -81,7 +83,9 @@ T = TypeVar("T")
 
 
 class HeldTopic:
-    """The state of one topic's keys. `ring` is replaced as a whole, so any thread may read it."""
+    """The in-memory state of one topic's encryption keys. The unwrapped keys (`ring`) are replaced as a
+    whole, so any thread may read them.
+    """
 
     __slots__ = (
         "being_shredded",
@@ -117,7 +121,7 @@ class HeldTopic:
         self.failure = ""
         """Why the last attempt to get the topic's keys failed; empty after a success."""
         self.keys_lost = False
-        """True if the topic has sealed segments, but this key store has none of its keys."""
+        """True if the topic has encrypted segments, but this key store has none of its keys."""
         self.being_shredded = False
         """True while the topic is being shredded.
 
@@ -161,7 +165,7 @@ class HeldTopic:
 
     @contextmanager
     def plain_held_back(self) -> Iterator[None]:
-        """Prevent new plain segments of the topic while the block runs."""
+        """A context manager that keeps the topic from starting unencrypted segments while its block runs."""
         self.plain_checks += 1
         try:
             yield
@@ -253,8 +257,9 @@ class HeldTopics:
             topic.file_error = ""
 
     async def mark_only_sealed(self, topic: HeldTopic, mark: bool) -> None:
-        """Record durably whether a topic with keys is known to have no plain segment. Raises KeyProviderError
-        and then keeps the previous state."""
+        """Record durably whether a topic with keys is known to have no unencrypted segment. Raises
+        KeyProviderError and then keeps the previous state.
+        """
         stored = topic.stored
         if stored is not None and stored.only_sealed is not mark:
             changed = replace(stored, only_sealed=mark)
@@ -285,8 +290,9 @@ class HeldTopics:
         *,
         only_sealed: bool = False,
     ) -> None:
-        """Wraps and stores a topic's keys, and starts using them. `only_sealed` is for a topic's first keys;
-        later keys keep the existing flag. Raises KeyProviderError.
+        """Wraps and stores a topic's keys, and starts using them. `only_sealed` says that the topic has no
+        unencrypted segment. It counts only for a topic's first keys; later keys keep the existing flag.
+        Raises KeyProviderError.
         """
         rewriting = topic.stored is not None and topic.stored.rewriting
         only_sealed = only_sealed or topic.only_sealed
@@ -318,8 +324,8 @@ class HeldTopics:
             old.wipe()
 
     async def _settle(self, topic: HeldTopic, *, unwritten: bool) -> None:
-        """Loads or creates a topic's keys. `unwritten` means that the topic has no data, and gets no plain
-        segment until this returns.
+        """Loads or creates a topic's keys. `unwritten` means that the topic has no data, and gets no
+        unencrypted segment until this returns.
         """
         async with topic.lock:
             if topic.wiped:
@@ -426,7 +432,7 @@ class HeldTopics:
                     await self.mark_only_sealed(topic, False)
 
     async def _find_lost_and_empty(self, topics: Sequence[HeldTopic]) -> set[HeldTopic]:
-        """Sets `keys_lost` on topics with sealed segments but no keys. Returns those with no data on disk.
+        """Sets `keys_lost` on topics with encrypted segments but no keys. Returns those with no data on disk.
 
         Raises ProviderUnavailable.
         """

@@ -43,7 +43,9 @@ class TopicKeyUse:
     keks: Mapping[str, str]
     """Maps each topic key's hex id to the id of the KEK that wraps it."""
     sealed: Mapping[str | None, Stored]
-    """Maps each topic key id to the data sealed under it. None stands for unencrypted data."""
+    """Maps each topic key id to the segments and bytes encrypted under that key. None stands for unencrypted
+    data.
+    """
     plaintext_history: bool
     rewriting: bool = False
     problem: str = ""
@@ -111,8 +113,9 @@ class KeyInventory:
 
     @property
     def newest_percent(self) -> float:
-        """The percentage of sealed bytes whose topic key is wrapped by a current KEK. If there are no sealed
-        bytes, it is the percentage of topic keys."""
+        """The percentage of encrypted bytes whose topic key is wrapped by a current KEK. If there are no
+        encrypted bytes, it is the percentage of topic keys.
+        """
         total = sum(kek.stored.stored_bytes for kek in self.keks)
         if total:
             return percent(sum(kek.stored.stored_bytes for kek in self.keks if kek.current), total)

@@ -42,8 +42,10 @@ class KeyAge:
         exclusive: Callable[[str], AbstractContextManager[None]],
         rewrap: Callable[[], Awaitable[Rewrapped]],
     ) -> None:
-        """`exclusive` locks out other operations or raises KeysBusy. `rewrap` moves all keys under the newest
-        KEKs. With 0 `days` no KEK is ever too old."""
+        """Sets up the automatic rotation of KEKs that are older than `days`; with 0, none is ever too old.
+        `exclusive` locks out other key operations or raises KeysBusy. `rewrap` moves all keys under the
+        newest KEKs.
+        """
         self._keks = keks
         self._trail = trail
         self._clock = clock

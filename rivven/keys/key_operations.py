@@ -153,7 +153,9 @@ class KeyOperations:
         return self.shredding.problem
 
     async def inventory(self) -> KeyInventory:
-        """Every KEK and topic key, and what is sealed under them. Raises KeyProviderError."""
+        """Returns every KEK and topic key, with the amount of data encrypted under each. Raises
+        KeyProviderError.
+        """
         return await self._uses.inventory()
 
     def progress(self) -> Sequence[RewriteProgress]:
@@ -166,7 +168,7 @@ class KeyOperations:
         return list(filter(None, found))
 
     def _progress(self, topic: Topic, asked: bool) -> RewriteProgress | None:
-        """Returns a topic's combined re-encryption progress, of local segments and pieces in the bucket."""
+        """Returns a topic's combined re-encryption progress, of local segments and objects in the bucket."""
         local = self._reencryptor.progress(topic.topic_id) or (ReencryptionProgress() if asked else None)
         parts = list(filter(None, (local, self._copies.resealed(topic.topic_id))))
         if not parts:

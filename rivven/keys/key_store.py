@@ -80,7 +80,9 @@ class StoredTopic:
     former_names: tuple[str, ...] = ()
     """The key names whose KEKs wrapped the topic's keys earlier. Backups of the store may still use them."""
     only_sealed: bool = False
-    """True if every segment of the topic is sealed, so that a plain one is a forgery. False means unknown."""
+    """True if every segment of the topic is encrypted, so that an unencrypted one must be a forgery. False
+    means unknown.
+    """
     remote_ids: tuple[bytes, ...] = ()
     """The ids in `key_ids` of remote keys, which encrypt objects in the bucket and which replicas share."""
 
@@ -170,7 +172,7 @@ class KeyStore:
         return None if found is None else found[1]
 
     def write_secret(self, name: str, sealed: bytes) -> None:
-        """Store a sealed secret durably. Raises KeyProviderError."""
+        """Stores an encrypted secret durably. Raises KeyProviderError."""
         key_file.replace(self._files, self._secret_path(name), SECRET_MAGIC, sealed)
         self.changes += 1
 
@@ -185,7 +187,9 @@ class KeyStore:
     # -- the operation that is under way ---------------------------------------------------------------------
 
     def operation(self) -> dict[str, Any] | None:
-        """The operation that the last process left unfinished. Raises KeyProviderError."""
+        """Returns the key operation, such as a shredding, that the previous broker process left unfinished,
+        or None. Raises KeyProviderError.
+        """
         found: dict[str, Any] | None = _read_state(self._files, self.path).get("operation")
         return found
 

@@ -1,4 +1,4 @@
-"""Reports a broker's KEKs and topic keys, and the data sealed under each, on request and as metrics.
+"""Reports a broker's KEKs and topic keys, and the data encrypted under each, on request and as metrics.
 
 It changes no key. `keys.inventory` computes the totals.
 """
@@ -48,7 +48,7 @@ class KeyUses:
         self._metrics = metrics
 
     async def inventory(self) -> KeyInventory:
-        """Every KEK and topic key, and what is sealed under them. Raises KeyProviderError.
+        """Every KEK and topic key, and how much data is encrypted under each. Raises KeyProviderError.
 
         It inspects every segment, which opens logs not used since the start, so it runs only on request.
         """

@@ -102,7 +102,9 @@ class SecretSharing:
                 use(secret)
 
     async def follow(self) -> None:
-        """Keep the local copies and the sealed ones in the metadata up to date, until cancelled."""
+        """Keeps this node's copies of the shared secrets, and their encrypted copies in the metadata, up to
+        date until cancelled.
+        """
         while True:
             self._changed.clear()
             await self.look()

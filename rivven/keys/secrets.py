@@ -136,7 +136,9 @@ class Secrets:
         key_file.remove(self._files, f"{self._plain_path(name)}.tmp")
 
     def _drop_leftover(self, name: str, plain: bytes, secret: bytes) -> None:
-        """Removes a private file that a crash left after sealing. Raises if it differs from `secret`."""
+        """Removes the unencrypted file of a secret, which a crash left behind after the secret was moved into
+        the key store. Raises if the file's content differs from `secret`.
+        """
         if plain != secret:
             raise KeyFileRefused(
                 f"{self._plain_path(name)}: differs from the {name} key in the key store; remove it if it "

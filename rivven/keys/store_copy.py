@@ -51,7 +51,7 @@ class StoreCopies:
         self.remote = remote
         self.upload: Callable[[], Awaitable[None]] | None = None
         self.resealed: Callable[[UUID], ReencryptionProgress | None] = lambda _topic_id: None
-        """Returns the re-encryption progress of a topic's pieces in the bucket, or None."""
+        """Returns the re-encryption progress of a topic's objects in the bucket, or None."""
 
     @property
     def backs_up(self) -> bool:

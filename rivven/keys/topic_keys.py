@@ -89,7 +89,9 @@ class KeySettings:
 
 
 class TopicKeys:
-    """Implements `log.encryption.sealing.SegmentKeys`. Call `open` before anything else and `close` last."""
+    """Manages the encryption keys of all topics on this node. Implements
+    `log.encryption.sealing.SegmentKeys`. Call `open` before anything else and `close` last.
+    """
 
     def __init__(
         self,
@@ -351,13 +353,14 @@ class TopicKeys:
         }
 
     def plain_held_back(self, topic_id: UUID) -> AbstractContextManager[None]:
-        """Prevent new plain segments of the topic while the caller checks whether it has any."""
+        """A context manager that keeps the topic from starting unencrypted segments while the caller checks
+        whether it has any.
+        """
         return self._held.held(topic_id).plain_held_back()
 
     async def mark_only_sealed(self, topic_id: UUID) -> bool:
-        """Durably record that the topic has no plain segment, as checked under `plain_held_back`.
-
-        Returns False if the topic is no longer meant to be sealed. Raises StorageFailed.
+        """Durably records that the topic has no unencrypted segment, as checked under `plain_held_back`.
+        Returns False if the topic is no longer meant to be encrypted. Raises StorageFailed.
         """
         topic = self._existing(topic_id)
         async with topic.lock:

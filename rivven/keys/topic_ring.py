@@ -80,7 +80,9 @@ class TopicKey:
         return TopicKey(self.key_id, bytearray(self._secret))
 
     def encoded(self) -> bytes:
-        """This key's bytes in an encoded ring."""
+        """Returns this key as bytes, in the form in which it is stored among the topic's keys
+        (`TopicRing.encode`).
+        """
         return self.key_id + bytes(self._secret)
 
     def wipe(self) -> None:
@@ -112,15 +114,19 @@ class TopicRing:
         return tuple(key.key_id for key in self.keys)
 
     def encode(self) -> bytes:
-        """The bytes of the ring, which the provider wraps."""
+        """Returns all the topic's keys as bytes, for the key provider to wrap."""
         return b"".join((bytes((_VERSION, len(self.keys))), *(key.encoded() for key in self.keys)))
 
     def renewed(self, entropy: Entropy) -> TopicRing:
-        """Return a ring with these keys and a new one. Raises KeyRefused when there are too many."""
+        """Returns a copy of the topic's keys with a newly generated key added. Raises KeyRefused if there are
+        too many.
+        """
         return TopicRing([*self._copies_with_room(), _new_key(entropy)], self.remote_ids)
 
     def with_remote(self, key: TopicKey) -> TopicRing:
-        """Return a ring with these keys and a remote one. Raises KeyRefused when there are too many."""
+        """Returns a copy of the topic's keys with a key for the bucket's objects added. Raises KeyRefused if
+        there are too many.
+        """
         return TopicRing([key.copy(), *self._copies_with_room()], (key.key_id, *self.remote_ids))
 
     def _copies_with_room(self) -> list[TopicKey]:
@@ -131,7 +137,7 @@ class TopicRing:
         return [key.copy() for key in self.keys]
 
     def without(self, key_ids: Iterable[bytes]) -> TopicRing:
-        """Return a ring without these keys. The newest key always stays."""
+        """Returns a copy of the topic's keys without the given ones. The newest key always stays."""
         gone = set(key_ids) - {self.newest.key_id}
         return TopicRing([key.copy() for key in self.keys if key.key_id not in gone], self.remote_ids)
 
@@ -172,7 +178,7 @@ class TopicRing:
 
 
 def new_ring(entropy: Entropy) -> TopicRing:
-    """A ring with the first key of a topic."""
+    """Generates a topic's first key, and returns it as the topic's set of keys (`TopicRing`)."""
     return TopicRing([_new_key(entropy)])
 
 
@@ -184,7 +190,9 @@ def new_remote_key(number: int, entropy: Entropy) -> TopicKey:
 
 
 def decode_ring(content: bytes, key_ids: tuple[bytes, ...], remote_ids: Iterable[bytes] = ()) -> TopicRing:
-    """Decodes an unwrapped ring, and checks it against the key file's `key_ids`. Raises KeyMismatch."""
+    """Decodes a topic's unwrapped keys, and checks them against the key file's `key_ids`. Raises
+    KeyMismatch.
+    """
     size = KEY_ID_BYTES + DATA_KEY_BYTES
     if len(content) < 2 or content[0] != _VERSION or len(content) != 2 + content[1] * size:
         raise KeyMismatch("the unwrapped data holds no topic keys of a format this version reads")

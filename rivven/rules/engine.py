@@ -43,7 +43,9 @@ COMPILED = not walk_records.__file__.endswith(".py")
 """Whether the mypyc build is in use. It is about twenty times as fast as plain Python."""
 
 _BATCH_WORK_BYTES = 256
-"""The fixed cost of one batch in the work budget, in bytes."""
+"""The fixed amount that each batch is charged against the rule engine's work budget, which is counted in
+bytes.
+"""
 
 _HIGHEST_RATIO = 32_768
 """An upper bound on the compression ratio of every codec."""
@@ -65,7 +67,9 @@ class RuleEngine:
         shape: tuple[Any, ...] | None,
         relatives: tuple[Any, ...] = (),
     ) -> None:
-        """Give the engine the `Shape` that an id or a GUID names, or None if there is no such schema."""
+        """Gives the engine the compiled schema (`Shape`) that an id or a GUID names, or None if there is no
+        such schema.
+        """
         self._catalog.supply(
             named, schema_id, None if shape is None else Shape(*shape), Relatives(*relatives)
         )
@@ -178,7 +182,9 @@ class RuleEngine:
         return walker
 
     def _end(self) -> None:
-        """End a call. Raises SchemasLacking if it met schemas that were not supplied."""
+        """Finishes one call of the rule engine. Raises SchemasLacking if records named schemas that the
+        engine has not been given.
+        """
         if self._catalog.lacking:
             raise SchemasLacking(tuple(self._catalog.lacking))
         self._catalog.end_call()

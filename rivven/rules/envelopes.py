@@ -58,8 +58,9 @@ def may_be_envelope(data: bytes, start: i64, end: i64) -> bool:
 
 
 def token_envelope(token: bytes) -> bytes:
-    """Returns an envelope with one string token, which replaces a key whose fields cannot all
-    be tokenized."""
+    """Returns a Kafka Connect JSON envelope whose payload is one string token (a pseudonym). It replaces a
+    record key whose fields cannot all be tokenized.
+    """
     return b'{"schema":{"type":"string","optional":false},"payload":"' + token + b'"}'
 
 
@@ -169,8 +170,9 @@ class EnvelopeWalker:
         return schema
 
     def _guides(self, schema: Any, spot: Spot, parent: str) -> tuple[Guide, Guide]:
-        """Returns two guides: for masking the schema's own JSON, and for masking its values. `spot` is the
-        position of those values in the tree of selected fields.
+        """Returns two `Guide` trees, which tell the JSON walker how to mask a Kafka Connect envelope: one for
+        the schema's own JSON, and one for the payload. `spot` is the payload's position in the tree of
+        selected fields.
         """
         if not isinstance(schema, dict) or schema.get("type") not in _TYPES:
             raise ValueError
@@ -209,8 +211,8 @@ class EnvelopeWalker:
         return own, value
 
     def _keywords(self, schema: dict[str, Any]) -> Guide:
-        """Returns a guide that preserves the keywords that the converter needs, if their values are too
-        simple to contain data.
+        """Returns a `Guide` that exempts from masking the schema keywords which Kafka Connect's JsonConverter
+        needs, if their values are too simple to contain data.
         """
         own = Guide()
         own.members[b"type"] = self._stays
@@ -234,8 +236,8 @@ def _text(value: object) -> str:
 
 
 def _unique(members: list[tuple[str, Any]]) -> dict[str, Any]:
-    """Raises ValueError for a duplicate key: a guide would preserve both values, although only the last was
-    checked.
+    """Raises ValueError for a duplicate key in a Connect schema's JSON. Both values would be exempt from
+    masking, although only the last was checked.
     """
     found = dict(members)
     if len(found) < len(members):

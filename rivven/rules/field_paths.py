@@ -43,8 +43,8 @@ class SchemaGraph:
         self._roots, self._edges = {AVRO: _avro, PROTOBUF: _protobuf, JSON: _json}[shape.type](shape)
 
     def visit(self, root: Spot) -> list[Path]:
-        """Step a selection through every field of the schema, as a walker would, and return the field paths.
-        Raises NotUnderstood.
+        """Runs the masks' field selection over every field of the schema, as masking a record would, and
+        returns the field paths. Raises NotUnderstood.
         """
         waiting = deque[tuple[Any, Spot, Path]]((node, root, ()) for node in self._roots)
         seen: set[tuple[Any, Spot]] = set()

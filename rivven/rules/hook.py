@@ -19,4 +19,4 @@ class TextHook:
 
     @abstractmethod
     def number(self, digits: bytes, field: str) -> bool:
-        """Whether a number, given in decimal, must become zero."""
+        """Whether a number in a record, given as decimal text, must be masked by replacing it with zero."""

@@ -84,8 +84,8 @@ class Inspector(TextHook):
         return self._inspect(text, field, False)
 
     def raw(self, raw: bytes, field: str) -> bytes | None:
-        """Inspect bytes of an unknown format. Detection's masks keep the length, because the format may store
-        it elsewhere.
+        """Searches bytes of an unknown format for personal data, and returns them masked, or None if they are
+        unchanged. The masks keep the length, because the format may store it elsewhere.
         """
         return self._inspect(raw, field, True)
 

@@ -43,8 +43,8 @@ read the record is withheld."""
 
 _ROUNDS: Final = 10
 _WIDTHS: Final = (31, 32, 53, 63, 64)
-"""The bit widths of integer tokens. A token has the same smallest width as its number, so that it fits every
-type that the number fits.
+"""The bit widths of the tokens (pseudonyms) that replace masked integers. A token needs the same smallest
+width as the number it replaces, so that it fits every type that the number fits.
 """
 _NO_KEY: Final = "it needs a token, and this node has no key for tokens"
 
@@ -71,8 +71,8 @@ def mask_pattern_problem(pattern: str) -> str | None:
 
 
 class Tokenizer:
-    """Computes the tokens of one namespace and token domain. Two values get the same token only if they are
-    equal.
+    """Computes the tokens (deterministic pseudonyms) that replace masked values, for one namespace and token
+    domain. Two values get the same token only if they are equal.
     """
 
     def __init__(self, key: bytes, domain: str) -> None:
@@ -231,7 +231,9 @@ class Mask:
         return number.to_bytes(len(value), "big")
 
     def _piece(self, index: i64, text: bytes) -> bytes:
-        """Return what the pattern's piece number `index` becomes for the value `text`."""
+        """Returns the output of part number `index` of the mask pattern (a literal text or a placeholder),
+        for the original value `text`.
+        """
         kind: i64 = self._kinds[index]
         if kind == _LITERAL:
             return self._pieces[index]

@@ -34,7 +34,9 @@ _FOREIGN: Final = "it has no schema id of the topic's subjects"
 
 
 class _Demand:
-    """The schema ids that one rule accepts. A rule without any accepts JSON that has no schema id."""
+    """The schemas that one data rule accepts in a record, by id. A rule without any schema ids accepts only
+    JSON that has no schema id.
+    """
 
     def __init__(self, rule: str, ids: frozenset[int], warns: bool) -> None:
         self.rule = rule

@@ -66,7 +66,9 @@ class Selector(NamedTuple):
     """The tag that selects each field, by the field's name or pointer."""
     tagged_identities: dict[str, str]
     weak_fields: dict[str, str] = {}
-    """The tag that weakly selects each field, by the field's name, pointer or dotted path."""
+    """By a field's name, pointer or dotted path: the schema tag that selects the field weakly. A weak
+    selection masks the field, but its mask pattern applies only if nothing else selects the field.
+    """
     weak_identities: dict[str, str] = {}
 
 
@@ -103,7 +105,9 @@ def _weak(effect: _Effect) -> _Effect:
 
 
 def _covered(cover: _Cover, effect: _Effect) -> _Cover:
-    """Return `cover` with `effect` applied. A later effect's pattern replaces an earlier one's."""
+    """Returns how a mask rule treats a field (`cover`) after one more of the rule's entries has matched it
+    (`effect`). A later entry's mask pattern replaces an earlier one's.
+    """
     selects, pattern = effect.kind == _SELECTS, effect.pattern
     return _Cover(
         cover.selected or (selects and not effect.weak),
@@ -122,10 +126,12 @@ class _Step:
         self.next: dict[bytes, _Step] = {}
         self.effects: list[_Effect] = []
         self.selecting: _Step | None = None
-        """A cached copy of this node of the path tree, without the effects of the rules' `except` entries."""
+        """A cached copy of this node in the tree of the masks' field paths, which leaves out the rules'
+        `except` entries.
+        """
         self.weak: _Step | None = None
-        """A cached copy of this node without `except` effects, whose mask patterns apply only to fields that
-        nothing else masks.
+        """A cached copy of this node in the tree of the masks' field paths. It leaves out the rules' `except`
+        entries, and its mask patterns apply only to fields that nothing else masks.
         """
 
 
@@ -222,7 +228,8 @@ class Selection:
         other_names: dict[str, list[bytes]] | None = None,
         weak_names: dict[str, list[bytes]] | None = None,
     ) -> None:
-        """`other_names` maps a field's identity to its names in the versions of the rules' subjects.
+        """Builds the automaton that tells which fields the mask rules select. `other_names` maps a field's
+        identity to its names in the versions of the rules' subjects.
 
         `weak_names` maps it to its names in the versions of other subjects.
         """
@@ -234,8 +241,8 @@ class Selection:
         in the rule).
         """
         self.overruled: set[int] = set()
-        """The indexes of the mask rules for which some field did not get the pattern that a weak entry, such
-        as a dotted path, asks for.
+        """The indexes of the mask rules in which a low-priority (weak) entry, such as a dotted path, asks for
+        a mask pattern that some field did not get.
         """
         self._selectors = selectors
         self._token_key = token_key
@@ -346,8 +353,9 @@ class Selection:
         return [each for name in names for each in self.by_name.get(name, []) if each.kind != _EXCEPTS]
 
     def _without_exceptions(self, step: _Step, weak: bool) -> _Step:
-        """Returns a copy of `step` without `except` effects. The copy is cached, or a recursive type would
-        create a new `Spot` (state of the field selection automaton) at each level.
+        """Returns a copy of a node in the tree of the masks' field paths, without the rules' `except`
+        entries. The copy is cached, or a recursive type would create a new `Spot` (state of the field
+        selection automaton) at each level.
         """
         if step.dotted:
             return step
@@ -422,5 +430,7 @@ class Selection:
 
 
 def _order(effect: _Effect) -> tuple[int, str]:
-    """A sort key for effects: sets have no order, and every node must choose the same of two patterns."""
+    """A sort key for the mask entries that match a field. They come in sets, which have no order, and every
+    node must choose the same of two mask patterns.
+    """
     return effect.kind, effect.pattern or ""

@@ -30,8 +30,8 @@ def selection_of(
     keys: bool = False,
     writing: bool = False,
 ) -> Selection:
-    """Build the `Selection` for these masks. `siblings` and `referenced` are the `Relatives` of the schema
-    that will be walked.
+    """Builds the `Selection`, which tells what fields these masks select. `siblings` and `referenced` are the
+    other versions and the references of the record's schema (see `Relatives`).
     """
     selectors = [_selector(mask, referenced) for mask in masks]
     fields = [field for mask in masks for field in mask.config.fields]
@@ -69,8 +69,8 @@ def _selector(mask: VersionedMask, referenced: Sequence[Shape]) -> Selector:
 
 
 def _add_weak_tags(selector: Selector, shapes: list[Shape], referenced: Sequence[Shape], mixed: bool) -> None:
-    """Add the tags from `metadata.tags` of all versions, and the tags of referenced subjects, as weak
-    selections.
+    """Adds the tags from `metadata.tags` of all schema versions, and the tags of referenced subjects, to a
+    mask's selection. They select weakly: their mask patterns apply only to fields that nothing else selects.
     """
     wanted, fields, identities = selector.config.tags, selector.weak_fields, selector.weak_identities
     every, paths = [*shapes, *referenced], {}
@@ -108,8 +108,8 @@ def _last_name(field: str) -> str:
 
 
 def _full_names(shape: Shape) -> Iterator[tuple[str, str]]:
-    """Yields each field identity that is based on a name, with each full name by which `metadata.tags` may
-    refer to it.
+    """Yields each field identity (a field's key across schema versions) that is based on a name, with each
+    full name by which `metadata.tags` may refer to it.
     """
     if shape.type == "JSON":
         return
@@ -132,8 +132,8 @@ def _follow_renames(tags: dict[str, str], shapes: list[Shape]) -> None:
 
 
 def _renamed_fields(shapes: list[Shape]) -> list[list[str]]:
-    """Groups the identities that belong to the same field, even if a later version has dropped the alias that
-    links them.
+    """Groups the identities (keys of a field across schema versions) that belong to the same renamed field,
+    even if a later version has dropped the alias that links them.
     """
     links: dict[str, list[str]] = {}
     for group in [group for shape in shapes for group in shape.renamed]:
@@ -153,7 +153,9 @@ def _renamed_fields(shapes: list[Shape]) -> list[list[str]]:
 
 
 def _other_names(wanted: set[str], shapes: list[Shape]) -> dict[str, list[bytes]]:
-    """Maps a field's identity to those of its names, in any version, that are in `wanted`."""
+    """Maps each field's identity (its key across schema versions) to those of the field's names, in any
+    version, that are in `wanted`.
+    """
     found: dict[str, list[bytes]] = {}
     for identities in _renamed_fields(shapes) if wanted else []:
         names = sorted([name.encode() for name in wanted & {each.rpartition(".")[2] for each in identities}])

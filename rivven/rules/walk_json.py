@@ -165,7 +165,9 @@ def _after_escape(data: bytes, at: i64) -> i64:
 
 
 class Guide:
-    """What the schema of a Connect envelope says about a value, and about the values inside it."""
+    """Tells the JSON walker how to mask a value in a Kafka Connect envelope, and the values inside it,
+    according to the envelope's schema.
+    """
 
     def __init__(self, spot: Spot | None = None) -> None:
         self.spot = spot
@@ -173,7 +175,7 @@ class Guide:
         self.members: dict[bytes, Guide] = {}
         self.others: Guide | None = None
         self.items: list[Guide] = []
-        """The guides for an array's items. They are reused cyclically if the array is longer."""
+        """How to mask each item of an array. The entries are reused cyclically if the array is longer."""
         self.base64_zero: bytes | None = None
         """The masked form of a base64 string. None for any other value."""
         self.bits: i64 = 64
@@ -187,13 +189,13 @@ class Guide:
 
 
 class JsonTexts:
-    """Handles the unmasked strings of any format: masks JSON that is nested in them, and passes them to the
-    hook.
+    """Handles the strings of a record that no field mask covers, in any format: masks JSON that is nested in
+    them, and passes them to pattern matching (`TextHook`).
     """
 
     def __init__(self, growth: Growth, selects: bool = False, patterns: TextHook | None = None) -> None:
-        """`selects` says whether any mask selects fields. `patterns` is a hook that applies pattern masks,
-        but does no PII detection.
+        """Sets up the handling of strings that no field mask covers. `selects` says whether any mask selects
+        fields. `patterns` is a hook that applies pattern masks, but does no PII detection.
         """
         self.growth = growth
         self.level: i64 = 0
@@ -490,8 +492,8 @@ class JsonWalker(Walker):
             self._splice(data, start + 1, end - 1, new)
 
     def _name(self, data: bytes, start: i64, end: i64, name: bytes, field: str) -> str:
-        """Pass a member's name to the hook, because objects also serve as maps whose keys are data. Returns
-        the member's JSON pointer.
+        """Passes a JSON member's name to pattern matching, because objects also serve as maps whose keys are
+        data. Returns the member's JSON pointer.
         """
         if self._hook is None:
             return field

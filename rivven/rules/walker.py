@@ -22,7 +22,9 @@ withheld.
 """
 
 LOOSE_PARTS: Final = 4_096
-"""How many output fragments a walker collects before it calls `fold`."""
+"""How many fragments of masked output a walker collects before it joins them (`fold`), to bound their
+memory.
+"""
 
 _HARMLESS_NAME: Final = re.compile(rb"(?=.{1,64}\Z)[A-Za-z_$][A-Za-z_.-]*(?:[0-9][A-Za-z_.-]*){0,3}")
 
@@ -41,7 +43,9 @@ class NotUnderstood(Exception):
 
 
 class Walker:
-    """Walks the values of one schema under one selection."""
+    """The base class of walkers. A walker parses the payloads of one schema, and masks the fields that the
+    data rules select.
+    """
 
     @abstractmethod
     def walk(

@@ -17,7 +17,7 @@ class Shape(NamedTuple):
     type: str
     """AVRO, PROTOBUF or JSON."""
     table: Any
-    """The nodes, in the form that the walker of this type reads."""
+    """The schema's types as a table, in the form that the data rules' walker for this schema format reads."""
     tagged: tuple[TaggedField, ...] = ()
     renamed: tuple[tuple[str, ...], ...] = ()
     """For each field that has several identities (keys across schema versions), those identities. A field
@@ -27,7 +27,9 @@ class Shape(NamedTuple):
     name.
     """
     namespaces: tuple[tuple[str, str], ...] = ()
-    """Each Avro record or Protobuf message as identities name it, with its namespace or package."""
+    """For each Avro record or Protobuf message: the name by which its fields are identified across schema
+    versions, with its namespace or package.
+    """
     tag_paths: tuple[tuple[str, tuple[str, ...]], ...] = ()
     """The paths of `metadata.tags` with their tags. For JSON Schema, the paths are in the notation of a data
     rule's fields.

@@ -9,7 +9,9 @@ from rivven.schemas.shape import Shape
 
 
 def shape_with_metadata(source: SchemaSource, metadata: str) -> Shape:
-    """Returns the shape with the tags of `metadata` (JSON or ""). Raises InvalidSchema, MissingExtra."""
+    """Returns a schema's `Shape` (the form that data rules read), including the field tags in `metadata`,
+    which is JSON or "". Raises InvalidSchema, MissingExtra.
+    """
     shape = format_of(source.type).shape(source)
     tags = json.loads(metadata or "{}").get("tags") or {}
     if tags and source.type == JSON:

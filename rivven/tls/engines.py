@@ -43,8 +43,9 @@ def wheel_problem() -> str | None:
 
 
 def rustls_of(tls: TlsConfig, files: TlsFiles, where: str) -> Callable[[str], TlsSettings]:
-    """The settings of rustls by the host name that a client asks for. Raises ValueError with the reason why
-    `ssl` has to serve this section."""
+    """Returns a function that gives the rustls settings for the host name that a client asks for. Raises
+    ValueError with the reason if Python's `ssl` module must serve this TLS configuration instead.
+    """
     if tls.client_auth != "none":
         # The engine checks the client's signature, and rustls knows fewer keys: no P-521, Ed448 or RSA-PSS.
         raise ValueError(

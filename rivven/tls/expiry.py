@@ -64,7 +64,7 @@ class ExpiryWatch:
         self._look_at(self._chains())
 
     def look(self) -> None:
-        """Check again, because the material in force has changed."""
+        """Checks the expiry dates again, because the certificates or revocation lists in use have changed."""
         self._look_at(self._chains())
         self._changed.set()
 

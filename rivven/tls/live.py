@@ -49,7 +49,9 @@ class InForce:
     rustls: Callable[[str], TlsSettings] | None = None
     """The same certificates for rustls, by the host name that a client asks for."""
     why_ssl: str = ""
-    """The reason why `ssl` serves this section when `rustls` is None."""
+    """The reason why Python's `ssl` module serves this TLS configuration instead of rustls. It matters only
+    when `rustls` is None.
+    """
 
     @property
     def engine(self) -> str:
@@ -67,7 +69,9 @@ class Reload:
 
 
 class TlsSection:
-    """The live material of the TLS section at configuration key `where`. Only reading files blocks."""
+    """The certificates, keys and revocation lists now in use for the TLS settings at configuration key
+    `where`. Only reading files blocks.
+    """
 
     def __init__(self, settings: TlsConfig, where: str, *, with_rustls: bool = False) -> None:
         self.settings = settings
@@ -122,7 +126,9 @@ class TlsSection:
         self._in_force = reload.now
 
     def _complete(self, files: TlsFiles, context: ssl.SSLContext, trust: ClientTrust | None) -> InForce:
-        """Add rustls to material that has passed every check, so that one assignment swaps both engines."""
+        """Bundles checked TLS files with their OpenSSL context and, if possible, their rustls settings, so
+        that one assignment switches both TLS engines.
+        """
         if not self._with_rustls:
             return InForce(files, context, trust, why_ssl="server.tls_engine says so")
         from rivven.tls.engines import rustls_of  # Only a listener with TLS needs this.

@@ -86,7 +86,8 @@ class _Signatures:
 
 
 class ClientTrust:
-    """The authorities of one TLS section and their lists, as they were at one moment; never changes.
+    """Verifies client certificates against the CAs and revocation lists of one TLS configuration. It is
+    immutable: a reload makes a new one.
 
     `anchors` are DER. Raises ValueError for one that cannot be read.
     """

@@ -216,7 +216,9 @@ def is_whole(header: BatchHeader) -> bool:
 
 
 def are_same(own: BatchHeader, adopted: BatchHeader) -> bool:
-    """Whether two headers describe the same batch, ignoring the fields that compaction can change."""
+    """Whether a mirror's batch and the source's are the same batch, judged by their headers. The fields that
+    compaction can change are ignored.
+    """
     if any(not each.record_count and each.producer_id < 0 for each in (own, adopted)):
         return own.last_offset == adopted.last_offset  # A replica fills a gap with an empty batch.
     if (own.base_offset, own.last_offset, own[9:12]) != (

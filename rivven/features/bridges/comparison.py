@@ -52,7 +52,7 @@ class KeyComparison:
         self._by_content = not partition.log.config.compacted
         self._theirs: list[KeyEvent] = []
         self._newest: BatchHeader | None = None
-        """The source's last batch below `end` that has records."""
+        """The last batch with records that the source cluster has below the compared range's `end`."""
         self.unmatched: dict[bytes, int] = {}
         """By key: the offsets of the records that only the mirror or only the source has. The source must
         have a later record for each of these keys.

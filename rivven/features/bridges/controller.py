@@ -117,8 +117,8 @@ class BridgeFollower:
     """
 
     def __init__(self, bridge: Bridge, parts: BridgeParts, told: set[str]) -> None:
-        """Sets up the task for one bridge. `told` holds the problems already logged, and is shared with the
-        bridge's next `BridgeFollower`.
+        """Sets up the task for one bridge. `told` is a set of the problems already logged, and is shared with
+        the bridge's next `BridgeFollower`.
         """
         self.bridge, self._parts, self._metadata, self._told = bridge, parts, parts.metadata, told
         before = parts.nodes.findings.get(bridge.name, BridgeFindings())
@@ -127,7 +127,7 @@ class BridgeFollower:
         self._missing: set[str] = set()
         """The mirrored topics that the source lacked in the last round."""
         self._held_up: dict[str, str] = {}
-        """The reason, by partition, why its leader temporarily cannot mirror it."""
+        """By mirror partition: the reason why its leader temporarily cannot copy records from the source."""
         self._compared: set[Position] = set()
         """The partitions whose leaders have found that their newest records match the source's."""
 
@@ -244,7 +244,9 @@ class BridgeFollower:
         return {**{name: each.reason for name, each in plan.missing.items()}, **plan.problems, **waiting}
 
     async def _copied(self) -> dict[Position, int]:
-        """Asks the leaders for their reports, and returns each mirror partition's end offset."""
+        """Asks the leaders of the mirror partitions how far they have copied, and returns each partition's
+        end offset.
+        """
         reports, _ = await self._parts.nodes.gather(self.bridge)
         every = ((f"{name}-{index}", report.problem) for (name, index), (_, report) in reports.items())
         self._held_up = {name: problem for name, problem in every if problem}
@@ -356,7 +358,9 @@ class BridgeFollower:
             await asyncio.sleep(_STEP_SECONDS)
 
     def _within_gaps(self, seen: _Round, copied: Mapping[Position, int]) -> dict[Position, int]:
-        """Returns the end offsets of truncated source partitions that end within an accepted gap."""
+        """Returns the end offsets of the source partitions that were truncated, and now end within a range of
+        offsets whose loss the operator has accepted (a gap).
+        """
         mirrors = self._mirrors()
         return {
             (name, index): end
@@ -385,7 +389,9 @@ class BridgeFollower:
         return "; ".join(filter(None, (note_of(kinds), "" if seen.groups.offsets else none, note_of(left))))
 
     async def _close(self) -> None:
-        """Waits until the leaders have closed all partitions, and then marks the bridge as promoted."""
+        """The last step of promoting a bridge's mirrors to ordinary topics: waits until all partition leaders
+        have stopped mirroring, and then marks the bridge as promoted.
+        """
         bridge, note = self.bridge, self.bridge.note
         # A forced promotion has skipped `_promote`, so try once to copy the newest group offsets.
         if bridge.forced and not bridge.deleted:

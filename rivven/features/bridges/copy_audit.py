@@ -42,7 +42,9 @@ class CopyAudit:
         self.changed(bridge, "gap", SUCCESS, text)
 
     def lifted(self, bridge: Bridge, reason: str) -> None:
-        """Logs and audits that the source has removed a mask that a mirror had inherited."""
+        """Logs and audits that a bridge's source cluster has removed a data mask which the mirror topic had
+        inherited from it.
+        """
         _log.warning("bridge %s: %s", bridge.name, visible(reason))
         self._write(bridge, "bridge_change", "lift", {}, SUCCESS, reason)
 

@@ -106,11 +106,15 @@ class BridgeFetching:
         self._source: SourceCluster | None = None
         self._closed = False
         self._known: set[PartitionCopy] = set()
-        """The partitions that are being fetched: each is either in `_unplaced` or in `_led`."""
+        """The mirror partitions that are being fetched. Each either waits for its source leader to be looked
+        up (`_unplaced`), or is assigned to one (`_led`).
+        """
         self._unplaced: dict[PartitionCopy, None] = {}
         """The partitions whose leader at the source must be looked up."""
         self._led: dict[int, dict[PartitionCopy, int]] = {}
-        """By source broker: its partitions and their leader epochs, least recently served first."""
+        """By source broker: the mirrored partitions that the broker leads, with their leader epochs. The
+        least recently served partition comes first.
+        """
         self._placing = False
 
     def add(self, copy: PartitionCopy) -> None:

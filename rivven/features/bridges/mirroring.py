@@ -60,8 +60,10 @@ class MirrorReport(Struct, frozen=True):
 
 
 class Mirroring:
-    """Manages this node's mirror partitions, on the event loop. `source_of` creates a new source client on
-    each call, and `passed_gap` reports each accepted gap. See `CopyContext` for the other callbacks.
+    """Copies records from bridges' source clusters into the mirror partitions that this node leads. Runs on
+    the event loop. `source_of` creates a new client for a bridge's source on each call. `passed_gap` reports
+    each range of offsets that is skipped with the operator's consent. See `CopyContext` for the other
+    callbacks.
     """
 
     def __init__(
@@ -164,7 +166,9 @@ class Mirroring:
         await self._context.metadata.submit(checkpoint)
 
     def _look_at(self, copy: PartitionCopy) -> None:
-        """Starts what is due for one mirror partition that this node leads."""
+        """Starts the work that is due for one mirror partition that this node leads, such as fetching from
+        the source, closing the partition for a promotion, or recording that it has stopped.
+        """
         if (bridge := copy.bridge) is None or not copy.partition.online:
             return
         if copy.wanted:

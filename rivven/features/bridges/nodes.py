@@ -52,7 +52,9 @@ class BridgeFindings(Struct):
 
 
 class BridgeQuestion(Struct, frozen=True):
-    """A request between nodes: store `offsets` (by group), or, if that is None, return a `BridgeAnswer`."""
+    """A request from one node to another about a bridge. With `offsets` (by group), the receiver commits
+    those group offsets. Without, it returns its state of the bridge as a `BridgeAnswer`.
+    """
 
     bridge: str
     offsets: dict[str, _Offsets] | None = None

@@ -101,7 +101,9 @@ ABORTS_NAMED = 100
 """The most aborted transactions per partition that a promotion reports."""
 
 _PASSED_OVER = ("truncated", "unreadable")
-"""The causes of gaps in which the source still has records, which the mirror must not store."""
+"""The causes for which a mirror skips offsets although the source still has records there. The mirror must
+not store those records.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -163,24 +165,32 @@ class PartitionCopy:
         self.stopped = ""
         """The reason why mirroring has stopped, kept here until the stop is in the metadata."""
         self.gap_due: MirrorGap | None = None
-        """An accepted gap to submit to the metadata. Mirroring resumes once the gap is stored there."""
+        """A range of offsets to skip (a gap) that the operator has accepted, and that must still be stored in
+        the metadata. Mirroring resumes once it is stored.
+        """
         self.aborted: list[int] = []
         """The source's producer ids whose open transactions a promotion has aborted."""
         self.awaits_source = False
-        """Whether the source has yet to grow to the end of an accepted gap."""
+        """Whether mirroring waits for the source's log to grow past a range of offsets that the operator has
+        agreed to skip.
+        """
         self.paused_ms = 0
         """How long the bridge was paused before the current fetch."""
         self.retry_at = 0.0
         self._failures, self._failure = 0, ""
         self._lock = asyncio.Lock()
         self._reached = -1, -1
-        """The leader epoch and log end offset for which `compared`, `_last_epoch` and `_last_crc` hold."""
+        """The mirror's leader epoch and log end offset at which `compared`, `_last_epoch` and `_last_crc`
+        were determined. Those fields are valid only for this pair.
+        """
         self.compared = False
         """Whether the source is known to have the records that the mirror ends with."""
         self._last_epoch = -1
         self._last_crc = -1
         self._keys: KeyComparison | None = None
-        """The running comparison by keys, which is needed if the last batches are not identical."""
+        """The running comparison of the mirror's record keys with the source's. It is needed to detect
+        divergence when the last batches of the two logs are not identical.
+        """
         self._purged_end = 0
         """Kafka Streams has processed and deleted all records below this offset at the source."""
         self._committed_by = 0
@@ -250,13 +260,17 @@ class PartitionCopy:
         return committed and context.full(partition.topic_name) is None
 
     def doubt(self) -> None:
-        """Forces a comparison of the last batch, because the source's log may have changed unnoticed."""
+        """Makes the next fetch compare the mirror's last batch with the source's, because the source's log
+        may have changed unnoticed.
+        """
         self.compared = False
         self._interrupted = True
         self._keys = None
 
     def failed(self, why: str) -> None:
-        """Notes a failed fetch. The next one waits for a growing pause, and compares first."""
+        """Records a failed fetch from the source. The next fetch waits for a growing backoff, and first
+        checks that the source's log still matches the mirror.
+        """
         self.doubt()
         self._failures, self._failure = self._failures + 1, why
         pause = min(RETRY_SECONDS * 2 ** min(self._failures - 1, 16), RETRY_SECONDS_MAX)
@@ -269,7 +283,9 @@ class PartitionCopy:
 
     @property
     def _gap(self) -> MirrorGap | None:
-        """The newest accepted gap."""
+        """The newest range of offsets that the operator has agreed to skip in this mirror partition (a gap),
+        if any.
+        """
         gaps = () if (mirror := self.mirror) is None else mirror.gaps.get(self.partition.index, ())
         return gaps[-1] if gaps else None
 
@@ -280,13 +296,17 @@ class PartitionCopy:
 
     @property
     def _gap_ahead(self) -> MirrorGap | None:
-        """The newest accepted gap, or None once a record after that gap is stored."""
+        """The newest range of offsets that the operator has agreed to skip (a gap), as long as the mirror has
+        stored no record after it. Otherwise None.
+        """
         gap = self._gap
         return gap if gap and self.partition.log_end_offset <= gap.end else None
 
     @property
     def _checkpoint(self) -> MirrorCheckpoint | None:
-        """The stored checkpoint, or None if the log now ends before it, as after a restore."""
+        """The mirror partition's checkpoint in the metadata. None if the log now ends before that checkpoint,
+        as after a restore.
+        """
         found = None if (mirror := self.mirror) is None else mirror.checkpoints.get(self.partition.index)
         return found if found and found.end <= self.partition.log_end_offset else None
 
@@ -353,7 +373,9 @@ class PartitionCopy:
             self.compared, self.retry_at = True, 0.0
 
     def stop(self, error: CannotMirror) -> None:
-        """Stops mirroring. If the operator has accepted this kind of gap, prepares `gap_due` to resume."""
+        """Stops mirroring this partition. If the operator has agreed to skip offsets for this cause, sets
+        `gap_due` to the range to skip, so that mirroring can resume after it.
+        """
         mirror, partition, last = self.mirror, self.partition, self._gap_ahead
         self.stopped, self.gap_due = str(error), None
         kind, end = gap_kind(self.stopped), partition.log_end_offset
@@ -438,7 +460,9 @@ class PartitionCopy:
         return True
 
     def _may_have(self, crc: int, theirs: BatchHeader) -> bool:
-        """Whether the source's batch can match the mirror's last batch, of which only the CRC is left."""
+        """Whether the source's batch `theirs` can be the mirror's last batch, of which only the CRC is known.
+        Different CRCs prove nothing if compaction or an erasure may have removed records.
+        """
         return crc in (-1, theirs.crc) or self.partition.log.config.compacted or not batches.is_whole(theirs)
 
     async def _last_batch(self) -> BatchHeader | None:
@@ -542,8 +566,9 @@ class PartitionCopy:
         return taken, epochs
 
     def _check_tombstones(self, end: int, taken: list[BatchHeader]) -> None:
-        """If the batches have fewer records than offsets, checks that no tombstone can be among the
-        missing."""
+        """Raises CannotMirror if the fetched batches have fewer records than offsets, and the mirror has
+        lagged so long that the source may have compacted tombstones away.
+        """
         if sum(header.record_count for header in taken) <= taken[-1].last_offset - end:
             self._check_outdated(end)
 
@@ -554,7 +579,9 @@ class PartitionCopy:
         return self._latest(mirror.created_ms if mirror else 0, found.caught_up_ms if found else 0)
 
     def _latest(self, *dates_ms: int) -> int:
-        """Returns the latest date that is not in the future, or 0. A future date comes from a wrong clock."""
+        """Returns the latest of these timestamps that is not in the future, or 0. A timestamp in the future
+        comes from a wrong clock.
+        """
         limit_ms = self._context.clock.now_ms() + SKEW_MS
         return max((date_ms for date_ms in dates_ms if date_ms <= limit_ms), default=0)
 
@@ -605,7 +632,9 @@ class PartitionCopy:
 
     @property
     def checkpoint_due(self) -> MirrorCheckpoint | None:
-        """A new checkpoint to submit, or None if the stored one is recent enough for the next leader."""
+        """Returns a new checkpoint of the mirror's progress to store in the metadata. None if the stored one
+        is recent enough for the next leader to continue from.
+        """
         mirror, partition, log = self.mirror, self.partition, self.partition.log
         end, config = log.log_end_offset, log.config
         if mirror is None or not self.wanted or self._reached != (partition.leader_epoch, end):

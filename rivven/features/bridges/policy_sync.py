@@ -70,7 +70,9 @@ class UnwelcomeSource(RivvenError):
 
 
 class SourceLifts(NamedTuple):
-    """How the target handles a mask that the source removes: whether to keep it, and where to report."""
+    """What a bridge's target cluster does when the source removes a data mask: whether the target keeps the
+    mask, and the callback that reports the removal.
+    """
 
     protect_masks: bool
     report: Callable[[str], None]
@@ -224,7 +226,9 @@ async def _put_in_force(
 
 
 async def _adopt(owner: MetadataService, masks: Inherited) -> None:
-    """Turns inherited masks into ordinary data rules, which only a change that names them can remove."""
+    """Turns masks that a mirror has inherited from its source into ordinary data rules of this cluster. They
+    can then be removed only by a change that names them.
+    """
     own = owner.image.of(DataRules)
     if (revision := adoption(own, [masks], 0)) is not None:
         await owner.submit(PutDataRules(revision.rules, revision.principal, own.revision))

@@ -9,8 +9,8 @@ QUIET_SECONDS: Final = 3.0
 """How long the source's end offsets must stay unchanged before a promotion closes the mirrors."""
 
 LEFT_BEHIND: Final = "left behind at the source"
-"""The text that begins the last part of the operator's notice after a promotion. That part may name other
-tenants' topics and groups at the source.
+"""The text that begins the last part of the notice which an operator gets after promoting a bridge. That part
+lists what was not copied, and so may name other tenants' topics and groups at the source.
 """
 
 _NAMED: Final = 10
@@ -74,7 +74,9 @@ def grouped(problems: Mapping[str, str]) -> set[str]:
 
 
 def note_of(kinds: Mapping[str, Collection[str]]) -> str:
-    """Formats the operator's note after a promotion. Names come from the source, so they are truncated."""
+    """Formats the notice that an operator gets after promoting a bridge. The names in it come from the source
+    cluster, so they are truncated.
+    """
     lines = (f"{kind}: {some_of((e[:500] for e in names), _NOTED)}" for kind, names in kinds.items() if names)
     return "; ".join(lines)
 

@@ -151,7 +151,9 @@ class SourceCluster:
         return found
 
     async def offsets_at(self, node: int, epochs: Mapping[Place, int], timestamp: int) -> dict[Place, int]:
-        """Like `offsets`, for the partitions that one node leads in these leader epochs."""
+        """Sends ListOffsets for `timestamp` to one source broker, and returns the offsets. `epochs` has the
+        partitions that the broker leads, with their leader epochs.
+        """
         topics: dict[str, list[ListOffsetsRequest.ListOffsetsPartition]] = {}
         for (name, index), epoch in epochs.items():
             topics.setdefault(name, []).append(

@@ -72,10 +72,12 @@ SHAPES_BYTES_MAX: Final = 32 << 20
 evicted, and parsed again when needed. Share: round robin. Kept in: features.data_rules.enforcer."""
 
 SUPPLY_BYTES_MAX: Final = 2 << 20
-"""The most bytes of schema shapes that are sent to a worker with one job."""
+"""The most bytes of compiled schemas (shapes) that are sent to a worker with one job."""
 
 PREPARE_SECONDS_MAX: Final = 10.0
-"""How long one call spends on building schema shapes, or waits for the quorum. Built shapes stay cached."""
+"""How long one application of data rules may spend on compiling schemas, or on waiting for the metadata
+quorum. Compiled schemas stay cached for the next attempt.
+"""
 
 UNKNOWN_IDS_MAX: Final = 256
 """Unknown schema ids cost further attempts, so a read that meets more than this masks only its first batch.
@@ -83,24 +85,29 @@ UNKNOWN_IDS_MAX: Final = 256
 
 LOOP_BYTES_MAX: Final = 32 << 10
 LOOP_SECONDS_MAX: Final = 0.01
-"""A plan that once takes this much CPU time on the event loop runs in worker processes from then on."""
+"""If a topic's data rules once take this much CPU time on the event loop, they run in worker processes from
+then on.
+"""
 
 _COMPLAINT_SECONDS: Final = 60
 _DATA_FAULTS: Final = (ErrorCode.CORRUPT_MESSAGE, ErrorCode.INVALID_RECORD, ErrorCode.MESSAGE_TOO_LARGE)
 
 
 class _Prepared:
-    """A cached plan, with its engine for the event loop if it may run there."""
+    """A topic's compiled data rules (its plan) in the cache, with the engine that runs them on the event loop
+    if they are cheap enough.
+    """
 
     def __init__(self, plan: TopicPlan) -> None:
         self.plan = plan
         self.runner: PlanRunner | None = None
-        """The engine for the event loop. None before it is built, and for good once it has proved too costly.
+        """The engine that applies these data rules on the event loop. None before it is built, and
+        permanently once the rules have proved too costly for the loop.
         """
         self.loop_bytes = 0
         """The most bytes that `runner` may process in one call."""
         self.shape_bytes = 0
-        """The size of the schema shapes that were offered to `runner` so far."""
+        """The total size of the compiled schemas that were passed to the engine `runner` so far."""
         self.tried = not plan.light
         """True if no engine for the event loop (`runner`) is to be built any more: building one has already
         begun, or the plan is too costly.
@@ -121,8 +128,8 @@ class Enforcer:
         self._numbers = count()
         self._plans: dict[tuple[object, ...], _Prepared] = {}
         self._shapes: dict[str, bytes] = {}
-        """Schema shapes by namespace and digest, because a bridge's source may lie about a digest. This cache
-        and `_plans` are in LRU order.
+        """The cache of compiled schemas, by namespace and digest. The namespace is part of the key because a
+        bridge's source may lie about a digest. This cache and `_plans` are in LRU order.
         """
         self._shapes_bytes = 0
         self._preparing = asyncio.Lock()
@@ -173,7 +180,9 @@ class Enforcer:
         return seal_key(await self._secret.get(), owner_of(self._metadata.image, topic))
 
     async def _prepared(self, topic: str, rules: tuple[DataRule, ...]) -> _Prepared:
-        """Return the cached plan for these rules of a topic. It is built if it is missing or stale."""
+        """Returns a topic's data rules in compiled form, from the cache. They are compiled if the cached form
+        is missing or stale.
+        """
         tokens = any(map(needs_tokens, rules))
         # The first sealed letter makes the secret. Readers must not wait for it.
         secret = self._secret.ready if tokens or needs_seals(self._metadata.image, topic, rules) else b""
@@ -191,7 +200,9 @@ class Enforcer:
         return found
 
     async def _run(self, topic: str, prepared: _Prepared, work: str, data: Buffer) -> tuple[Any, bool]:
-        """Runs the plan. Returns the result, and whether a record names a schema unknown to this node."""
+        """Applies a topic's compiled data rules to batches. Returns the result, and whether a record names a
+        schema that this node does not know.
+        """
         plan, turn, now = prepared.plan, this_turn(), asyncio.get_running_loop().time
         deadline = now() + PREPARE_SECONDS_MAX
         on_loop = work != "scan" and _is_small(data)
@@ -236,7 +247,9 @@ class Enforcer:
     def _on_loop(
         self, prepared: _Prepared, supplies: Sequence[Supply], work: str, data: Buffer
     ) -> tuple[str, Any]:
-        """Make one attempt on the event loop, or return "heavy" if the job belongs in a worker."""
+        """Tries to apply data rules on the event loop, and returns the result of `PlanRunner.run`. Its status
+        is "heavy" if the job is too large, and must run in a worker process.
+        """
         prepared.shape_bytes += sum(len(shape or b"") for _, _, shape, _ in supplies)
         if prepared.shape_bytes > LIGHT_BYTES:
             prepared.runner = None

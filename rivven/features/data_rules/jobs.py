@@ -37,12 +37,16 @@ on write, and withheld from masked readers.
 """
 
 KEPT_BYTES_MAX: Final = 16 << 20
-"""The size limit of one worker's cache of engines, counted by their plans and schema shapes."""
+"""The size limit of one worker process's cache of data rule engines, counted by their encoded rules and
+compiled schemas.
+"""
 
 _ENGINE_BYTES: Final = 16 << 10
 
 Supply = tuple[int | bytes, int, bytes | None, tuple[Any, ...]]
-"""A schema for the engine: (requested id or GUID, schema id, shape or None, `Relatives`)."""
+"""A schema as it is passed to the data rule engine: the id or GUID that the engine asked for, the schema id,
+the compiled schema or None, and the ids of its other versions and references (`Relatives`).
+"""
 
 
 class PlanRunner:
@@ -64,7 +68,10 @@ class PlanRunner:
     def run(
         self, supplies: Sequence[Supply], work: str, data: Any, work_max: int | None = None
     ) -> tuple[str, Any]:
-        """Returns ("done", result), ("lacking", schema ids or GUIDs), or ("heavy", None) above `work_max`."""
+        """Applies the data rules to `data`, and returns a status with a value: "done" with the result,
+        "lacking" with the schema ids or GUIDs that the caller must supply, or "heavy" if the work exceeds
+        `work_max` and belongs in a worker process.
+        """
         try:
             for asked, schema_id, shape, relatives in supplies:
                 self._engine.supply(asked, schema_id, None if shape is None else unframe(shape), relatives)
@@ -106,7 +113,9 @@ def _plain(findings: dict[Any, int]) -> list[tuple[tuple[str, ...], int]]:
 
 
 _runners: dict[int, PlanRunner] = {}
-"""This worker's cached engines by plan number, least recently used first."""
+"""This worker process's cached data rule engines, by the number of their `RulePlan`. The least recently used
+comes first.
+"""
 
 
 def apply_rules(number: int, plan: bytes, supplies: list[Supply], work: str, data: bytes) -> tuple[str, Any]:
@@ -154,7 +163,9 @@ def _failed(error: Exception) -> RivvenError:
 
 
 def schema_shape(source: tuple[Any, ...], metadata: str = "") -> bytes:
-    """The worker job that compiles a schema and its metadata into the encoded shape of a `Supply`."""
+    """The worker job that compiles a schema and its metadata into the encoded form (shape) that the data rule
+    engine reads.
+    """
     try:
         shape = shape_with_metadata(SchemaSource(*source), metadata)
     except (InvalidSchema, MissingExtra) as error:

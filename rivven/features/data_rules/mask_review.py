@@ -79,7 +79,9 @@ class _Result(NamedTuple):
 
 
 class MaskReview:
-    """Reviews masks for one request. With `rules_for`, also warns of records that a mask would withhold."""
+    """Checks proposed masks against the topics' schemas and records, and warns of fields that match nothing.
+    With `rules_for`, it also warns of records that a mask would withhold. It serves one request.
+    """
 
     def __init__(
         self, kafka: Kafka, workers: WorkerPool, call: AdminRequest, rules_for: RulesFor | None = None
@@ -87,10 +89,12 @@ class MaskReview:
         self._kafka, self._workers, self._call, self._rules_for = kafka, workers, call, rules_for
         self._view = RegistryView(call, kafka.metadata)
         self._record_subjects: dict[str, list[str]] = {}
-        """The subjects of TopicRecordNameStrategy, by their topic."""
+        """The registry subjects that are named by TopicRecordNameStrategy, by their topic."""
 
     async def warnings(self, rules: Sequence[DataRule], given: Sequence[Record] = ()) -> list[str]:
-        """Returns the warnings about these rules' masks. `given` records count along with stored ones."""
+        """Returns warnings about the masks among `rules`, such as a field that no schema or record has. The
+        sample records `given` are checked along with stored ones.
+        """
         # Keyed by identity, because a mirror's own and inherited data rules may share a name.
         reviews = {id(rule): _MaskFindings(rule) for rule in rules if _names_fields(rule)}
         masks = [review.rule for review in reviews.values()]
@@ -219,7 +223,9 @@ class MaskReview:
     async def _comparison(
         self, topic: str, rules: Sequence[DataRule], records: Sequence[Record]
     ) -> tuple[Comparison, list[bool]]:
-        """Returns the input of a worker's job, and for each mask whether it has a schema of values."""
+        """Builds the input of the worker job that compares masks with a topic's schemas and records. Also
+        returns, for each mask, whether there is a schema of record values to compare it with.
+        """
         registry = self._view.own
         plan = TopicPlan(0, self._kafka.metadata.image, stored_topic(self._call, topic), tuple(rules), b"")
         comparison, has_schema = Comparison(), []
@@ -263,7 +269,9 @@ class MaskReview:
         ]
 
     async def _add_schemas(self, comparison: Comparison, plan: TopicPlan, others: set[int]) -> None:
-        """Adds the masks' schemas, `others` and their relatives to `comparison`. Raises RivvenError."""
+        """Adds to `comparison` the schemas that masks are compared with: those of the masks' subjects, those
+        with the ids `others`, and their other versions and references. Raises RivvenError.
+        """
         registry, size = self._view.own, 0
         own = {each for _, ids in comparison.masks for each in ids}
         first, siblings, referenced = sorted(own | others), set(others), set[int]()

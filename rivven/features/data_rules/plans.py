@@ -20,7 +20,9 @@ from rivven.records.letter_seal import seal_key
 from rivven.rules.rule import RELATIVES_MAX, DataRule, DetectPii, MaskField, Relatives, RulePlan, Validate
 
 LIGHT_BYTES: Final = 16 << 10
-"""The largest plan, or sum of its schema shapes, that may run on the event loop. More takes too long."""
+"""The largest size of a topic's encoded data rules, or of their compiled schemas together, at which the rules
+may run on the event loop. Larger ones take too long.
+"""
 
 
 def owner_of(image: MetadataImage, topic: str) -> str:
@@ -77,7 +79,7 @@ class TopicPlan:
         sealing = seal_key(secret, owner) if secret else b""
         self.encoded = msgpack.encode(RulePlan(name, planned, key, subjects, sealing))
         self.light = len(self.encoded) < LIGHT_BYTES and not any(map(_has_own_regex, rules))
-        """Whether the plan may run on the event loop, for small batches."""
+        """Whether these data rules are cheap enough to run on the event loop, for small batches."""
 
     def schema(self, registry: Subjects, asked: int | bytes) -> StoredSchema | None:
         """Returns the schema with a record's schema id or GUID. An id does not name its schema context, so

@@ -114,7 +114,9 @@ class Reports:
             self._unmasked[read] = counter
 
     def count(self, event: AuditEvent, count: int) -> list[int]:
-        """Returns the counter of the event's kind, which lasts until the period ends."""
+        """Adds `count` to the counter of equal data rule audit events, and returns that counter (a list of
+        one number). The counter lasts until the aggregation period ends.
+        """
         who = event.tenant, event.namespace, event.principal
         key: tuple[object, ...] = (*who, event.resource, event.action, *event.details.values())
         if key not in self._counts and not self._shares.fits(event.tenant or who, 1, KINDS_MAX):
@@ -133,7 +135,9 @@ class Reports:
         return self._counts[key][1]
 
     def flush(self) -> None:
-        """Ends the period, and audits the counts that have accumulated in it."""
+        """Ends the current aggregation period, and writes audit events for the data rule outcomes that were
+        counted in it.
+        """
         if self._timer is not None:
             self._timer.cancel()
         counts, self._counts, self._shares, self._timer = self._counts, {}, Ledger(), None

@@ -36,7 +36,7 @@ class TopicRules:
     """The data rules of one topic: the `masks` for consumers, and the rules `on_write` for producers."""
 
     def __init__(self, enforcer: Enforcer, topic: str, rules: Sequence[DataRule]) -> None:
-        """`topic` is the stored name, with its namespace's prefix."""
+        """Holds the data rules of one topic. `topic` is the stored name, with its namespace's prefix."""
         self._enforcer = enforcer
         self._topic = topic
         self.masks = tuple(rule for rule in rules if _masks_on_read(rule))
@@ -107,7 +107,9 @@ class TopicRules:
     def masks_through(
         self, export: TopicExport | None, reader: Subject | None = None
     ) -> tuple[DataRule, ...]:
-        """Returns the masks that an export does not lift. With a `reader`, audits each lifted mask."""
+        """Returns the masks that apply to a namespace which reads the topic through an export: those that the
+        export does not lift. With a `reader`, audits each lifted mask.
+        """
         lifted = () if export is None else export.unmask
         for rule in self.masks:
             if reader is not None and rule.name in lifted:

@@ -1,4 +1,5 @@
-"""Decides whose rights dead letters take, which topics may get them, and which records may be copied.
+"""Decides with whose permissions dead letters are written, which topics may get them, and which records may
+be copied.
 
 A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
 """

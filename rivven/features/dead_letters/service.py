@@ -52,7 +52,9 @@ SENDING_MAX = 32
 others take turns. Share: four for each writer or tenant. Kept in: features.dead_letters.service."""
 
 SENDING_PER_OWNER = 4
-"""How many groups of one tenant, or outside of tenants of one writer, may send dead letters at once."""
+"""How many share groups of one tenant may send dead letters at once. Outside of tenants, the limit is for
+each user whose permissions the dead letters are written with.
+"""
 
 LETTERS_AT_ONCE = 500
 TURN_SECONDS = 1.0
@@ -81,7 +83,9 @@ class DeadLetterService:
         self._coordinator = Relay(s.config.node.id, s.groups, s.replicas, None)
         self._turns = Scheduler()
         self._sending: dict[str, str] = {}
-        """The tenant or writer of each group that is sending."""
+        """For each share group that is sending dead letters now: its tenant, or outside of tenants the user
+        in whose name they are written.
+        """
         self._backlogs: dict[str, _LetterBacklog] = {}
 
     def problems(self, group_id: str) -> dict[Place, str]:
@@ -123,8 +127,9 @@ class DeadLetterService:
         return found
 
     async def _turn(self, group_id: str, places: list[Place], backlog: _LetterBacklog) -> None:
-        """Sends one group's letters for TURN_SECONDS. Its partitions rotate, so a failing one blocks no
-        other."""
+        """Sends one share group's dead letters for up to TURN_SECONDS. The group's partitions are served in
+        rotation, so that a failing one blocks no other.
+        """
         now, sent = self._s.clock.monotonic, 0
         problems = {place: backlog.problems[place] for place in places if place in backlog.problems}
         self._turns.begin(self._sending[group_id])
@@ -152,7 +157,9 @@ class DeadLetterService:
         backlog.problems = problems
 
     async def _send(self, group_id: str, place: Place) -> int:
-        """Send one batch, and return the number of its letters. Raises RivvenError."""
+        """Sends one batch of dead letters for a share group's partition, and returns how many it held. Raises
+        RivvenError.
+        """
         # The machine answers only once the state that it has read is durable.
         window = await self._coordinator.ask_here(group_id, FindArchiving(place))
         causes = await self._coordinator.ask_here(group_id, FindCauses(place))

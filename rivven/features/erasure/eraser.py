@@ -165,7 +165,9 @@ class Eraser:
         self._confirmed: set[str] = set()
         """The orders whose records this process has found gone from its disk."""
         self._surveyed: set[str] = set()
-        """The waiting orders that `_refuse_formerly_compacted` has checked already."""
+        """The waiting erasure orders that were already checked for formerly compacted topics
+        (`_refuse_formerly_compacted`).
+        """
         self._changed = asyncio.Event()
         metadata.on_commit(self._committed)
 
@@ -197,7 +199,9 @@ class Eraser:
                 pause = PAUSE_SECONDS
 
     async def _round(self) -> bool:
-        """Gives each tenant a turn. Returns whether any order still concerns this node."""
+        """Works on the due erasure orders of each tenant in turn, for a limited time each. Returns whether
+        any order still concerns this node.
+        """
         await self._refuse_formerly_compacted()
         by_tenant = defaultdict(list)
         for order in await self._due():
@@ -250,8 +254,8 @@ class Eraser:
     # -- a turn ----------------------------------------------------------------------------------------------
 
     async def _turn(self, orders: list[ErasureOrder]) -> set[_WorkKey]:
-        """Works on one tenant's orders and reports on them. Returns the keys of `_work` that are still
-        needed.
+        """Works on one tenant's erasure orders for a limited time, and reports their progress. Returns the
+        keys of the per-partition state (`_work`) that is still needed.
         """
         throttle = self._tools.throttle
         reports: Reports = {}
@@ -305,7 +309,9 @@ class Eraser:
                 yield (topic.topic_id, each.partition), OrderedRange(order.key, topic, each, status)
 
     def _partition(self, key: PartitionKey) -> Partition | None:
-        """This node's open replica, or None. A new topic with the same name does not count."""
+        """Returns this node's open replica of a partition that an erasure order names, or None. A new topic
+        with the same name does not count.
+        """
         topic = self._metadata.image.topics_by_id.get(key[0])
         if topic is None:
             return None
@@ -398,7 +404,9 @@ class Eraser:
             self._await_former_folders(key[0], own, reports)
 
     def _disks_are_clean(self, own: ErasureReport) -> bool:
-        """Whether the order runs and all nodes report DISKS for it. `own` is this node's newest report."""
+        """Whether the erasure order is running, and every node has reported that the records are gone from
+        its disk. `own` is this node's newest report.
+        """
         family = self._family
         if not self._is_running(own.key):
             return False
@@ -410,7 +418,9 @@ class Eraser:
     async def _clean_objects(
         self, work: _Work, own: list[OrderedRange], reports: Reports, has_time: Callable[[], bool]
     ) -> None:
-        """As leader, erases the records of the parts `own` from one partition's objects in the bucket."""
+        """Erases records from one partition's objects in the bucket, as the partition's leader. `own` has the
+        records that each erasure order lists in this partition.
+        """
         partition = work.replica.partition
         store = self._store
         left = 0
@@ -444,7 +454,9 @@ class Eraser:
         _note_failures(reports, own, work.replica)
 
     def _objects(self, work: _Work, own: list[OrderedRange]) -> ObjectErasure:
-        """Returns the work on the partition's objects. It starts over for a new leadership or order."""
+        """Returns the `ObjectErasure` that erases records from the partition's objects in the bucket. A new
+        one is made after a leader change, and for a new erasure order.
+        """
         from rivven.features.erasure.objects import ObjectErasure  # Only a broker with a bucket needs this.
 
         replica = work.replica
@@ -495,9 +507,8 @@ def _at(part: OrderedRange, text: str) -> str:
 def _note(
     reports: Reports, parts: list[OrderedRange], clean: int, problem: str, done: int = 0, left: int = 0
 ) -> None:
-    """Adds a partition's result to the reports of its orders.
-
-    A report is only as clean as its least clean partition, and keeps the first problem that it was given.
+    """Adds the result of erasing from one partition to the progress reports of its erasure orders. A report
+    counts as finished only if all its partitions are, and keeps the first problem that it was given.
     """
     for part in parts:
         old = reports[part.key]

@@ -29,8 +29,8 @@ _NAME_DIGITS = 20
 
 
 class Replaced(NamedTuple):
-    """The bucket's objects after the rewrite: the `old` ones to delete, those that the manifest has `listed`,
-    and when the deletion is due.
+    """The state of a partition's bucket objects after an erasure has rewritten them: the `old` objects to
+    delete, those that the manifest has `listed`, and when the deletion is due.
     """
 
     old: set[str]
@@ -107,10 +107,9 @@ class ObjectErasure:
         return first or bool(self._search.between(piece.base_offset, piece.end_offset))
 
     async def _next_piece(self) -> None:
-        """Reads the next piece that may have a listed record, and replaces it if it does.
-
-        The following call downloads the replacement to check it. After the last piece, this lists the old
-        objects.
+        """Downloads the next bucket object that may hold a record to erase, and replaces the object if it
+        does. The following call downloads the replacement to check it. After the last object, this finds the
+        old objects that must be deleted.
         """
         remote = self.remote
         began = self._clock.monotonic()
@@ -132,7 +131,9 @@ class ObjectErasure:
         await self._throttle.spend(read[0].size, began)
 
     async def _without_listed(self, piece: Piece, data: memoryview) -> Resealed | None:
-        """Returns the piece's batches without the records that must go, or None if it has none of them."""
+        """Returns the batches of one bucket object without the records to erase, or None if the object has
+        none of those records.
+        """
         remote = self.remote
         log = remote.log
         search = self._search

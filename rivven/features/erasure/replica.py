@@ -136,10 +136,14 @@ class ReplicaErasure:
         self._search = Search(0, lists_of(parts), strangers=self.strangers)
         self.done_bytes = 0
         self._read: LoadedLog | None = None
-        """The open log that was read last. A truncation or a new copy replaces that object."""
+        """The open log that the erasure has last searched. A truncation, or copying the replica anew,
+        replaces that log object.
+        """
         self._clean = False
         self._tombstone: Sighting | None = None
-        """The first tombstone that was found. Nothing is read again until it expires."""
+        """The first of the erasure's tombstones that was found in the log. The log is not read again until
+        that tombstone expires.
+        """
         self._last_pass = _ForcedPass(state=None, retry_at=0.0, pause_seconds=0.0)
 
     def follows(self, parts: Sequence[OrderedRange]) -> bool:
@@ -290,8 +294,8 @@ class ReplicaErasure:
     # -- compacted topics ------------------------------------------------------------------------------------
 
     async def _compact(self, log: PartitionLog, has_time: Callable[[], bool]) -> bool:
-        """Compacts the log past the tombstones, and again when they expire. Returns False if the turn ends
-        first.
+        """Erases from a compacted topic: compacts the log past the erasure's tombstones, and again when they
+        expire. Returns False if the tenant's time in this round is used up first.
 
         Only compaction knows which older values of a key this replica holds. So nothing is removed by offset,
         except what lies below the log start.
@@ -325,14 +329,18 @@ class ReplicaErasure:
         return False
 
     async def _first_listed(self, log: PartitionLog) -> Sighting | None:
-        """The first listed record or tombstone that is still in the log, or None."""
+        """Returns the first record or tombstone that an erasure order lists and that is still in the log, or
+        None.
+        """
         for segment in list(self._search.unread(log)):
             if found := await self._tools.segments.find(log, segment, self._search):
                 return found
         return None
 
     def _check_expired(self, log: PartitionLog, found: Sighting) -> None:
-        """Raises NotYet unless what compaction has left is a tombstone that another pass may drop."""
+        """Checks the listed record that is still in the log after compaction. Raises NotYet unless it is a
+        tombstone which has expired, so that another compaction pass can drop it.
+        """
         if not found.tombstone:
             raise NotYet(f"offset {found.offset} is still its key's newest value; write the tombstones again")
         expiry_ms = self._tools.clock.expiry_ms()

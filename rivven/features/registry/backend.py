@@ -35,7 +35,10 @@ _ELECTION_SECONDS = 10.0
 
 
 class RegistryBackend:
-    """Used on the event loop, but may be constructed on a thread. `membership` is None on a single node."""
+    """Runs the schema registry's slow work: parsing and comparing schemas in worker processes, and catching
+    up with the cluster's metadata. It is used on the event loop, but may be constructed on a thread.
+    `membership` is None on a single node.
+    """
 
     def __init__(
         self, metadata: MetadataService, membership: Membership | None, start_failed: Callable[[], None]

@@ -53,14 +53,18 @@ class MessageSchemas:
         self.known: dict[int | bytes, tuple[tuple[Any, ...], dict[str, Any]] | None] = {}
 
     def _index(self) -> SubjectIndex:
-        """Returns the registry of the topic's schema ids, which for an imported topic is the exporter's."""
+        """Returns the schema registry in which the topic's schema ids are looked up. For an imported topic,
+        that is the registry of the exporting namespace.
+        """
         return self._view.locate(f"{self._topic}-value")[0]
 
     def exist(self) -> bool:
         return bool(self._index().subjects)
 
     async def look_up(self, ids: list[int | bytes]) -> bool:
-        """Looks up schema ids or GUIDs into `known`. Returns whether any of them was found."""
+        """Looks up the schemas with these ids or GUIDs, and caches them in `known`. Returns whether any was
+        found.
+        """
         if len(self.known) > _IDS_MAX:
             self.known = {named: schema for named, schema in self.known.items() if schema}
         for named in ids:

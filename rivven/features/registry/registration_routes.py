@@ -94,7 +94,9 @@ class CandidateSchema:
         self.source = SchemaSource(AVRO, "")
 
     async def forms(self, index: SubjectIndex, subject: str) -> tuple[StoredSchema, StoredSchema]:
-        """Returns the schema as given, and with the metadata and rule set that a new version would get."""
+        """Returns two variants of the request's schema: as given, and with the metadata and rule set that it
+        would get as a new version.
+        """
         offered, config, context = self.offered, index.config(subject), split_subject(subject)[0]
         latest = next((index.schema_of(version) for version in index.live(subject)[-1:]), None)
         if not offered.schema and latest and (offered.metadata is not None or offered.rule_set is not None):
@@ -134,7 +136,9 @@ class CandidateSchema:
         return replace(schema, digest=digest.hexdigest(), guid=UUID(bytes=digest.digest()[:16]))
 
     def numbered(self, form: StoredSchema, number: int | None) -> StoredSchema:
-        """Returns `form` with its version property set to `number`, or removed if None."""
+        """Returns the schema `form` with the version number in its metadata set to `number`, or removed if
+        that is None.
+        """
         return self._identified(replace(form, metadata=with_version(form.metadata, number)))
 
     def having(

@@ -132,7 +132,10 @@ class RegistryRequest(RegistryView):
         return sorted(other for each in own.last_ids if (other := in_context(each, name)) in own.subjects)
 
     def locate_anywhere(self) -> tuple[SubjectIndex, str]:
-        """Like `locate`, for the subject in the path or the first of its `namesakes` that has versions."""
+        """Returns the registry that holds the subject in the path, and the subject's name there. If the
+        default schema context lacks the subject, a subject of the same name in another context is used
+        (`namesakes`).
+        """
         return self.locate(next(filter(self.own.live, self.namesakes(self.subject)), self.subject))
 
     def check_name(self, subject: str, *, scope: bool = False) -> None:

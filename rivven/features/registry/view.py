@@ -107,7 +107,9 @@ class RegistryView:
                 await turn.next()
 
     async def reaches(self, versions: Iterable[SubjectVersion]) -> bool:
-        """Whether the caller may read one of these local versions, or a version that references one."""
+        """Whether the caller may read one of these subject versions of its own namespace, or a version whose
+        schema references one of them, directly or not.
+        """
         index, turn, waiting, seen = self.own, this_turn(), list(versions), set[StoredSchema]()
         while waiting:
             version = waiting.pop()

@@ -141,7 +141,9 @@ class HeldRights:
                 yield from (each for each in grants_of(permit) if each.pattern.resource_type in kinds)
 
     def brought_by(self, role: str) -> list[Grant]:
-        """Returns all grants that a role's members get here, including ACLs that name the role."""
+        """Returns all permissions that a role gives its members in this tenant or namespace, including those
+        from ACLs that name the role.
+        """
         allowed = (rule for rule in self._acls.get(f"Role:{role}", ()) if rule.permission is Permission.ALLOW)
         return [*self.grants(self._permits(role)), *map(_grant, allowed)]
 
@@ -154,13 +156,17 @@ class HeldRights:
         return within and self._held.contain(grant) and not self._denied.overlap(grant)
 
     def has_some(self, right: Operation) -> bool:
-        """Whether the subject holds the RBAC operation `right` on any resource here."""
+        """Whether the subject may do the role management operation `right` on at least one resource of this
+        tenant or namespace.
+        """
         return self.administers or (
             self._held.has(right) and (self._ceiling is None or self._ceiling.has(right))
         )
 
     def covers(self, right: Operation, grants: Iterable[Grant]) -> bool:
-        """Whether the subject holds the RBAC operation `right` on the patterns of all `grants`."""
+        """Whether the subject may do the role management operation `right` on every resource pattern that
+        `grants` name. An administrator always may.
+        """
         return self.administers or all(self.holds(Grant(right, each.pattern)) for each in grants)
 
     def _permits(self, role: str) -> Iterator[Permit]:
@@ -180,7 +186,10 @@ class HeldRights:
 
 
 def objection(places: Iterable[HeldRights], right: Operation, role: str, added: Sequence[Permit] = ()) -> str:
-    """Returns why the subject may not change a role or its members in all of `places`, or ""."""
+    """Returns why the subject may not change a role or its members, or "" if it may. `places` has the
+    subject's permissions in each tenant or namespace where the role applies, and all of them must allow the
+    change.
+    """
     concerned = False
     for place in places:
         grants = [*place.brought_by(role), *place.grants(added)]

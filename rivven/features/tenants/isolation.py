@@ -62,7 +62,9 @@ class TenantIsolation:
         return None
 
     def passed(self, subject: Subject, action: Action) -> Action | Decision:
-        """Returns the action with its name made local, for the authorizers to decide, or else a denial."""
+        """Checks an action against tenant isolation. Returns a denial, or else the action without the
+        namespace's prefix in its resource name, for the ordinary authorizers to decide.
+        """
         if (self.closed or subject.principal.realm != self._realm) and (refusal := self.refusal(subject)):
             return refusal
         operation, kind, name = action

@@ -112,7 +112,9 @@ class TenantJwts:
     def verify(
         self, text: str, selected: str, host: str, now_ms: int, finish: Finish
     ) -> Step | Deferred | None:
-        """Verifies a tenant's JWT; returns None to leave it to the root. See `realms.JwtCheck`."""
+        """Verifies a JWT that logs in to a tenant. Returns None if the login names no tenant, so that the
+        operator's identity providers verify it. Implements `realms.JwtCheck`.
+        """
         with suppress(MalformedJwt):
             jwt = parse_jwt(text)
             if (named := tenant_named(jwt)) is not None:

@@ -298,8 +298,8 @@ class _Tokens(TokenAuthentication):
 
 
 class _Bearer(BearerAuthentication):
-    """A bearer token login that checks whether the tenant admits it before `finish`, so that a suspended
-    tenant's SASL exchange looks like that of a wrong token.
+    """A login to a tenant with a bearer token. Whether the tenant admits the login is checked before the SASL
+    exchange ends, so that a suspended tenant's refusal looks like that of a wrong token.
     """
 
     def __init__(self, logins: RealmLogins) -> None:

@@ -94,7 +94,9 @@ class _TenantObserver:
 
 
 class _Remembered:
-    """Bounds the authorization decisions that a tenant's chains cache in total, across all its namespaces."""
+    """Bounds the authorization decisions that a tenant's authorizer chains cache in total, across all its
+    namespaces.
+    """
 
     def __init__(self) -> None:
         self._count = 0
@@ -126,7 +128,9 @@ class RealmBuilder:
         self._nodes_version = s.metadata.image.nodes.version
 
     def begin(self) -> None:
-        """Turns on tenant isolation in the root, and the checks of tenants' sessions and JWTs."""
+        """Prepares the broker for its first tenant: turns on tenant isolation for clients outside of tenants
+        too, and the checks of tenants' sessions and JWTs.
+        """
         s = self._s
         s.chain.wall = TenantIsolation("", ROOT_TRANSLATION, s.chain, internal=self._is_internal)
         s.chain.observer = IsolationObserver(s.chain.observer, s.trail)
@@ -135,7 +139,9 @@ class RealmBuilder:
         self.jwts = start_tenant_jwts(s)
 
     def _is_internal(self, name: str) -> bool:
-        """Whether a root topic is internal. Asks the metadata, since the audit topic may have any name."""
+        """Whether a topic outside of tenants is internal. This asks the metadata, since the audit topic may
+        have any name.
+        """
         topic = self._s.metadata.image.topics.get(name)
         return topic is not None and topic.internal
 

@@ -132,7 +132,9 @@ def oauth_scope(realm: str, scope: Sequence[str], wishes: Sequence[Wish], reques
 
 
 def _fulfils(granted: Rights, realm: str, wish: Wish) -> bool:
-    """Whether `granted` satisfies a requested pair. Without an action, any right on the object does."""
+    """Whether the permissions `granted` satisfy one (action, object) pair that a token exchange has
+    requested. If the pair names no action, any permission on the object satisfies it.
+    """
     name, asked = _within(realm, [wish])
     wanted = _wanted(asked, tenant_of(realm))
     if "/" in realm:

@@ -98,7 +98,9 @@ class Fence:
         """
         self._confirmed_at = -math.inf
         self._changes = self._covered = 0
-        """The bucket changes that this node has begun, and how many of them precede the newest token."""
+        """The number of writes and deletions in the bucket that this node has begun, and how many of them
+        began before the newest fencing token.
+        """
         self._changed = asyncio.Event()
         self._leaving = self._warned = False
         self._reading, self._advancing = asyncio.Lock(), asyncio.Lock()
@@ -217,7 +219,9 @@ class Fence:
                 await self._advance()
 
     def _waited(self, mark: FenceMark | None) -> bool:
-        """Whether the object has had this content, or been missing, for `ANSWER_SECONDS`."""
+        """Whether the bucket's fence object has had the content `mark` (None: has been missing) for
+        `ANSWER_SECONDS`, as seen by this node.
+        """
         if self._waiting is None or self._waiting[0] != mark:
             self._waiting = mark, self._now()
         return self._now() - self._waiting[1] >= ANSWER_SECONDS
@@ -228,7 +232,9 @@ class Fence:
         self._confirmed_at = max(self._confirmed_at, confirmed_at)
 
     async def _advance(self) -> None:
-        """Returns once the bucket has a token that was committed after this call began."""
+        """Replaces the fencing token. Returns once the bucket has a token that was committed to the metadata
+        after this call began.
+        """
         changes, goal = self._changes, 0
         for _ in range(ATTEMPTS_MAX):
             began = self._now()

@@ -142,7 +142,9 @@ class RemoteKeyManager:
                     self._backed_up = stored
 
     async def make(self, topic_id: UUID) -> None:
-        """Creates the topic's key for its current round, unless a live node has one. Raises RivvenError."""
+        """Creates the key that encrypts the topic's objects in the bucket, for its current re-encryption
+        round, unless a live node already has one. Raises RivvenError.
+        """
         await self.look_after(topic_id)
         async with self._lock(topic_id):
             image, state = self._metadata.image, self.state(topic_id)
@@ -157,7 +159,9 @@ class RemoteKeyManager:
             await self._settle(topic_id, key.key_id.hex())
 
     async def look_after(self, topic_id: UUID) -> None:
-        """Reconciles each remote key of a topic. Raises the first RivvenError after trying all."""
+        """Brings this node's key store in line with the metadata, for each key that encrypts the topic's
+        objects in the bucket. Raises the first RivvenError after trying all keys.
+        """
         async with self._lock(topic_id):
             if topic_id not in self._metadata.image.topics_by_id:
                 return
@@ -171,8 +175,9 @@ class RemoteKeyManager:
                 raise errors[0]
 
     async def _settle(self, topic_id: UUID, key_id: str) -> None:
-        """Takes the next step for one key, by whether this node has it, is listed for it, and hosts the
-        topic.
+        """Takes the next step for one remote key of a topic, such as fetching or retiring it. The step
+        depends on whether this node has the key, is listed in the metadata as holding it, and has a replica
+        of the topic.
         """
         image, state = self._metadata.image, self.state(topic_id)
         topic = image.topics_by_id.get(topic_id)

@@ -27,7 +27,9 @@ PATIENCE = (0.01, 0.02, 0.05, 0.1, 0.2, 0.4, 0.8)
 
 
 class PartitionKeys:
-    """A partition's keys for one leadership or reader. Only `sealer` may be called off the event loop."""
+    """Chooses the keys that encrypt and sign one partition's objects in the bucket, for one leader epoch or
+    one reader. Only `sealer` may be called off the event loop.
+    """
 
     def __init__(
         self, metadata: MetadataService, manager: RemoteKeyManager | None, topic_id: UUID, partition: int
@@ -37,7 +39,9 @@ class PartitionKeys:
         self._topic_id = topic_id
         self._partition = partition
         self._signer = ""
-        """The id of the key that signed the loaded manifest. The partition needs it, whoever holds it now."""
+        """The id of the key that signed the partition's loaded manifest. The partition needs that key, even
+        if the nodes that hold it have changed.
+        """
         self._used = ""
         """The id of the newest key that this leader has written with. The backup has that key."""
         self._lowest_round = 0
@@ -83,7 +87,9 @@ class PartitionKeys:
         return keys.rewrapped(header, key_id).encode()
 
     async def sign(self, content: bytes) -> bytes:
-        """Signs a manifest head, unless the topic has never needed a remote key. Raises RivvenError."""
+        """Signs the root object of a partition's manifest (its head), unless the topic has never needed a key
+        for the bucket. Raises RivvenError.
+        """
         if not (self._encrypted or self._signer or self._state.holders):
             await self._allow_plain()
             return content
@@ -97,7 +103,9 @@ class PartitionKeys:
         return signed(content, self._topic_id, self._partition, key.key_id, key.tag)
 
     async def verify(self, stored: bytes) -> bytes:
-        """Returns a manifest head without its signature. Raises Altered if that is wrong or was removed."""
+        """Verifies the root object of a partition's manifest (its head), and returns it without the
+        signature. Raises Altered if the signature is wrong or was removed.
+        """
         key_id = signer_of(stored)
         if key_id is None:
             if self._signer or (not self._state.plain and (self._encrypted or self._state.holders)):

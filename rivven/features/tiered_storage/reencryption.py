@@ -39,7 +39,9 @@ _log = logging.getLogger("rivven.keys")
 
 
 class Resealer:
-    """Re-encrypts pieces, on the event loop. `archive_of` opens the folder of an untiered partition."""
+    """Re-encrypts the objects that partitions have uploaded to the bucket, on the event loop. `archive_of`
+    opens the bucket folder of a partition that is not tiered.
+    """
 
     def __init__(
         self,
@@ -55,7 +57,9 @@ class Resealer:
         self._archive_of = archive_of
         self._rate = bytes_per_second
         self._done: dict[UUID, tuple[int, Counter[int]]] = {}
-        """By topic: the key round, and the bytes that were replaced in each partition."""
+        """The progress of re-encryption by topic: the number of the re-encryption round, and the bytes that
+        were replaced in each partition.
+        """
         self._problems: dict[UUID, str] = {}
         self._changed = asyncio.Event()
         metadata.on_commit(self._committed)
@@ -166,7 +170,7 @@ async def reseal(remote: RemoteLog, manager: RemoteKeyManager, number: int) -> A
 
 
 async def _frames(data: memoryview, old: Seal | None, position: int, new: Seal) -> bytearray:
-    """Returns a piece's batches encrypted under a new data key. Raises FrameRefused."""
+    """Returns the batches of an uploaded object, encrypted under a new data key. Raises FrameRefused."""
     frames, at, count = bytearray(), 0, 0
     while at < len(data):
         if old is None:

@@ -169,8 +169,8 @@ class Tiering:
     # -- leaderships -----------------------------------------------------------------------------------------
 
     def _review(self, partition: Partition) -> None:
-        """Ends or begins the partition's `LedPart` as its leadership requires, and starts work that is
-        due.
+        """Starts or ends a partition's uploading (its `LedPart`) when this node has gained or lost the
+        leadership, and starts the work that is due.
         """
         led, part = self.led.get(partition), partition.remote
         if led is not None and not self._is_current(led):
@@ -190,7 +190,9 @@ class Tiering:
         return partition.online and partition.elected(self._node_id)
 
     def _is_current(self, led: LedPart) -> bool:
-        """Whether the leadership, the log and the remote part for which `led` was made are still in force."""
+        """Whether the upload state `led` is still valid: the partition has the same leader epoch, local log
+        and remote log as when `led` was made.
+        """
         partition, remote = led.partition, led.remote
         same = partition.remote is led.part and partition.log is remote.log
         if self._stop_at > -math.inf and partition.row is not None and partition.row.leader < 0:
@@ -313,7 +315,9 @@ class Tiering:
         self._review(partition)
 
     async def _keep_up(self, led: LedPart) -> None:
-        """Applies retention and uploads pieces until nothing more is due."""
+        """Applies retention to a partition's objects in the bucket, and uploads its records until nothing
+        more is due.
+        """
         part, remote, log = led.part, led.remote, led.remote.log
         await log.wait_to_open()
         began, flush = self._clock.monotonic(), self._flush_due(led)

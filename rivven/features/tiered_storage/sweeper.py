@@ -66,8 +66,8 @@ class Sweeper:
         return self._metadata.image.of(RemoteFolders)
 
     async def _sweep(self, seen: set[tuple[UUID, int]]) -> None:
-        """Empties the abandoned folders that are due. `seen` has those that were known before the last
-        pause.
+        """Deletes the objects of the abandoned bucket folders whose waiting time is over. Only folders in
+        `seen`, which were already known before the last pause, are deleted.
         """
         store, image = self._store, self._metadata.image
         folders = dict(self._folders.given_up)

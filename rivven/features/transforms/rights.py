@@ -49,7 +49,9 @@ def needs_of(deployment: Deployment) -> Iterator[Grant]:
 
 
 class TransformRights(Struct, frozen=True):
-    """Evaluates transforms' permissions in the root or in one namespace. All names are local to it."""
+    """Evaluates the permissions of transforms, in one namespace or outside of tenants. Topic and group names
+    have no namespace prefix.
+    """
 
     realm: str
     metadata: MetadataService
@@ -95,9 +97,9 @@ class TransformRights(Struct, frozen=True):
         return module_refusal(deployed, self.metadata.image) or (token if isinstance(token, str) else "")
 
     def origin(self, name: str, runner: str) -> Credential | str:
-        """Returns the origin that a valid runner token must name now, or a text that says why none is valid.
-
-        A role in the scope of the deployer's token can shrink, so the origin includes a digest of the scope.
+        """Returns the credential from which a runner's token for this transform must be derived to be valid
+        now, or a text that says why no token is valid. A role in the scope of the deployer's token can
+        shrink, so the credential includes a digest of the scope.
         """
         transform = self.transforms.by_name.get(name)
         if transform is None or transform.state == "stopped":

@@ -186,7 +186,9 @@ class TransformDesk:
     async def _starting_now(
         self, call: AdminRequest, deployment: Deployment, before: Transform | None
     ) -> Deployment:
-        """Sets the start offsets to the input's end. A transform that has not run keeps its old ones."""
+        """Returns the deployment with its start offsets set to the input topic's end offsets. If it replaces
+        a deployment that has never run, it keeps that one's start offsets.
+        """
         topic = self._kafka.topic(call, deployment.input)
         deployment, places = structs.replace(deployment, input_id=topic.topic_id.hex), places_of(topic)
         has_not_run = before is not None and not before.current.committed and before.fallback is None

@@ -175,7 +175,9 @@ def _matched(pattern: list[str], segments: list[str]) -> dict[str, str] | None:
 
 
 def _name_unheard(answer: Response, nodes: Sequence[int]) -> None:
-    """List the nodes that have not applied a revocation in a header, and in the body if there is one."""
+    """Adds to an HTTP response the nodes that have not yet confirmed a revocation: in a header, and in the
+    body if there is one.
+    """
     answer.headers[UNHEARD_HEADER] = ", ".join(map(str, nodes))
     if answer.body:
         content = json.loads(bytes(answer.body)) | {UNHEARD_FIELD: nodes}

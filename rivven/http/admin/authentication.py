@@ -107,8 +107,9 @@ class RequestAuthentication:
     async def authenticate(
         self, authorization: Sequence[str], peer: HttpPeer, realms: Sequence[str] = ("",)
     ) -> tuple[Authenticated, str]:
-        """The caller's identity and how it was proved; `authorization` are the headers of that name. A JWT is
-        judged by the providers of `realms`, one after the other.
+        """Authenticates an HTTP request. Returns the caller's identity, and the method that proved it.
+        `authorization` has the request's Authorization headers. A JWT is tried with the identity providers of
+        each tenant in `realms`, where "" means the operator's.
 
         Raises the 401 problem, the same for everything that can be wrong.
         """

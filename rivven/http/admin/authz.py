@@ -199,7 +199,7 @@ class ShowAnswer(BaseModel):
 
 
 class AuthzRoutes:
-    """The handlers of /v1/authz. `explainer` explains the root's decisions."""
+    """The handlers of /v1/authz. `explainer` explains the access decisions outside of tenants."""
 
     def __init__(self, explainer: Explainer, realms: LiveRealms) -> None:
         self._root = explainer

@@ -270,7 +270,9 @@ class _Changes:
         return Elected(elected=errors.count(None), impossible=len(errors) - errors.count(None))
 
     def _topic(self, name: str) -> Topic:
-        """Returns a topic, or raises 404. Kept topics count, because a drain must move them too."""
+        """Returns a topic, or raises 404. Deleted topics that can still be restored count too, because a
+        drain must move them too.
+        """
         if (topic := self._metadata.image.find_topic(name)) is None:
             raise not_found(f"there is no topic {name}")
         return topic

@@ -216,7 +216,9 @@ def _oversees(there: AdminRequest) -> bool:
 
 
 def _may_learn(there: AdminRequest, denial: Denial) -> bool:
-    """Whether a user may see its own denial. The broker may have found the name, as by a topic's id."""
+    """Whether a user may be shown one of its own denied requests. The resource's name could be news to the
+    user, because the broker may have looked it up, for example from a topic id.
+    """
     if there.subject.scope is not None and there.subject.scope != denial.subject.scope:
         return False
     login = there.identity.principal.realm

@@ -146,9 +146,10 @@ class AdminDispatch:
 
 
 def _judges(route: Route, parameters: Mapping[str, str]) -> tuple[str, ...]:
-    """Returns the tenants ("" is the root) whose identity providers are tried for the caller's JWT, in order.
+    """Returns the tenants ("" is the operator) whose identity providers are tried for the caller's JWT, in
+    order.
 
-    On a route that the operator may call too, the root is first. Otherwise a tenant could lock the
+    On a route that the operator may call too, the operator's come first. Otherwise a tenant could lock the
     operator out by trusting the operator's provider.
     """
     if not route.in_realms or "tenant" not in parameters:

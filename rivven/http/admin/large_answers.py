@@ -36,7 +36,9 @@ async def require_on_topics(call: AdminRequest, names: Iterable[str], *operation
 
 
 def require_on_topic(call: AdminRequest, operation: Operation, name: str) -> None:
-    """Require `operation` on a root topic, or Alter on the cluster for a tenant's. Raises the 403 problem."""
+    """Require `operation` on a topic outside of tenants, or Alter on the cluster for a tenant's topic. Raises
+    the 403 problem.
+    """
     if prefix_of(name):
         call.require(Operation.ALTER, ResourceType.CLUSTER)
     else:
@@ -44,9 +46,9 @@ def require_on_topic(call: AdminRequest, operation: Operation, name: str) -> Non
 
 
 def operators_topics(access: Access, operation: Operation, names: Collection[str]) -> set[str]:
-    """Returns those of the stored topic `names` on which the caller, in the root, has `operation`.
-
-    No rule of the root can name a tenant's topic, so such topics need Alter on the cluster instead.
+    """Returns those of the stored topic `names` on which the caller, who is outside of tenants, has
+    `operation`. The operator's ACLs and roles cannot name a tenant's topic, so such topics need Alter on the
+    cluster instead.
     """
     of_tenants = set(filter(prefix_of, names))
     found = access.filter(operation, ResourceType.TOPIC, (name for name in names if name not in of_tenants))

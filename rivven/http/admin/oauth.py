@@ -53,14 +53,18 @@ class OAuthProblem(Problem):
         super().__init__(status, detail, error=error, headers=headers)
 
     def oauth_body(self) -> bytes:
-        """RFC 6749 5.2 allows only printable ASCII in the description, without quotes and backslashes."""
+        """Returns the body of the OAuth error response. RFC 6749 5.2 allows only printable ASCII in the
+        description, without quotes and backslashes.
+        """
         text = "".join(c if " " <= c <= "~" and c not in '"\\' else "?" for c in self.detail)
         return json.dumps({"error": self.error, "error_description": text[:DETAIL_CHARACTERS_MAX]}).encode()
 
 
 @dataclass(frozen=True, slots=True)
 class TokenForm:
-    """What a form asks for. `authorization` is its credential, as the header of that name."""
+    """A parsed OAuth token request. `authorization` is the form's credential, converted to an Authorization
+    header.
+    """
 
     grant_type: str
     authorization: str = field(repr=False)

@@ -65,7 +65,9 @@ def plain_path(path: str) -> tuple[str, dict[str, str]]:
 
 
 def in_each_realm(of_root: list[Route], build: Callable[[Realm], list[Route]]) -> list[Route]:
-    """Serve routes in tenants and namespaces too. For each request, `build` makes that realm's own routes."""
+    """Makes routes available in tenants and namespaces too. For each request, `build` makes the routes of the
+    tenant or namespace in which the request acts.
+    """
 
     async def handle(number: int, own: Handler, call: AdminRequest) -> BaseModel | Raw | None:
         return await (own if call.realm is None else build(call.realm)[number].handler)(call)
@@ -144,7 +146,9 @@ class PlaceFinder:
 
 
 def _means_default(row: Route, *, named: bool) -> bool:
-    """Whether a bare tenant means its namespace `default` on this route, as it does in a Kafka login."""
+    """Whether a request that names only a tenant means the tenant's namespace `default` on this route, as a
+    Kafka login does.
+    """
     if row.reach is Reach.DATA:
         return not isinstance(row.permission, Self_)
     return row.for_tenant == "default" or (row.for_tenant == "default unless named" and not named)

@@ -31,7 +31,9 @@ DETAIL_CHARACTERS_MAX = 1_000
 
 
 class ProblemCode(StrEnum):
-    """Codes for the problems that neither the status nor Kafka's name tells apart. Released codes stay."""
+    """Rivven's own error codes, for the HTTP errors that neither the status nor a Kafka error name tells
+    apart. A code that was released must not change.
+    """
 
     NO_SUCH_ROUTE = "NO_SUCH_ROUTE"
     METHOD_NOT_ALLOWED = "METHOD_NOT_ALLOWED"
@@ -184,7 +186,7 @@ def from_error(error: RivvenError) -> Problem:
 
 
 def from_validation(errors: Sequence[Any]) -> Problem:
-    """The problem for pydantic's list of errors about a body or query."""
+    """Converts pydantic's validation errors about a request's body or query to an HTTP error (`Problem`)."""
     return Problem(422, _WRONG_FIELDS, fields=[_field_problem(error) for error in errors[:FIELDS_MAX]])
 
 

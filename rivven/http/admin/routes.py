@@ -55,7 +55,9 @@ class Input(BaseModel):
 
 
 def of_tenants(description: str) -> Any:
-    """Returns a response field that is omitted when empty, which it always is in the root."""
+    """Returns a response field about tenants, which is omitted when it is empty. Outside of tenants it always
+    is.
+    """
     return Field(default="", description=description, exclude_if=lambda value: not value)
 
 
@@ -95,7 +97,9 @@ class AdminRequest:
     session: Session | None = None
     """The browser's session, in a request of the console."""
     unheard: Sequence[int] = ()
-    """After a route that `revokes`: the nodes that have not applied the revocation yet."""
+    """The nodes that have not yet applied the revocation which this request has made. Set only for a route
+    with `revokes`.
+    """
     realm: Realm | None = None
     """The tenant or namespace in which the request acts, or None outside tenants.
 
@@ -169,7 +173,9 @@ class Route:
     names: Callable[[AdminRequest], str] | None = None
     facts: Callable[[AdminRequest], Mapping[str, Fact]] | None = None
     concerns: Callable[[AdminRequest], str] | None = None
-    """Returns the tenant or namespace whose audit trail also gets the events of a root caller."""
+    """A callback that returns the tenant or namespace which a request of the operator concerns. Its audit
+    trail then gets the request's events too.
+    """
     action: str = ""
     """The action that the route's audit event records, if the HTTP method does not imply it."""
     relayed: bool = False
@@ -195,10 +201,14 @@ class Route:
     in_realms: bool = False
     """Whether tenants' principals may use the route. If so, the handler acts on `AdminRequest.realm`."""
     operator: Permission | None = None
-    """The root permission with which an operator may use the route in a tenant. None admits no operator."""
+    """The permission, outside of tenants, with which an operator may use the route in a tenant. With None, no
+    operator may.
+    """
     for_tenant: Literal["itself", "default", "default unless named", "all"] = "itself"
-    """What a bare tenant means on a route with `Reach.NAMESPACE`. With `all`, the handler authorises in each
-    namespace, and a token that is bound to one namespace sees only that one."""
+    """Which namespace a request means if it names only a tenant, on a route with `Reach.NAMESPACE`. With
+    `all`, the handler authorises in each namespace, and a token that is bound to one namespace sees only that
+    one.
+    """
 
     def __post_init__(self) -> None:
         # A route whose declaration contradicts itself fails when it is built, and not at its first request.

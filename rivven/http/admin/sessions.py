@@ -1,6 +1,7 @@
 """Routes about live sessions: who is connected, and ending one.
 
-A tenant or a namespace has its own sessions. The root shows those of tenants only with Alter on the cluster.
+A tenant or a namespace has its own sessions. A caller outside of tenants sees those of tenants only with
+Alter on the cluster.
 """
 
 from __future__ import annotations
@@ -38,6 +39,8 @@ class SessionInfo(BaseModel):
 def routes(sessions: Sessions) -> list[Route]:
 
     def visible(call: AdminRequest) -> Iterator[LiveSession]:
+        # An operator with Alter on the cluster sees the sessions of all tenants. Anybody else sees only those
+        # of the tenant or namespace that the request is for, or those outside of tenants.
         operator = call.realm is None and call.access.sees(
             Operation.ALTER, ResourceType.CLUSTER, CLUSTER_NAME
         )
@@ -57,6 +60,7 @@ def routes(sessions: Sessions) -> list[Route]:
         session = next((each for each in visible(call) if each.id == call.path["id"]), None)
         if session is None:
             raise not_found("there is no such session; it may have ended by itself")
+        # A tenant can read the reason, so the reason does not name the operator's user.
         by_operator = call.realm is None and session.subject and session.subject.principal.realm
         sessions.kill(session.id, f"ended by {'the operator' if by_operator else call.subject.principal}")
 

@@ -261,7 +261,7 @@ def _refuse_tokens(call: AdminRequest) -> None:
 
 
 def _require(call: AdminRequest, operation: Operation, owner: Principal) -> None:
-    """Check the permission that another user's token needs."""
+    """Check that the caller has the permission that is needed to act on another user's API token."""
     if owner != call.subject.principal.plain:
         call.require(operation, ResourceType.USER, str(owner))
 

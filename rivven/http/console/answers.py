@@ -46,7 +46,9 @@ def answer(**members: Any) -> Raw:
 async def paged(
     items: Iterable[T], key: Callable[[T], str], query: ListQuery
 ) -> tuple[list[T], dict[str, Any]]:
-    """The items of a page, and the members `total` and `next` of its answer. It yields the loop."""
+    """Returns the items of one page of a list, and the response's fields `total` and `next`. It yields to the
+    event loop as it works.
+    """
     text, after, total = query.text.lower(), query.after, 0
     first: list[tuple[str, T]] = []
     async for some in this_turn().slices(items, 200):

@@ -60,7 +60,9 @@ async def _owners(call: AdminRequest) -> Raw:
 
 
 def _in_tenant(call: AdminRequest) -> list[str] | None:
-    """The caller's operations on its tenant, which owns the users and the namespaces. None in the root."""
+    """The caller's operations on its tenant, which owns the users and the namespaces. A caller outside of
+    tenants has none.
+    """
     if call.realm is None:
         return None
     gate = call.realm.gate_for(Reach.TENANT, call.identity.principal, call.identity.credential)

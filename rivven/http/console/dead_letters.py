@@ -229,6 +229,7 @@ class LetterRoutes:
         with self._logs(call) as logs:
             stable = await logs.ranges(source)
             while index in unsent and len(items) < query.limit and now() < deadline:
+                # Only committed dead letters are listed, so the end is capped at the last stable offset.
                 end = min(unsent[index].stop, stable[index].stop)
                 if not (left := range(max(offset, unsent[index].start), end)):
                     index, offset = index + 1, 0
@@ -236,7 +237,10 @@ class LetterRoutes:
                 room = min(LETTERS_AT_ONCE, query.limit - len(items))
                 records, offset = await logs.fetch(source, index, left, None, room)
                 rows = (_row(index, *record) for record in records)
+                # Several groups may share one dead-letter topic.
                 items += [row for row in rows if row["group"] in (None, query.group)]
+        # A cause may quote the failed record, so it is shown only to a caller who may read that record's
+        # topic unmasked. Any writer can forge a letter's topic, so only the group's own topics count.
         readable = {row["topic"] for row in items} & {*topics}
         readable = {topic for topic in readable if await self._reads_unmasked(call, topic)}
         for row in items:

@@ -58,7 +58,9 @@ class GroupQuery(NamedGroup, SortedQuery):
 
 
 class PlanQuery(Input):
-    """An offset reset to preview. By `to`, `value` is an offset, a time in milliseconds, or a shift."""
+    """An offset reset to preview. `to` is the kind of reset, and decides whether `value` is an offset, a time
+    in milliseconds, or a shift.
+    """
 
     group: Name
     topic: Name
@@ -81,6 +83,8 @@ class GroupRoutes:
     async def listing(self, call: AdminRequest) -> Raw:
         query, consumers, turn = call.query, self._consumers, this_turn()
         groups, incomplete = await consumers.everywhere(call)
+        # Filtering by topic and sorting by lag need the offsets of every group, so the page is cut at the
+        # end. Otherwise it is cut first, and only its own groups are queried.
         if query.topic or query.sort:
             names = await containing(groups, str, query)
         else:
@@ -113,10 +117,12 @@ class GroupRoutes:
         members = (await consumers.members(call, {name: group})).get(name)
         owners = {at: member async for (member,) in turn.slices(members or (), 1) for at in member.places}
         lags, ends = await consumers.lags(call, {name: committed})
+        # A partition that is assigned but has no committed offset is listed too, without a lag.
         figures = dict.fromkeys([*committed, *owners]) | lags[name]
         places, position = await (
             ranked(figures, call.query) if call.query.sort else paged(figures, partition_key, call.query)
         )
+        # `lags` has fetched the end offsets only of the partitions with a committed offset.
         ends |= await self._kafka.offsets(call, (at for at in places if at not in committed), LATEST)
         jobs = await JobStates(self._kafka, call, name).counts(committed) if is_share(group) else None
         return answer(

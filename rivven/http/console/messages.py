@@ -149,6 +149,7 @@ class _Search:
         if max([query.partition or 0, *(query.left or ())]) >= topic.partitions:
             raise not_found("there is no such partition")
         places = places_of(topic) if query.partition is None else [(topic.name, query.partition)]
+        # A continued search has `left`: the partitions and offset ranges that are still unread.
         if query.left is not None:
             places = [place for place in places if place[1] in query.left]
         ends = await kafka.offsets(call, places, LATEST, READ_COMMITTED)
@@ -163,8 +164,10 @@ class _Search:
                 low, high = query.left[index] if query.left else (0, INT64_MAX)
                 low = max(low, starts[place], query.offset, query.since.get(index, 0))
                 self._ends[index] = high = min(high, ends[place])
+                # ListOffsets gives -1 if no record is as new as `time_ms`.
                 if starts[place] >= 0 and low < high:
                     scans.append(_Scan(index, low, high))
+        # Begin with the partition at which the previous request paused, so that each gets its turn.
         return sorted(scans, key=lambda scan: scan.partition < (query.paused_at or 0))
 
     async def _step(self, scan: _Scan, count: int) -> None:

@@ -101,6 +101,7 @@ class TopicRoutes:
             topics = {topic.name: topic for topic in await self._visible(call)}
         every = (place for topic in topics.values() for place in places_of(topic))
         if call.query.sort:
+            # Sorting needs its one figure for every partition. The others are fetched for the page only.
             chosen = await containing(every, partition_key, call.query)
             known = await self._figure(call, chosen, call.query.sort)
             places, position = await ranked(dict.fromkeys(chosen) | known, call.query)
@@ -111,6 +112,7 @@ class TopicRoutes:
         local = await kafka.offsets(call, tiered, EARLIEST_LOCAL)
         readers = await self._readers(call, places) if call.query.topic else {}
         for name, index in places:
+            # A single node stores no replica assignments: it is the leader and the only replica.
             row = topics[name].rows[index] if topics[name].rows else None
             leader = row.leader if row else kafka.metadata.node_id
             items.append(

@@ -344,7 +344,9 @@ class NodeRelay:
             return await self.workers.run("verify_trail", path, keys, head.hash)
 
     async def _kafka(self, call: KafkaCall) -> tuple[bytes, int]:
-        """Serve the frame as a connection would, so that it is authorised, charged and audited here."""
+        """Serve a Kafka request that the console has relayed, as a client's connection would, so that this
+        node authorises it, charges its quotas and audits it.
+        """
         if peek_request_header(call.frame)[0] not in VERSIONS:
             raise InvalidRequest(NOT_RELAYED)
         while self._dispatch.holds_back((room := asyncio.Event()).set, call.subject):

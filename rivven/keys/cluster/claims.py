@@ -15,7 +15,9 @@ from rivven_keys.provider import BuiltInProvider, KeyGone, KeyProviderError, Key
 
 
 class KeyClaims:
-    """Claims KEKs for this node. Raises RivvenError: DUPLICATE_RESOURCE if another node has claimed one."""
+    """Records in the metadata that this node uses certain key-encryption keys (KEKs), because nodes must not
+    share one. The methods raise RivvenError, with DUPLICATE_RESOURCE if another node has claimed the KEK.
+    """
 
     def __init__(
         self,

@@ -85,7 +85,9 @@ class ErasurePlans:
                     )
 
     async def plan(self, order: KeyOrder) -> ErasurePlan:
-        """Returns the order's stored plan, creating and storing it if needed. Raises RivvenError."""
+        """Returns this node's stored plan for shredding the topic that a cluster-wide order names. The plan
+        is created and stored if needed. Raises RivvenError.
+        """
         async with self._alone:
             plan = await asyncio.to_thread(self._files.load_plan, order.id)
             if plan is None:

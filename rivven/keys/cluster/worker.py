@@ -52,7 +52,9 @@ _WAKING = KeyOrder | OrderPart | NodeEvent
 
 
 class OrderWorker:
-    """Watches the metadata for key orders, and executes this node's part. Use it only on the event loop."""
+    """Watches the metadata for orders (key operations that every node must carry out), and does this node's
+    part. Use it only on the event loop.
+    """
 
     def __init__(
         self,
@@ -79,7 +81,7 @@ class OrderWorker:
         self.results: dict[str, Any] = {}
         """By order id: this node's results of the latest orders. A refusal is stored too, and not retried."""
         self.problems: dict[str, str] = {}
-        """By order id: why the order is stalled."""
+        """By the id of a cluster-wide key operation: why this node's part of it is stalled."""
         self._archived: set[str] = set()
         self._rewriting: set[UUID] = set()
         self._alone = asyncio.Lock()
@@ -133,8 +135,8 @@ class OrderWorker:
                 _log.error("this node's keys and certificates are not up to date: %s", error)
 
     async def _change(self, order: KeyOrder) -> None:
-        """Carry out an order that destroys no KEK, and report it. If only the report fails, the work is not
-        repeated.
+        """Carries out this node's part of a cluster-wide key operation that destroys no KEK, and reports it
+        to the metadata. If only the report fails, the work is not repeated.
         """
         if order.id not in self.results:
             try:

@@ -27,7 +27,9 @@ RECORDS_FORMAT: Final = "rivven-record-erasure-certificate"
 """The format of certificates for single records, which `features.erasure` issues."""
 VERSION: Final = 1
 CLUSTER_VERSION: Final = 2
-"""The version of cluster certificates and parts, so that no older reader takes a part for the whole."""
+"""The format version of a cluster's erasure certificate and of each node's part of it. It differs from a
+single node's, so that older software does not mistake one node's part for the complete certificate.
+"""
 CERTIFICATE_BYTES_MAX: Final = 64 << 20
 """The size limit keeps a wrong file from filling the memory. The largest certificate has about 3 MB."""
 

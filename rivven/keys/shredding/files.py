@@ -42,7 +42,7 @@ KEKS_MAGIC: Final = b"RVKH"
 PLAIN_MAGIC: Final = b"RVKP"
 PLAN_MAGIC: Final = b"RVKE"
 KEKS_MAX: Final = 1_000
-"""The most KEKs in the history, enough for one a day for nearly three years.
+"""The most KEKs in the key store's history of used KEKs, enough for one a day for nearly three years.
 
 Even with the longest ids the file stays within its size limit. Beyond this number the oldest are forgotten.
 """
@@ -86,10 +86,7 @@ class ErasureFiles:
         self._store.set_operation(None)
 
     def load_plan(self, order_id: str) -> ErasurePlan | None:
-        """The stored plan of an order, if any.
-
-        Like saving and removing a plan, it raises KeyProviderError.
-        """
+        """Returns this node's stored plan for a cluster-wide shredding, or None. Raises KeyProviderError."""
         found = key_file.read(self._files, self._plan_path(order_id), PLAN_MAGIC, "plan of an erasure")
         if found is None:
             return None

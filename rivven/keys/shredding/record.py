@@ -167,7 +167,7 @@ class Erasure:
         return max((kek.until_ms for kek in self.old_keks if kek.until_ms is not None), default=None)
 
     def at(self, step: Step) -> Erasure:
-        """A copy with this step marked as done."""
+        """Returns a copy of this erasure record with the given step marked as done."""
         return replace(self, step=step)
 
     def with_destroyed(self, key_id: str, until_ms: int | None) -> Erasure:
@@ -225,7 +225,9 @@ def maybe_plain(partitions: Iterable[ErasedPartition]) -> list[ErasedPartition]:
 
 
 def bounded(partitions: Iterable[ErasedPartition]) -> tuple[ErasedPartition, ...]:
-    """The partitions, without their lists of segments when the topic has too many of them."""
+    """Returns the partitions for an erasure certificate. Their lists of segments are left out if the topic
+    has too many segments.
+    """
     found = tuple(partitions)
     if sum(partition.segment_count for partition in found) <= SEGMENTS_LISTED_MAX:
         return found

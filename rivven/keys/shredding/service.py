@@ -94,7 +94,9 @@ class TopicShredding:
         on_issued: Callable[[], Awaitable[None]],
         copies: StoreCopies | None = None,
     ) -> None:
-        """`exclusive` locks out other operations or raises KeysBusy. `on_issued` runs per certificate."""
+        """Sets up the shredding of topics. `exclusive` locks out other key operations or raises KeysBusy.
+        `on_issued` is called for each erasure certificate that is issued.
+        """
         self._keks = keks
         self._topic_keys = topic_keys
         self._files = files
@@ -271,7 +273,9 @@ class TopicShredding:
         await self._certificate(erasure.topic)
 
     async def _begin(self, erasure: Erasure, names: Sequence[str] = ()) -> None:
-        """Adds the bucket's details for the certificate, then renews the KEKs and stores the plan."""
+        """Starts a planned shredding: adds the details about the bucket for its certificate, creates the new
+        KEKs, and stores the plan.
+        """
         if (bucket := self._bucket) is not None or erasure.remote is not None:
             former, meant = self._metadata.image.of(RemoteKeys).former_keks, {None, *names, *erasure.names}
             remote = {
@@ -285,7 +289,9 @@ class TopicShredding:
         await self._shredder.begin(erasure)
 
     async def _certificate(self, topic: str) -> bytes:
-        """Run the remaining steps in the background, and wait a limited time for the certificate."""
+        """Runs the remaining steps of a shredding in the background, and waits a limited time for its
+        certificate.
+        """
         task = self._tasks.spawn(self._try_to_finish(), "shredding")
         try:
             async with asyncio.timeout(SHRED_SECONDS_MAX):
@@ -297,7 +303,9 @@ class TopicShredding:
         raise StorageFailed(f"{topic} is being shredded, and that goes on in the background: {outcome}")
 
     async def _try_to_finish(self) -> bytes | str:
-        """Try once and return the certificate or the failure. Retries run in the background."""
+        """Tries once to finish the shredding, and returns its certificate or the failure. Retries run in the
+        background.
+        """
         try:
             return await self._shredder.finish()
         except (RivvenError, OSError) as error:
@@ -380,7 +388,9 @@ class TopicShredding:
         )
 
     def _check_keys_available(self, keys: Sequence[str]) -> None:
-        """Raises KeyOperationRefused if a topic under these keys is unavailable, so cannot be rewrapped."""
+        """Raises KeyOperationRefused if the keys of a topic that these KEKs wrap are unavailable. Such keys
+        cannot be rewrapped, and would be destroyed with the KEKs.
+        """
         missing = self._keks.unavailable(keys)
         if missing:
             names = {topic.topic_id: topic.name for topic in self._metadata.image.topics_by_id.values()}

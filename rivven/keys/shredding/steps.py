@@ -97,7 +97,9 @@ class Shredder:
         on_stop: Callable[[Erasure, str], None] = lambda _erasure, _reason: None,
         copies: StoreCopies | None = None,
     ) -> None:
-        """`on_stop` is called with the reason each time an attempt fails."""
+        """Sets up the runner of shreddings. `on_stop` is called with the reason each time an attempt to
+        finish one fails.
+        """
         self._on_stop = on_stop
         self._copies = copies or StoreCopies()
         self._records = records

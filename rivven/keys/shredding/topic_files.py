@@ -88,7 +88,9 @@ class TopicErasure:
         return [erased_partition(partition.log) async for partition in self._in_turns(topic)]
 
     async def _in_turns(self, topic: Topic) -> AsyncIterator[Partition]:
-        """Yields the topic's partitions, each when its log may be opened."""
+        """Yields the topic's partitions, pausing in between so that opening their logs does not hold up the
+        event loop.
+        """
         async for partition in pausing(self._replicas.partitions_of(topic.name), PARTITIONS_PER_TURN):
             await partition.log.wait_to_open()
             yield partition

@@ -378,7 +378,9 @@ class SchemaComparison:
                 yield Breach("DEPENDENCY_SCHEMA_ADDED", f"/dependencies/{name}", why)
 
     def _rest(self, written: Subschema, read: Subschema, rule: str) -> list[Breach]:
-        """Compares what the schemas say of the properties or items that they do not list."""
+        """Compares what the writer's and the reader's JSON Schema allow for the properties or items that they
+        do not list, such as `additionalProperties`. Returns the incompatibilities.
+        """
         if written is False or read is True:
             return []
         if read is False:

@@ -107,7 +107,9 @@ class _ValueGuesser:
         yield parts
 
     def _guesses(self, parts: _Parts, name: str, within: tuple[set[int], ...]) -> Iterator[Any]:
-        """Yields values that may satisfy all the schemas in `parts`, those that the schemas name first."""
+        """Yields sample values that may satisfy all the schemas in `parts`. Values that the schemas list
+        themselves (`const`, `examples`, `enum`) come first.
+        """
         yield from _all(parts, "const")
         for listed in (*_all(parts, "examples", list), *_all(parts, "enum", list)):
             yield from listed

@@ -26,7 +26,9 @@ _IMPLYING: Final = {
 @dataclass(eq=False, slots=True)
 class SchemaTerm:
     kind: str
-    """The term's kind: a type, a combination, `enum`, `not`, `if`, `anything` or `nothing`."""
+    """The kind of constraint that this part of a JSON Schema states: a type, a combination such as `allOf`,
+    `enum`, `not`, `if`, `anything` or `nothing`.
+    """
     schema: dict[str, Any] = field(default_factory=dict)
     parts: list[SchemaTerm] = field(default_factory=list)
     text: bytes = b""

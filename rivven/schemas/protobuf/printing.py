@@ -283,7 +283,8 @@ def _value(field: FieldDescriptor, value: Any) -> str:
 
 
 class _ProtoScope:
-    """Hands out the messages of a file or a message in their order, since records name them by index.
+    """Yields the messages of a Protobuf file or message to the printer in their declared order, since records
+    name messages by index.
 
     A map and a group declare a message too, their entry, where the field stands.
     """

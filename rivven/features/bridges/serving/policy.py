@@ -95,7 +95,9 @@ def terms_of(
 
 
 def _record_subjects(registry: Subjects, schemas: Iterable[StoredSchema]) -> set[str]:
-    """Returns the record-name subjects that also use one of these schemas, for `TopicPlan.relatives`."""
+    """Returns the registry subjects that are named after a record type instead of a topic, and use one of
+    these schemas. Masks need them to follow renamed fields (`TopicPlan.relatives`).
+    """
     users = {version.subject for each in schemas if each.type != "JSON" for version in registry.uses(each)}
     subjects = {subject for subject in users if not subject.endswith(("-value", "-key"))}
     return subjects if sum(len(registry.ids_of(each)) for each in subjects) <= RELATIVES_MAX else set()

@@ -188,10 +188,9 @@ class BridgeReaders:
     def refusals(
         self, context: RequestContext, stamps: str, read: Iterable[tuple[Partition, int, int]]
     ) -> set[Partition]:
-        """Returns the partitions of `read` (partition, offset, bytes) to withhold, and counts the rest for
-        audit.
-
-        The caller must not await between this call and finalizing the response's records.
+        """Returns the partitions of a bridge's Fetch whose records must be withheld, and counts the others
+        for the audit trail. `read` has (partition, offset, bytes) for each. The caller must not await between
+        this call and finalizing the response's records.
         """
         agreed = {stamps[at : at + STAMP_LENGTH] for at in range(0, len(stamps), STAMP_LENGTH)}
         readers: dict[str, BridgeReader | None] = {}

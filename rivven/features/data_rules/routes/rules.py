@@ -280,7 +280,9 @@ class _Handlers:
 
 
 def _refusal(lifted: Sequence[LiftedInfo], meant: Collection[str]) -> str:
-    """Returns why `protect_masks` refuses a change, or "" if the caller has named each lifted mask."""
+    """Returns why the setting `protect_masks` refuses a change of data rules, or "" if the caller has
+    explicitly named each mask that the change removes or weakens.
+    """
     if WILDCARD in meant or not (names := [each.rule for each in lifted if each.rule not in meant]):
         return ""
     return (

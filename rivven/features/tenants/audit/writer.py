@@ -89,14 +89,16 @@ class _Outbox(TenantChain):
         super().__init__(tenant, node_id)
         self.guard = guard
         self.measured_ms: int | None = None
-        """When the topic's size and first offset were last asked for."""
+        """When the size and the first offset of the tenant's audit topic were last requested."""
         self.first_offset = 0
         self.sending: asyncio.Task[None] | None = None
         self.hurry: asyncio.Event | None = None
         """Set to make the task in `sending` write at once, instead of waiting for more events."""
         self.failure = ""
         self.slow = False
-        """Whether a change has timed out waiting for its lines since the queue was last empty."""
+        """Whether an administrative change has timed out waiting for its audit events to be stored, since the
+        queue was last empty.
+        """
 
 
 class TenantTrails:
@@ -185,8 +187,9 @@ class TenantTrails:
         return TrailBudget(limits.audit_bytes // writers, stored_bytes // writers, keep_ms, writers=writers)
 
     def _take(self, event: AuditEvent, topic: str | None) -> _Outbox | None:
-        """Queues an event if the tenant's flood guard admits it. Returns the outbox, or None without a
-        topic."""
+        """Queues an audit event for a tenant, if the tenant's rate limit (flood guard) admits it. Returns the
+        tenant's queue, or None if the tenant has no audit topic.
+        """
         if topic is None:
             return None
         outbox = self._outbox(event.tenant, topic)
@@ -312,7 +315,9 @@ class TenantTrails:
     # -- sending ---------------------------------------------------------------------------------------------
 
     async def _send(self, topic: str, outbox: _Outbox) -> None:
-        """Writes an outbox's events until none is left, or until its tenant is being deleted."""
+        """Writes a tenant's queued audit events to its audit topic, until none is left or the tenant is being
+        deleted.
+        """
         assert outbox.hurry is not None
         await wait_for_event(outbox.hurry, LINGER_SECONDS)
         lines: list[bytes] = []
@@ -336,8 +341,9 @@ class TenantTrails:
         outbox.sending, outbox.hurry, outbox.slow = None, None, False
 
     async def _next_lines(self, topic: str, outbox: _Outbox) -> list[bytes]:
-        """Takes waiting events and returns their lines. The first call finds where this node's chain
-        ended."""
+        """Takes a tenant's queued audit events, and returns them as hash-chained lines. The first call reads
+        the audit topic to find where this node's hash chain ended.
+        """
         if not outbox.resumed:
             await self._s.metadata.create_internal_topic(topic, 1, TOPIC_CONFIGS)
             own = (line.data async for line in self.topics.backwards(topic) if line.node == outbox.node_id)
@@ -350,8 +356,8 @@ class TenantTrails:
         return lines
 
     async def _measure(self, topic: str, outbox: _Outbox) -> None:
-        """Once a minute, tells the flood guard the size of a tenant's audit topic, and records in the trail
-        what retention has removed.
+        """Once a minute, tells the rate limiter of audit events (flood guard) the size of a tenant's audit
+        topic, and records in the trail what retention has removed.
         """
         now_ms = self._s.clock.now_ms()
         if outbox.measured_ms is not None and abs(now_ms - outbox.measured_ms) < MINUTE_MS:

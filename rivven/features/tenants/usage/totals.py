@@ -98,7 +98,7 @@ class KeyCounts:
     ) -> None:
         self._quota, self._shards, self._meters, self._meter = quota, shards, meters, meter
         self._admitted: set[str] = set()
-        """The names that were admitted since the last count began."""
+        """The new group ids or transactional ids that the quota has admitted since the last count began."""
         self._rounds_left = 0
 
     def role_changed(self, partition: Partition) -> None:
@@ -109,7 +109,9 @@ class KeyCounts:
             self._rounds_left = 0
 
     def admit(self, stored: str) -> None:
-        """Counts a name that is about to be created. Raises POLICY_VIOLATION beyond the quota."""
+        """Counts a group id or transactional id that is about to be created. Raises POLICY_VIOLATION if it
+        exceeds the namespace's quota.
+        """
         if stored not in self._admitted and (meter := self._meter(realm_of(stored))) is not None:
             self._rounds_left = 0
             meter.take(self._quota)

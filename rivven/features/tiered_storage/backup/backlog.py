@@ -30,9 +30,9 @@ class UploadBacklog:
         """By lagging partition: (offset, time) pairs. The records below the offset arrived after the time."""
 
     def look(self, partitions: Iterable[UploadProgress], now_ms: int, earlier_ms: int) -> int:
-        """Samples the partitions. Returns the time up to which the in-sync ones are completely uploaded.
-
-        `earlier_ms` is the time assumed for records that already existed at the first call.
+        """Samples the partitions' upload progress. Returns the time up to which all records of this node's
+        in-sync replicas are in the bucket. `earlier_ms` is the time assumed for records that already existed
+        at the first call.
         """
         waiting, complete_ms = {}, now_ms
         for partition, end, uploaded, in_sync in partitions:

@@ -43,13 +43,17 @@ async def listed_end(store: RemoteStore, topic_id: UUID, era: int, index: int) -
 
 
 class FormerFolders:
-    """Tells the sweeper which folders the backup still needs."""
+    """Decides which of the bucket folders that topics have abandoned are still needed as a backup, and so
+    must not be deleted yet.
+    """
 
     def __init__(self, store: RemoteStore, image: Callable[[], MetadataImage]) -> None:
         self._store = store
         self._image = image
         self._waiting: dict[tuple[UUID, int], tuple[int, int]] = {}
-        """By former folder: the current era, and the first partition that had not caught up in that era."""
+        """By abandoned bucket folder: the version (era) of the topic's current folder, and the first
+        partition whose upload to that folder had not caught up.
+        """
 
     async def needed(self, topic_id: UUID, era: int) -> bool:
         """Whether an abandoned folder has records that the current folder lacks. Raises BucketError."""

@@ -100,7 +100,9 @@ class SplitTransactions:
         self._aborted: set[int] = set()
 
     async def see(self, piece: Piece) -> None:
-        """Updates the open transactions from the next piece's footer. Raises BucketError."""
+        """Updates the set of open transactions from the footer of a partition's next uploaded object. Raises
+        BucketError.
+        """
         footer, self._end = await self._archive.footer(piece), piece.end_offset
         self._epochs = {
             key: each for key, each in (self._epochs | footer.transactions).items() if each != ENDED
@@ -108,7 +110,9 @@ class SplitTransactions:
         self._aborted = {each.producer_id for each in footer.aborted if each.marker_offset >= self._end}
 
     async def markers(self) -> list[bytearray]:
-        """Returns the missing markers, after reading pieces that the old cluster added before fencing."""
+        """Returns the transaction markers that the uploaded records lack. It first reads the objects that the
+        old cluster uploaded before it was fenced.
+        """
         async for piece in self._archive.pieces(max(self._end, self._archive.start)):
             await self.see(piece)
         now_ms = self._archive.store.clock.now_ms()
@@ -176,7 +180,9 @@ class Download:
         self._begun = False
 
     async def run(self, epoch: int, markers: list[bytearray]) -> None:
-        """Downloads all pieces, then appends `markers` and starts the leader epoch `epoch`."""
+        """Downloads the partition's objects from the bucket into the local log. Then appends the transaction
+        `markers`, and starts the leader epoch `epoch`.
+        """
         archive = self._archive
         async for piece in archive.pieces(self._start):
             async with archive.store.uploading:  # The semaphore bounds the pieces in memory.

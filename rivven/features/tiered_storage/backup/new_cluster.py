@@ -45,7 +45,10 @@ def restored_events(
     left_out: Collection[UUID],
     epoch_of: Callable[[UUID, int], int],
 ) -> Iterator[Any]:
-    """Yields the new cluster's events, deleting `left_out` from `image`. A single node has no `founder`."""
+    """Yields the metadata events that found a restored cluster, from the backup's metadata `image`. The
+    topics `left_out` are deleted from `image` first. `founder` is the first node's id, or None for a single
+    node.
+    """
     for topic_id in left_out:
         _leave_out(image, topic_id)
     yield ClusterInitialised(image.cluster_id, generation)

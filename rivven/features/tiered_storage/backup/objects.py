@@ -48,7 +48,9 @@ class SnapshotLabel(Label, frozen=True, kw_only=True):
 
 
 class StoreLabel(Label, frozen=True, kw_only=True):
-    """The label of a key store. `member` is 0 on a single node; `bootstrap` is the file `encryption.key`."""
+    """The plaintext first line of a key store's backup. `member` is the node's member number, 0 on a single
+    node. `bootstrap` is the content of the file `encryption.key`.
+    """
 
     member: int
     bootstrap: str
@@ -141,7 +143,9 @@ async def read_label(bucket: Bucket, key: str, kind: type[L]) -> tuple[L, str]:
 
 
 class Contents(NamedTuple):
-    """The labels of the backup objects of all generations, by object key."""
+    """An overview of the backup in the bucket: the plaintext first line (label) of each backup object of
+    every cluster generation, by object key.
+    """
 
     snapshots: dict[str, SnapshotLabel]
     stores: dict[str, StoreLabel]

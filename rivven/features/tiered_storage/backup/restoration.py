@@ -56,7 +56,9 @@ async def writing_nodes(bucket: Bucket, contents: Contents) -> list[int]:
 
 
 class Restoration:
-    """Checks, fences and locates the partitions of an opened backup. The methods raise RivvenError."""
+    """Prepares a restore from a decrypted backup: checks it, fences the old cluster, and finds each
+    partition's objects in the bucket. The methods raise RivvenError.
+    """
 
     def __init__(
         self,
@@ -100,7 +102,9 @@ class Restoration:
         return max(archive.start for archive in self._archives[topic_id, index])
 
     def is_former(self, topic: Topic, archive: Archive) -> bool:
-        """Whether the archive lies in a former folder, which the restored cluster will delete."""
+        """Whether a partition's objects lie in a bucket folder that the topic has abandoned, and that the
+        restored cluster will delete.
+        """
         return not archive.folder.startswith(topic_folder(topic.topic_id, self.era(topic)))
 
     async def survey(self) -> None:
@@ -146,7 +150,9 @@ class Restoration:
             self.image.apply(replace(state, plain=True, was_plain=True))
 
     async def fence(self, owner: OwnerMark, etag: str | None) -> None:
-        """Takes over the prefix and fences earlier generations, which makes the end offsets final."""
+        """Takes over the bucket's prefix for the restored cluster, so that the old cluster can upload no
+        more. The partitions' end offsets are final from then on.
+        """
         try:
             await self._store.put_if(OWNER_KEY, json.encode(owner), etag)
         except Conflict:

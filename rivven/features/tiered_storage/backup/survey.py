@@ -102,10 +102,14 @@ class BucketCheck:
             for folder, indexes in label.uploaded.items()
             for index in indexes
         }
-        """The folders of the partitions that must have a manifest head."""
+        """The bucket folders of the partitions that are known to have a manifest. A missing manifest there is
+        reported as a loss.
+        """
         self.findings: list[ObjectFinding] = []
         self.objects = self.bytes = self.unlisted = 0
-        """`unlisted` counts objects in no manifest: running or failed uploads, and pieces to be deleted."""
+        """The counts of checked objects and of their bytes. `unlisted` counts the objects that no manifest
+        names: running or failed uploads, and objects that wait for deletion.
+        """
 
     @contextmanager
     def _finding(self, key: str, topic: str = "") -> Iterator[None]:
@@ -183,7 +187,9 @@ class BucketCheck:
         offset: int = 0,
         go_on: Callable[[], bool] = lambda: True,
     ) -> int | None:
-        """Verifies the pieces from `offset` on. Returns the resume offset if `go_on` ended it early."""
+        """Verifies a partition's uploaded record objects from `offset` on. If the callback `go_on` ends the
+        check early, returns the offset at which to resume.
+        """
         spans: list[ManifestEntry] = [*archive.head.pages, *archive.head.pieces]
         listed: list[Piece] = []
         for span in spans:

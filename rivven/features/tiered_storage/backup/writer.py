@@ -300,8 +300,8 @@ class BackupWriter:
         return sealed + objects.tag_of(sealed, secret)
 
     async def _upload_metadata(self, secret: bytes, *, even_as_follower: bool) -> None:
-        """Uploads the metadata snapshot. A follower does so only if told to, and if the bucket's is too
-        old.
+        """Uploads a snapshot of the metadata to the backup. A node other than the controller does so only if
+        the caller asks for it, and the snapshot in the bucket is too old.
         """
         key, changes, needed = objects.snapshot_key(self._generation), self._changes, self._changed_index
         found, etag = await self._stored(key, SnapshotLabel)
