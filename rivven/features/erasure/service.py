@@ -158,7 +158,7 @@ class ErasureService:
             raise StorageFailed("this node cannot read the certificate; ask another one") from None
         if content is None or not all(_sees(call, call.stored(name)) for name in names):
             raise not_found(
-                "there is no such erasure order; if it is an old one,"
+                "there is no such order to erase records; if it is an old one,"
                 " ask a node that was in the cluster when it ended"
             )
         return Raw(content)
@@ -176,7 +176,7 @@ class ErasureService:
         order = self._family.orders.get(_key_of(call, call.path["id"]))
         if order is None or not seen(_sees(call, topic.name) for topic in order.topics):
             raise not_found(
-                "there is no such erasure order; if it is an old one,"
+                "there is no such order to erase records; if it is an old one,"
                 " ask a node that was in the cluster when it ended"
             )
         return order

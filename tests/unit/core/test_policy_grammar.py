@@ -53,7 +53,7 @@ def test_tenant_policy_becomes_a_permission_and_is_listed_as_it_was_written(
         ("stream.publish", "stream:acme/*/orders", "too wide"),
         ("stream.publish", "*", "kind of object"),
         ("stream.publish", "stream:acme/prod", "TENANT/NAMESPACE/NAME"),
-        ("stream.publish", "stream:acme/prod/a*b", "last \\*"),
+        ("stream.publish", "stream:acme/prod/a*b", "final \\*"),
         ("stream.subscribe", "group:acme/prod/a*b", "only stand at the end"),
         ("ns.manage", "namespace:acme", "TENANT/NAMESPACE"),
         ("tenant.manage", "tenant:acme/prod", "does not name"),

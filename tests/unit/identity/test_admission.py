@@ -45,7 +45,7 @@ def test_refused_connection_does_not_count_against_the_connection_limits() -> No
     assert door.connections == 1
     door.release("10.0.0.1")
     assert door.connections == 0
-    with pytest.raises(ValueError, match="no connection"):
+    with pytest.raises(ValueError, match="because none was admitted"):
         door.release("10.0.0.1")
 
 

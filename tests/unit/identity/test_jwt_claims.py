@@ -103,8 +103,8 @@ def test_claims_of_a_valid_jwt_are_read() -> None:
         ({"iat": NOW_S + 31}, "iat: 31 s in the future"),
         ({"iat": []}, "iat: the token's claim is not a number"),
         ({"cnf": {"jkt": "x"}}, "cnf: "),
-        ({"sub": None}, "sub: missing"),
-        ({"sub": ""}, "sub: missing"),
+        ({"sub": None}, "sub: the token's claim is missing"),
+        ({"sub": ""}, "sub: the token's claim is missing"),
         ({"sub": 7}, "sub: the token's claim is missing, or not a string"),
         ({"jti": 7}, "jti: the token's claim is not a string"),
     ],
@@ -178,7 +178,7 @@ def test_configured_jwt_claims_supply_the_name_and_the_groups() -> None:
     assert (found.name, found.groups, found.subject) == ("a@b.example", ("x", "y"), "alice")
     assert read_claims(good(email="a", groups="x"), issuer, NOW).groups == ("x",)
     assert read_claims(good(email="a"), issuer, NOW).groups == ()
-    with pytest.raises(ClaimRefused, match=r"^email: missing"):
+    with pytest.raises(ClaimRefused, match=r"^email: the token's claim is missing"):
         read_claims(good(), issuer, NOW)
     for wrong in (7, {"x": 1}, ["x", 7], [""]):
         with pytest.raises(ClaimRefused, match=r"^groups: "):

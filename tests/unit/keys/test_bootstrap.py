@@ -86,13 +86,19 @@ def test_master_key_file_of_another_cluster_or_key_provider_is_refused() -> None
 @pytest.mark.parametrize(
     ("content", "reason"),
     [
-        (b"", "is empty"),
-        (b"x", "is damaged"),
-        (b"[]", "is damaged"),
-        (b"{}", "is damaged"),
+        (b"", "the metadata key file is empty"),
+        (b"x", "the metadata key file is damaged"),
+        (b"[]", "the metadata key file is damaged"),
+        (b"{}", "the metadata key file is damaged"),
         (b'{"version": 2}', "the file has format 2, this version reads 1"),
-        (b'{"version": 1, "cluster": 3, "provider": "file", "kek": "k", "wrapped": ""}', "is damaged"),
-        (b'{"version": 1, "cluster": "c", "provider": "file", "kek": "k", "wrapped": "?"}', "is damaged"),
+        (
+            b'{"version": 1, "cluster": 3, "provider": "file", "kek": "k", "wrapped": ""}',
+            "the metadata key file is damaged",
+        ),
+        (
+            b'{"version": 1, "cluster": "c", "provider": "file", "kek": "k", "wrapped": "?"}',
+            "the metadata key file is damaged",
+        ),
     ],
 )
 def test_altered_master_key_file_is_refused_with_its_path_and_left_unchanged(

@@ -146,7 +146,7 @@ def test_avro_masking_passes_unmasked_strings_bytes_and_map_keys_to_the_text_sca
 )
 def test_primitive_avro_value_is_valid_but_has_no_field_to_mask(schema, payload):
     assert walk(walker(schema), payload) is None
-    with pytest.raises(NotUnderstood, match="lone"):
+    with pytest.raises(NotUnderstood, match="a single string or number"):
         walk(walker(schema, fields=("a",)), payload)
 
 

@@ -133,7 +133,7 @@ def test_crl_of_a_still_trusted_ca_may_not_disappear() -> None:
     first, second, moved = (kept.crl(extensions=[point(f"http://ca/{name}")]) for name in "abc")
     both = parse_crls(first + second, now_ms())
     check_kept(parse_crls(moved, now_ms()), parse_crls(first, now_ms()), [kept.certificate])
-    with pytest.raises(UnusableCrl, match="has 1 instead of 2 lists of CN=kept any more"):
+    with pytest.raises(UnusableCrl, match="has 1 instead of 2 lists of CN=kept, although"):
         check_kept(parse_crls(first, now_ms()), both, [kept.certificate])
     with pytest.raises(UnusableCrl, match="has no list of CN=other any more"):
         check_kept(after, before, [kept.certificate, other.certificate])
