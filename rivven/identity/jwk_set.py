@@ -80,8 +80,8 @@ class JwkSet:
         if not fitting:
             allowed = sorted({name for key in named for name in key.verifiers})
             raise NoMatchingKey(
-                f"alg: {algorithm} is not what the key is for,"
-                f" so the token cannot be verified ({', '.join(allowed)})"
+                f"alg: {algorithm} is not what the key is for ({', '.join(allowed)}),"
+                " so the token cannot be verified"
             )
         if len(fitting) == 1:
             return fitting[0]

@@ -222,7 +222,7 @@ class PayloadRules:
             if end - self._start > CHECKED_JSON_BYTES_MAX:
                 raise NotUnderstood(
                     "the payload is too large to validate against a JSON Schema:"
-                    f" the limit is {CHECKED_JSON_BYTES_MAX} bytes"
+                    f" it may have at most {CHECKED_JSON_BYTES_MAX} bytes"
                 )
             if check is None:
                 check = self._checkers[schema.id] = checker_of(schema.shape)

@@ -255,7 +255,7 @@ HOSTILE = {
     "errors without end": (three("? ;" * 20_000), "line 1"),
     "cycle": (three('import "a";', ("a", 'import "b";'), ("b", 'import "a";')), "a -> b -> a"),
     "pieces of a name": (three('import "google/type/date.proto" "x";'), "a single string literal"),
-    "half a character": (three("// \ud800"), "no valid"),
+    "half a character": (three("// \ud800"), "not a valid Protobuf schema"),
     "bad descriptor": (source(base64.b64encode(b"\x22\x05\x0a\x03a{b").decode()), "no valid name"),
     "no entry": (three("message A { option map_entry = true; }"), "not a valid map entry"),
 }

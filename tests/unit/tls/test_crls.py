@@ -135,5 +135,5 @@ def test_crl_of_a_still_trusted_ca_may_not_disappear() -> None:
     check_kept(parse_crls(moved, now_ms()), parse_crls(first, now_ms()), [kept.certificate])
     with pytest.raises(UnusableCrl, match="has 1 instead of 2 lists of CN=kept, although"):
         check_kept(parse_crls(first, now_ms()), both, [kept.certificate])
-    with pytest.raises(UnusableCrl, match="has no list of CN=other any more"):
+    with pytest.raises(UnusableCrl, match="has no list of CN=other, although"):
         check_kept(after, before, [kept.certificate, other.certificate])
