@@ -149,7 +149,7 @@ def load_table(path: str, payload: bytes, flags: int = 0) -> CheckpointTable:
             continue
         key = (UUID(bytes=fields[0]), fields[1])
         if key in table:
-            raise FramedFileDamaged(path, f"has two entries for partition {key[0]}-{key[1]}")
+            raise FramedFileDamaged(path, f"the checkpoint has two entries for partition {key[0]}-{key[1]}")
         table.put(key, CheckpointEntry(*fields[2:]))
     return table
 
@@ -628,12 +628,12 @@ def read_ends(files: Files, path: str) -> DurableEnds | None:
 def _checked(path: str, content: bytes) -> bytearray:
     """Check the header, and return the content without a partial last entry, which a crash may have left."""
     if len(content) < _head.size or content[:4] != ENDS_MAGIC:
-        raise FramedFileDamaged(path, f"does not begin with {ENDS_MAGIC!r}")
+        raise FramedFileDamaged(path, f"the file's header is cut short or does not begin with {ENDS_MAGIC!r}")
     version = _head.unpack_from(content)[1]
     if version > ENDS_VERSION:
         raise FormatTooNew(path, version, ENDS_VERSION)
     if version == 0:
-        raise FramedFileDamaged(path, "has the version 0, which no release writes")
+        raise FramedFileDamaged(path, "the file has format version 0, which no release writes")
     whole = (len(content) - _head.size) // END_ENTRY_BYTES * END_ENTRY_BYTES
     return bytearray(content[: _head.size + whole])
 

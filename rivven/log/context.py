@@ -304,7 +304,7 @@ class LogContext:
         if self.reserve is not None and self.reserve.full and path not in self.reserve.served:
             raise DiskFull
         if not internal:
-            raise StorageFailed("the disk is nearly full")
+            raise StorageFailed("records are refused, because the disk is nearly full")
 
     def refused(self, error: OSError, message: str = "the broker's disk refused the write") -> StorageFailed:
         """Return the error for a failed disk operation. A full disk also stops appends for a while."""
@@ -324,7 +324,7 @@ class LogContext:
     def seal_of(self, header: SegmentHeader) -> Seal:
         """Returns the header and cipher of a segment. Thread-safe. Raises KeyUnavailable, FrameRefused."""
         if self.keys is None:
-            raise KeyUnavailable("the records are encrypted, and this broker has no keys")
+            raise KeyUnavailable("the records are encrypted, and this broker has no keys to decrypt them")
         return Seal(header, self.keys.sealer(header))
 
     def only_sealed(self, topic_id: UUID) -> bool:

@@ -597,11 +597,12 @@ def _load_checkpoint(files: Files, path: str, present: Iterable[str]) -> tuple[C
         flags, payload = found
         table = load_table(name, payload, flags)
     except FormatTooNew as error:
-        raise DirectoryTooNew(error.message, "start the version of the broker that wrote it") from None
+        raise DirectoryTooNew(error.message, "start the version of the broker that wrote that file") from None
     except FramedFileDamaged as error:
         raise DirectoryRefused(
             error.message,
-            "remove the file: every log is then read from its start, which takes longer, and nothing is lost",
+            "remove the file log-checkpoint: every log is then read from its start, which takes longer,"
+            " and nothing is lost",
         ) from None
     clean = bool(flags & CLEAN_FLAG)
     if clean:
@@ -619,7 +620,10 @@ def _load_ends(files: Files, path: str, present: Iterable[str], *, logged: bool)
         return load_or_begin(files, name, _keys_of(present), logged=logged)
     except FormatTooNew as error:
         # The version has no checksum, so one flipped bit looks the same.
-        hint = f"start the version of the broker that wrote it. If no later one has run here, {removal_hint}"
+        hint = (
+            f"start the version of the broker that wrote that file. If no later one has run here,"
+            f" {removal_hint}"
+        )
         raise DirectoryTooNew(error.message, hint) from None
     except FramedFileDamaged as error:
         raise DirectoryRefused(error.message, removal_hint) from None
@@ -630,7 +634,7 @@ def _survey_wal(files: Files, path: str) -> wal_survey.WalSurvey | None:
     try:
         wal = wal_survey.survey(files, path)
     except FormatTooNew as error:
-        raise DirectoryTooNew(error.message, "start the version of the broker that wrote it") from None
+        raise DirectoryTooNew(error.message, "start the version of the broker that wrote that file") from None
     if wal is not None:
         wal_replay.refuse_if_damaged(wal)
     return wal

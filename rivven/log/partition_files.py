@@ -135,7 +135,7 @@ def notes_of(files: Files, plan: OpenPlan, names: list[str]) -> tuple[PartitionN
         raise PartitionDamaged(
             plan.directory,
             0,
-            "where the log starts is not known, as its checkpoint and its notes are gone; "
+            "the log start offset is not known, as the checkpoint and the file partition-notes are gone; "
             "name it with `rivven log repair --log-start`",
         )
     thinned = plan.compacted or was_thinned(names)

@@ -209,12 +209,14 @@ def encode(notes: PartitionNotes) -> bytes:
 def decode(path: str, payload: bytes) -> PartitionNotes:
     """Decode the payload of a `partition-notes` file. Raises FramedFileDamaged."""
     if len(payload) < _head.size:
-        raise FramedFileDamaged(path, "is too short to hold the partition's notes")
+        raise FramedFileDamaged(path, "the file partition-notes is too short to hold its header")
     log_start, gaps_from, reaches, given_up = _head.unpack_from(payload)
     middle = _head.size + reaches * _reach.size
     if len(payload) != middle + given_up * _given_up.size:
         raise FramedFileDamaged(
-            path, f"has the wrong size for {reaches} compacted segments and {given_up} lost ranges"
+            path,
+            f"the file's size does not fit the {reaches} compacted segments and {given_up} lost ranges"
+            " that its header announces",
         )
     return PartitionNotes(
         log_start,

@@ -129,12 +129,12 @@ class Producers:
             expected = 0
         if first != expected and first >= 0:  # The broker's own batches have no sequence.
             raise SequenceRefused(
-                f"producer {header.producer_id} sent sequence {first} where {expected} is next",
+                f"producer {header.producer_id} sent sequence {first}, but {expected} was expected",
                 ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER,
             )
         if self.transactions is not None and entry.in_transaction and not header.is_transactional:
             raise SequenceRefused(
-                f"producer {header.producer_id} sent a batch outside its open transaction",
+                f"producer {header.producer_id} sent a non-transactional batch while its transaction is open",
                 ErrorCode.INVALID_TXN_STATE,
             )
         return None
@@ -153,7 +153,7 @@ class Producers:
             raise _fenced(producer_id, epoch, entry)
         if marker.coordinator_epoch < (known := entry.transaction.coordinator_epoch):
             raise SequenceRefused(
-                f"transaction coordinator epoch {marker.coordinator_epoch} is fenced by {known}",
+                f"transaction coordinator epoch {marker.coordinator_epoch} is fenced by epoch {known}",
                 ErrorCode.TRANSACTION_COORDINATOR_FENCED,
             )
 
@@ -311,6 +311,6 @@ class Producers:
 
 def _fenced(producer_id: int, epoch: int, entry: ProducerEntry) -> SequenceRefused:
     return SequenceRefused(
-        f"epoch {epoch} of producer {producer_id} is fenced by {entry.epoch}",
+        f"epoch {epoch} of producer {producer_id} is fenced by epoch {entry.epoch}",
         ErrorCode.INVALID_PRODUCER_EPOCH,
     )

@@ -135,7 +135,8 @@ class _Recovery:
             raise PartitionDamaged(
                 path,
                 position,
-                f"the log ends at offset {log_end}, but everything below {durable_end} was durable",
+                f"the log ends at offset {log_end}, but everything below {durable_end} was durable,"
+                " so records are missing",
             )
         log_start = max(self._start, kept[0].base_offset if kept else 0)
         if log_start > log_end:  # With relaxed flushing, records were deleted beyond what survived the crash.

@@ -94,7 +94,7 @@ def read_batches(file: File, source: SourceSegment, position: int = 0) -> Iterat
         try:
             size = _stored_size(window, position - start, seal)
             if size > left:
-                raise CorruptBatch("a batch is cut short")
+                raise CorruptBatch("a batch is cut short by the end of the segment")
             if position + size > start + len(window):
                 window = memoryview(file.read(min(max(READ_BYTES, size), left), position))
                 start = position
@@ -147,7 +147,7 @@ def _checked(stored: memoryview, position: int, seal: Seal | None) -> tuple[memo
         batch = stored
     else:
         if not frame_intact(stored):
-            raise CorruptBatch("CRC-32C of the frame does not match")
+            raise CorruptBatch("the CRC-32C of an encrypted batch does not match its bytes")
         batch = memoryview(b"".join(open_frame(seal.sealer, seal.header, position, stored)))
     header = parse_header(batch)
     if not crc_matches(batch, 0, header):

@@ -119,7 +119,9 @@ def plain_target(path: str) -> TargetFields:
 
 def _required(keys: RewritingKeys | None, path: str) -> RewritingKeys:
     if keys is None:
-        raise KeyUnavailable(f"{path} needs a key, and this broker has no storage.encryption")
+        raise KeyUnavailable(
+            f"the segment {path} needs an encryption key, but storage.encryption is not configured"
+        )
     return keys
 
 

@@ -59,7 +59,9 @@ def _build(cache: FileCache, segment: Segment, interval: int) -> tuple[Segment, 
     index = shadow.index = SegmentIndex()
     for position, header in headers_from(cache, segment):
         if not 0 <= header.last_offset - segment.base_offset <= RELATIVE_OFFSET_MAX:
-            raise BatchDamaged(position, f"offset {header.base_offset} is outside its segment")
+            raise BatchDamaged(
+                position, f"the batch with offset {header.base_offset} is outside its segment's offset range"
+            )
         size = position + header.size_bytes + segment.overhead - shadow.end_position
         shadow.note(header.last_offset, size, header.max_timestamp, interval)
     shadow.finish_index()

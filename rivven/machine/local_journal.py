@@ -169,16 +169,17 @@ class LocalJournal(Journal):
         if version == PLAIN_VERSION:
             if self._was_sealed:
                 raise JournalCorrupt(
-                    f"{self._path}: is not encrypted, though it was before: was it replaced?"
+                    f"the journal {self._path} is not encrypted, though it was before:"
+                    " the file may have been replaced"
                 )
             return Plain()
         if version != SEALED_VERSION:
             raise JournalCorrupt(
-                f"{self._path}: position 4: written in format {version},"
+                f"{self._path}: position 4: the journal is written in format {version},"
                 f" this version reads up to {SEALED_VERSION}"
             )
         if self._key is None:
-            raise JournalCorrupt(f"{self._path}: is encrypted, and there is no key to decrypt it")
+            raise JournalCorrupt(f"the journal {self._path} is encrypted, and there is no key to decrypt it")
         try:
             return self._key.form_of(data)
         except (SealedHeaderRefused, FrameRefused) as error:
@@ -250,14 +251,17 @@ class LocalJournal(Journal):
             raise JournalFailed(self._failure.message)
         if self._form.exhausted:
             raise JournalFailed(
-                "the journal's key has reached its usage limit; retry when the journal is rewritten"
+                "the journal's encryption key has reached its usage limit; retry after the journal's"
+                " next compaction"
             )
         payload = payload_of(records)
         if (
             len(payload) > journal_frames.PAYLOAD_BYTES_MAX
             or self._pending_bytes + len(payload) > PENDING_BYTES_MAX
         ):
-            raise JournalFailed("the change is too large for the journal")
+            raise JournalFailed(
+                "the change is too large for the metadata journal, or too many changes are waiting"
+            )
         future: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         self._pending.append((payload, (records, future)))
         self._pending_bytes += len(payload)
@@ -489,6 +493,6 @@ def _write_all(file: File, data: bytes, position: int) -> None:
     while view:
         written = file.write((view,), position)
         if written <= 0:
-            raise OSError(errno.ENOSPC, "the write made no progress")
+            raise OSError(errno.ENOSPC, "a write to the journal's file made no progress")
         view = view[written:]
         position += written

@@ -211,7 +211,8 @@ class RaftMember:
         """
         if not voters or voters & learners or 0 in voters | learners:
             raise ValueError(
-                "a quorum needs a voter, no member may be both voter and learner, and ids must be above 0"
+                "the new quorum is invalid: it has no voter, a member that is both voter and learner,"
+                " or a member with id 0"
             )
         now = self.status()
         if not self._runner.leads or now.changing:
@@ -433,7 +434,7 @@ async def found(journal: LocalJournal, member_id: int, records: Iterable[Journal
     """
     try:
         if await quorum_journal.load(journal):
-            raise quorum_journal.corrupt("it is not empty, so this node already belongs to a quorum")
+            raise quorum_journal.corrupt("the journal is not empty, so this node already belongs to a quorum")
         for piece in quorum_journal.pieces(founded(member_id, await _encode(records))):
             await journal.append([piece])
     finally:

@@ -134,7 +134,7 @@ class ReplicatedRunner(Generic[M]):
         [(_, reply)] = outcome.replies
         data = payload_of([machine.encode(event) for event in outcome.events])
         if len(data) > ENTRY_BYTES_MAX:
-            raise JournalFailed("the change is too large for the journal")
+            raise JournalFailed("the metadata change is too large for the journal")
         # An event that cannot be applied must not reach the log, where it would stop every node.
         self._speculative = None
         for event in (*outcome.events, *outcome.volatile):
@@ -154,7 +154,7 @@ class ReplicatedRunner(Generic[M]):
             finally:
                 del self._watchers[event]
         if self.applied_index < index:
-            raise CommitUnknown("this node no longer follows the metadata")
+            raise CommitUnknown("this node has stopped replicating the cluster's metadata")
 
     # -- what the member calls -------------------------------------------------------------------------------
 
@@ -259,7 +259,7 @@ class ReplicatedRunner(Generic[M]):
         try:
             return tuple(event for event in map(self.committed.decode, records) if event is not None)
         except (ValueError, struct.error) as error:
-            raise JournalCorrupt(f"entry {index} of the metadata cannot be read: {error}") from error
+            raise JournalCorrupt(f"entry {index} of the metadata log cannot be read: {error}") from error
 
     def _advance(self, index: int) -> None:
         self.applied_index = index

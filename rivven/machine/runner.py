@@ -141,7 +141,7 @@ class Runner(Generic[M]):
         try:
             return self.committed.decode(record)
         except ValueError as error:
-            raise JournalCorrupt(f"{unit} {number} of the journal: {error}") from error
+            raise JournalCorrupt(f"{unit} {number} of the journal cannot be decoded: {error}") from error
 
     @property
     def deciding(self) -> M:

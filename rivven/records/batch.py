@@ -163,9 +163,9 @@ def parse_header(buf: BytesLike, pos: int = 0) -> BatchHeader:
         raise CorruptBatch("the data has fewer bytes than a batch header")
     header = _new_header(HEADER.unpack_from(buf, pos))
     if header[3] != MAGIC:
-        raise CorruptBatch(f"batch magic {header[3]} is not {MAGIC}")
+        raise CorruptBatch(f"the batch's magic byte (format version) is {header[3]} instead of {MAGIC}")
     if header[1] < HEADER_BYTES - _LENGTH_AFTER or header[1] > BATCH_BYTES_MAX - _LENGTH_AFTER:
-        raise CorruptBatch(f"batch length {header[1]} is impossible")
+        raise CorruptBatch(f"the batch length {header[1]} in a batch's header is impossible")
     if header[6] < 0 or header[12] < 0 or header[0] < 0:
         raise CountsImpossible("a batch has a negative base offset, last offset delta or record count")
     return header
@@ -212,7 +212,7 @@ def iterate_batches(buf: BytesLike) -> Iterator[tuple[int, BatchHeader]]:
         header = parse_header(buf, pos)
         size = header[1] + _LENGTH_AFTER
         if pos + size > end:
-            raise CorruptBatch("a batch is cut short")
+            raise CorruptBatch("a batch is cut short by the end of the data")
         yield pos, header
         pos += size
 

@@ -155,12 +155,12 @@ def _inflate_gzip(data: Buffer, limit: int) -> bytes:
         if room < 0:
             raise _too_large(limit)
         if not inflate.eof:
-            raise RecordsUnreadable("gzip: the data ends too early")
+            raise RecordsUnreadable("gzip: the compressed records end too early")
         parts.append(part)
         data = inflate.unused_data
         if not data:
             return b"".join(parts)
-    raise RecordsUnreadable(f"gzip: more than {GZIP_MEMBERS_MAX} members")
+    raise RecordsUnreadable(f"the batch consists of more than {GZIP_MEMBERS_MAX} concatenated gzip streams")
 
 
 def _compress_snappy(data: memoryview) -> bytes:
@@ -214,17 +214,17 @@ def _xerial_blocks(data: memoryview) -> list[memoryview]:
         try:
             (length,) = _int32.unpack_from(data, position)
         except struct_error:
-            raise RecordsUnreadable("snappy: the data ends too early") from None
+            raise RecordsUnreadable("snappy: the compressed records end too early") from None
         if length < 0 and bytes(data[position : position + len(_XERIAL_MAGIC)]) == _XERIAL_MAGIC:
             position += len(_XERIAL_HEADER)
             continue
         position += _int32.size
         if length < 0 or position + length > end:
-            raise RecordsUnreadable("snappy: a block does not fit its frame")
+            raise RecordsUnreadable("snappy: a block's length does not fit the compressed records")
         blocks.append(data[position : position + length])
         position += length
     if position != end:
-        raise RecordsUnreadable("snappy: the data ends too early")
+        raise RecordsUnreadable("snappy: the compressed records end too early")
     return blocks
 
 

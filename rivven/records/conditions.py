@@ -32,7 +32,10 @@ class FieldCondition:
         self._path = (text[: found.start()] if found else text).strip()
         self._operator, self._value = (found[0], text[found.end() :].strip()) if found else ("", "")
         if not self._path or (found and not self._value):
-            raise ValueError("write a field, one of = != < <= > >= ~, and a value, as in status = paid")
+            raise ValueError(
+                "the condition is incomplete: write a field, one of = != < <= > >= ~, and a value,"
+                " as in status = paid"
+            )
         with suppress(ValueError):
             self._value = json.loads(self._value) if self._value.startswith('"') else self._value
         self._number = _number(self._value)

@@ -82,7 +82,7 @@ def read_varint(data: bytes, position: int) -> tuple[int, int]:
                 return (raw >> 1) ^ -(raw & 1), at + 1
             shift += 7
     except IndexError:
-        raise RecordsUnreadable("the records end inside a number") from None
+        raise RecordsUnreadable("the batch's records are cut short in the middle of a varint") from None
     raise RecordsUnreadable("a number in the records is longer than 64 bits")
 
 
@@ -148,7 +148,7 @@ def spans(
                 (start, tail, end, timestamp_delta, offset_delta, key_start, key_end, value_start, value_end)
             )
     except IndexError:
-        raise RecordsUnreadable("the records end inside a record") from None
+        raise RecordsUnreadable("the batch's data ends in the middle of a record") from None
     if end != size:
         raise RecordsUnreadable("the batch has extra bytes after the last record")
 
@@ -164,7 +164,7 @@ def _nullable(body: bytes, position: int, end: int) -> tuple[int, int]:
     if length == -1:
         return -1, at
     if length < 0 or at + length > end:
-        raise RecordsUnreadable("a field's length does not fit its record")
+        raise RecordsUnreadable("the length of a key, value or header does not fit its record")
     return at, at + length
 
 
@@ -180,7 +180,7 @@ def check_headers(body: bytes, position: int, end: int) -> None:
                 raise RecordsUnreadable("a record has a header without a name")
             _, at = _nullable(body, at, end)
     except IndexError:
-        raise RecordsUnreadable("the records end inside a record") from None
+        raise RecordsUnreadable("the batch's data ends in the middle of a record") from None
     if at != end:
         raise RecordsUnreadable("there are extra bytes after a record's headers")
 

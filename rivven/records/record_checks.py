@@ -141,7 +141,8 @@ def check_records(
             in_sequence = False
             if header.record_count > RENUMBERED_RECORDS_MAX:
                 raise TooMuchWork(
-                    f"a batch of more than {RENUMBERED_RECORDS_MAX} records must number them 0, 1, 2, ..."
+                    f"the batch has more than {RENUMBERED_RECORDS_MAX} records, so their offset deltas"
+                    " must be 0, 1, 2, ..."
                 )
         reason = None
         if rules.keyed and span.key_start < 0:

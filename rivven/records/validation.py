@@ -121,7 +121,7 @@ def validate_produce(
     # Without idempotence sarama and kafkajs send a sequence and no producer id: it means nothing.
     if producer != -1 and (not 0 <= producer < LOCAL_PRODUCER_IDS or epoch < 0 or sequence < 0):
         if producer >= LOCAL_PRODUCER_IDS:
-            raise InvalidRecord(f"producer id {producer} is not one that this cluster gives out")
+            raise InvalidRecord(f"producer id {producer} is outside the range that this cluster assigns")
         raise InvalidRecord("the batch has a producer id without a valid epoch and sequence")
     return tuple.__new__(BatchHeader, fields)  # Skips the slow Python constructor.
 
@@ -130,7 +130,7 @@ def _refuse_framing(records: memoryview) -> NoReturn:
     """Raise the error that says why these bytes are not exactly one whole batch."""
     size = len(records)
     if size > 16 and records[16] != MAGIC:
-        raise InvalidRecord(f"record format {records[16]} is not accepted, only {MAGIC}")
+        raise InvalidRecord(f"record format version {records[16]} is not accepted, only version {MAGIC}")
     if size < HEADER_BYTES:
         raise InvalidRecord("a produce request needs exactly one record batch for each partition")
     try:
@@ -155,7 +155,7 @@ def _check_attributes(attributes: int, api_version: int) -> None:
     if attributes & CONTROL:
         raise InvalidRecord("a client must not write control batches")
     if attributes & ~TRANSACTIONAL != codec:
-        raise InvalidRecord(f"batch attributes {attributes:#x} are not for clients to set")
+        raise InvalidRecord(f"the batch attributes {attributes:#x} have a bit that clients must not set")
 
 
 def rules_for(config: TopicConfig, limits: RecordLimits | None, now_ms: int) -> RecordRules:

@@ -81,7 +81,7 @@ def compaction_clean(
     """Compacts a group of adjacent segments into the file `target`. Returns the fields of `Rewritten`."""
     running = _passes.get(tag)
     if running is None:
-        raise WorkerFailed("the worker that began this compaction is gone")
+        raise WorkerFailed("the worker process that began the compaction has exited")
     with running.timed() as compaction:
         return (*compaction.rewrite([SourceSegment(*fields) for fields in group], Target(*target)),)
 

@@ -321,7 +321,7 @@ class Reencryptor:
                 # The index is not saved yet, or retention removed the segment. The next round tries again.
                 continue
             if not log.context.accepting:
-                raise StorageFailed("the disk is nearly full")
+                raise StorageFailed("a segment cannot be re-encrypted, because the disk is nearly full")
             if not await self._rewrite(log, whole, header, progress):
                 return
 

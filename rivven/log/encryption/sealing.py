@@ -279,7 +279,10 @@ def parse_frame(content: Buffer, at: int) -> tuple[BatchHeader, int]:
         raise CorruptBatch(f"an encrypted batch has format {version}, this version reads {FORMAT_VERSION}")
     header = parse_header(content, at + _FRAME_HEADER_BYTES)
     if header.size_bytes + FRAME_OVERHEAD_BYTES != size:
-        raise CorruptBatch(f"an encrypted frame of {size} bytes claims a batch of {header.size_bytes} bytes")
+        raise CorruptBatch(
+            f"the frame of an encrypted batch has {size} bytes, which does not fit the {header.size_bytes}"
+            " bytes that its batch header states"
+        )
     return header, size
 
 

@@ -43,7 +43,10 @@ async def remove_leftovers(log: PartitionLog) -> None:
     if any(
         name not in bases and name not in spent and not _WITHOUT_RECORDS.fullmatch(name) for name in names
     ):
-        raise NotYet("the partition's directory has a temporary file, or a file that the broker did not make")
+        raise NotYet(
+            "the partition's directory has a temporary file, or a file that the broker did not make,"
+            " which may hold records that must be erased"
+        )
 
 
 def _remove(files: Files, directory: str, names: Collection[str]) -> None:

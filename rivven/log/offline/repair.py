@@ -210,7 +210,7 @@ class Repair:
             path, _, name = path.rpartition("/")
             self._segment = base_offset_of(name)
             if self._segment is None:
-                raise ValueError(f"{name}: not named like a segment (20 digits and .log)")
+                raise ValueError(f"{name}: the file is not named like a segment (20 digits and .log)")
         names = files.list(path)
         self._whole = IDENTITY_NAME in names
         if self._whole:
@@ -227,7 +227,7 @@ class Repair:
             parent, _, partition = path.rpartition("/")
             self._root, partitions = parent.rpartition("/")[0], [partition]
             if not files.exists(f"{self._root}/{IDENTITY_NAME}"):
-                raise ValueError(f"{path}: neither a data directory nor a partition in one")
+                raise ValueError(f"{path} is neither a data directory nor a partition's directory in one")
         self._partitions = [name for name in partitions if not name.endswith(".deleted")]
         self._log_start: int | None = None
         self._found: list[tuple[str, PartitionNotes, list[Loss]]] = []
@@ -344,7 +344,7 @@ class Repair:
             if log_start < 0:
                 first = min(bases, default=0)
                 raise ValueError(
-                    f"{directory}: where its log starts is not known; name it with --log-start"
+                    f"{directory}: the partition's log start offset is not known; name it with --log-start"
                     f" ({first} unless records were deleted later)"
                 )
             # The notes of gaps may be lost, and older versions wrote none.

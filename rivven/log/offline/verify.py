@@ -170,7 +170,7 @@ def base_of(path: str) -> int:
     """The base offset in the name of a segment file; raises ValueError."""
     base = base_offset_of(path.rpartition("/")[2])
     if base is None:
-        raise ValueError(f"{path}: not named like a segment (20 digits and .log)")
+        raise ValueError(f"{path}: the file is not named like a segment (20 digits and .log)")
     return base
 
 
