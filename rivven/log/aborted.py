@@ -1,6 +1,15 @@
 """The per-segment index of aborted transactions, and the lookup of those that a fetch must report. No I/O.
 
-An index holds only offsets, so it stays right when compaction or re-encryption replaces its segment.
+An aborted transaction's batches stay in the log, followed by its abort *marker*. A consumer that reads only
+committed records gets the list of aborted transactions with each fetch, and drops their batches itself.
+
+- `AbortedIndex` lists the transactions whose markers are in one segment. `transactions` fills it, and
+  `aborted_files` saves it. It holds only offsets, so it stays right when its segment is rewritten.
+- `AbortedBatches` finds the transaction of a batch, for code that must skip aborted records itself.
+- `fit_to_batches` corrects a fetch's list where markers are gone, because compaction has removed them or an
+  operator has *given them up* as lost in a repair.
+
+A range `start..end` includes `start`, but not `end`.
 """
 
 from __future__ import annotations
@@ -53,15 +62,18 @@ class AbortedIndex:
     longest: int = 0
     """The most offsets that one transaction in this index spans."""
     size: int = 0
+    """The length of the packed entries in bytes. `crc` is their checksum."""
     crc: int = 0
     entries: bytearray | None = field(default_factory=bytearray)
-    """The packed entries, or None while they are only in the file."""
+    """The packed aborted transactions, or None while they are only in the index's file."""
     saved: bool = False
+    """Whether the index's file has all entries, so that they may be dropped from memory."""
 
     @classmethod
     def of_summary(cls, payload: bytes, position: int) -> AbortedIndex:
         index = cls(*_summary.unpack_from(payload, position))
-        index.entries, index.saved = None, True
+        index.entries = None
+        index.saved = True
         return index
 
     @property
@@ -77,13 +89,18 @@ class AbortedIndex:
         assert self.entries is not None
         packed = _entry.pack(*aborted)
         self.entries += packed
-        self.size, self.crc, self.saved = len(self.entries), crc32c(packed, self.crc), False
+        self.size = len(self.entries)
+        self.crc = crc32c(packed, self.crc)
+        self.saved = False
         self.first_offset = min(self.first_offset, aborted.first_offset)
         self.last_marker = aborted.marker_offset
         self.longest = max(self.longest, aborted.marker_offset - aborted.first_offset)
 
     def replace(self, aborted: Sequence[Aborted]) -> None:
-        self.entries, self.size, self.crc, self.saved = bytearray(), 0, 0, False
+        self.entries = bytearray()
+        self.size = 0
+        self.crc = 0
+        self.saved = False
         for each in aborted:
             self.add(each)
 
@@ -143,7 +160,7 @@ def fit_to_batches(aborted: list[Aborted], buffers: list[BytesLike]) -> tuple[li
     before that producer's next batch.
     """
     batches, at = AbortedBatches(aborted), 0
-    named: list[Aborted] = []
+    listed: list[Aborted] = []
     # By producer: the offset of the marker that ends the transaction which was listed last.
     awaited: dict[int, int] = {}
     for number, buffer in enumerate(buffers):
@@ -152,13 +169,14 @@ def fit_to_batches(aborted: list[Aborted], buffers: list[BytesLike]) -> tuple[li
             producer_id, offset = header.producer_id, header.base_offset
             if producer_id not in awaited:
                 if found := batches.find(producer_id, offset):
-                    named.append(found)
+                    listed.append(found)
                     awaited[producer_id] = found.marker_offset
             elif offset == awaited[producer_id]:
                 del awaited[producer_id]
             elif offset > awaited[producer_id]:
-                return named, [*buffers[:number], buffer[:at]] if at else buffers[:number]
+                # The marker is gone. The consumer would drop this batch too, so the response ends before it.
+                return listed, [*buffers[:number], buffer[:at]] if at else buffers[:number]
             at += header.size_bytes
         # A decrypted batch's records may continue in the next buffer.
         at -= len(buffer)
-    return named, buffers
+    return listed, buffers

@@ -1,8 +1,12 @@
 """Reads, encodes and rebuilds the files `<base offset>.txnindex`, each of which lists a segment's aborted
 transactions. The calls block.
 
-A file is trusted only if it matches the summary that `AbortedIndex` keeps in memory. Otherwise the entries
-are rebuilt from the batches.
+Fetches need these lists, to tell consumers which batches to drop. The writer saves one when its segment is
+full, and at shutdown. Recovery and the reader load it when they need it.
+
+An `AbortedIndex` always keeps a *summary* in memory: its offsets, and the size and checksum of its *entries*,
+one for each transaction. The entries themselves may be only in the file. A file is trusted only if it matches
+the summary. Otherwise the entries are rebuilt from the batches, so a lost or outdated file only costs time.
 """
 
 from __future__ import annotations
@@ -47,6 +51,9 @@ def encode_index(directory: str, index: AbortedIndex) -> tuple[str, bytes]:
 
 
 def note_saved(producers: Producers, indexes: Sequence[AbortedIndex]) -> None:
+    """Notes that these indexes of aborted transactions are in their files, so that their entries may leave
+    memory.
+    """
     for index in indexes:
         index.saved = True
         producers.with_transactions().used(index)
@@ -59,8 +66,12 @@ def read_entries(files: Files, directory: str, index: AbortedIndex) -> bytearray
     with suppress(FramedFileDamaged):
         path = aborted_path(directory, index.base_offset)
         found = framed_file.read(files, path, ABORTED_MAGIC, ABORTED_VERSION)
-        if found is not None and len(found[1]) >= index.size and crc32c(found[1][: index.size]) == index.crc:
-            return bytearray(found[1][: index.size])
+        if found is None:
+            return None
+        _, payload = found
+        entries = payload[: index.size]
+        if len(entries) == index.size and crc32c(entries) == index.crc:
+            return bytearray(entries)
     return None
 
 
@@ -73,7 +84,8 @@ def rebuild_entries(
     start, end = index.first_offset, index.last_marker + 1
     directory = segments[0].data.path.rpartition("/")[0]
     _log.info("%s is rebuilt from the batches", aborted_path(directory, index.base_offset))
+    # Replaying the batches into a fresh producer state notes each aborted transaction, as appending them did.
     producers = Producers(1 << 16)
-    ProducerReplay(cache, notes, producers, start, 0).run(segments, end)
+    ProducerReplay(cache, notes, producers, start, now_ms=0).run(segments, end)
     indexes = producers.with_transactions().indexes
     return [each for found in indexes for each in found.between(index.first_marker, end)]

@@ -1,6 +1,8 @@
-"""Decodes a batch for a lookup by timestamp: small uncompressed ones inline, others in a worker process.
+"""Finds the record with a given timestamp inside one batch, without stalling the event loop.
 
-Implements `context.BatchOpener`.
+A log's time index leads only to a batch. To answer ListOffsets, `reader.LogReader` then needs that batch
+*opened*: decompressed and walked record by record, which can take long. The two classes here implement its
+interface for that, `context.BatchOpener`, and differ only in where the work runs.
 """
 
 from __future__ import annotations
@@ -14,6 +16,8 @@ from rivven.workers.threads import Threads, on_worker
 
 JOB = "first_offset_with_timestamp"
 OffsetAndTime = tuple[int, int] | None
+"""The offset and the timestamp of the record that a lookup by time has found, or None if no record matches.
+"""
 
 
 class WorkerBatchOpener:

@@ -1,7 +1,19 @@
-"""Finds the whole batches in a segment's bytes that make up a fetch response.
+"""Finds the whole batches in an unencrypted segment's bytes that make up a fetch response.
 
-The only I/O is the caller's `read` function. Only the header fields that locate the next batch are parsed,
-and the batches are returned exactly as stored.
+`reader` calls this for every fetch that its cache of recent batches cannot serve. The only I/O is the
+caller's `read` function. Only the header fields that locate the next batch are parsed. No CRC is checked, and
+the batches are returned exactly as stored.
+
+Terms
+-----
+- A *position* counts bytes in the segment's file. A *chunk* is what one call of `read` returns, and `at`
+  counts bytes in it.
+- A *span* is a range of the file that is sent to the socket without a copy (`file_spans.FileSpan`).
+- `indexed` is the last offset that an index entry claims for the batch at `position`, or -1 without an entry.
+  An index is only a hint, so that claim is checked before the position is trusted.
+
+A result of None means that this attempt cannot answer, and that the caller must take its slower path. A
+`SegmentRead` without a `result` means that the segment has no such batch.
 """
 
 from __future__ import annotations
@@ -36,10 +48,12 @@ class IndexWrong(Exception):
     """An index entry does not match its batch, so the index must be rebuilt from the batches."""
 
 
-_frame = Struct(">qi11xi")
-_FRAME_BYTES = _frame.size
+_locator = Struct(">qi11xi")
+"""The fields at a batch's start that locate it: base offset, batch length and last offset delta."""
+_LOCATOR_BYTES = _locator.size
 _MAGIC_AT, _MAGIC = 16, 2
 _LENGTH_AFTER = 12
+"""The bytes of a batch that its length field does not count: the base offset and that field itself."""
 _LENGTH_MIN = 49
 
 
@@ -83,26 +97,26 @@ class ReadRequest(NamedTuple):
 def read_batches(
     read: ReadChunk, position: int, end: int, request: ReadRequest, limit: int, indexed: int = -1
 ) -> SegmentRead | None:
-    """Read batches from the one containing or following `request.offset`, scanning forward from `position`.
+    """Reads batches for a fetch, from the one that contains or follows `request.offset`. It scans forward
+    from `position` up to `end`, and reads at most `limit` bytes at once.
 
-    `end` is where the segment's bytes end, `limit` the most to read at once, `indexed` the last offset of the
-    batch at `position` if an index said so (-1 otherwise). None when it would block, or need more than
-    `limit` for one batch. Raises BatchDamaged when there is no batch where one must be, IndexWrong when the
-    index is wrong.
+    `indexed` is the last offset of the batch at `position` if an index gave that position, and -1 otherwise.
+    Returns None if a read would block, or if one batch is larger than `limit`. Raises BatchDamaged if there
+    is no batch where one must be, and IndexWrong.
     """
     offset = request.offset
     chunk_bytes = max(request.max_bytes, READ_BYTES_MIN)
-    while position + _FRAME_BYTES <= end:
+    while position + _LOCATOR_BYTES <= end:
         chunk = read(min(chunk_bytes, end - position, limit), position)
-        if chunk is None or len(chunk) < _FRAME_BYTES:
+        if chunk is None or len(chunk) < _LOCATOR_BYTES:
             return None
         if indexed >= 0:
             _check_indexed(chunk, indexed)
             indexed = -1
         at = 0
         available = len(chunk)
-        while at + _FRAME_BYTES <= available:
-            base, length, delta = _frame.unpack_from(chunk, at)
+        while at + _LOCATOR_BYTES <= available:
+            base, length, delta = _locator.unpack_from(chunk, at)
             if length < _LENGTH_MIN:
                 raise BatchDamaged(position + at, f"the stored batch length {length} is impossible")
             if base + delta >= offset:
@@ -121,23 +135,27 @@ def find_span(
     indexed: int,
     span_of: Callable[[int, int], Buffer | None],
 ) -> SegmentRead | None:
-    """Like `read_batches`, but reads only headers and returns the `FileSpan` from `span_of(size, position)`.
+    """Finds the batches for a fetch by their headers alone, so that they can be sent from the file without a
+    copy. `span_of(size, position)` makes the `FileSpan` that stands in for their bytes.
 
-    Returns None, so that `read_batches` takes over, for few bytes, small batches, and uncached or bad data.
+    The other arguments are those of `read_batches`. Returns None, so that `read_batches` takes over, for few
+    bytes, small batches, and uncached or bad data.
     """
     offset, max_bytes, upper_bound, at_least_one = request
     if min(max_bytes, end - position) < SPAN_BYTES_MIN:
         return None
-    start, first_offset, next_offset, size = position, -1, -1, 0
+    start = position
+    first_offset = next_offset = -1  # They stay -1 until a batch is taken.
+    size = 0  # After the loop, this is the size of the batch that was not taken, if any.
     # Each header costs a system call, which must be paid for by the bytes of its batch. The first three are
     # free.
     paid_to = position - 3 * SPAN_BYTES_PER_BATCH
-    while position + _FRAME_BYTES <= end:
+    while position + _LOCATOR_BYTES <= end:
         paid_to += SPAN_BYTES_PER_BATCH
-        header = read(_FRAME_BYTES, position) if paid_to <= position else None
-        if header is None or len(header) < _FRAME_BYTES:
+        header = read(_LOCATOR_BYTES, position) if paid_to <= position else None
+        if header is None or len(header) < _LOCATOR_BYTES:
             return None
-        base, length, delta = _frame.unpack_from(header)
+        base, length, delta = _locator.unpack_from(header)
         size, last = length + _LENGTH_AFTER, base + delta
         if length < _LENGTH_MIN or position + size > end:
             return None
@@ -153,7 +171,9 @@ def find_span(
             if first_offset < 0:
                 first_offset = base
             next_offset = last + 1
-        position, size, indexed = position + size, 0, -1
+        position += size
+        size = 0
+        indexed = -1  # The index describes only the first batch.
     taken = position - start
     # The last byte is read, because the file may be shorter than it should be.
     if taken < SPAN_BYTES_MIN or not read(1, position - 1) or (span := span_of(taken, start)) is None:
@@ -162,7 +182,7 @@ def find_span(
 
 
 def _check_indexed(chunk: Buffer, last_offset: int) -> None:
-    base, length, delta = _frame.unpack_from(chunk)
+    base, length, delta = _locator.unpack_from(chunk)
     if base + delta != last_offset or length < _LENGTH_MIN or chunk[_MAGIC_AT] != _MAGIC:
         raise IndexWrong
 
@@ -171,7 +191,7 @@ def _take(
     read: ReadChunk, chunk: Buffer, at: int, chunk_position: int, request: ReadRequest, limit: int
 ) -> SegmentRead | None:
     """Take as many batches as fit, from position `at` in the chunk; at least one if requested."""
-    base, length, delta = _frame.unpack_from(chunk, at)
+    base, length, delta = _locator.unpack_from(chunk, at)
     size = length + _LENGTH_AFTER
     position = chunk_position + at
     _, max_bytes, upper_bound, at_least_one = request
@@ -186,8 +206,8 @@ def _take(
     stop = min(len(chunk), at + max(max_bytes, size))
     end = at + size
     next_offset = base + delta + 1
-    unpack, after = _frame.unpack_from, end
-    while end + _FRAME_BYTES <= stop:
+    unpack, after = _locator.unpack_from, end
+    while end + _LOCATOR_BYTES <= stop:
         following, length, delta = unpack(chunk, end)
         after = end + length + _LENGTH_AFTER
         if after > stop or following + delta >= upper_bound:
@@ -196,5 +216,6 @@ def _take(
             raise BatchDamaged(chunk_position + end, f"the stored batch length {length} is impossible")
         end = after
         next_offset = following + delta + 1
+    # `after - end` is the size of the batch that was not taken, or 0 if its header was not seen.
     taken = memoryview(chunk)[at:end]
     return SegmentRead(ReadResult([taken], end - at, base, next_offset, after - end), chunk_position + end)

@@ -1,5 +1,16 @@
 """The two files in which a log directory records how far each partition has come. Both are big endian.
 
+Terms
+-----
+- A *commit round* (or *group commit*) syncs the pending writes of the whole directory together, on the
+  *commit thread*. It calls each member's `begin_sync`, and later `synced` or `sync_failed`.
+- A log's *durable end* is the offset below which it is synced. Its *recovery point* is the offset below which
+  its indexes are synced too, so that recovery need not scan there.
+- The *write-ahead log* holds copies of recent appends, in numbered *frames*, which a start replays.
+- An *image* is a file's content in memory, and a *slot* is the position of one partition's entry in it.
+
+The files
+---------
 `log-checkpoint` is replaced as a whole, at most every CHECKPOINT_SECONDS unless somebody waits for it. It
 only limits how much a start must read, so a full disk leaves the old file and takes nothing offline. Log end,
 size and timestamp are trusted only after a clean shutdown. Each partition has 64 bytes::
@@ -109,7 +120,7 @@ class CheckpointTable:
         if slot is None:
             slot = self._free.pop() if self._free else self._grow()
             self._slots[key] = slot
-        fields = entry if self.replicated else entry[:-2]
+        fields = entry if self.replicated else entry[:-2]  # Version 1 lacks the last two fields.
         self.layout.pack_into(self._image, slot, key[0].bytes, key[1], *fields)
 
     def remove(self, key: PartitionKey) -> None:
@@ -144,13 +155,13 @@ def load_table(path: str, payload: bytes, flags: int = 0) -> CheckpointTable:
     table = CheckpointTable(replicated=bool(flags & REPLICATED_FLAG))
     if len(payload) % table.layout.size:
         raise FramedFileDamaged(path, "the checkpoint's last entry is cut short")
-    for fields in table.layout.iter_unpack(payload):
-        if fields[0] == bytes(16):
-            continue
-        key = (UUID(bytes=fields[0]), fields[1])
+    for topic_id, partition, *fields in table.layout.iter_unpack(payload):
+        if topic_id == bytes(16):
+            continue  # The slot is free.
+        key = (UUID(bytes=topic_id), partition)
         if key in table:
             raise FramedFileDamaged(path, f"the checkpoint has two entries for partition {key[0]}-{key[1]}")
-        table.put(key, CheckpointEntry(*fields[2:]))
+        table.put(key, CheckpointEntry(*fields))
     return table
 
 
@@ -206,7 +217,7 @@ class CheckpointManager:
         self._committer = committer
 
     def note(self, log: CheckpointedLog) -> None:
-        """Put the log's new position into the next checkpoint, unless the log is deleted."""
+        """Makes the next checkpoint record this log's current offsets, unless the log is deleted."""
         if log.deleted:
             return
         self.moved[log] = None
@@ -225,7 +236,9 @@ class CheckpointManager:
         self._changed = True
 
     async def save(self, log: CheckpointedLog | None = None) -> None:
-        """Wait until the entry is durable or the directory has failed. A full disk raises StorageFailed."""
+        """Waits until a checkpoint with the current entries, including that of `log`, is durable, or until
+        the directory has failed. A full disk raises StorageFailed.
+        """
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         if log is not None and not log.deleted:
             self.moved[log] = None
@@ -344,9 +357,11 @@ class MarkedLog(NamedTuple):
 
     log_id: bytes
     synced: int = 0
-    """At least the frames up to this number were synced."""
+    """The write-ahead log's frames were synced at least up to this number."""
     needless: int = 0
-    """Frames up to this number need no replay, because the segments that they were copied from are synced."""
+    """The write-ahead log's frames up to this number need no replay, because the segments that they were
+    copied from are synced.
+    """
 
 
 class Noted(NamedTuple):
@@ -477,7 +492,9 @@ class DurableEnds:
         return self._saving(self._freed)
 
     def removals_saved(self) -> None:
-        """Note that the job of `removals` has succeeded, and that nothing was removed meanwhile."""
+        """Notes that the removal of all deleted partitions' entries from `durable-ends` is durable. Call it
+        after the job of `removals` has succeeded, if nothing was removed meanwhile.
+        """
         self._freed.clear()
 
     def _saving(self, slots: Iterable[int]) -> Job:
@@ -626,7 +643,9 @@ def read_ends(files: Files, path: str) -> DurableEnds | None:
 
 
 def _checked(path: str, content: bytes) -> bytearray:
-    """Check the header, and return the content without a partial last entry, which a crash may have left."""
+    """Checks the header of the file `durable-ends`, and returns its content without a partial last entry,
+    which a crash may have left.
+    """
     if len(content) < _head.size or content[:4] != ENDS_MAGIC:
         raise FramedFileDamaged(path, f"the file's header is cut short or does not begin with {ENDS_MAGIC!r}")
     version = _head.unpack_from(content)[1]

@@ -1,6 +1,17 @@
-"""A clean shutdown syncs everything, saves indexes and producers, and marks the checkpoint as clean.
+"""Shuts a log directory down cleanly, so that the next start can trust its files instead of scanning them.
 
-The mark is written last. The next start then trusts the files instead of scanning them.
+`LogDirectory.close` calls `close_cleanly`, which takes these steps:
+
+1. Sync all logs, close the write-ahead log, and save the leader epochs.
+2. Write the files that are otherwise only in memory: the indexes of the newest segments, the indexes of
+   aborted transactions, and the producer snapshots.
+3. Replace the checkpoint, the file with each partition's offsets, by one that has the *clean flag*.
+
+The flag is written last, and only if all before has succeeded. After a crash or an error at any step, the
+next start therefore finds no flag, and recovers the logs as after any crash.
+
+A log is *loaded* once it has been used. The files of the other logs have not changed since the start. The
+*janitor* is the thread that runs slow file changes in order.
 """
 
 from __future__ import annotations
@@ -27,17 +38,19 @@ from rivven.workers.threads import on_worker
 _log = logging.getLogger("rivven.log")
 
 Saved = list[tuple[str, bytes]]
+"""The path and the content of each file that a clean shutdown has to write."""
 
 
 async def close_cleanly(
     context: LogContext,
-    keeper: CheckpointManager,
+    checkpoints: CheckpointManager,
     logs: Collection[PartitionLog],
     path: str,
     *,
     recovered: bool,
 ) -> None:
-    """Make everything durable, and write the clean mark only if everything could be saved.
+    """Makes all logs durable at shutdown, and flags the checkpoint as clean only if everything could be
+    saved.
 
     `recovered` is false while a log still waits for its recovery after a crash.
     """
@@ -50,24 +63,24 @@ async def close_cleanly(
     await context.wal.close()
     with suppress(DiskFull):
         await context.epoch_saver.flush()
-    clean = recovered and (
-        all(log.online and log.epochs_to_save() is None for log in logs) and context.committer.failure is None
-    )
+    all_saved = all(log.online and log.epochs_to_save() is None for log in logs)
+    clean = recovered and all_saved and context.committer.failure is None
     contents: Saved = []
     for log in logs:
         if log.online and log.loaded is not None:
             contents += _unsaved(log)
-            keeper.note(log)
-    keeper.close()
-    keeper.take_entries()
+            checkpoints.note(log)
+    checkpoints.close()
+    checkpoints.take_entries()
     job = partial(
-        _save, context.files, contents, f"{path}/{CHECKPOINT_NAME}", keeper.table.image(clean), path
+        _save, context.files, contents, f"{path}/{CHECKPOINT_NAME}", checkpoints.table.image(clean), path
     )
-    # Recovery may have put bytes aside since the last round. After a failure the ends could be too high.
-    note = context.durable_ends.take() if clean else None
+    # The file `durable-ends` also has the size of the bytes that recovery has cut off each log, which may
+    # not be written yet. After a failure it is left alone, because its offsets could claim too much.
+    write_ends = context.durable_ends.take() if clean else None
     try:
-        if note is not None:
-            await on_worker(context.threads, context.janitor, note)
+        if write_ends is not None:
+            await on_worker(context.threads, context.janitor, write_ends)
         await on_worker(context.threads, context.janitor, job)
     except OSError as error:
         _log.error("shutdown is not clean, the next start verifies the logs: %s", error)
@@ -79,8 +92,9 @@ def _unsaved(log: PartitionLog) -> Saved:
     assert loaded is not None
     log.oldest_timestamp = _oldest_timestamp(log)
     if not loaded.touched:
-        return []
+        return []  # The files of the last shutdown are still right.
     contents: Saved = []
+    # `finishing` has the full segments whose index files are not written yet.
     segments = [full.segment for full in loaded.finishing]
     if loaded.active.index:
         # A segment without an entry is shorter than an index interval, so it needs no index file.
@@ -95,8 +109,10 @@ def _unsaved(log: PartitionLog) -> Saved:
     indexes = unsaved_indexes(loaded.producers, log.log_end_offset)
     if transactions and transactions.open and not transactions.indexes:
         # If the snapshot gets lost, this empty file makes the next start look for the open transactions.
-        indexes = [AbortedIndex(loaded.active.base_offset, 0, 0, 0)]
+        indexes = [AbortedIndex(loaded.active.base_offset, first_offset=0, first_marker=0, last_marker=0)]
     contents += (encode_index(log.path, index) for index in indexes)
+    # Even an empty snapshot is written if there are earlier segments, because it must supersede their
+    # snapshots.
     if transactions or len(loaded.producers) or len(loaded.segments) > 1:
         path = segment_path(log.path, log.log_end_offset, "snapshot")
         contents.append((path, encode_snapshot(loaded.producers)))

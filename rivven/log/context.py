@@ -12,6 +12,15 @@ The event loop owns the logs' state. What may block goes to one of these threads
 | `readers`          | reads that miss the page cache, and recovery                      | no       |
 
 Code relies on that order: an empty job on a thread waits for all jobs that were submitted before it.
+
+Terms
+-----
+- A *commit round* (or *group commit*) syncs the pending writes of a whole data directory together, on the
+  *commit thread*. Rounds run one after the other.
+- *Sealed* means encrypted, and *plain* means not encrypted.
+- A file is *dirty* while it has unsynced bytes. It is *pinned* if it is kept open until its sync, so that the
+  sync reports any write error.
+- A *swap* replaces segments by a rewritten one. The *notes* are a partition's file `partition-notes`.
 """
 
 from __future__ import annotations
@@ -117,9 +126,11 @@ class LogLimits:
     """Segment files kept open in the cache. As many again may be open while dirty, and as many while being
     synced. The rest of RLIMIT_NOFILE is for connections."""
     thread_write_bytes: int = 64 << 10
-    """Amount from which the writer thread writes, not the loop. Measured while a disk was kept busy: the
-    longest write on the loop was 8 ms with this limit, 29 ms with 256 KiB, 109 ms without; throughput was
-    the same."""
+    """The size from which a write goes to the writer thread instead of running on the event loop.
+
+    Measured while a disk was kept busy: the longest write on the loop was 8 ms with this limit, 29 ms with
+    256 KiB, 109 ms without; throughput was the same.
+    """
     reader_threads: int = 4
     """Threads for reads that would block: enough to keep a disk's queue busy.
 
@@ -208,7 +219,7 @@ class LogContext:
         self.reserve = reserve
         """The disk space that is reserved for operations that free space, or None if there is no reserve."""
         self.pins_left = limits.open_files
-        """How many more dirty files may be kept open (`LoadedLog.dirty`)."""
+        """How many more files with unsynced bytes may be kept open until their sync."""
         self.threads = threads
         self.clock = clock
         self.committer = committer
@@ -235,12 +246,11 @@ class LogContext:
         self._closed = False
         self._unstoppable = Tasks()
         self.slow = False
-        """True for a while after writes have stalled the event loop.
-
-        The writer thread then does all writing.
-        """
+        """Whether the writer thread does all writing for a while, as writes have stalled the event loop."""
         self.watched_until = float("-inf")
-        """A write on the event loop that begins after this monotonic time must call `watch_writes` first."""
+        """The monotonic time until which the last reading of the thread's sleeps is recent enough to tell
+        whether a slow write has blocked. A later write on the event loop must call `watch_writes` first.
+        """
         self._blocked: int | None = None
         self._stalled = self._stalls_since = 0.0
         self._gathered: list[Callable[[], Job]] = []
@@ -297,9 +307,9 @@ class LogContext:
             self.threads.post(ended)
 
     def check_room(self, path: str, *, internal: bool) -> None:
-        """Check an append while disk space is low: internal ones pass, but on a full disk only audit lines.
+        """Decides whether an append may go on while disk space is low, and raises KAFKA_STORAGE_ERROR if not.
 
-        Raises KAFKA_STORAGE_ERROR.
+        The broker's `internal` appends pass. On a completely full disk, only those to the audit trail do.
         """
         if self.reserve is not None and self.reserve.full and path not in self.reserve.served:
             raise DiskFull

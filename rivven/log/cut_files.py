@@ -1,8 +1,14 @@
-"""Bytes that recovery or truncation cuts off a log are kept in `cut-<number>-<offset>-<position>.bin`.
+"""Keeps the bytes that recovery or a truncation removes from a log, in *cut files* beside its segments.
 
-The file holds the tail of a segment, after the header that a sealed segment needs for decryption. It is
-deleted with the topic or by an operator. The broker never reads it. In a cluster, where cuts are routine, it
-also goes with its segment, or when there are too many. All functions block.
+Those bytes may be records that somebody still wants, so they are saved durably before the log is cut. The
+broker never reads them again. A cut file is named `cut-<number>-<base offset>-<position>.bin`: a running
+number, the segment, and the position at which that was cut. It holds the tail of the segment, after the
+header that an encrypted segment needs for decryption.
+
+A cut file is deleted with its topic, by an erasure, or by an operator. In a cluster, where cuts are routine,
+it also goes with its segment, or when there are too many.
+
+All functions block. `names` is the caller's list of the directory's files, which they keep up to date.
 """
 
 from __future__ import annotations
@@ -72,19 +78,22 @@ def keeping_time(files: Files, path: str) -> Iterator[None]:
 
 
 def keep_tail(
-    files: Files, directory: str, names: list[str], source: File, base: int, position: int, header: int
+    files: Files, directory: str, names: list[str], source: File, base: int, position: int, header_bytes: int
 ) -> int:
-    """Durably copy a segment's first `header` bytes and its tail from `position` to a cut file. Returns the
-    tail's size. Raises OSError, for example on a full disk, and then removes the partial copy."""
+    """Durably copies a segment's encryption header (`header_bytes`, if any) and its tail from `position` to a
+    new `cut-*.bin` file, and returns the tail's size.
+
+    Raises OSError, for example on a full disk, and then removes the partial copy.
+    """
     end = source.size()
     if end <= position:
         return 0
     name = _next_name(names, base, position)
     target = files.open(f"{directory}/{name}", "new")
     try:
-        _copy(source, target, 0, header, 0)
+        _copy(source, target, 0, header_bytes, 0)
         for start in range(position, end, CHUNK_BYTES):
-            _copy(source, target, start, min(start + CHUNK_BYTES, end), position - header)
+            _copy(source, target, start, min(start + CHUNK_BYTES, end), position - header_bytes)
         target.sync()
     except OSError:
         files.remove(f"{directory}/{name}")
@@ -120,6 +129,7 @@ def _next_name(names: list[str], base: int, position: int) -> str:
 
 
 def _copy(source: File, target: File, start: int, end: int, shift: int) -> None:
+    """Copies the bytes from `start` to `end` of one file to another, where they lie `shift` bytes earlier."""
     data = memoryview(source.read(end - start, start))
     written = 0
     while written < len(data):

@@ -1,9 +1,24 @@
 """The background task that reads every log again, slowly, and checks checksums, offsets and epochs.
 
-Consumers get plain segments exactly as stored, and their clients may not check them. This task therefore
-looks for silent corruption. As at start-up, damage takes the partition offline and is reported with file and
-position. A pass may begin at any partition, because a broker that restarts often might never reach the last
-ones. This module does not decide how damage is repaired.
+Consumers get unencrypted segments exactly as stored, and their clients may not check them. This task
+therefore looks for silent corruption. As at start-up, damage takes the partition offline and is reported with
+file and position. This module does not decide how damage is repaired.
+
+The task runs on the event loop, and jobs (`damage_check_jobs`) do the reading.
+
+Terms
+-----
+- A *pass* checks all logs once. A *part* is as much of a segment as one job checks.
+- A log is *loaded* once its segments and producers are in memory. After a clean shutdown, only its first use
+  loads it.
+- A *suspect* is an unexpected leader epoch in one batch. It is damage unless the next batch has the same
+  epoch, so it is carried from part to part and from segment to segment.
+- The *notes* are the file `partition-notes`. It has the log start offset, and says which gaps in the offsets
+  are no damage: those that compaction left, and those that an operator has *given up* (accepted as lost).
+- A segment is *retired* once it has left its log, because it was deleted, replaced or truncated.
+
+Appends, retention, compaction and truncation go on during a pass. A file that one of them changes can look
+damaged, so a fault counts only if its segment is still unchanged afterwards (`_changed`).
 """
 
 from __future__ import annotations
@@ -14,15 +29,14 @@ from bisect import bisect_right
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any
 
 from rivven.clock import Clock
 from rivven.core.turns import pausing
 from rivven.errors import RivvenError
 from rivven.log import partition_notes
-from rivven.log.batch_order import Fault, Stray
+from rivven.log.batch_order import Fault, SuspectEpoch
 from rivven.log.compaction.compactor import Workers
-from rivven.log.damage_check_jobs import Order, Progress, check_batches
+from rivven.log.damage_check_jobs import Progress, SegmentCheck, check_batches
 from rivven.log.epoch_file import read_epochs
 from rivven.log.epochs import LeaderEpochs
 from rivven.log.files import Files
@@ -36,7 +50,9 @@ from rivven.log.store import LoadedLog
 from rivven.workers.threads import on_worker
 
 PART_BYTES = 8 << 20
-"""Bytes checked by one job. They take a few milliseconds in the worker that compaction also uses."""
+"""The bytes of a segment that one job checks for damage. They take a few milliseconds in the worker process
+that compaction also uses.
+"""
 PART_BYTES_MIN = 64 << 10
 SMALL_LOG_BYTES = 32 << 10
 """Logs up to this size are checked on a thread, in about a millisecond. A worker process takes 26 MB, which a
@@ -100,6 +116,7 @@ class LogChecker:
     async def check_all(self) -> None:
         """One pass over all logs."""
         logs = list(self._logs())
+        # A pass begins at any partition, or a broker that restarts often would never reach the last ones.
         first = self._clock.now_ms() % len(logs) if logs else 0
         async for log in pausing((*logs[first:], *logs[:first])):
             try:
@@ -116,90 +133,113 @@ class LogChecker:
             unloaded = await on_worker(log.context.threads, log.context.readers, read)
             # A fault found in this way is only a suspicion, and is checked again in the loaded log.
             if unloaded is None or await self._first_fault(log, unloaded):
-                log.usable()
+                log.usable()  # This loads the log.
         if log.loaded is not None and (fault := await self._first_fault(log, log.loaded)):
-            base, position, reason = fault
             self.totals.damaged += 1
-            log.take_offline(f"{segment_path(log.path, base)}, position {position}: {reason}")
+            path = segment_path(log.path, fault.base_offset)
+            log.take_offline(f"{path}, position {fault.position}: {fault.reason}")
 
     async def _first_fault(self, log: PartitionLog, state: LoadedLog | _Unloaded) -> Fault | None:
         """Returns the log's first damage. Damage in a segment that changed meanwhile does not count."""
-        stray: Stray | None = None
+        suspect: SuspectEpoch | None = None
         for segment in list(state.segments):
+            # If `state` is outdated, the log was loaded or truncated meanwhile.
             if log.deleted or not log.online or log.loaded not in (None, state):
                 return None
             try:
-                stray, fault = await self._check_segment(log, state, segment, stray)
+                checked = await self._check_segment(log, state, segment, suspect)
             except FileNotFoundError:
                 if not _changed(log, segment):
                     raise
-                fault = None
+                suspect = None
+                continue
             if _changed(log, segment):
-                stray = None
-            elif fault:
-                return fault
-        return None if stray is None else stray[1]
+                suspect = None
+            elif checked.fault is not None:
+                return checked.fault
+            else:
+                suspect = checked.suspect
+        # No later batch confirms the epoch of the last one.
+        return None if suspect is None else suspect.fault
 
     async def _check_segment(
-        self, log: PartitionLog, state: LoadedLog | _Unloaded, segment: Segment, stray: Stray | None
-    ) -> tuple[Stray | None, Fault | None]:
-        """Check one segment. Returns the leader epoch that the next batch must still confirm (`Stray`), and
-        the first damage.
-        """
+        self, log: PartitionLog, state: LoadedLog | _Unloaded, segment: Segment, suspect: SuspectEpoch | None
+    ) -> Progress:
+        """Checks one segment for damage at the allowed rate, until its end or its first fault."""
         context = log.context
-        end = segment.written_position
-        if not end:
-            return stray, None
-        if _changed(log, segment):
-            return None, None
-        order = _order_of(log, state, segment.base_offset)
-        closed = log.loaded is None or segment is not log.loaded.active
-        if segment.sealed is UNREAD:
+        base = segment.base_offset
+        progress = Progress(position=0, expected_offset=base, suspect=suspect)
+        if not segment.written_position or _changed(log, segment):
+            return progress
+        # The segment is described before the first await, so that its size, offsets and epochs agree.
+        check = _describe(log, state, segment, part_bytes=max(PART_BYTES_MIN, min(PART_BYTES, self._rate)))
+        if segment.sealed is UNREAD:  # Only the file's first bytes show whether it is encrypted.
             try:
                 await on_worker(context.threads, context.readers, lambda: learn(context.cache, segment))
             except BatchDamaged as damage:
-                return None, (segment.base_offset, damage.position, damage.reason)
-        size = max(PART_BYTES_MIN, min(PART_BYTES, self._rate))
-        fixed = end, segment.sealed is not None, segment.holes, order, size, closed
-        position, expected = segment.start, segment.base_offset
-        while position < end and not _changed(log, segment):
+                return progress._replace(fault=Fault(base, damage.position, damage.reason))
+            check = check._replace(sealed=segment.sealed is not None)
+        progress = progress._replace(position=segment.start)
+        while progress.position < check.end_position and not _changed(log, segment):
             started = self._clock.monotonic()
-            part = segment.data.path, (position, expected, stray), *fixed
-            (found, expected, stray), fault = await self._check_part(log, part)
-            if fault:
-                return None, fault
-            self.totals.bytes_read += found - position
+            position_before = progress.position
+            progress = await self._check_part(log, check, progress)
+            if progress.fault is not None:
+                break
+            checked_bytes = progress.position - position_before
+            self.totals.bytes_read += checked_bytes
             taken = self._clock.monotonic() - started
-            await self._pause(max(0.0, (found - position) / self._rate - taken))
-            position = found
-        return stray, None
+            await self._pause(max(0.0, checked_bytes / self._rate - taken))
+        return progress
 
-    async def _check_part(self, log: PartitionLog, part: tuple[Any, ...]) -> tuple[Progress, Fault | None]:
+    async def _check_part(self, log: PartitionLog, check: SegmentCheck, progress: Progress) -> Progress:
         context = log.context
+        arguments = tuple(check), progress.as_builtins()
         if log.size_bytes <= SMALL_LOG_BYTES:
-            check = partial(check_batches, context.files, *part)
-            return await on_worker(context.threads, context.readers, check)
-        found: tuple[Progress, Fault | None] = await self._workers.run("check_part", *part)
-        return found
+            job = partial(check_batches, context.files, *arguments)
+            result = await on_worker(context.threads, context.readers, job)
+        else:
+            result = await self._workers.run("check_part", *arguments)
+        return Progress.from_builtins(result)
 
 
 def _changed(log: PartitionLog, segment: Segment) -> bool:
-    """Whether the segment's file cannot be checked now: it is being replaced or cut, is gone, or offline."""
+    """Whether a segment's file cannot be checked for damage now, because the segment is being replaced or
+    truncated or is gone, or its log is offline.
+    """
     exchanging = log.loaded is not None and log.loaded.replacing and segment.data.pinned is not None
     return segment.retired or exchanging or log.truncating or log.deleted or not log.online
 
 
-def _order_of(log: PartitionLog, state: LoadedLog | _Unloaded, base: int) -> Order:
-    """What a job needs to check the offsets and epochs of the segment with this base offset."""
-    following = bisect_right(state.segments, base, key=lambda segment: segment.base_offset)
-    limit = state.segments[following].base_offset if following < len(state.segments) else log.log_end_offset
-    reaches = {base: limit} if base in state.notes.reaches else {}
+def _describe(
+    log: PartitionLog, state: LoadedLog | _Unloaded, segment: Segment, *, part_bytes: int
+) -> SegmentCheck:
+    """Collects what a job needs to check this segment for damage."""
+    base = segment.base_offset
+    following = bisect_right(state.segments, base, key=lambda each: each.base_offset)
+    end = state.segments[following].base_offset if following < len(state.segments) else log.log_end_offset
+    # `reaches` lists all segments that may have gaps. The job needs only this segment's entry.
+    reaches = {base: end} if base in state.notes.reaches else {}
     notes = replace(state.notes, log_start_offset=log.log_start_offset, reaches=reaches)
-    return base, limit, partition_notes.encode(notes), state.epochs.encode()
+    return SegmentCheck(
+        path=segment.data.path,
+        base_offset=base,
+        end_offset=end,
+        end_position=segment.written_position,
+        sealed=segment.sealed is not None,
+        holes=segment.holes,
+        encoded_notes=partition_notes.encode(notes),
+        encoded_epochs=state.epochs.encode(),
+        part_bytes=part_bytes,
+        # Consumers are likely to read the active segment, so its pages stay in the cache.
+        from_disk=log.loaded is None or segment is not log.loaded.active,
+    )
 
 
 def _read_unloaded(files: Files, plan: OpenPlan) -> _Unloaded | None:
-    """Read a cleanly closed log; None if its epochs must be rebuilt. Runs on a thread. Raises OSError."""
+    """Reads the segment list, `partition-notes` and leader epochs of a log that is not loaded. Returns None
+    if the epoch file is lost, which only loading the log repairs. Runs on a thread. Raises OSError.
+    """
     directory = plan.directory
     epochs = read_epochs(files, directory)
     if epochs is None and plan.saved.leader_epoch > 0:

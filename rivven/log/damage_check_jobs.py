@@ -1,60 +1,123 @@
-"""Checking a part of a segment's file for damage, as a job of a worker process."""
+"""The worker job that reads a part of a segment's file and looks for corruption.
+
+The broker rereads all logs slowly in the background (`damage_check.LogChecker`). It hands each segment to
+this module in *parts* of a few megabytes, so that it can limit the rate. Each batch of a part must match its
+checksum, follow the offsets of the batch before it, and have the leader epoch that the log expects.
+
+A job only reads, and keeps no state: it gets the `Progress` of the previous part and returns its own. It does
+not decide what damage means, because only the broker knows whether the file has changed meanwhile.
+
+Only built-in values can cross the pipe to a worker process. So the named values below travel as ordinary
+tuples, which `as_builtins` and `from_builtins` convert.
+"""
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, NamedTuple
 
 from rivven.log import partition_notes
-from rivven.log.batch_order import EpochCheck, Fault, Stray, offset_fault
+from rivven.log.batch_order import EpochCheck, Fault, SuspectEpoch, offset_fault
 from rivven.log.byte_source import FileSource
 from rivven.log.epochs import decode_epochs
 from rivven.log.files import Files, OsFiles
 from rivven.log.scanning import BatchDamaged, Hole, scan
 
-Order = tuple[int, int, bytes, bytes]
-"""What a job needs to check a segment's offsets and epochs: the offsets at which it begins and ends, and its
-log's encoded `partition-notes` and leader epochs.
-"""
-Progress = tuple[int, int, Stray | None]
-"""How far the check of a segment has come: the next file position, the offset that is expected there, and a
-leader epoch that the next batch must confirm.
-"""
+Builtins = tuple[Any, ...]
+"""The fields of a named tuple as an ordinary tuple, which can be sent to a worker process."""
 
 
-def check_part(*args: Any) -> tuple[Progress, Fault | None]:
-    """The worker job that checks a part of a segment's file for damage, with `check_batches`."""
-    return check_batches(OsFiles(), *args)
+class SegmentCheck(NamedTuple):
+    """Describes a segment that is checked for damage. It is the same for all parts of that segment."""
+
+    path: str
+    base_offset: int
+    end_offset: int
+    """The base offset of the next segment, or the log end offset. No batch may reach it."""
+    end_position: int
+    """The file position up to which the segment is checked. Later appends are left to the next check."""
+    sealed: bool
+    """Whether the segment is encrypted. Checking its checksums and headers needs no key."""
+    holes: tuple[Hole, ...]
+    """The damaged byte ranges that an operator has already accepted as lost. They are skipped."""
+    encoded_notes: bytes
+    """The log's `PartitionNotes`, which have its start offset and say which gaps in the offsets are legal."""
+    encoded_epochs: bytes
+    """The log's `LeaderEpochs`, which say which leader epoch each offset should have."""
+    part_bytes: int
+    """A job stops after the batch with which it has checked this many bytes."""
+    from_disk: bool
+    """Whether to drop the file's cached pages first, because they would hide damage on the disk."""
 
 
-def check_batches(
-    files: Files,
-    path: str,
-    progress: Progress,
-    end: int,
-    sealed: bool,
-    holes: tuple[Hole, ...],
-    order: Order,
-    size: int,
-    from_disk: bool,
-) -> tuple[Progress, Fault | None]:
-    """Check about `size` bytes of batches, at least one. Return where the next part begins, and the first
-    damage. `from_disk` bypasses the page cache. Raises OSError."""
-    position, expected, stray = progress
-    base, limit, encoded_notes, encoded_epochs = order
-    notes = partition_notes.decode(path, encoded_notes)
-    epochs = EpochCheck(decode_epochs(encoded_epochs), notes.log_start_offset, stray)
-    file = files.open(path, "read")
-    if from_disk:
-        file.forget_cached(position)
+class Progress(NamedTuple):
+    """How far the check of a segment for damage has come."""
+
+    position: int
+    """The file position of the next batch to check."""
+    expected_offset: int
+    """The offset after the last checked batch."""
+    suspect: SuspectEpoch | None
+    """An unexpected leader epoch in the last checked batch. The next batch shows whether it is damage."""
+    fault: Fault | None = None
+    """The first damage that was found. It ends the check."""
+
+    def as_builtins(self) -> Builtins:
+        return _without_names(self)
+
+    @classmethod
+    def from_builtins(cls, fields: Builtins) -> Progress:
+        position, expected_offset, suspect, fault = fields
+        if suspect is not None:
+            epoch, suspect_fault = suspect
+            suspect = SuspectEpoch(epoch, _fault_of(suspect_fault))
+        return cls(position, expected_offset, suspect, _fault_of(fault))
+
+
+def _without_names(value: tuple[Any, ...]) -> Builtins:
+    return tuple(_without_names(field) if isinstance(field, tuple) else field for field in value)
+
+
+def _fault_of(fields: Builtins | None) -> Fault | None:
+    return None if fields is None else Fault(*fields)
+
+
+def check_part(segment: Builtins, progress: Builtins) -> Builtins:
+    """The worker job that checks a part of a segment for damage: `check_batches` on the real file system."""
+    return check_batches(OsFiles(), segment, progress)
+
+
+def check_batches(files: Files, segment: Builtins, progress: Builtins) -> Builtins:
+    """Checks the next part of a segment for damage. Takes a `SegmentCheck` and a `Progress`, and returns the
+    new `Progress`, all as ordinary tuples. Raises OSError.
+    """
+    return _check(files, SegmentCheck(*segment), Progress.from_builtins(progress)).as_builtins()
+
+
+def _check(files: Files, segment: SegmentCheck, start: Progress) -> Progress:
+    notes = partition_notes.decode(segment.path, segment.encoded_notes)
+    epochs = EpochCheck(decode_epochs(segment.encoded_epochs), notes.log_start_offset, start.suspect)
+    file = files.open(segment.path, "read")
+    if segment.from_disk:
+        file.forget_cached(start.position)
+    base = segment.base_offset
+    expected = start.expected_offset
+    # `scan` verifies each batch's length and checksum, and raises BatchDamaged if one is wrong.
+    batches = scan(
+        FileSource(file), start.position, segment.end_position, sealed=segment.sealed, holes=segment.holes
+    )
     try:
-        for at, header, stored in scan(FileSource(file), position, end, sealed=sealed, holes=holes):
-            if reason := offset_fault(notes, base, expected, limit, header):
-                raise BatchDamaged(at, reason)
-            if fault := epochs.see(base, at, header, sealed):
-                return progress, fault
+        for position, header, stored in batches:
+            reason = offset_fault(
+                notes, header, segment_base=base, expected=expected, limit=segment.end_offset
+            )
+            if reason:
+                return start._replace(fault=Fault(base, position, reason))
+            if fault := epochs.check_next(base, position, header, sealed=segment.sealed):
+                return start._replace(fault=fault)
             expected = header.last_offset + 1
-            if at + len(stored) >= position + size:
-                return (at + len(stored), expected, epochs.stray), None
+            next_position = position + len(stored)
+            if next_position - start.position >= segment.part_bytes:
+                return Progress(next_position, expected, epochs.suspect)
     except BatchDamaged as damage:
-        return progress, (base, damage.position, damage.reason)
-    return (end, expected, epochs.stray), None
+        return start._replace(fault=Fault(base, damage.position, damage.reason))
+    return Progress(segment.end_position, expected, epochs.suspect)

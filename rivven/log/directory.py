@@ -3,6 +3,14 @@
 Partitions live in `partitions/<topic id>-<partition>`. Only the metadata knows the topics, so a partition is
 opened and removed only on request.
 
+Terms
+-----
+- The *checkpoint* is a file with each partition's offsets. Its *clean mark* says that the last shutdown was
+  clean. `durable-ends` is a file with the offset up to which each partition was synced.
+- A *commit round* syncs the pending writes of the whole directory together. The `committer` runs them.
+- The *write-ahead log* holds copies of recent appends, which a start replays. A *lap* is a numbered period of
+  it, and is *forgotten* once its copies are gone.
+
 Life of a directory
 -------------------
 1. `open` blocks. It takes the lock, reads the checkpoint, removes its clean mark, and replays the write-ahead
@@ -114,7 +122,7 @@ class LogDirectory:
         self._synced = state.synced
         self._context = context
         self.hot_memory = context.hot_memory
-        self._keeper = context.checkpoints
+        self._checkpoints = context.checkpoints
         self._lock = lock
         self._logs: dict[PartitionKey, PartitionLog] = {}
         self._present: set[str] = set(context.files.list(context.partitions_path))
@@ -129,8 +137,8 @@ class LogDirectory:
         self._deleted: dict[PartitionKey, PartitionLog | None] = {}
         """Deleted replicas that the disk or a thread may still refer to."""
         self._logged: dict[PartitionKey, int] = {}
-        """For each deleted partition whose records may still be in the write-ahead log: the newest lap
-        (period of that log) that has some.
+        """For each deleted partition whose records may still be in the write-ahead log: the number of the
+        newest period (lap) of that log that has some.
         """
         self._space = FreeSpaceWatch(context, path)
 
@@ -166,20 +174,21 @@ class LogDirectory:
         # The reserve is for freeing a full disk, so ordinary appends to segments must not use it up.
         records: Files = files
         if reserve is not None:
-            records, files = ReservedFiles(files, reserve, contents=False), ReservedFiles(files, reserve)
+            records = ReservedFiles(files, reserve, contents=False)
+            files = ReservedFiles(files, reserve)
         lock, state = _lock_and_read(files, path, node_id, cluster_id, entropy)
         events = NoEvents() if events is None else events
         if limits is None:
             limits = LogLimits()
         cache = FileCache(records, limits.open_files)
         files = SharingFiles(files, cache, one_disk=state.one_disk)
-        keeper = CheckpointManager(files, f"{path}/{CHECKPOINT_NAME}", threads, state.table)
+        checkpoints = CheckpointManager(files, f"{path}/{CHECKPOINT_NAME}", threads, state.table)
 
         def failed(error: OSError) -> None:
             directory._failed(error)
 
         committer = Committer(files, path, threads, failed, events.commit_round, state.ends, clock.monotonic)
-        keeper.attach(committer)
+        checkpoints.attach(committer)
         if opener is None:
             opener = ThreadBatchOpener(threads)
         context = LogContext(
@@ -191,7 +200,7 @@ class LogDirectory:
             limits,
             events,
             opener,
-            keeper,
+            checkpoints,
             cache,
             state.ends,
             keys,
@@ -215,7 +224,7 @@ class LogDirectory:
     def become_replicated(self) -> None:
         """Join a cluster: the controller assigns the epochs, and the checkpoint keeps high watermarks."""
         if not self._context.replicated:
-            self._keeper.table = self._keeper.table.for_member()
+            self._checkpoints.table = self._checkpoints.table.for_member()
             for log in self:
                 log.saved_high_watermark = log.durable_end
 
@@ -248,7 +257,7 @@ class LogDirectory:
 
     def stored(self) -> set[PartitionKey]:
         """The partitions that have any state in this directory, whether they are open or not."""
-        entries = (*self._keeper.table.keys(), *self._context.durable_ends.keys())
+        entries = (*self._checkpoints.table.keys(), *self._context.durable_ends.keys())
         return {*_keys_of(self._present), *entries, *self.damaged}
 
     def get(self, topic_id: UUID, partition: int) -> PartitionLog | None:
@@ -268,7 +277,7 @@ class LogDirectory:
     ) -> list[PartitionLog]:
         """Open several partitions of a topic. New ones share one commit round."""
         missing = [number for number in partitions if (topic_id, number) not in self._logs]
-        found: list[PartitionLog] = []
+        to_recover: list[PartitionLog] = []
         created = False
         if self._deleted and any((topic_id, number) in self._deleted for number in missing):
             await self.forget_deleted()
@@ -278,15 +287,15 @@ class LogDirectory:
         async for partition in pausing(missing):
             new = self._make_directory(topic_id, partition, config)
             created = created or new
-            saved = None if new else self._keeper.table.get((topic_id, partition))
+            saved = None if new else self._checkpoints.table.get((topic_id, partition))
             log = PartitionLog(self._context, topic_id, partition, config, saved or NEVER_SAVED)
             # Only a clean shutdown's checkpoint entry can be trusted without reading the files.
             if not new and (saved is None or not self.was_clean):
-                found.append(log)
+                to_recover.append(log)
             else:
                 self._logs[log.key] = log
-        for start in range(0, len(found), RECOVERIES_PER_JOB):
-            await self._recover(found[start : start + RECOVERIES_PER_JOB])
+        for start in range(0, len(to_recover), RECOVERIES_PER_JOB):
+            await self._recover(to_recover[start : start + RECOVERIES_PER_JOB])
         if created or self._names.new:  # `new` includes directories of an earlier call that failed.
             self.committer.mark_dirty(self._names)
             await self._names.durable(self._context)
@@ -326,7 +335,7 @@ class LogDirectory:
         # Each thread runs its jobs in order, so an empty job waits for all earlier ones.
         for worker in (context.writer, context.janitor):
             await on_worker(context.threads, worker, lambda: None)
-        await self._keeper.save()
+        await self._checkpoints.save()
         self._check_online()
         try:
             await on_worker(context.threads, self.committer.worker, context.durable_ends.removals())
@@ -377,10 +386,10 @@ class LogDirectory:
         if self._context.replicated:
             self._deleted[topic_id, partition] = log
         if log is not None:
-            self._keeper.forget(log)
+            self._checkpoints.forget(log)
             log.delete()
         else:
-            self._keeper.remove((topic_id, partition))
+            self._checkpoints.remove((topic_id, partition))
         name = f"{topic_id}-{partition}"
         self._context.durable_ends.remove((topic_id, partition))
         self._present.discard(name)
@@ -414,12 +423,12 @@ class LogDirectory:
         ids = set(known_ids)
         known = {str(topic_id) for topic_id in ids}
         names = self._present | {f"{key[0]}-{key[1]}" for key in self.damaged}
-        strangers = sorted(name for name in names if name.rpartition("-")[0] not in known)
+        orphans = sorted(name for name in names if name.rpartition("-")[0] not in known)
         # A crash between a deletion and the next checkpoint leaves entries that nothing else removes.
-        for gone in [key for key in self._keeper.table.keys() if key[0] not in ids]:  # noqa: SIM118
-            self._keeper.remove(gone)
+        for gone in [key for key in self._checkpoints.table.keys() if key[0] not in ids]:  # noqa: SIM118
+            self._checkpoints.remove(gone)
         self._context.durable_ends.retain_only(ids)
-        for name in strangers:
+        for name in orphans:
             topic_id, _, partition = name.rpartition("-")
             try:
                 key = UUID(topic_id), int(partition)
@@ -427,11 +436,11 @@ class LogDirectory:
                 continue  # The name is not a partition's, and foreign files are left alone.
             _log.info("removing %s: its topic is gone", name)
             await self.delete_partition(*key)
-        return strangers + [name for name in self._half_removed if name.rpartition("-")[0] not in known]
+        return orphans + [name for name in self._half_removed if name.rpartition("-")[0] not in known]
 
     async def _recover(self, logs: Sequence[PartitionLog]) -> None:
         """Recover logs after a crash, on one thread. A log that cannot be opened goes offline."""
-        context, table = self._context, self._keeper.table
+        context, table = self._context, self._checkpoints.table
         plans = [log.open_plan(table.get(log.key) or NEVER_SAVED, synced=self._synced) for log in logs]
 
         def job() -> list[OpenedPartition | Exception]:
@@ -448,7 +457,7 @@ class LogDirectory:
 
     def _adopt(self, log: PartitionLog, opened: OpenedPartition) -> None:
         log.adopt(opened)
-        self._keeper.note(log)
+        self._checkpoints.note(log)
         if opened.cut_bytes:
             self.cut_bytes += opened.cut_bytes
             self._context.events.recovery_cut(opened.cut_bytes)
@@ -466,7 +475,7 @@ class LogDirectory:
         if name in self._present:
             return False
         self._check_online()
-        if self._keeper.table.get((topic_id, partition)) is not None:
+        if self._checkpoints.table.get((topic_id, partition)) is not None:
             return False  # The partition existed before, so recovery reports what is missing.
         noted = self._context.durable_ends.get((topic_id, partition))
         if noted is not None and (noted.durable_end != 0 or self._context.replicated):
@@ -519,16 +528,16 @@ class LogDirectory:
 
         Without `clean`, nothing is flushed or saved, so the next start recovers as after a crash.
         """
-        self._keeper.close()
+        self._checkpoints.close()
         self._space.stop()
         await self._context.settled()
         try:
             if clean and self.online:
                 # A partition that is only in the checkpoint may be on a volume that is not mounted.
-                expected = (*_keys_of(self._present), *self._keeper.table.keys())
+                expected = (*_keys_of(self._present), *self._checkpoints.table.keys())
                 recovered = self.was_clean or all(key in self._logs for key in expected)
                 await closing.close_cleanly(
-                    self._context, self._keeper, self._logs.values(), self.path, recovered=recovered
+                    self._context, self._checkpoints, self._logs.values(), self.path, recovered=recovered
                 )
             else:
                 self._context.wal.stop()

@@ -1,7 +1,15 @@
-"""The file that keeps a partition's leader epochs, `leader-epochs`; a lost one is rebuilt from the batches.
-Blocking.
+"""Reads and writes a partition's file `leader-epochs`, and rebuilds a lost one from the batches.
 
-A partition whose epoch never rose has no such file: everything in it carries epoch 0.
+The file lists each leader epoch with the offset at which it begins. Recovery loads it when it opens a
+partition. A partition whose epoch never rose has no such file: all its batches carry epoch 0. So a missing
+file counts as lost only if something shows a higher epoch. The calls block.
+
+Terms
+-----
+- `saved` is the partition's entry in the checkpoint. It has the leader epoch of that moment, and the
+  *recovery point*: the offset below which all batches were synced by then.
+- `names` are the files in the partition's directory before recovery changed any.
+- A *cut file* keeps bytes that an earlier recovery removed from the log. That recovery has raised the epoch.
 """
 
 from __future__ import annotations
@@ -9,6 +17,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from typing import NamedTuple
 
 from rivven.errors import StorageFailed
 from rivven.log import framed_file
@@ -27,8 +36,15 @@ EPOCHS_NAME = "leader-epochs"
 _log = logging.getLogger("rivven.log")
 
 
+class _Entry(NamedTuple):
+    epoch: int
+    start_offset: int
+
+
 def read_epochs(files: Files, directory: str) -> LeaderEpochs | None:
-    """The epochs in the file, None if it is missing or damaged. Raises FormatTooNew and OSError."""
+    """Reads a partition's leader epochs from its file. Returns None if that is missing or damaged. Raises
+    FormatTooNew and OSError.
+    """
     with suppress(FramedFileDamaged, ValueError):
         found = framed_file.read(files, f"{directory}/{EPOCHS_NAME}", EPOCHS_MAGIC, EPOCHS_VERSION)
         if found is not None:
@@ -54,6 +70,7 @@ def load_epochs(
     if not (seen or saved.leader_epoch > 0 or EPOCHS_NAME in names):
         return LeaderEpochs()
     epochs = rebuild_epochs(_headers(cache, segments), saved, names)
+    # The checkpoint's epoch has no batch yet, so it begins at the log's end.
     if epochs.current < saved.leader_epoch:
         epochs.assign(saved.leader_epoch, _end_of(cache, segments))
     if epochs.current or EPOCHS_NAME in names:
@@ -63,7 +80,7 @@ def load_epochs(
 
 
 def save_epochs(files: Files, directory: str, epochs: LeaderEpochs) -> None:
-    """Replace the file durably. Raises OSError."""
+    """Durably replaces a partition's file `leader-epochs`. Raises OSError."""
     framed_file.replace(files, f"{directory}/{EPOCHS_NAME}", epochs_file(epochs))
 
 
@@ -80,31 +97,33 @@ def rebuild_epochs(headers: Iterable[BatchHeader], saved: CheckpointEntry, names
     had_file = saved.leader_epoch > 0 or EPOCHS_NAME in names
     # Without a trace of an epoch file, everything below the recovery point has epoch 0.
     since = 0 if had_file else saved.recovery_point
-    entries = [(0, 0)]
-    # `single` means that only one batch so far vouches for the newest entry.
-    first, single = None, False
+    entries = [_Entry(epoch=0, start_offset=0)]
+    first_offset = None
+    unconfirmed = False  # Whether only one batch so far has the epoch of the newest entry.
     for header in headers:
         epoch = header.leader_epoch
-        if first is None:
-            first = header.base_offset
+        if first_offset is None:
+            first_offset = header.base_offset
         if header.base_offset < since:
             continue
         # The same epoch confirms that entry. A plausible lower one shows that its batch was damaged.
-        if single and entries[-2][0] <= epoch <= entries[-1][0]:
-            single = False
-            if epoch < entries[-1][0]:
+        if unconfirmed and entries[-2].epoch <= epoch <= entries[-1].epoch:
+            unconfirmed = False
+            if epoch < entries[-1].epoch:
                 entries.pop()
-        if epoch > entries[-1][0]:
-            entries.append((epoch, header.base_offset))
-            single = True
-    epoch, start = entries[-1]
+        if epoch > entries[-1].epoch:
+            entries.append(_Entry(epoch, header.base_offset))
+            unconfirmed = True
+    newest = entries[-1]
     # Neither a later batch nor the checkpoint confirms the newest epoch.
-    if single and epoch > saved.leader_epoch:
+    if unconfirmed and newest.epoch > saved.leader_epoch:
         checkpoint_lost = saved.log_start_offset < 0
-        may_have_risen = had_file or checkpoint_lost or len(entries) > 2 or cut_names(names)
-        if start < saved.recovery_point or not may_have_risen:
+        rose_before = len(entries) > 2
+        may_have_risen = had_file or checkpoint_lost or rose_before or cut_names(names)
+        # The checkpoint would know an epoch that began below its recovery point.
+        if newest.start_offset < saved.recovery_point or not may_have_risen:
             entries.pop()
-    return LeaderEpochs([(0, first or 0), *entries[1:]])
+    return LeaderEpochs([(0, first_offset or 0), *entries[1:]])
 
 
 def _headers(cache: FileCache, segments: list[Segment]) -> Iterator[BatchHeader]:

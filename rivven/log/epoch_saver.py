@@ -1,7 +1,14 @@
 """Saves the leader epochs of replicated logs in the background. Many logs share the same two syncs.
 
-A new epoch is durable with its first batch, which carries it. The recovery point stays before that batch
-until the file `leader-epochs` has the epoch too, so recovery finds it in one or the other. No append waits.
+After a change of leaders, thousands of partitions may begin a new epoch at once. Each calls
+`EpochSaver.note`, and no append waits for its file `leader-epochs` to be replaced.
+
+That is safe because a new epoch is durable with its first batch, which carries it. Until the file has the
+epoch too, the log keeps its *recovery point*, the offset from which recovery scans, before that batch. So
+after a crash, recovery finds the epoch in one or the other.
+
+The files are written on the *commit thread*, between the *commit rounds* that sync appends. That thread also
+renames deleted partitions, so a save never writes into a directory that is just being renamed.
 """
 
 from __future__ import annotations
@@ -51,8 +58,10 @@ class EpochSaver:
         self._threads = threads
         self._committer = committer
         self._due: dict[EpochLog, None] = {}
+        """The logs whose leader epochs wait to be saved, in the order of their requests."""
         self._timer: Cancellable | None = None
         self._running: asyncio.Event | None = None
+        """An event that is set when the running save ends, or None while none is running."""
         self._disk_full = False
         self._closed = False
 
@@ -121,7 +130,8 @@ class EpochSaver:
         """Take a job's result. A full disk is tried again later, and any other error fails the directory."""
         self._running = None
         running.set()
-        was_full, self._disk_full = self._disk_full, error is not None and error.errno in NO_SPACE
+        was_full = self._disk_full
+        self._disk_full = error is not None and error.errno in NO_SPACE
         if error is None:
             for log, epochs in saving.items():
                 log.epochs_saved(epochs)

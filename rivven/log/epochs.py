@@ -1,8 +1,9 @@
 """Which leader epoch wrote which part of a log, and the answers OffsetForLeaderEpoch needs (KIP-101,
 KIP-320).
 
-Pure. An entry (epoch, start offset) says that batches from that offset on carry that epoch, until the next
-entry.
+Followers and consumers use these answers to find where their view of a log differs from the leader's. An
+*entry* (epoch, start offset) says that batches from that offset on carry that epoch, until the next entry.
+Nothing here does I/O: `epoch_file` stores the list.
 """
 
 from __future__ import annotations
@@ -19,7 +20,9 @@ _entry = Struct(">iq")
 
 
 class LeaderEpochs:
-    """Ascending epochs with strictly ascending start offsets. Never empty: a log begins with epoch 0 at 0."""
+    """The leader epochs of a log, each with the offset at which it begins. Both ascend strictly. The list is
+    never empty: a new log has epoch 0 at offset 0.
+    """
 
     __slots__ = ("_epochs", "_starts")
 
@@ -70,14 +73,14 @@ class LeaderEpochs:
         """Returns a copy in which `epoch` starts at the log end. Raises ValueError if the epoch is lower."""
         if epoch < 0:
             raise ValueError(f"leader epoch {epoch} is negative")
-        written = [entry for entry in self.entries if entry[1] < log_end_offset]
+        written = [(earlier, start) for earlier, start in self.entries if start < log_end_offset]
         return LeaderEpochs([*written, (epoch, log_end_offset)])
 
     def between(self, start: int, end: int) -> list[tuple[int, int]]:
         """The entries that begin at `start` or later, and before `end`."""
         if self._starts[-1] < start:
             return []
-        return [entry for entry in self.entries if start <= entry[1] < end]
+        return [(epoch, offset) for epoch, offset in self.entries if start <= offset < end]
 
     def epoch_for(self, offset: int) -> int:
         """The epoch a batch at `offset` carries (the first one for offsets before it)."""
@@ -90,6 +93,7 @@ class LeaderEpochs:
         if epoch < 0 or epoch > self._epochs[-1]:
             return UNKNOWN
         index = bisect_right(self._epochs, epoch)
+        # The epoch is older than all that are still listed, so it ended where the first of those begins.
         if index == 0:
             return epoch, self._starts[0]
         return self._epochs[index - 1], self._starts[index]

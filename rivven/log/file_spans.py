@@ -1,7 +1,13 @@
 """Zero-copy fetch: batches that stay in their file until a socket has room for them (ADR 0026).
 
-A span holds the open file, so it outlives the deletion or replacement of its segment. Its bytes lie below the
-high watermark and are never overwritten: a truncation that reaches them works on a copy (`truncation`).
+A *span* is a range of a segment's file. `reader.LogReader` puts one into a fetch response in place of the
+bytes, if those are in the page cache. The connection later consumes it from the front: with `send`
+(sendfile), or with `take` if it needs the bytes, as for TLS. If the pages have left the cache meanwhile, it
+calls `load`, which reads them on a thread, so that the event loop never waits for the disk.
+
+A span holds the open file (a `Loan` from the file cache), so it outlives the deletion or replacement of its
+segment. Its bytes lie below the high watermark and are never overwritten: a truncation that reaches them
+works on a copy (`truncation`).
 """
 
 from __future__ import annotations
@@ -33,9 +39,11 @@ class FileSpan:
         return self._size
 
     def send(self, socket: int) -> int:
-        """Send cached bytes from the span's start, drop them and return their count. After 0, call `load`.
+        """Sends bytes from the front of this file range to a socket, drops them from the range and returns
+        their count.
 
-        Raises BlockingIOError if the socket is full, and OSError.
+        0 means that they are not cached, and the caller must use `load`. Raises BlockingIOError if the socket
+        is full, and OSError.
         """
         sent = self._loan.file.send_cached(socket, self._size, self._position)
         self._position += sent

@@ -1,9 +1,17 @@
-"""Access to the file system: `Files` for names, `File` for bytes, and a bounded cache of open files.
+"""All access to the disk: `Files` for paths, `File` for bytes, and a bounded cache of open files.
 
-Everything that touches the disk goes through here, so that tests can crash, fill and break the disk
-(`rivven.testing.files`). An open file has no cursor and may be used from several threads. Every failure is an
-OSError, and the caller decides what it means. Because of the cache, ten thousand partitions need only a few
-descriptors. When the process runs out of them, cached files are closed and the call is tried again.
+Everything that touches the disk goes through these two interfaces, so that tests can crash, fill and break
+the disk (`rivven.testing.files`). An open file has no cursor and may be used from several threads. Every
+failure is an OSError, and the caller decides what it means.
+
+The module has four parts, in this order:
+
+1. The interfaces `File` and `Files`.
+2. `OsFile` and `OsFiles`, which implement them with system calls.
+3. `FileCache`, which keeps recently used files open, so that ten thousand partitions need only a few
+   descriptors. A `FileRef` names a file in it, and a `Loan` keeps one open for a response.
+4. Wrappers that each add one behaviour to other `Files`. `SyncGuardedFiles` reports every failed sync.
+   `SharingFiles` closes cached files when no descriptor is free, and `PatientFiles` also waits for one.
 """
 
 from __future__ import annotations
@@ -32,7 +40,9 @@ NO_SPACE = frozenset({errno.ENOSPC, errno.EDQUOT})
 """The errors of a write to a full disk. The disk is healthy and may have room again later."""
 
 _NOT_OPENED = frozenset({errno.ENOENT, errno.ENOTDIR, errno.EACCES})
-"""With these errors a directory was not opened, so no sync began. A deletion may just have renamed it."""
+"""The errors of a directory sync which mean that the directory could not be opened, so that no sync began and
+nothing was lost. A deletion may just have renamed it.
+"""
 
 T = TypeVar("T")
 
@@ -201,10 +211,15 @@ def load_page_check() -> Callable[[int, int, int], bool] | None:
     """
     if sys.platform != "linux" or sys.maxsize < 2**32:
         return None
-    library, address, number = ctypes.CDLL(None), ctypes.c_ssize_t, ctypes.c_int
-    map_file, mincore, unmap = library.mmap, library.mincore, library.munmap
-    map_file.argtypes, map_file.restype = (address, ctypes.c_size_t, *[number] * 3, ctypes.c_int64), address
-    mincore.argtypes, unmap.argtypes = (address, ctypes.c_size_t, ctypes.c_char_p), (address, ctypes.c_size_t)
+    library = ctypes.CDLL(None)
+    address = ctypes.c_ssize_t  # It is signed, so that MAP_FAILED reads as -1.
+    map_file = library.mmap
+    map_file.argtypes = (address, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_int64)
+    map_file.restype = address
+    mincore = library.mincore
+    mincore.argtypes = (address, ctypes.c_size_t, ctypes.c_char_p)
+    unmap = library.munmap
+    unmap.argtypes = (address, ctypes.c_size_t)
 
     def cached(fd: int, size: int, position: int) -> bool:
         before = position % mmap.PAGESIZE
@@ -212,6 +227,7 @@ def load_page_check() -> Callable[[int, int, int], bool] | None:
         start = map_file(0, size, 0, mmap.MAP_SHARED, fd, position - before)  # No access, so no page fault.
         if start == -1:
             return False
+        # mincore fills one byte for each page, which is 0 if the page is not cached.
         pages = (ctypes.c_char * (-(-size // mmap.PAGESIZE)))()
         failed = mincore(start, size, pages)
         unmap(start, size)
@@ -334,7 +350,7 @@ def start_write_back(files: Iterable[object]) -> None:
 
 
 def _calls(buffers: Sequence[Buffer]) -> Iterator[list[Buffer]]:
-    """Group the buffers into at most _CALL_BYTES per call, splitting large ones."""
+    """Groups the buffers of a write into system calls of at most `_CALL_BYTES`, splitting large buffers."""
     group: list[Buffer] = []
     room = _CALL_BYTES
     for buffer in buffers:
@@ -486,7 +502,7 @@ class FileCache:
         return len(self._open)
 
     def get(self, ref: FileRef, mode: OpenMode = "write") -> File:
-        """The open file; raises OSError when it cannot be opened."""
+        """Returns the open file for `ref`, and opens it if it is not cached. Raises OSError."""
         pinned = ref.pinned
         if pinned is not None:
             return pinned

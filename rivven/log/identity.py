@@ -1,6 +1,10 @@
 """The identity of a data directory: `identity.json`, its format version, and the lock on it.
 
-The functions block and run only at start-up. Each refusal is one line with a hint, printed before exit.
+The file names the cluster and the node that the directory belongs to. A start compares it with the
+configuration, so that a wrong volume is refused before anything is changed. The lock keeps a second broker,
+or an offline tool, from using the directory at the same time.
+
+The functions block. Each refusal (`DirectoryRefused`) is one line with a hint, printed before exit.
 """
 
 from __future__ import annotations
@@ -63,6 +67,7 @@ class DirectoryIdentity:
     node_id: int
     directory_id: UUID
     member: bool = False
+    """Whether the directory belongs to a member of a cluster, and not to a single node."""
 
 
 def lock_directory(files: Files, path: str) -> Lock:
@@ -149,7 +154,9 @@ def _make_with_parents(files: Files, path: str) -> None:
 
 
 def read_identity(files: Files, name: str) -> DirectoryIdentity | None:
-    """Read the file `name`, if it exists. Raises DirectoryRefused and OSError."""
+    """Reads a data directory's identity from the file `name`, or returns None if there is none. Raises
+    DirectoryRefused and OSError.
+    """
     if not files.exists(name):
         return None
     content = files.open(name, "read").read(IDENTITY_BYTES_MAX, 0)
@@ -167,7 +174,7 @@ def read_identity(files: Files, name: str) -> DirectoryIdentity | None:
             str(fields["cluster_id"]),
             int(fields["node_id"]),
             UUID(fields["directory_id"]),
-            version > SINGLE_FORMAT,
+            member=version > SINGLE_FORMAT,
         )
     except (ValueError, KeyError, TypeError) as error:
         raise DirectoryRefused(

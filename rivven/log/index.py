@@ -78,7 +78,9 @@ class SegmentIndex:
         return (self._times[at], self._time_offsets[at]) if at >= 0 else None
 
     def last_time(self) -> tuple[int, int] | None:
-        """(largest timestamp, relative last offset of its batch) as of the last entry."""
+        """Returns the last entry of the time index as (timestamp, relative last offset of its batch), or
+        None.
+        """
         if not self._times:
             return None
         return self._times[-1], self._time_offsets[-1]
@@ -95,7 +97,9 @@ class SegmentIndex:
         self._times, self._time_offsets = other._times, other._time_offsets
 
     def cut(self, position: int, relative_offset: int) -> None:
-        """Forget batches at or after `position`, whose offsets are `relative_offset` and more."""
+        """Drops the index entries of the batches at or after `position`, whose offsets are `relative_offset`
+        and more.
+        """
         at = bisect_left(self._positions, position)
         del self._offsets[at:], self._positions[at:]
         at = bisect_left(self._time_offsets, relative_offset)
@@ -116,6 +120,7 @@ class SegmentIndex:
         if _SWAP:
             times.byteswap()
             offsets.byteswap()
+        # Each entry is three words: the two halves of its timestamp, and its offset.
         halves = array("I", times.tobytes())
         words = array("I", bytes(TIME_ENTRY_BYTES * len(times)))
         words[0::3] = halves[0::2]

@@ -1,4 +1,10 @@
-"""The file system as the jobs of a worker process use it."""
+"""The file system as the jobs of a worker process use it: a failed sync is reported to the broker.
+
+The kernel reports a lost write only once, and after a failed sync the disk can no longer be trusted. So the
+broker must learn of one even if the job catches the error. The jobs of compaction, re-encryption and erasure
+wrap their files with `watched`. The worker process then answers with the first entry of `failed_syncs`,
+whatever the job itself has returned or raised.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,20 @@
-"""Lists the segments in a partition's directory in order, together with the partition's `partition-notes`
-file.
+"""The steps of opening a partition that are the same after a clean shutdown and after a crash.
 
-Opening a partition begins here, after a clean stop and after a crash. Interrupted file operations are
-finished first. The caller decides what damage means. The calls block: use them at start-up or on a thread.
+`recovery` calls them in this order, with an `OpenPlan`, and returns an `OpenedPartition`:
+
+1. `finish_pending` completes the file operations that a crash has interrupted.
+2. `notes_of` loads the notes.
+3. `find_segments` lists the segments.
+4. `add_active_segment` and `load_active` prepare the segment that takes the appends.
+
+The caller decides what damage means. The calls block.
+
+Terms
+-----
+- The *notes* are the file `partition-notes`. It has the log start offset, and says which gaps in the offsets
+  are no damage: those that compaction left, and those that an operator has *given up* (accepted as lost).
+- The *checkpoint* is the data directory's file with each partition's offsets. `saved` is an entry of it.
+- A *cut file* (`cut-*.bin`) keeps the bytes that recovery or a truncation has removed from a log's end.
 """
 
 from __future__ import annotations
@@ -35,9 +47,11 @@ ERASED_NAME = "erased"
 STALE_SUFFIXES = (".deleted", ".tmp")
 """The suffixes of files that an interrupted deletion or replacement leaves behind."""
 
-NEVER_SAVED = CheckpointEntry(0, 0, 0, 0, 0, -1)
+NEVER_SAVED = CheckpointEntry(
+    leader_epoch=0, log_start_offset=0, recovery_point=0, log_end_offset=0, size_bytes=0, oldest_timestamp=-1
+)
 """The entry for a new partition, which the checkpoint does not have yet."""
-UNKNOWN = CheckpointEntry(0, -1, 0, 0, 0, -1)
+UNKNOWN = NEVER_SAVED._replace(log_start_offset=-1)
 """The checkpoint entry of a partition whose checkpoint was lost. Only its file `partition-notes` then says
 where the log starts.
 """
@@ -138,6 +152,7 @@ def notes_of(files: Files, plan: OpenPlan, names: list[str]) -> tuple[PartitionN
             "the log start offset is not known, as the checkpoint and the file partition-notes are gone; "
             "name it with `rivven log repair --log-start`",
         )
+    # The gaps that compaction or an erasure has left are no longer known, so all up to the checkpoint pass.
     thinned = plan.compacted or was_thinned(names)
     gaps_noted_from = max(plan.saved.recovery_point, plan.saved.log_end_offset) if thinned else 0
     return PartitionNotes(max(0, plan.saved.log_start_offset), gaps_noted_from), False
@@ -187,6 +202,7 @@ def load_active(files: Files, cache: FileCache, segment: Segment, plan: OpenPlan
     except BatchDamaged as damage:
         raise PartitionDamaged(segment.data.path, damage.position, damage.reason) from None
     segment.max_timestamp = max(segment.max_timestamp, -1)
+    # The first batch tells the segment's age, for the next roll.
     for _, first in headers_from(cache, segment):
         segment.first_timestamp = first.max_timestamp
         segment.first_append_ms = min(first.max_timestamp, plan.now_ms)

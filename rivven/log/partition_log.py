@@ -1,6 +1,17 @@
-"""One partition's log: its on-disk state (`LogStore`), together with its writer and its reader.
+"""One partition's log, as the rest of the broker uses it: a `LogStore` with its writer and its reader.
 
-The log knows offsets, bytes and epochs. Callers authorize appends and validate batches beforehand.
+`LogDirectory` creates it. The log knows offsets, bytes and epochs. Callers authorize appends and validate
+batches beforehand. This file adds the operations that need both store and writer, mostly for the background
+tasks that rewrite segments. Everything runs on the event loop.
+
+Terms
+-----
+- To *roll* is to close the *active* segment, which takes the appends, and begin a new one. Only *closed*
+  segments can be rewritten.
+- A log is *loaded* once its first use has opened it. `usable` opens it, or raises if it is offline.
+- A segment is *cleanable* if compaction may rewrite it now.
+- `tombstones_end` is the offset below which compaction has dropped tombstones. In a cluster it rises with
+  each drop, and must not pass the high watermark.
 """
 
 from __future__ import annotations
@@ -48,8 +59,11 @@ class PartitionLog(LogStore):
         super().delete()
 
     async def close_segments(self, end: int) -> None:
-        """Lets `closed_segments` list the committed segments that begin below `end`, and rolls the log if the
-        active one does. Raises KAFKA_STORAGE_ERROR."""
+        """Makes the segments that begin below `end` ready to be rewritten, so that `closed_segments` lists
+        them once they are committed.
+
+        For that they must be closed and synced, and the checkpoint must say so. Raises KAFKA_STORAGE_ERROR.
+        """
         context = self.context
         if self.usable().active.base_offset < end:
             self.writer.roll(context.clock.now_ms())
@@ -94,12 +108,11 @@ class PartitionLog(LogStore):
                 return None
         bound = self._cleanable_end()
         segments = [segment for segment in self.closed_segments() if segment.end_offset <= bound]
-        if (
-            not segments
-            or loaded.replacing
-            or (self._needs_times() and self._learn_times(loaded, len(segments)))
-        ):
+        if not segments or loaded.replacing:
             return None
+        if self._needs_times() and self._learn_times(loaded, len(segments)):
+            return None  # The compaction lags cannot be judged until the timestamps are loaded.
+        # Compaction keeps each producer's last batch, and the log's, if only as empty ones.
         last_offsets = {
             producer_id: entry.batches[-1].last_offset if entry.batches else entry.last_offset
             for producer_id, entry in loaded.producers
@@ -109,6 +122,9 @@ class PartitionLog(LogStore):
         return CleanableView(self.path, tuple(segments), self.config, last_offsets)
 
     def _cleanable_end(self) -> int:
+        """Returns the offset that compaction must stay below: the last stable offset, the end of the uploaded
+        records of a tiered log, and the limit of a follower that is catching up.
+        """
         stable = self.stable_end(self.high_watermark())
         if self.remote_end is not None:  # A tombstone must reach the bucket before it is dropped.
             stable = min(stable, self.remote_end())

@@ -1,11 +1,16 @@
-"""The file `partition-notes` holds the facts about a partition that its segments do not show:
+"""The file `partition-notes` holds the facts about a partition that its segments do not show.
 
-- where the log starts: the checkpoint has it too, and either of them may get lost;
-- how far a compacted segment reaches, as its last records may be gone: any other gap in offsets is a loss;
-- what an operator has given up, because it was damaged: readers skip it.
+Recovery and the checks for damage take missing offsets for lost records, unless these *notes* explain them:
 
-The file is created empty with the directory, which means that there are no notes. Later it is a framed file,
-replaced as a whole. The caller decides what a gap or damage means. File access blocks.
+- The log start offset. The checkpoint has it too, and either of them may get lost.
+- The *reach* of each compacted segment: the offset up to which it covers the log. Such a segment may have
+  gaps between its batches, and after its last one up to its reach.
+- What an operator has *given up*, that is accepted as lost, with `rivven log repair`. Readers skip those
+  offsets. The damaged bytes stay in their segment, where they are called a *hole*.
+
+The file is created empty with the directory, which means that there are no notes. Later it has a checksum
+(`framed_file`) and is replaced as a whole, so a crash leaves the old notes or the new ones. `PartitionNotes`
+is immutable. The caller decides what a gap or damage means. File access blocks.
 """
 
 from __future__ import annotations
@@ -53,11 +58,17 @@ class GivenUp:
     first_offset: int
     next_offset: int
     check: int = 0
-    """CRC-32C of the first CHECKED_BYTES at `start`."""
+    """The CRC-32C of the first `CHECKED_BYTES` of a lost range. If it no longer matches, the segment was
+    rewritten, and these positions must not be skipped.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class PartitionNotes:
+    """The content of the file `partition-notes`: a log's start offset, and which gaps in its offsets are no
+    damage.
+    """
+
     log_start_offset: int = 0
     gaps_noted_from: int = 0
     """Offset gaps below this offset are accepted without an entry in `reaches`, because they come from
@@ -69,9 +80,10 @@ class PartitionNotes:
     given_up: tuple[GivenUp, ...] = ()
 
     def with_reach(self, base_offset: int, end_offset: int, present: Container[int] = ()) -> PartitionNotes:
-        """Returns notes in which one compacted segment covers these offsets and replaces the segments there.
+        """Returns a copy which records that one compacted segment covers these offsets, in place of the
+        segments that were there.
 
-        The entries of segments in `present` are kept, because the swap may still fail.
+        The entries of the segments in `present` are kept, because replacing them may still fail.
         """
         reaches = {
             base: end
@@ -103,6 +115,7 @@ class PartitionNotes:
         """Returns a copy for a log that may have been truncated, which permits no offset gap in later
         appends.
         """
+        # From the active segment on, old gaps stay permitted, but none after a segment's last batch.
         reaches = {base: end if base < active_base else base for base, end in self.reaches.items()}
         return dataclasses.replace(self, reaches=reaches, gaps_noted_from=min(self.gaps_noted_from, log_end))
 
@@ -140,7 +153,9 @@ class PartitionNotes:
         return following <= max(self.past_given_up(reach), self.gaps_noted_from)
 
     def holes_in(self, base_offset: int, file: File) -> tuple[Hole, ...]:
-        """The ranges to skip in a segment's file, in order. Raises OSError."""
+        """Returns the damaged byte ranges of a segment's file that readers must skip, in order. Raises
+        OSError.
+        """
         return tuple(
             sorted(
                 (part.start, part.end)
@@ -176,7 +191,10 @@ def load(files: Files, directory: str) -> PartitionNotes | None:
         return PartitionNotes()
     try:
         found = framed_file.read(files, path, NOTES_MAGIC, NOTES_VERSION)
-        return None if found is None else decode(path, found[1])
+        if found is None:
+            return None
+        _, payload = found
+        return decode(path, payload)
     except FramedFileDamaged as error:
         _log.error("%s", error)
         return None

@@ -1,4 +1,15 @@
-"""Rebuilds the state of producers and transactions from the stored batches. It blocks and needs no key."""
+"""Rebuilds the state of producers and transactions from the stored batches. It blocks and needs no key.
+
+A producer snapshot has that state at one offset. `producer_snapshots` replays the batches after it when a log
+is opened, and `aborted_files` replays some to rebuild a lost list of aborted transactions.
+
+A *marker* is the control batch that commits or aborts a transaction. A *gap* is a range of offsets without
+batches. If a transaction is open at a gap, its marker may have been there:
+
+- If an operator has *given up* the gap as lost (`notes.given_up`), the transaction counts as aborted.
+- Otherwise compaction or retention made the gap. If the transaction is known only from the snapshot, that
+  snapshot is `outdated`, and the caller must use another one or replay the whole log.
+"""
 
 from __future__ import annotations
 
@@ -32,6 +43,7 @@ class ProducerReplay:
         self._notes = notes
         self._producers = producers
         self._start = self._expected = start
+        """The offset after the last batch or gap that was replayed."""
         self._now_ms = now_ms
         self.outdated = False
         """True if compaction or retention may have removed the marker of a transaction open at `start`."""
@@ -63,6 +75,7 @@ class ProducerReplay:
         if header.is_control:
             marker = self._marker(segment, position, header)
             producers.record_marker(header, marker, base, segment.base_offset, self._now_ms)
+            # This call drops the ended transactions below the high watermark, which would otherwise pile up.
             producers.with_transactions().stable_end(high_watermark)
         else:
             producers.record(
@@ -71,10 +84,13 @@ class ProducerReplay:
 
     def _marker(self, segment: Segment, position: int, header: BatchHeader) -> Marker:
         """Read a marker and check its CRC, because one wrong bit would turn an abort into a commit."""
-        end, sealed = position + header.size_bytes + segment.overhead, segment.sealed is not None
-        return marker_in(*next(scan(segment.open(self._cache), position, end, sealed=sealed)), sealed)
+        end = position + header.size_bytes + segment.overhead
+        sealed = segment.sealed is not None
+        _, checked_header, stored = next(scan(segment.open(self._cache), position, end, sealed=sealed))
+        return marker_in(position, checked_header, stored, sealed)
 
     def _gap(self, segment: Segment, end: int) -> None:
+        """Deals with the transactions that are open where the offsets up to `end` have no batches."""
         start, self._expected = self._expected, end
         transactions = self._producers.transactions
         if transactions is None or not transactions.open:
@@ -89,4 +105,5 @@ class ProducerReplay:
             )
             self._producers.abort_all(start, segment.base_offset)
         elif next(iter(transactions.open.values())) < self._start:
+            # The oldest open transaction began before the replay, and may have ended in this gap.
             self.outdated = True

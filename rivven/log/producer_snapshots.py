@@ -1,7 +1,14 @@
-"""Producer snapshots: `<offset>.snapshot` holds the producer state below that offset. The calls block.
+"""Saves and restores producer snapshots: `<offset>.snapshot` holds the producer state below that offset.
 
-A snapshot is written at every roll and at shutdown. A snapshot beyond the log end is deleted, and a damaged
-one is ignored. The state after the newest usable snapshot is rebuilt from the batches.
+That state has each idempotent producer's last batches, its open transaction, and a summary of each *index of
+aborted transactions*, a file that lists those of one segment. The writer saves a snapshot at every *roll*
+(when it begins a new segment) and at shutdown. Recovery calls `restore_producers`. The calls block.
+
+A snapshot only saves time, because the state can be *replayed* from the batches. One beyond the log end is
+deleted, and a damaged one is ignored. The batches after the newest usable snapshot are replayed.
+
+A *tiered* log is the exception. It deletes local segments once they are uploaded, and cannot replay those. So
+it keeps a snapshot for each segment, and makes each durable.
 """
 
 from __future__ import annotations
@@ -41,9 +48,11 @@ def restore_producers(
     *,
     clean: bool,
 ) -> Producers:
-    """Producer state as of `log_end`. Raises StorageFailed and OSError.
+    """Restores the state of a log's producers at `log_end`, from the newest usable snapshot and the batches
+    after it. Raises StorageFailed and OSError.
 
-    After a clean stop, a log without a snapshot and without an index of aborts has no producers.
+    After a `clean` stop, a log without a snapshot and without an index of aborted transactions has no
+    producers.
     """
     offsets = snapshot_offsets(names)
     indexed = {base for name in names if (base := base_offset_of(name, ABORTED_SUFFIX)) is not None}
@@ -129,8 +138,9 @@ def read_snapshot(files: Files, path: str, producers_max: int) -> Producers | No
     found = framed_file.read(files, path, SNAPSHOT_MAGIC, SNAPSHOT_VERSION)
     if found is None:
         return None
+    flags, payload = found
     producers = Producers(producers_max)
-    producers.restore(found[1], found[0])
+    producers.restore(payload, flags)
     return producers
 
 
@@ -154,7 +164,9 @@ def _replay(
     start: int,
     log_end: int,
 ) -> bool:
-    """Add the batches from offset `start` on. False if the log no longer fits the state at that offset."""
+    """Brings the producer state of offset `start` up to the log's end by replaying the batches. Returns False
+    if that state cannot be used, because the marker of one of its open transactions may be gone.
+    """
     if transactions := producers.transactions:
         transactions.forget_below(segments[0].base_offset)
         for newest in transactions.indexes[-1:]:  # The newest index may grow, so it must be in memory.
@@ -162,6 +174,7 @@ def _replay(
             if newest.entries is None:
                 newest.replace(aborted_files.rebuild_entries(cache, notes, segments, newest))
     replay = ProducerReplay(cache, notes, producers, start, plan.now_ms)
+    # On a single node, all that has survived is committed.
     committed = plan.saved.high_watermark if plan.replicated else log_end
     for segment, following in pairwise(segments):
         if following.base_offset > start:
@@ -169,7 +182,9 @@ def _replay(
             _save_indexes(files, plan.directory, producers, following.base_offset)
             if plan.tiered and not replay.outdated:  # The crash lost this roll's snapshot.
                 with suppress(OSError):
-                    save_snapshot(files, plan.directory, following.base_offset, encode_snapshot(producers), 0)
+                    save_snapshot(
+                        files, plan.directory, following.base_offset, encode_snapshot(producers), keep_from=0
+                    )
     replay.run(segments[-1:], log_end, committed)
     return not replay.outdated
 

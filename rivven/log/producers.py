@@ -6,6 +6,10 @@ A producer with an open transaction is never forgotten.
 
 A node may hold millions of entries. They contain only numbers, so they are hidden from the garbage collector,
 which would otherwise stop the event loop for seconds to search them.
+
+The writer calls `check` before each append and `record` after it. A *marker* is the control batch that ends a
+transaction. A producer or coordinator is *fenced* once one with a higher epoch has written. A *snapshot* is
+this state in a file (`producer_snapshots`).
 """
 
 from __future__ import annotations
@@ -88,7 +92,9 @@ class SequenceRefused(RivvenError):
 
 
 class Producers:
-    """Producer id -> entry, least recently active first. At most `maximum` ids; the oldest is evicted."""
+    """The state of a partition's idempotent producers by producer id, the least recently active first. Beyond
+    `maximum` ids, the first one without an open transaction is evicted.
+    """
 
     __slots__ = ("_entries", "maximum", "transactions")
 
@@ -115,7 +121,7 @@ class Producers:
         """Returns the original of a duplicate batch, or None for a new batch. Raises SequenceRefused."""
         entry = self._entries.get(header.producer_id)
         if entry is None:
-            return None
+            return None  # The producer is new or was forgotten, so any sequence is accepted.
         first = header.base_sequence
         if header.producer_epoch == entry.epoch and (batches := entry.batches):
             expected = (batches[-1].last_sequence + 1) & _SEQUENCE_MASK
@@ -126,6 +132,7 @@ class Producers:
         elif header.producer_epoch < entry.epoch:
             raise _fenced(header.producer_id, header.producer_epoch, entry)
         else:
+            # A new epoch, or one without a batch so far, begins at sequence 0.
             expected = 0
         if first != expected and first >= 0:  # The broker's own batches have no sequence.
             raise SequenceRefused(
@@ -212,6 +219,7 @@ class Producers:
             self._entries[producer_id] = replace(old, transaction=replace(old.transaction, first_offset=-1))
 
     def _make_room(self) -> None:
+        """Evicts the least recently active producers without an open transaction, so that one more fits."""
         kept = len(self.transactions.open) if self.transactions else 0
         while len(self._entries) >= max(self.maximum, kept + 1):
             del self._entries[next(key for key, entry in self._entries.items() if not entry.in_transaction)]

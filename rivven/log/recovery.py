@@ -1,25 +1,46 @@
-"""Opening a partition's directory after a clean shutdown (`open_clean`) or after a crash (`recover`).
+"""Opens a partition's directory after a clean shutdown (`open_clean`) or after a crash (`recover`).
 
-Every commit round records the durable end. Bytes below it were synced and may be acknowledged, so damage or
-loss there takes the partition offline and is reported with file and position. From the durable end on, the
-log is cut at the first batch that is incomplete, damaged or out of order, even if valid ones follow, because
-pages reach the disk in any order. The cut bytes are kept beside the log, and the leader epoch rises. If the
-durable end is lost, every whole batch counts as durable. Below the recovery point only the end of each
-segment is read, which must meet the next segment. Scanned segments get new indexes. Sealed segments are
-walked by frame lengths and checksums, without a key. The calls block, so they run at start-up or on a thread.
+`directory` calls `recover` on a thread, and so does a truncation. `store` calls `open_clean` at a log's first
+use. The calls block.
 
-In a cluster the epoch does not rise here, because the controller begins a new one after every start.
+Terms
+-----
+- The *durable end* is the offset below which a log was synced, so that its records may have been
+  acknowledged.
+- The *recovery point* is the offset in the checkpoint below which recovery need not scan the log.
+- The *notes* are the file `partition-notes`. It has the log start offset, and says which gaps in the offsets
+  are no damage: those that compaction left, and those that an operator has *given up* (accepted as lost).
+- A *cut file* (`cut-*.bin`) keeps the bytes that recovery or a truncation has removed from a log's end.
+- *Sealed* means encrypted, and *plain* means not encrypted. A sealed segment has a header, and then one
+  *frame* for each batch. A batch's offsets and size can be read without the key.
+
+What recovery does
+------------------
+1. Below the recovery point only the end of each segment is read, which must meet the next segment.
+2. The other segments are scanned batch by batch, and get new indexes.
+3. Damage or loss below the durable end raises PartitionDamaged, with file and position. The partition then
+   goes offline, because acknowledged records must not vanish silently.
+4. From the durable end on, the log is cut at the first batch that is incomplete, damaged or out of order,
+   even if valid ones follow, because pages reach the disk in any order.
+5. The notes and leader epochs are fitted to the log's end, and the producers' state is restored.
+
+If the durable end is lost, every whole batch counts as durable.
+
+A crash during recovery is safe. The removed bytes are kept in a cut file, and the leader epoch rises durably
+before the cut, which tells consumers that the offsets will be used again. In a cluster the epoch does not
+rise here, because the controller begins a new one after every start.
 """
 
 from __future__ import annotations
 
 import contextlib
 import logging
+from dataclasses import dataclass
 from struct import Struct
 
 from rivven.log import partition_notes
 from rivven.log.aborted_files import unsaved_indexes
-from rivven.log.batch_order import batch_end, offset_fault
+from rivven.log.batch_order import last_segment_limit, offset_fault
 from rivven.log.byte_source import FileSource
 from rivven.log.cut_files import cut_names, keep_segment, keep_tail, keeping_time, kept_bytes, remove_oldest
 from rivven.log.encryption import plain_history
@@ -47,13 +68,17 @@ from rivven.log.segment_kind import PlainRefused, SegmentRefused, headers_from, 
 from rivven.records.batch import BatchHeader
 
 NOT_INDEXED = -1
+"""Stands for the last offset of a batch that no index entry describes, so that there is nothing to compare.
+"""
 _index_entry = Struct(">II")
 
 _log = logging.getLogger("rivven.log")
 
 
 def open_clean(files: Files, cache: FileCache, plan: OpenPlan) -> OpenedPartition:
-    """Open a cleanly closed log without scanning it, on the loop (see `first_use`). Raises like `recover`."""
+    """Opens a log after a clean shutdown, without scanning it. It runs on the event loop at the log's first
+    use. Raises PartitionDamaged and OSError.
+    """
     saved, directory = plan.saved, plan.directory
     names = finish_pending(files, directory)
     notes, noted = notes_of(files, plan, names)
@@ -87,6 +112,17 @@ def recover(files: Files, cache: FileCache, plan: OpenPlan) -> OpenedPartition:
     return _Recovery(files, cache, plan).run()
 
 
+@dataclass(slots=True)
+class _EpochRun:
+    """Consecutive batches that have the same leader epoch."""
+
+    epoch: int
+    start: int
+    """The offset after the previous batch. It is below `first_offset` if the run follows a gap."""
+    first_offset: int
+    last_offset: int
+
+
 class _Recovery:
     """One recovery of one partition. `kept` always means the segments that stay in the log."""
 
@@ -114,8 +150,8 @@ class _Recovery:
         """The directory's file names before this recovery saved any truncated bytes in a new file."""
         self._epoch_seen = False
         """Whether a scanned batch has an epoch above 0, so that a missing epoch file must be rebuilt."""
-        self._epoch_runs: list[list[int]] = []
-        """Runs of batches with one epoch after the recovery point: epoch, start, first and last offset."""
+        self._epoch_runs: list[_EpochRun] = []
+        """The leader epochs that the scanned batches after the recovery point carry."""
 
     def run(self) -> OpenedPartition:
         segments = find_segments(self._files, self._plan, self._names, self._start, self._notes)
@@ -183,12 +219,13 @@ class _Recovery:
         A replicated log's epoch file may be behind or ahead of its batches (`epoch_saver`).
         """
         before = epochs.entries
-        for epoch, start, first, last in self._epoch_runs:
-            if not epochs.epoch_for(first) == epochs.epoch_for(last) == epoch:
+        for run in self._epoch_runs:
+            if not epochs.epoch_for(run.first_offset) == epochs.epoch_for(run.last_offset) == run.epoch:
                 try:
-                    epochs = epochs.continued(epoch, start)
+                    epochs = epochs.continued(run.epoch, run.start)
                 except ValueError as error:
-                    raise PartitionDamaged(self._directory, 0, f"at offset {first}: {error}") from None
+                    reason = f"at offset {run.first_offset}: {error}"
+                    raise PartitionDamaged(self._directory, 0, reason) from None
         epochs.cut_end(log_end)
         if epochs.entries != before:
             save_epochs(self._files, self._directory, epochs)
@@ -197,15 +234,17 @@ class _Recovery:
     def _note_epoch(self, header: BatchHeader, start: int) -> None:
         """Add a scanned batch to `_epoch_runs`. `start` is the offset after the previous batch."""
         runs = self._epoch_runs
-        if runs and runs[-1][0] == header.leader_epoch:
-            runs[-1][-1] = header.last_offset
+        if runs and runs[-1].epoch == header.leader_epoch:
+            runs[-1].last_offset = header.last_offset
         elif header.last_offset >= self._point:
-            runs.append([header.leader_epoch, start, header.base_offset, header.last_offset])
+            runs.append(_EpochRun(header.leader_epoch, start, header.base_offset, header.last_offset))
 
     def _is_new(self) -> bool:
         """Whether nothing was ever written to the partition."""
-        names = set(self._names) - {NOTES_NAME}
-        return not names and self._files.size(f"{self._directory}/{NOTES_NAME}") == 0 if self._names else True
+        if not self._names:
+            return True
+        # A new directory is created with empty notes.
+        return self._names == [NOTES_NAME] and self._files.size(f"{self._directory}/{NOTES_NAME}") == 0
 
     def _check_beginning(self, segments: list[Segment]) -> None:
         """Raises PartitionDamaged if durable segments are missing at the log's start."""
@@ -216,8 +255,12 @@ class _Recovery:
             raise PartitionDamaged(segments[0].data.path, 0, reason)
 
     def _was_durable(self, offset: int, following: list[Segment], position: int = 0) -> bool:
-        """Whether the damaged or missing data at an offset was synced. If the durable end is unknown, whole
-        batches after the given position in the first of these segments count as proof."""
+        """Whether the damaged or missing data at `offset` was synced, so that cutting it off would lose
+        acknowledged records.
+
+        If the durable end is unknown, any intact batch behind the damage counts as proof. The search for one
+        begins at `position` of the first of the `following` segments.
+        """
         if self._durable_end is not None:
             return offset < self._durable_end
         for segment in following:
@@ -279,16 +322,17 @@ class _Recovery:
             raise PartitionDamaged(segment.data.path, damage.position, damage.reason) from None
 
     def _verify(self, kept: list[Segment], later: list[Segment]) -> tuple[int, bool]:
-        """Sync, scan and index the last segment, and cut it at any damage.
-
-        Return the next offset and whether it was cut.
+        """Syncs, scans and indexes the last of the `kept` segments, and cuts it at any damage above the
+        durable end. Returns the offset after its last batch, and whether it was cut.
         """
         segment = kept[-1]
         file = self._cache.get(segment.data, "write")
         size = segment.written_position
+        # After a crash of the process alone, the page cache may have bytes that the disk lacks.
         if not self._plan.synced:
             file.sync()
         damage = self._learn_kind(segment, size)
+        # The scan adds the batches to the segment again, one by one, as appends would.
         segment.end_position = segment.written_position = 0
         segment.index = SegmentIndex()
         segment.max_timestamp = -1
@@ -323,6 +367,7 @@ class _Recovery:
         except BatchDamaged as damage:
             segment.sealed = None
             return damage
+        # The file `never-plain` claims that nothing here was ever unencrypted, which this segment disproves.
         if size and sealed is None and plain_history.MARK_NAME in self._names:
             plain_history.take_away(self._files, self._directory)
             self._files.sync_directory(self._directory)
@@ -347,7 +392,7 @@ class _Recovery:
 
         Return the next offset and any damage.
         """
-        limit = batch_end(self._durable_end, self._start)
+        limit = last_segment_limit(self._durable_end, self._start)
         try:
             start = max(segment.end_position, segment.start)
             sealed = segment.sealed is not None
@@ -356,7 +401,10 @@ class _Recovery:
             ):
                 if until is not None and expected >= until:
                     break
-                if reason := offset_fault(self._notes, segment.base_offset, expected, limit, header):
+                reason = offset_fault(
+                    self._notes, header, segment_base=segment.base_offset, expected=expected, limit=limit
+                )
+                if reason:
                     raise BatchDamaged(position, reason)
                 if self._plan.replicated:
                     self._note_epoch(header, expected)
@@ -477,7 +525,9 @@ def _end_in_file(files: Files, cache: FileCache, segment: Segment) -> int:
 
 
 def _last_entry(files: Files, segment: Segment) -> list[tuple[int, int]]:
-    """The last (last offset, position) in the index file, if there is any."""
+    """Returns the last entry of a segment's offset index file as [(last offset, position)], or [] if it has
+    none.
+    """
     path = index_paths(segment)[0]
     if not files.exists(path) or files.size(path) < _index_entry.size:
         return []

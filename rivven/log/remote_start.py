@@ -1,7 +1,12 @@
-"""The file `remote-start` holds the offset from which the records below the local log start are in a bucket.
+"""The file `remote-start` holds the log start offset of a partition whose oldest records are in object
+storage.
+
+A *tiered* topic uploads its segments to a *bucket* and then deletes them locally. So its log starts below its
+first local offset, and the local files alone would not show that.
 
 A replica writes the file before it deletes or skips the first such record. It therefore knows the log start
-offset while the bucket is down, and can tell lost remote records from records that were never written.
+offset while the bucket is down, and can tell lost remote records from records that were never written. The
+calls block.
 """
 
 from __future__ import annotations
@@ -34,7 +39,11 @@ class RemoteStart(NamedTuple):
 
 
 def load(files: Files, directory: str, era: int) -> int | None:
-    """Returns the tiered log's start offset: None without a remote part, 0 if the file is unreadable."""
+    """Returns a tiered log's start offset from its file `remote-start`.
+
+    The result is None if the log has no records in the bucket, which includes a file from before the topic's
+    current `era`. It is 0 if the file is unreadable, so that only the bucket limits the start.
+    """
     path = f"{directory}/{REMOTE_START_NAME}"
     try:
         found = framed_file.read(files, path, REMOTE_START_MAGIC, REMOTE_START_VERSION)
@@ -46,7 +55,7 @@ def load(files: Files, directory: str, era: int) -> int | None:
 
 
 def save(files: Files, directory: str, start: RemoteStart | None) -> None:
-    """Replace the file durably, or remove it. Raises OSError."""
+    """Durably replaces a partition's file `remote-start`. A `start` of None removes it. Raises OSError."""
     path = f"{directory}/{REMOTE_START_NAME}"
     if start is not None:
         content = framed_file.encode(REMOTE_START_MAGIC, REMOTE_START_VERSION, _payload.pack(*start))

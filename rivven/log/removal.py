@@ -1,8 +1,18 @@
-"""Creating and removing partition directories durably.
+"""Makes the creation and the removal of partition directories durable, for `LogDirectory`.
 
-A removed directory is renamed first, which commits the removal, and emptied later; a start finishes what a
-crash left. The rename runs on the commit thread, so that no round syncs a directory under a name that is
-gone.
+A removal has two steps. The directory is first renamed to `.deleted`, which is atomic and commits the
+removal. Its files are removed later, in the background, and a start finishes what a crash has left.
+
+Terms
+-----
+- A *commit round* (or *group commit*) syncs the pending writes of a whole data directory together, on the
+  *commit thread*. Rounds run one after the other.
+- The *write-ahead log* holds copies of recent appends, which a start replays after a crash. A *lap* is a
+  numbered period of it, and is *forgotten* once its copies are gone.
+
+The rename runs on the commit thread, so that no round syncs a directory under a name that is gone. The
+renamed directory stays until the write-ahead log has forgotten its records, because it is what tells a start
+that those need no replay.
 """
 
 from __future__ import annotations
@@ -36,6 +46,7 @@ class DirectoryNames:
     def __init__(self, path: str) -> None:
         self._path = path
         self._rounds = 0
+        """The number of commit rounds that have synced the directory names, or have failed to."""
         self.new: set[str] = set()
         """The new partition directories whose content no group commit has begun to sync."""
 
@@ -60,10 +71,11 @@ class DirectoryNames:
 async def remove_partition(
     context: LogContext, name: str, suffix: str = DELETED_SUFFIX, lap: int = 0
 ) -> None:
-    """Rename a partition's directory away, durably, and remove its files in the background.
+    """Durably renames a partition's directory to end with `suffix`. If that is `.deleted`, its files are then
+    removed in the background.
 
-    They go only after the write-ahead log has forgotten `lap`, so no copy outlives the directory. With
-    another `suffix` the files stay. Raises KAFKA_STORAGE_ERROR.
+    `lap` is the newest period of the write-ahead log that has records of the partition. The files stay until
+    those copies are gone. Raises KAFKA_STORAGE_ERROR.
     """
     future: asyncio.Future[str | None] = asyncio.get_running_loop().create_future()
     path = f"{context.partitions_path}/{name}"
@@ -103,6 +115,7 @@ def remove_tree(files: Files, path: str) -> None:
 
 
 def _rename_away(files: Files, parent: str, path: str, suffix: str) -> str | None:
+    """Durably appends `suffix` to a directory's name. Returns why that has failed, or None."""
     try:
         if files.exists(path):
             if files.exists(path + suffix):  # It is left from an earlier replica of the same partition.

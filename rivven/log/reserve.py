@@ -1,11 +1,17 @@
 """Reserves the last blocks of a disk for the operations that free space on it.
 
 Deleting topics or records, shortening retention and retention itself must write before they free anything: a
-checkpoint, metadata, audit lines and names. A file therefore holds twice the checkpoint's size plus 1 MiB. A
-write that finds no room gets these blocks in small pieces, as other programs may be filling the disk too.
-Records are refused until the reserve is refilled, or they would use the space needed to delete them.
+checkpoint, metadata, audit lines and directory entries. On a full disk they would all fail, and it would stay
+full.
 
-All disk access goes through `Files`. Any thread may call.
+- `DiskReserve` keeps the file `disk-reserve`, of twice the checkpoint's size plus 1 MiB. To *lend* is to
+  shorten that file, so that a write which found no room can be tried again. It lends in small *pieces*, as
+  other programs may be filling the disk too.
+- `ReservedFiles` wraps the file system, and does this for each call that fails for lack of space.
+- `Ahead` preallocates blocks for one append-only file.
+
+Records are refused until the reserve is refilled, or they would use the space needed to delete them. All disk
+access goes through `Files`. Any thread may call.
 """
 
 from __future__ import annotations
@@ -39,7 +45,7 @@ AHEAD_BYTES: Final = 512 << 10
 They hold about 800 audit lines, or thousands of metadata changes.
 """
 
-WITHOUT: Final = (".index", ".timeindex", ".txnindex", ".snapshot", ".cleaned", ".swap")
+REBUILDABLE_SUFFIXES: Final = (".index", ".timeindex", ".txnindex", ".snapshot", ".cleaned", ".swap")
 """The suffixes of files that may not use the reserve, because they can be rebuilt from the records."""
 
 T = TypeVar("T")
@@ -62,7 +68,9 @@ class DiskReserve:
         self.became_full: Callable[[], None] = lambda: None
         """Called when the disk is found full, on that thread, before the reserve frees its first block."""
         self.was_used: Callable[[], None] = lambda: None
-        """Called on the thread that used the reserve, so that leftover freed blocks are reclaimed at once."""
+        """A callback that runs after a write has used the disk reserve, on that write's thread. It lets the
+        reserve take back the blocks that the write did not need.
+        """
         self.served: set[str] = set()
         """The directories of the partitions that hold the audit trail. Unlike other records, theirs may use
         the reserve.
@@ -140,14 +148,20 @@ class DiskReserve:
             return 0
 
     def room_for(self, path: str, needed: int, step: Callable[[], T]) -> T:
-        """Do a step that changes nothing when it fails, using the reserve if necessary. Raises OSError."""
+        """Runs `step`, a file operation on `path`. While it fails for lack of space, `needed` bytes of the
+        reserve are freed and it is tried again. A failed step must have changed nothing. Raises OSError.
+        """
         lent = False
         try:
             while True:
                 try:
                     return step()
                 except OSError as error:
-                    if error.errno not in NO_SPACE or path.endswith(WITHOUT) or not self.lend(path, needed):
+                    if (
+                        error.errno not in NO_SPACE
+                        or path.endswith(REBUILDABLE_SUFFIXES)
+                        or not self.lend(path, needed)
+                    ):
                         raise
                     lent = True
         finally:
@@ -170,8 +184,9 @@ class Ahead:
 
 
 class ReservedFiles(WrappedFiles):
-    """Wraps `Files` so that changes of names use the reserve on a full disk. Writes use it too if `contents`
-    is set or their partition is in `served`."""
+    """Wraps `Files` so that creating, renaming and removing files use the disk reserve when the disk is full.
+    Writes use it too if `contents` is set, or if they go to a partition of the audit trail.
+    """
 
     def __init__(self, files: Files, reserve: DiskReserve, *, contents: bool = True) -> None:
         super().__init__(files)

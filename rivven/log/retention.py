@@ -1,9 +1,18 @@
 """Retention: advances the log start offset by age, by size or on request (DeleteRecords).
 
+The partition's owner calls these functions on the event loop. They also forget idle producers.
+
 The new start is durable before a file is removed, so a crash can bring back files but never records. Nothing
 at or above the high watermark is deleted. A segment's age comes from its largest timestamp. The file's mtime
 is used instead if there is no timestamp, or if it lies in the future and the bucket keeps the records.
-Every `expiry_ms` here is the clock's reading of that name.
+
+Terms
+-----
+- `expiry_ms` is a time that has certainly been reached (`Clock.expiry_ms`). Ages count up to it and not up to
+  the wall clock, so that a clock which jumps ahead deletes nothing.
+- A *tiered* log uploads its records to a *bucket*, and `remote_end` is the offset up to which it has.
+- A log is *loaded* once its first use has opened it. While it is *replacing*, a rewritten segment is being
+  put in place, and no segment may be deleted.
 """
 
 from __future__ import annotations
@@ -54,9 +63,10 @@ async def delete_records_before(log: PartitionLog, offset: int) -> int:
 
 
 async def delete_expired(log: PartitionLog, expiry_ms: int, remote_end: int | None = None) -> int:
-    """Delete whole segments by age and size, forget expired producers, and return the bytes freed.
+    """Applies retention to a log: deletes whole segments by age and size, forgets expired producers, and
+    returns the bytes freed.
 
-    Nothing at or above a `remote_end` is deleted, and nothing of a tiered log without one.
+    A tiered log deletes only what it has uploaded, which is below `remote_end`, and nothing if that is None.
     """
     if _nothing_is_due(log, expiry_ms):
         return 0
@@ -129,6 +139,7 @@ async def retained_start(log: PartitionLog, expiry_ms: int, remote_end: int | No
     loaded = log.usable()
     if log.config.deletes_locally and not loaded.replacing:
         await _learn_timestamps(log, loaded)
+        # The log may have changed during the wait. Unsaved epochs are only in batches that would be deleted.
         if not log.deleted and log.online and log.usable() is loaded and not loaded.unsaved_epochs:
             if remote_end is None:
                 remote_end = 0 if log.config.remote_storage_enable else LONG_MAX
@@ -146,9 +157,9 @@ def _nothing_is_due(log: PartitionLog, expiry_ms: int) -> bool:
     age_max, size_max = log.config.local_retention
     small = size_max < 0 or log.size_bytes <= size_max
     young = age_max < 0 or (log.oldest_timestamp >= 0 and log.oldest_timestamp + age_max >= expiry_ms)
-    return (
-        small and young and not (log.config.remote_storage_enable and _is_future(log, log.oldest_timestamp))
-    )
+    # A tiered segment with a timestamp in the future is judged by its file's time, which needs the open log.
+    dated_ahead = log.config.remote_storage_enable and _is_future(log, log.oldest_timestamp)
+    return small and young and not dated_ahead
 
 
 def _is_future(log: PartitionLog, time_ms: int) -> bool:
@@ -157,7 +168,8 @@ def _is_future(log: PartitionLog, time_ms: int) -> bool:
 
 async def _learn_timestamps(log: PartitionLog, loaded: LoadedLog) -> None:
     """Load the largest timestamps of the oldest segments that lack them, `SEGMENTS_PER_PASS` at most."""
-    if log.config.local_retention[0] < 0:
+    age_max, _ = log.config.local_retention
+    if age_max < 0:
         return
     unknown = [segment for segment in loaded.segments if segment.max_timestamp == UNKNOWN_TIMESTAMP]
     if not unknown:
@@ -190,7 +202,8 @@ def _new_start(log: PartitionLog, loaded: LoadedLog, expiry_ms: int, bound: int)
     age_max, size_max = log.config.local_retention
     # Whole segments go, oldest first, until one must stay. `bound` is the end of the uploaded records.
     excess = _committed_bytes(log, loaded) - size_max if size_max >= 0 else 0
-    start, stays_remote = log.log_start_offset, log.config.remote_storage_enable and bound < LONG_MAX
+    start = log.log_start_offset
+    stays_remote = log.config.remote_storage_enable and bound < LONG_MAX
     for number, segment in enumerate(loaded.segments):
         end = loaded.end_of(number, log.log_end_offset)
         too_old = age_max >= 0 and _expired(log, segment, expiry_ms, stays_remote=stays_remote)
@@ -241,4 +254,5 @@ def _expired(log: PartitionLog, segment: Segment, expiry_ms: int, *, stays_remot
         except OSError as error:
             log.context.log_error(f"{log!r}: {error}")
             return False
-    return time_ms < expiry_ms - log.config.local_retention[0]
+    age_max, _ = log.config.local_retention
+    return time_ms < expiry_ms - age_max

@@ -1,9 +1,20 @@
-"""Reads closed segments batch by batch and writes a new one, plain or sealed, in a worker process.
+"""Reads closed segments batch by batch and writes a new one, encrypted or not, in a worker process.
 
-Compaction, re-encryption and erasure use it. Every batch's CRC is checked before use, and for a sealed batch
-also its frame's CRC-32C and authentication tag. Damage raises CorruptMessage with file and position. A new
-sealed segment gets a new incarnation and data key. The module must not know where keys come from, or decide
-what a new segment holds.
+Compaction, re-encryption and erasure use it. They read a `SourceSegment` with `read_batches`, decide what
+stays, and give that to a `SegmentWriter` for the `Target`. Sources are never changed, and the broker puts the
+target in place only once it is complete and synced.
+
+Every batch's CRC is checked before use, and for an encrypted batch also its frame's CRC-32C and
+authentication tag, so that a rewrite never gives damage a valid checksum. Damage raises CorruptMessage with
+file and position. The module must not know where keys come from, or decide what a new segment holds.
+
+Terms
+-----
+- *Sealed* means encrypted, and *plain* means not encrypted. A sealed segment has a header, and then one
+  *frame* for each batch. A batch's offsets and size can be read without the key.
+- Each sealed segment has its own *data key*. A `Seal` is a segment's header with the cipher for that key.
+- A *hole* is a damaged byte range of a segment that an operator has *given up*, that is accepted as lost,
+  with `rivven log repair`. Readers skip it.
 """
 
 from __future__ import annotations
@@ -84,12 +95,13 @@ def read_batches(file: File, source: SourceSegment, position: int = 0) -> Iterat
     seal = _seal_of(file, source)
     if seal is not None:
         position = max(position, SEGMENT_HEADER_BYTES)
-    clear = HEADER_BYTES if seal is None else FRAME_CLEAR_BYTES
+    header_bytes = HEADER_BYTES if seal is None else FRAME_CLEAR_BYTES
+    # The window is the part of the file that is in memory. It is read anew if it lacks a header or a batch.
     window = memoryview(b"")
     start = 0  # the window's position in the file
     while (position := past_holes(position, source.holes)) < source.size_bytes:
         left = source.size_bytes - position
-        if start + len(window) - position < min(clear, left):
+        if start + len(window) - position < min(header_bytes, left):
             window, start = memoryview(file.read(min(READ_BYTES, left), position)), position
         try:
             size = _stored_size(window, position - start, seal)

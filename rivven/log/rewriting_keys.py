@@ -1,7 +1,20 @@
-"""The data keys a worker process needs to rewrite segments, gathered on the broker's side.
+"""Prepares, in the broker, the arguments with which a worker process reads and writes segments.
 
-A worker never talks to a key store: with each job it gets the data keys of the segments it reads and of the
-one it writes, through a pipe that only the two processes hold. Blocking where it reads files.
+Compaction, re-encryption, erasure and the check of old batches call this module before they start a job. The
+job reads *source* segments, and may write a new one, the *target*. The functions that read files block.
+
+A worker never talks to a key store: with each job it gets the keys of its sources and its target, through a
+pipe that only the two processes hold.
+
+Terms
+-----
+- Each encrypted segment has its own *data key*. The segment's header stores it *wrapped*, that is encrypted
+  with a *topic key* from the key store.
+- *Sealed* means encrypted, and *plain* means not encrypted.
+- A topic is *only sealed* if the key store says that all its segments are encrypted. A plain segment in it is
+  a *forgery*, and is refused here, because a rewrite would encrypt it and so make it look genuine.
+- Only built-in values can cross the pipe to a worker process, so named values travel as plain tuples of their
+  fields.
 """
 
 from __future__ import annotations
@@ -26,13 +39,19 @@ from rivven.log.segment_kind import PlainRefused
 from rivven.records.batch import CorruptBatch
 
 SourceFields = tuple[int, int, str, int, bytes | None, tuple[Hole, ...]]
-"""The fields of `rewriting.SourceSegment`, as a job carries them."""
+"""A segment for a worker process to read (`rewriting.SourceSegment`): base offset, end offset, path, size in
+bytes, data key or None, and the damaged byte ranges to skip.
+"""
 TargetFields = tuple[str, bytes | None, bytes | None]
-"""The fields of `rewriting.Target`."""
+"""A segment for a worker process to write (`rewriting.Target`): its path, its encoded encryption header and
+its data key. The last two are None if it is not encrypted.
+"""
 
 
 class RewritingKeys(Protocol):
-    """What rewriting needs of the keys (`keys.topic_keys.TopicKeys`). Any thread may call."""
+    """The methods of the key store (`keys.topic_keys.TopicKeys`) that rewriting an encrypted segment needs.
+    Any thread may call them.
+    """
 
     def create(self, topic_id: UUID, partition: int) -> tuple[SegmentHeader, Sealer]:
         """Returns the header and cipher for a new encrypted segment, under the topic's newest key. Raises
@@ -105,6 +124,12 @@ def fields_of(
     return segment.base_offset, segment.end_offset, segment.path, segment.size_bytes, key, segment.holes
 
 
+def has_key(source: SourceFields) -> bool:
+    """Whether the segment that these job arguments describe is encrypted."""
+    _, _, _, _, key, _ = source
+    return key is not None
+
+
 def sealed_target(keys: RewritingKeys | None, topic_id: UUID, partition: int, path: str) -> TargetFields:
     """The job arguments for a new encrypted segment file with its own data key. Raises KeyUnavailable."""
     keys = _required(keys, path)
@@ -126,7 +151,9 @@ def _required(keys: RewritingKeys | None, path: str) -> RewritingKeys:
 
 
 def key_ids_on_disk(files: Files, partitions_path: str, topic_id: UUID) -> set[bytes]:
-    """The topic keys that a topic's segment files use, open or not. Raises CorruptMessage and OSError."""
+    """Returns the ids of the topic keys that a topic's segment files use, whether their logs are open or not.
+    Raises CorruptMessage and OSError.
+    """
     found: set[bytes] = set()
     for name in files.list(partitions_path):
         owner, _, partition = name.rpartition("-")
@@ -134,8 +161,9 @@ def key_ids_on_disk(files: Files, partitions_path: str, topic_id: UUID) -> set[b
             continue
         directory = f"{partitions_path}/{name}"
         for file in files.list(directory):
+            # A `.swap` file is a rewritten segment that has already replaced the old ones.
             if file.endswith((".log", ".swap")):
-                segment = ClosedSegment(0, 0, f"{directory}/{file}", 0)
+                segment = ClosedSegment(base_offset=0, end_offset=0, path=f"{directory}/{file}", size_bytes=0)
                 header = read_segment_header(files, segment, topic_id, int(partition))
                 if header is not None:
                     found.add(header.topic_key_id)

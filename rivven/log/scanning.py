@@ -1,7 +1,16 @@
 """Walks the batches of a segment and checks each, for recovery, rebuilt indexes and verification.
 
-It blocks and loops in Python, so it suits start-up, offline tools and short ranges on I/O threads, but not
-the event loop.
+It checks lengths and checksums. Whether offsets and epochs are in order is left to the caller. It blocks and
+loops in Python, so it suits start-up, offline tools and short ranges on I/O threads, but not the event loop.
+
+Terms
+-----
+- A *position* counts bytes in the segment's file. A batch is *whole* if the file has all its bytes, and
+  *intact* if it also matches its checksum.
+- A *sealed* segment is encrypted. It stores each batch in a *frame*, whose batch header and checksum can be
+  read without the key.
+- A *hole* is a damaged byte range of a segment that an operator has *given up*, that is accepted as lost,
+  with `rivven log repair`. Readers skip it.
 """
 
 from __future__ import annotations
@@ -52,10 +61,11 @@ def scan(
     check_crc: bool = True,
     holes: Sequence[Hole] = (),
 ) -> Iterator[tuple[int, BatchHeader, memoryview]]:
-    """Yield (position, header, batch) of each batch in [position, end); of a sealed one the frame as stored.
+    """Yields the position, header and stored bytes of each batch from `position` to `end` of a segment. The
+    stored bytes of an encrypted batch are its whole frame.
 
-    `holes` are skipped. Raises BatchDamaged at the first batch that is not whole and intact, with everything
-    before it yielded.
+    The damaged ranges `holes` are skipped. Raises BatchDamaged at the first batch that is incomplete or
+    corrupt, after everything before it was yielded.
     """
     window = _Window(source, end, CHUNK_BYTES, sealed)
     while (position := past_holes(position, holes)) < end:
@@ -108,23 +118,27 @@ def parts_between(position: int, end: int, holes: Sequence[Hole]) -> Iterator[tu
 def next_whole(
     source: ByteSource, position: int, end: int, expected: int, *, sealed: bool
 ) -> tuple[int, BatchHeader] | None:
-    """The first batch at or after `position` that is whole and intact and no earlier than offset `expected`,
-    wherever it begins; None when there is none. Used after damage, where lengths cannot be trusted."""
+    """Searches byte by byte for the next intact batch after damage, where lengths cannot be trusted.
+
+    Returns the position and header of the first one from `position` on whose base offset is at least
+    `expected`, or None.
+    """
     window = _Window(source, end, CHUNK_BYTES, sealed)
-    mark, mark_at = (FRAME_MAGIC, 0) if sealed else (bytes((MAGIC,)), _MAGIC_AT)
+    magic, magic_at = (FRAME_MAGIC, 0) if sealed else (bytes((MAGIC,)), _MAGIC_AT)
     smallest = HEADER_BYTES + window.overhead
     while position + smallest <= end:
         chunk = bytes(window.bytes(position, min(CHUNK_BYTES, end - position)))
-        at = chunk.find(mark, mark_at)
+        at = chunk.find(magic, magic_at)
         while at >= 0:
-            start = at - mark_at
+            start = at - magic_at
             # The upper half of an offset is the same throughout a segment, which rules out most positions.
             if sealed or 0 <= int.from_bytes(chunk[start : start + 4]) - (expected >> 32) <= 1:
                 with suppress(BatchDamaged):
                     header, _ = window.batch(position + start)
                     if header.base_offset >= expected:
                         return position + start, header
-            at = chunk.find(mark, at + 1)
+            at = chunk.find(magic, at + 1)
+        # The chunks overlap, so that a header at the end of one is found in the next.
         position += max(1, len(chunk) - smallest)
     return None
 

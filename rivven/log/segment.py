@@ -1,7 +1,10 @@
-"""One segment of a partition.
+"""What the broker keeps in memory of one segment of a partition: its sizes, timestamps, index and encryption.
 
-It belongs to the event loop and writes nothing itself. The names in a partition's directory are Kafka's:
-the base offset in 20 digits, then `.log`, `.index`, `.timeindex` or `.snapshot`.
+A `Segment` belongs to the event loop and writes nothing itself. The writer and recovery tell it of each batch
+(`note`). The names in a partition's directory are Kafka's: the base offset in 20 digits, then `.log`,
+`.index`, `.timeindex` or `.snapshot`.
+
+The last segment of a log is *active*, and takes the appends. A *roll* closes it and begins a new one.
 
 *Sealed* means encrypted, and never closed: a sealed segment has a header with its wrapped data key, and holds
 each batch as an encrypted *frame*. A *plain* segment is not encrypted. Three attributes have similar names:
@@ -152,8 +155,10 @@ class Segment:
     def pass_over(self, holes: tuple[Hole, ...]) -> None:
         """Make readers skip these damaged byte ranges of the file. The segment is closed, or about to be."""
         self.holes = holes
-        if holes and holes[-1][1] >= self.end_position:
-            self.end_position = self.written_position = holes[-1][0]
+        if holes:
+            last_start, last_end = holes[-1]
+            if last_end >= self.end_position:  # The segment ends where its damaged tail begins.
+                self.end_position = self.written_position = last_start
         if self.end_position == 0:
             self.sealed = None
 
@@ -163,9 +168,10 @@ class Segment:
         return INDEX_ENTRIES_MAX * 8 - (0 if self.index is None else self.index.bytes_used)
 
     def note(self, last_offset: int, size: int, max_timestamp: int, interval: int) -> None:
-        """Record a batch at the end.
+        """Accounts for a batch that was added at the segment's end: updates its size, timestamps and index.
 
-        `size` includes its frame, and the segment's header for the first batch. The index must be in memory.
+        `size` is the batch's stored size, with any bytes that encryption adds. An index entry is added once
+        more than `interval` bytes have none. The index must be in memory.
         """
         if max_timestamp > self.max_timestamp:
             self.max_timestamp = max_timestamp

@@ -1,6 +1,17 @@
-"""Index files of closed segments: loaded when first needed, rebuilt from the batches when they do not fit.
+"""Loads, rebuilds and saves the index files of segments, and limits the memory that loaded indexes take.
 
-The calls block. The module also has the bounded cache of loaded indexes.
+A segment has an offset index (`.index`) and a time index (`.timeindex`), as in Kafka. They are loaded when a
+read, retention or compaction first needs them. They carry no checksum, and are only hints: files that are
+missing, or do not fit the batches, are replaced by an index that is built from the batches. So a lost or torn
+index file only costs time.
+
+The functions block. `IndexMemory` belongs to the event loop.
+
+Terms
+-----
+- A *relative* offset counts from the segment's base offset. An entry names the last offset of its batch.
+- `interval` is index.interval.bytes, the distance between entries.
+- `true_times` corrects the time index of an old segment whose batch headers have wrong timestamps.
 """
 
 from __future__ import annotations
@@ -46,26 +57,30 @@ def load_index(files: Files, cache: FileCache, segment: Segment, interval: int) 
 
 def rebuild(cache: FileCache, segment: Segment, interval: int) -> SegmentIndex:
     """Build index and timestamps from the batches. Raises BatchDamaged and OSError."""
-    shadow, index = _build(cache, segment, interval)
-    segment.max_timestamp, segment.max_timestamp_offset = shadow.max_timestamp, shadow.max_timestamp_offset
-    segment.first_timestamp = shadow.first_timestamp
-    segment.unindexed_bytes = shadow.unindexed_bytes
+    scratch, index = _build(cache, segment, interval)
+    segment.max_timestamp, segment.max_timestamp_offset = scratch.max_timestamp, scratch.max_timestamp_offset
+    segment.first_timestamp = scratch.first_timestamp
+    segment.unindexed_bytes = scratch.unindexed_bytes
     segment.index = index
     return index
 
 
 def _build(cache: FileCache, segment: Segment, interval: int) -> tuple[Segment, SegmentIndex]:
-    shadow = Segment("", segment.base_offset)
-    index = shadow.index = SegmentIndex()
+    """Builds a segment's index from its batches. They are added to a scratch segment without a file, as
+    appends would add them, so that a failure leaves the real one unchanged. Returns that segment and the
+    index.
+    """
+    scratch = Segment("", segment.base_offset)
+    index = scratch.index = SegmentIndex()
     for position, header in headers_from(cache, segment):
         if not 0 <= header.last_offset - segment.base_offset <= RELATIVE_OFFSET_MAX:
             raise BatchDamaged(
                 position, f"the batch with offset {header.base_offset} is outside its segment's offset range"
             )
-        size = position + header.size_bytes + segment.overhead - shadow.end_position
-        shadow.note(header.last_offset, size, header.max_timestamp, interval)
-    shadow.finish_index()
-    return shadow, index
+        size = position + header.size_bytes + segment.overhead - scratch.end_position
+        scratch.note(header.last_offset, size, header.max_timestamp, interval)
+    scratch.finish_index()
+    return scratch, index
 
 
 def save_index(files: Files, paths: tuple[str, str], contents: tuple[bytes, bytes]) -> None:
@@ -83,8 +98,10 @@ def _read(files: Files, segment: Segment) -> SegmentIndex | None:
             return None
         file = files.open(path, "read")
         contents.append(file.read(file.size(), 0))
-    index = SegmentIndex.decode(contents[0], contents[1], segment.written_position)
-    if index is None or (not contents[1] and segment.written_position > segment.start):
+    offsets, times = contents
+    index = SegmentIndex.decode(offsets, times, segment.written_position)
+    # An empty time index beside batches may have lost its entries, which would hide the largest timestamp.
+    if index is None or (not times and segment.written_position > segment.start):
         return None
     return index
 
@@ -95,30 +112,32 @@ def _adopt(cache: FileCache, segment: Segment, index: SegmentIndex) -> bool:
     Only the last offset entry and time entry are checked here; the others are checked when used. The batches
     after the last entry are scanned, so an index that ends too early only costs time.
     """
-    last_time = index.last_time() or (-1, -1)
+    last_time = index.last_time()
+    largest, largest_relative = last_time or (-1, -1)
     try:
-        if last_time[1] >= 0 and not _has_time(cache, segment, index, last_time):
+        if last_time is not None and not _has_time(cache, segment, index, last_time):
             return False
-        best = last_time
         position, relative = index.entry_before(RELATIVE_OFFSET_MAX)
         for at, header in headers_from(cache, segment, position):
             if at == position and relative >= 0 and header.last_offset != segment.base_offset + relative:
                 return False
-            if header.max_timestamp > best[0]:
-                best = header.max_timestamp, header.last_offset - segment.base_offset
+            if header.max_timestamp > largest:
+                largest = header.max_timestamp
+                largest_relative = header.last_offset - segment.base_offset
     except BatchDamaged:
         return False
     if segment.first_timestamp < 0:
         for _, first in headers_from(cache, segment):
             segment.first_timestamp = first.max_timestamp
             break
-    segment.max_timestamp = best[0]
-    segment.max_timestamp_offset = segment.base_offset + best[1]
+    segment.max_timestamp = largest
+    segment.max_timestamp_offset = segment.base_offset + largest_relative
     segment.index = index
     return True
 
 
 def _has_time(cache: FileCache, segment: Segment, index: SegmentIndex, entry: tuple[int, int]) -> bool:
+    """Whether the segment has a batch with exactly the timestamp and last offset of this time index entry."""
     timestamp, relative = entry
     last_offset = segment.base_offset + relative
     for _, header in headers_from(cache, segment, index.entry_before(relative)[0]):

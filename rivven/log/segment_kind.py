@@ -1,6 +1,12 @@
 """Finds out from a segment's first bytes whether it is encrypted (*sealed*) or not (*plain*).
 
-A segment that does not belong in its directory is refused before any of it is used. No keys are needed.
+A sealed segment begins with a header, which names its partition. A plain one begins with its first batch.
+Whatever reads a segment first calls `learn`, which remembers the answer in `Segment.sealed`. Until then that
+attribute is `UNREAD`. No keys are needed.
+
+A segment that does not belong in its directory is refused before any of it is used: one that was encrypted
+for another partition, or a plain one in a topic that the key store marks as having only sealed segments.
+Anybody who can write to the disk could have forged that.
 """
 
 from __future__ import annotations
@@ -20,7 +26,9 @@ from rivven.records.batch import BatchHeader, CorruptBatch
 
 
 class SegmentRefused(BatchDamaged):
-    """The header is whole, but from another partition or a later version. Such a segment is never cut."""
+    """A segment's encryption header is intact, but from another partition or a later version. No crash causes
+    that, so recovery never cuts such a segment off.
+    """
 
 
 class PlainRefused(SegmentRefused):
@@ -74,6 +82,7 @@ def header_in(content: Buffer, path: str) -> SegmentHeader | None:
         raise BatchDamaged(0, error.message) from None
     if header is not None:
         partition = f"{header.topic_id}-{header.partition}"
+        # A partition's directory is named after its topic id and number.
         if path.split("/")[-2:-1] != [partition]:
             raise SegmentRefused(0, f"the segment was encrypted for partition {partition}, not for this one")
     return header

@@ -13,6 +13,15 @@ Offsets
 The *notes* (`partition_notes`) tell recovery which missing offsets are no loss: those below the log start,
 the gaps that compaction leaves, and the ranges that an operator has *given up* in a repair.
 
+Further terms
+-------------
+- The *checkpoint* is the directory's file with each partition's offsets. A *commit round* (or *group commit*)
+  syncs the pending writes of the whole directory together.
+- The *write-ahead log* holds copies of recent appends, which a start replays. A *lap* is a numbered period of
+  it, and is *forgotten* once its copies are gone.
+- *Sealed* means encrypted, and *plain* means not encrypted.
+- *Cut files* keep the bytes that recovery or a truncation has removed. The *tail* caches the newest batches.
+
 States
 ------
 | state      | shown by         | meaning                                                                  |
@@ -203,7 +212,8 @@ class LoadedLog:
         if segment.index is None:
             return None
         position, relative = segment.index.entry_before(offset - segment.base_offset)
-        return number, position, relative + segment.base_offset if relative >= 0 else -1
+        indexed = relative + segment.base_offset if relative >= 0 else -1
+        return number, position, indexed
 
     def remember(self, offset: int, segment: Segment, position: int) -> None:
         """Remember the position of the batch at or after `offset`."""
@@ -452,6 +462,7 @@ class LogStore:
 
     def epoch_end_offset(self, epoch: int) -> tuple[int, int]:
         """OffsetForLeaderEpoch: (largest epoch <= `epoch`, its end offset), (-1, -1) when unknown."""
+        # `leading_epoch` has no batch yet, so it and all epochs since the last batch end at the log's end.
         if epoch == self.leader_epoch or self.leader_epoch < epoch == self.leading_epoch:
             return epoch, self.log_end_offset
         if self.leader_epoch < epoch < self.leading_epoch:
@@ -478,18 +489,18 @@ class LogStore:
         noted = context.durable_ends.get(self.key)
         durable_end = 0 if noted is None else noted.durable_end
         return OpenPlan(
-            self.path,
-            saved,
-            self.config.index_interval_bytes,
-            context.limits.producers_per_partition,
-            context.clock.now_ms(),
-            None if durable_end == UNKNOWN_END else durable_end,
-            synced,
-            self.config.encryption_enabled,
-            context.only_sealed(self.topic_id),
-            self.config.compacted,
-            context.replicated,
-            self.config.remote_storage_enable,
+            directory=self.path,
+            saved=saved,
+            interval=self.config.index_interval_bytes,
+            producers_max=context.limits.producers_per_partition,
+            now_ms=context.clock.now_ms(),
+            durable_end=None if durable_end == UNKNOWN_END else durable_end,
+            synced=synced,
+            sealing=self.config.encryption_enabled,
+            only_sealed=context.only_sealed(self.topic_id),
+            compacted=self.config.compacted,
+            replicated=context.replicated,
+            tiered=self.config.remote_storage_enable,
         )
 
     def adopt(self, opened: OpenedPartition) -> None:
@@ -739,8 +750,9 @@ class LogStore:
         loaded.finishing = [full for full in loaded.finishing if not full.segment.retired]
 
     def _discard(self, loaded: LoadedLog, segments: Sequence[Segment]) -> None:
-        """Remove the files after file.delete.delay.ms, or at once when the disk is nearly full. The delay
-        begins when the write-ahead log has no copy any more."""
+        """Removes the files of deleted segments after file.delete.delay.ms, or at once when the disk is
+        nearly full. The delay begins when the write-ahead log has no copy of their records any more.
+        """
         context = self.context
         self.forget(loaded, segments)
         paths = [path for segment in segments for path in (segment.data.path, *companions(segment))]
@@ -813,7 +825,9 @@ class LogStore:
     async def _replace(
         self, loaded: LoadedLog, replaced: Sequence[Segment], prepared: PreparedSegment
     ) -> bool:
-        """Carry out a swap that `replace_segments` has checked. Returns whether it was completed."""
+        """Replaces segments by a rewritten one, on disk and in memory, after `replace_segments` has checked
+        that it may. Returns whether the replacement was completed.
+        """
         context = self.context
         # A swap must be finished once it is begun. One left behind would replace newer segments.
         files = PatientFiles(context.files, context.cache)
@@ -889,7 +903,9 @@ def _segments_with(loaded: LoadedLog, old: Sequence[int], prepared: PreparedSegm
 
 
 def _commit(files: Files, directory: str, prepared: PreparedSegment) -> File:
-    """Open the new segment and then commit the swap. The open file stays valid across renames."""
+    """Opens a rewritten segment, and then does the rename by which it replaces the old ones. The open file
+    stays valid across renames.
+    """
     file = files.open(prepared.path, "write")
     swap.commit(files, directory, prepared)
     return file

@@ -1,4 +1,11 @@
-"""Times the syncs of a data directory, to tell whether its disk is slow or hangs."""
+"""Times the syncs of a data directory, to tell whether its disk is slow or hangs.
+
+Code that syncs calls `SyncTimes.begin` before and `SyncTimes.end` after. It names the *kind* of its sync,
+such as a commit round. `SyncTimes.delay` judges the disk, for the node's heartbeats and the cluster's status.
+
+The disk is *slow* if several syncs of one kind in a row were slow, or if a single one was or is very slow. It
+*hangs* if a sync has still not returned after `HANGING_SECONDS`.
+"""
 
 from __future__ import annotations
 
@@ -27,14 +34,18 @@ class SyncDelay(Struct, frozen=True, omit_defaults=True):
 
 
 class _Series:
+    """The latest syncs of one kind, in monotonic seconds."""
+
     def __init__(self) -> None:
         self.began: float | None = None
+        """When the running sync began, or None if none is running."""
         self.ended = 0.0
         self.seconds: deque[float] = deque([0.0], SLOW_IN_A_ROW)
+        """The durations of the last finished syncs, the newest last."""
 
 
 class SyncTimes:
-    """The latest syncs of each kind. Those of one kind run one after the other."""
+    """Records how long the latest syncs of each kind took. Syncs of one kind must not overlap."""
 
     def __init__(self, monotonic: Callable[[], float]) -> None:
         self._monotonic = monotonic
@@ -52,14 +63,19 @@ class SyncTimes:
             series.began = None
 
     def delay(self) -> SyncDelay:
-        now, longest, hanging = self._monotonic(), 0.0, False
+        """Returns how long the disk's syncs take if it counts as slow, and whether one hangs."""
+        now = self._monotonic()
+        longest = 0.0
+        hanging = False
         for series in self._kinds.values():
-            single = 0.0 if series.began is None else now - series.began
-            hanging |= single >= HANGING_SECONDS
+            running = 0.0 if series.began is None else now - series.began
+            if running >= HANGING_SECONDS:
+                hanging = True
+            if running >= VERY_SLOW_SECONDS:
+                longest = max(longest, running)
             if now - series.ended < REMEMBERED_SECONDS:
-                single = max(single, series.seconds[-1])
-                if min(series.seconds) >= SLOW_SECONDS:
-                    longest = max(longest, series.seconds[-1])
-            if single >= VERY_SLOW_SECONDS:
-                longest = max(longest, single)
+                latest = series.seconds[-1]
+                all_slow = min(series.seconds) >= SLOW_SECONDS
+                if all_slow or latest >= VERY_SLOW_SECONDS:
+                    longest = max(longest, latest)
         return SyncDelay(round(longest * 1000), hanging)

@@ -10,6 +10,9 @@ A transaction goes through three states:
 
 The last stable offset is the first offset of the oldest transaction that is open or ending. Consumers that
 read only committed records stay below it.
+
+A *marker* is the control batch that commits or aborts a transaction. `producers.Producers` owns this state
+and updates it with each append.
 """
 
 from __future__ import annotations
@@ -43,13 +46,18 @@ class PartitionTransactions:
         that ends while an older one is open needs no entry, so none pile up behind a hanging transaction."""
         self.indexes: list[AbortedIndex] = []
         self._resident: list[AbortedIndex] = []
+        """The indexes of aborted transactions whose entries are in memory, the least recently used first."""
         self.forgotten_end = 0
         """The indexes of aborted transactions below this offset were dropped, because their records are
         gone.
         """
-        self.strict_end = self.held_at = 0
-        """The offset after the newest transactional batch. Until the log is durable up to there, no unsynced
-        record from `held_at` on is acknowledged.
+        self.strict_end = 0
+        """The offset after the newest transactional batch. Even a topic that does not sync every append must
+        sync up to here before it acknowledges these records.
+        """
+        self.held_at = 0
+        """The offset from which unsynced records are not acknowledged while the log is not durable up to
+        `strict_end`.
         """
 
     def stable_end(self, high_watermark: int) -> int:
@@ -58,7 +66,11 @@ class PartitionTransactions:
         if ending and ending[0][0] < high_watermark:
             del ending[: bisect_left(ending, (high_watermark, -1))]
         # An entry of `_ending` was the oldest open transaction when it ended, so it precedes all open ones.
-        return min(high_watermark, ending[0][1] if ending else next(iter(self.open.values()), high_watermark))
+        if ending:
+            _, oldest_start = ending[0]
+        else:
+            oldest_start = next(iter(self.open.values()), high_watermark)
+        return min(high_watermark, oldest_start)
 
     def end(self, producer_id: int, marker_offset: int, segment: int, *, commit: bool) -> None:
         """End a producer's open transaction by a marker in the segment with this base offset."""

@@ -1,8 +1,12 @@
 """The file `<offset>.times` holds the correct timestamps of a segment whose batch headers are wrong.
 
 Older brokers trusted the largest timestamp in a batch's header, which old clients leave at -1. Such segments
-are not rewritten, because a full disk has no room for that. Lookups by time, age or lag read this file
-instead of the headers, if it exists. Any rewrite of the segment corrects the headers and removes the file.
+are not rewritten, because a full disk has no room for that. Instead, a check after the upgrade
+(`upgrade_check_jobs`) decodes their records and writes this file. `apply` puts it in place of the time index
+whenever the segment's index is loaded, so retention and lookups by time get the right answer.
+
+The file has a checksum and names the segment's size, and is ignored if either does not fit. Any rewrite of
+the segment corrects the headers and removes the file.
 """
 
 from __future__ import annotations
@@ -49,6 +53,7 @@ def times_path(segment_path: str) -> str:
 def apply(files: Files, segment: Segment, index: SegmentIndex) -> None:
     """Apply the corrected timestamps, if any, to segment and index. Blocking. Raises OSError."""
     path = times_path(segment.data.path)
+    # With `rebuild_index`, the files beside the segment may belong to an earlier one of the same name.
     if segment.rebuild_index or not files.exists(path):
         return
     try:
@@ -58,6 +63,7 @@ def apply(files: Files, segment: Segment, index: SegmentIndex) -> None:
         payload = found[1]
         size, largest, largest_offset, first = _head.unpack_from(payload)
         times = TrueTimes(size, largest, largest_offset, first, payload[_head.size :])
+        # This decodes a time index alone, without an offset index.
         known = SegmentIndex.decode(b"", times.entries, 0)
     except (StorageFailed, struct_error):
         return  # the file is only a hint, so fall back to the headers

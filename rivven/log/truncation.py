@@ -1,7 +1,15 @@
-"""The file operations that truncate a log to an offset (`writer.LogWriter.truncate_to`). They block.
+"""The file operations that truncate a log to an offset, as a follower must where it differs from its leader.
+
+`writer.LogWriter.truncate_to` calls them on a thread, while nothing else uses the log. They block. The *tail*
+is the segment that has the offset, together with all later ones. The removed bytes are kept beside the log,
+in files that the broker never reads (`cut_files`).
 
 Segments are removed from the newest to the oldest, each durably, so a crash at any moment leaves a prefix of
-the old log. Recovery then corrects epochs, producers, indexes and notes, with or without a crash in between.
+the old log. Recovery then corrects epochs, producers, indexes and `partition-notes`, with or without a crash
+in between.
+
+A fetch can send a file's cached pages without copying them. Pages that an unsent response or a socket still
+refers to are *shared*. Truncating and rewriting those would change the bytes that the consumer gets.
 """
 
 from __future__ import annotations
@@ -36,8 +44,10 @@ def find_cut(cache: FileCache, segment: Segment, offset: int) -> Cut:
 
 
 def check_room_for_copy(files: Files, directory: str, segment: Segment) -> None:
-    """Check for room to copy the segment, as truncating shared pages requires. Raises OSError before the log
-    changes, so that the follower can retry later and the copy does not fill other partitions' disk."""
+    """Checks that the disk has room for a copy of the segment, which a truncation needs while responses still
+    refer to the file. Raises OSError before the log changes, so that the follower can retry later and the
+    copy does not fill other partitions' disk.
+    """
     if files.free_bytes(directory) < segment.end_position:
         raise OSError(errno.ENOSPC, f"truncating the log needs room for {segment.end_position} bytes")
 
@@ -45,15 +55,17 @@ def check_room_for_copy(files: Files, directory: str, segment: Segment) -> None:
 def cut_and_reopen(
     files: Files, cache: FileCache, plan: OpenPlan, tail: list[Segment], cut: Cut, *, shared: bool
 ) -> OpenedPartition:
-    """Cut the first segment of `tail` and take away the others. Their bytes are kept beside the log.
+    """Truncates a log: cuts the first segment of `tail`, takes the others out, and opens the log again. The
+    removed bytes are kept beside the log.
 
-    After an unclean election, the cut may reach pages that are `shared` with unsent answers or with sockets.
-    These must keep their bytes, so a copy replaces the file. Raises OSError and PartitionDamaged.
+    After an unclean election, the cut may reach pages that are `shared` with unsent responses or with
+    sockets. These must keep their bytes, so a copy replaces the file. Raises OSError and PartitionDamaged.
     """
     directory, first = plan.directory, tail[0]
     names = files.list(directory)
     remove_oldest(files, directory, names)
     for segment in reversed(tail):
+        # The index files go first, or after a crash they could describe batches that are gone.
         for path in filter(files.exists, companions(segment)):
             files.remove(path)
         if segment is not first and files.exists(segment.data.path):

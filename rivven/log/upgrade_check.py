@@ -1,8 +1,17 @@
-"""The background task that checks, once, the batches that an older broker stored without opening them.
+"""The background task that checks, once, the batches that an older broker stored without decoding them.
 
-It runs on the event loop, and worker processes do the reading. A file in the data directory lists the pending
-partitions and each unreadable batch, so that an operator can give it up. Without the file all partitions are
-pending. The task never changes a segment.
+To *examine* a segment is to decode all its batches, in a worker process (`upgrade_check_jobs`). That finds:
+
+- Batch headers with a wrong largest timestamp. The right ones are saved in a `.times` file beside the
+  segment, which retention and lookups by time then use.
+- Batches whose records do not decode. They are logged and counted, so that an operator can *give them up*:
+  after `rivven log repair`, readers skip them.
+
+The task runs on the event loop, and never changes a segment. While it reads a partition it holds that
+partition's *claim*, which keeps compaction, re-encryption and erasure from replacing the segments.
+
+The file `examination` in the data directory lists the partitions that are left and the unreadable batches.
+Without it, all partitions are examined. Examining one twice does no harm, so a crash only repeats work.
 """
 
 from __future__ import annotations
@@ -40,7 +49,7 @@ unsaved work is repeated.
 RETRY_SECONDS = 60.0
 """Delay before retrying a partition that was being compacted or whose keys were unavailable."""
 PLACES_MAX = 100_000
-"""Most unreadable batches that the file lists."""
+"""The most unreadable batches that the saved progress of the check of old batches lists."""
 
 _count = Struct(">I")
 _partition = Struct(">16sI")
@@ -82,7 +91,9 @@ class Examination(NamedTuple):
 
 
 def load_examination(files: Files, data_directory: str) -> Examination | None:
-    """Read the file, or return None if it is missing or damaged. Raises OSError."""
+    """Reads the saved progress of the check of old batches. Returns None if the file is missing or damaged.
+    Raises OSError.
+    """
     path = f"{data_directory}/{EXAMINATION_NAME}"
     try:
         found = framed_file.read(files, path, EXAMINATION_MAGIC, EXAMINATION_VERSION)
@@ -118,9 +129,9 @@ def _is_reachable(log: PartitionLog, place: Unreadable) -> bool:
 
 
 class Examiner:
-    """Examines the pending partitions.
+    """Checks the batches that older brokers stored, one partition after another.
 
-    `logs` gives the current ones; `claims` holds those whose segments are being replaced.
+    `logs` returns the current partitions. `claims` holds those that a background task has reserved.
     """
 
     def __init__(
@@ -145,7 +156,8 @@ class Examiner:
         self._claims = claims
         self._clock = clock
         found = load_examination(files, data_directory)
-        self._known = found is not None
+        self._has_file = found is not None
+        """Whether the file `examination` was found, or an attempt to save it has been made."""
         self._waiting = {log.key for log in logs()} if found is None else set(found.waiting)
         self._unreadable = [] if found is None else list(found.unreadable)
         self._saved_at = clock.monotonic()
@@ -178,7 +190,7 @@ class Examiner:
             _log.error("%d stored batches cannot be read by anybody; `rivven log verify` names them", count)
         waited = any(log.log_end_offset for log in self._logs() if log.key in self._waiting)
         try:
-            while self._waiting - self._damaged or not self._known:
+            while self._waiting - self._damaged or not self._has_file:
                 await self._examine_all()
                 await self._save()
                 if self._waiting - self._damaged:
@@ -215,25 +227,30 @@ class Examiner:
         self._unreadable = [place for place in self._unreadable if place.partition != log.key]
         loaded = log.usable()
         for segment in list(loaded.segments):
+            # The active segment is first read without saving anything, and is closed only if it has to be.
             if segment is loaded.active:
-                lies, count, places = await self._read(log, segment, keep=False)
-                if not lies:
+                wrong_timestamps, count, places = await self._read(log, segment, keep=False)
+                if not wrong_timestamps:
                     self._report(log, segment, count, places)
                     continue
                 # A segment with wrong timestamps must not grow, because its times file covers all of it.
                 log.writer.roll(self._clock.now_ms())
                 await log.writer.flush()
-            lies, count, places = await self._read(log, segment, keep=True)
+            wrong_timestamps, count, places = await self._read(log, segment, keep=True)
             self._report(log, segment, count, places)
-            if not lies:
+            if not wrong_timestamps:
                 continue
             log.oldest_timestamp = -1  # the value of the last shutdown came from the wrong headers
+            # Loading an index applies the `.times` file. An index that is loaded already needs it now.
             if segment.index is None:
                 segment.max_timestamp = UNKNOWN_TIMESTAMP
             else:
                 await self._on_thread(partial(true_times.apply, self._files, segment, segment.index))
 
     async def _read(self, log: PartitionLog, segment: Segment, *, keep: bool) -> Examined:
+        """Decodes a segment's batches in a worker process. With `keep`, corrected timestamps are saved beside
+        it.
+        """
         size = segment.written_position
         if not size or segment.retired:
             return False, 0, ()
@@ -243,8 +260,8 @@ class Examiner:
         job = partial(source_fields, self._files, self._keys, log.topic_id, log.partition, [closed])
         [source] = await self._on_thread(job)
         interval = log.config.index_interval_bytes
-        lies, count, places = await self._workers.run("examine_segment", source, interval, keep)
-        return lies, count, places
+        wrong_timestamps, count, places = await self._workers.run("examine_segment", source, interval, keep)
+        return wrong_timestamps, count, places
 
     def _report(self, log: PartitionLog, segment: Segment, count: int, places: Sequence[Place]) -> None:
         for position, first, last, reason in places:
@@ -272,7 +289,7 @@ class Examiner:
             await self._on_thread(partial(framed_file.replace, self._files, path, content))
         except OSError as error:
             _log.warning("%s: %s", path, error)  # the next start looks again
-        self._known = True
+        self._has_file = True
 
     async def _on_thread(self, job: Callable[[], T]) -> T:
         return await on_worker(self._threads, self._thread, job)

@@ -1,6 +1,13 @@
-"""A worker job that checks whether each batch of a segment is readable and has correct timestamps.
+"""The worker job that decodes every batch of a segment, to find wrong timestamps and unreadable records.
 
-It is for data that older brokers stored unchecked (see `upgrade_check`). Values are plain (`workers.jobs`).
+Older brokers stored batches without decoding them. Such a batch may claim a wrong largest timestamp in its
+header, which misleads retention and lookups by time, or have records that no consumer can decode.
+`upgrade_check` runs this job once for each old segment.
+
+The job never changes the segment. It builds a time index from the records' real timestamps, and saves that in
+a `.times` file beside the segment (`true_times`). Unreadable batches are only reported.
+
+Only built-in values can cross the pipe to a worker process, so arguments and results are ordinary tuples.
 """
 
 from __future__ import annotations
@@ -22,10 +29,14 @@ UNREADABLE_LISTED_MAX = 100
 """Unreadable batches listed per segment. Further ones are only counted."""
 
 Place = tuple[int, int, int, str]
-"""Position in the segment's file, first and last offset, and why the batch there cannot be read."""
+"""An unreadable batch: its position in the segment's file, its first and last offset, and why it cannot be
+read.
+"""
 
 Examined = tuple[bool, int, Sequence[Place]]
-"""Whether headers have wrong timestamps, the number of unreadable batches, and where the first ones are."""
+"""The result of checking an old segment: whether a batch header has a wrong timestamp, the number of
+unreadable batches, and the first of those.
+"""
 
 
 def examine_segment(source: SourceFields, interval: int, keep: bool) -> Examined:
@@ -34,37 +45,42 @@ def examine_segment(source: SourceFields, interval: int, keep: bool) -> Examined
 
 
 def examine(files: Files, source: SourceSegment, interval: int, *, keep: bool) -> Examined:
-    """Open every batch. With `keep`, corrections of wrong timestamps are saved beside the segment.
+    """Decodes every batch of a segment, and compares its real largest timestamp with its header's.
 
-    Raises CorruptMessage, KeyUnavailable and OSError.
+    With `keep`, the correct timestamps are saved beside the segment if any header is wrong. `interval` is
+    index.interval.bytes. Raises CorruptMessage, KeyUnavailable and OSError.
     """
-    lies = False
+    wrong_timestamps = False
     unreadable: list[Place] = []
-    count = position = 0
-    shadow = Segment("", source.base_offset)
-    index = shadow.index = SegmentIndex()
+    unreadable_count = position = 0
+    # This segment has no file. It only builds the index, as if the batches were appended with their real
+    # timestamps.
+    corrected = Segment("", source.base_offset)
+    index = corrected.index = SegmentIndex()
     for batch, header, following in read_batches(files.open(source.path, "read"), source):
         largest = header.max_timestamp
         try:
             largest = true_max_timestamp(batch, header)
         except RecordsUnreadable as error:
-            count += 1
+            unreadable_count += 1
             if len(unreadable) < UNREADABLE_LISTED_MAX:
-                at = position if position or source.key is None else SEGMENT_HEADER_BYTES
+                at = position
+                if at == 0 and source.key is not None:  # An encrypted segment begins with a header.
+                    at = SEGMENT_HEADER_BYTES
                 unreadable.append((at, header.base_offset, header.last_offset, error.message))
             # Without a timestamp, no later record would ever expire.
             largest = max(largest, header.base_timestamp)
-        lies = lies or largest != header.max_timestamp
-        shadow.note(header.last_offset, following - position, largest, interval)
+        wrong_timestamps = wrong_timestamps or largest != header.max_timestamp
+        corrected.note(header.last_offset, following - position, largest, interval)
         position = following
-    if lies and keep:
-        shadow.finish_index()
+    if wrong_timestamps and keep:
+        corrected.finish_index()
         times = TrueTimes(
             source.size_bytes,
-            shadow.max_timestamp,
-            shadow.max_timestamp_offset,
-            shadow.first_timestamp,
+            corrected.max_timestamp,
+            corrected.max_timestamp_offset,
+            corrected.first_timestamp,
             index.encode_times(),
         )
         framed_file.replace(files, times_path(source.path), times.encode())
-    return lies, count, tuple(unreadable)
+    return wrong_timestamps, unreadable_count, tuple(unreadable)

@@ -1,4 +1,20 @@
-"""The file operations of a running write-ahead log. They block, and raise OSError."""
+"""The file operations of a running write-ahead log: creating, writing, syncing and removing its files.
+
+The write-ahead log lets one sync make the appends of many partitions durable. It holds copies of them until
+their segments are synced. `wal` decides when each operation here happens, and `wal_replay` uses some at a
+start. They block, and raise OSError.
+
+Terms
+-----
+- The log has a *pair* of files of a fixed size, which take turns. A *lap* is one such turn.
+- A *frame* has the appends that one sync of the write-ahead log made durable. Each of its *entries* is a copy
+  of bytes of one segment, with their position.
+- A frame is *retired* once its segments are synced, so that no start needs to replay it.
+- The *witness* is the file `log-witness`. It says whether the write-ahead log is *live* (must be replayed),
+  and which frames were synced.
+- A *commit round* (or *group commit*) syncs the pending writes of a whole data directory together, on the
+  *commit thread*. Rounds run one after the other.
+"""
 
 from __future__ import annotations
 
@@ -28,9 +44,14 @@ from rivven.log.wal_format import (
 )
 
 NO_LAP: Final = 1 << 62
+"""Says that a write-ahead log file has no bytes of any lap (period of writing). It is higher than every lap's
+number.
+"""
 
 ZEROS_BYTES: Final = 1 << 20
-"""Zeros are synced in pieces of this size, so that a commit round never waits behind many."""
+"""A write-ahead log file is filled with zeros in synced pieces of this size, so that a commit round never
+waits behind many.
+"""
 
 
 class WalFile:
@@ -91,6 +112,9 @@ class WalFiles(NamedTuple):
 
 
 def create(files: Files, root: str, size: int, headers: Sequence[WalHeader]) -> WalFiles:
+    """Durably creates the files of a write-ahead log, filled with zeros. `log-witness` comes last and says
+    that the log is not in use yet, so a start after a crash only removes the files.
+    """
     pair = [
         WalFile(files.open(f"{root}/{name}", "create"), header)
         for name, header in zip(WAL_NAMES, headers, strict=True)
@@ -117,6 +141,7 @@ def remove(files: Files, root: str) -> None:
 
 
 def write_fully(file: File, content: Buffer, position: int) -> None:
+    """Writes all of `content`, even if the system takes it in parts. No progress counts as a full disk."""
     written = file.write((content,), position)
     while written < len(content):
         if not (more := file.write((memoryview(content)[written:],), position + written)):
@@ -134,9 +159,11 @@ def sync_segments_of(files: Files, partitions_path: str, frame: bytearray) -> No
 
 
 class LoggedFile(NamedTuple):
-    """A segment whose newest bytes are durable only in the write-ahead log.
+    """A segment whose newest bytes are durable only in the write-ahead log, so that it still has to be
+    synced.
 
-    `pinned` has been open since the first of them, as in `LoadedLog.dirty`.
+    `pinned` is its file if that has been open since the first of those bytes, so that its sync reports any
+    write error.
     """
 
     cache: FileCache

@@ -1,5 +1,18 @@
 """The files of the write-ahead log. This module is pure, and all numbers are big endian.
 
+The write-ahead log holds copies of recent appends, so that one sync makes those of many partitions durable.
+`wal` writes it, and a start reads it after a crash.
+
+Terms
+-----
+- A *frame* has the appends of one sync. Each of its *entries* is a copy of bytes of one segment.
+- A frame is *retired* once its segments are synced, so that no start needs to replay it.
+- The *salt* is a random value in a file's header. Only frames that begin with it count.
+- The log is *live* while a start must replay it. The *witness* is the file that says so.
+- A *framed file* has nothing to do with frames: it is a payload with a magic, a version and a checksum.
+
+Layout
+------
 The first page of `wal-0` and `wal-1` has two framed files. Version 1 has only the first::
 
     "RVWL": salt 16
@@ -98,9 +111,13 @@ class Witness(NamedTuple):
     segments of all frames are synced.
     """
     synced: int
-    """At least the frames up to this number were synced, so their records may have been acknowledged."""
+    """The write-ahead log's frames were synced at least up to this number, so their records may have been
+    acknowledged.
+    """
     retired: int
-    """At least the frames up to this number need no replay, as a file's header has recorded."""
+    """The write-ahead log's frames need no replay at least up to this number, because their segments are
+    synced.
+    """
 
 
 def encode_header(header: WalHeader) -> bytes:
@@ -137,6 +154,7 @@ def padded(size: int) -> int:
 def finish_frame(frame: bytearray, salt: bytes, number: int) -> None:
     """Fills in the header of a write-ahead log frame whose entries are complete, and pads the frame."""
     size = len(frame)
+    # The checksum covers the header's other fields, so those are filled in first.
     FRAME_HEAD.pack_into(frame, 0, salt, number, size - FRAME_HEAD.size, 0)
     FRAME_HEAD.pack_into(frame, 0, salt, number, size - FRAME_HEAD.size, _crc(frame))
     frame += bytes(padded(size) - size)
@@ -144,7 +162,8 @@ def finish_frame(frame: bytearray, salt: bytes, number: int) -> None:
 
 def is_whole(frame: bytes) -> bool:
     """Whether a frame without its padding matches its checksum."""
-    return bool(FRAME_HEAD.unpack_from(frame)[3] == _crc(frame))
+    _, _, _, stored_crc = FRAME_HEAD.unpack_from(frame)
+    return bool(stored_crc == _crc(frame))
 
 
 def _crc(frame: bytes | bytearray) -> int:
@@ -154,7 +173,8 @@ def _crc(frame: bytes | bytearray) -> int:
 
 def entries_of(frame: bytes | bytearray) -> Iterator[WalEntry]:
     view, at = memoryview(frame), FRAME_HEAD.size
-    end = at + FRAME_HEAD.unpack_from(frame)[2]
+    _, _, entries_bytes, _ = FRAME_HEAD.unpack_from(frame)
+    end = at + entries_bytes
     while at < end:
         name, base_offset, position, end_offset, size = ENTRY_HEAD.unpack_from(frame, at)
         at += ENTRY_HEAD.size + size

@@ -9,6 +9,17 @@ out the rest. A crash after any step is safe:
    notices a loss of these records without the log.
 3. The witness says that the log is no longer live. That is the proof which lets a start remove it unread.
 4. `durable-ends` stops asking for the log, the two files go, and the witness goes last.
+
+`directory` calls this module at a start, and `rivven log repair` after an operator has accepted losses.
+
+Terms
+-----
+- The *log* is the write-ahead log, with copies of recent appends. The *survey* is the result of checking it.
+- A *frame* has the appends that one sync of the write-ahead log made durable. Each of its *entries* is a copy
+  of bytes of one segment, with their position.
+- The *witness* is the file `log-witness`. It says whether the write-ahead log is *live* (must be replayed),
+  and which frames were synced.
+- `durable-ends` is the file that records up to which offset each partition was synced.
 """
 
 from __future__ import annotations
@@ -72,7 +83,9 @@ def refuse_if_damaged(found: WalSurvey) -> None:
 
 
 def replay_at_start(files: Files, root: str, ends: DurableEnds, found: WalSurvey) -> None:
-    """Replay a log without damage, and log what was done. Raises DirectoryRefused and OSError."""
+    """Replays an undamaged write-ahead log at a start, and reports what was done. Raises DirectoryRefused and
+    OSError.
+    """
     assert not found.damage
     if found.torn is not None:
         _log.warning(
@@ -95,9 +108,11 @@ def replay_at_start(files: Files, root: str, ends: DurableEnds, found: WalSurvey
 
 
 def replay(files: Files, root: str, ends: DurableEnds, found: WalSurvey) -> None:
-    """Apply the frames durably, and remove the log. Raises OSError, and the log then stays.
+    """Durably writes the write-ahead log's entries to their segments, and removes the log. Raises OSError,
+    and the log then stays.
 
-    Entries without a segment are skipped. The survey has proved those deleted, or an operator gave them up.
+    Entries without a segment are skipped. Those segments were deleted, or an operator has accepted their
+    loss.
     """
     partitions = f"{root}/partitions"
     logged = _apply(files, root, found.frames)
@@ -105,12 +120,14 @@ def replay(files: Files, root: str, ends: DurableEnds, found: WalSurvey) -> None
     kept = {
         name: end for name, end in logged.items() if not is_deleted(files, directory_of(partitions, name))
     }
-    ends.raise_to(kept)()
+    save_ends = ends.raise_to(kept)
+    save_ends()
     if found.witness is not None:
         witness = WitnessFile(files.open(f"{root}/{WITNESS_NAME}", "write"), found.witness)
         witness.state = found.witness._replace(live=False)
         witness.save()
-    ends.mark(None)()
+    stop_asking_for_replay = ends.mark(None)
+    stop_asking_for_replay()
     wal_files.remove(files, root)
 
 

@@ -5,6 +5,18 @@ After a power failure the log may have the only copy of acknowledged records, an
 overwrite good records. So a start replays only a log that is vouched for, and removes only one that is proved
 needless. In every other case it refuses, changes nothing, and leaves the decision to the operator.
 
+Terms
+-----
+- The *log* is the write-ahead log: the files `wal-0` and `wal-1` (the *pair*), with copies of recent appends.
+  They take turns, and a *lap* is one turn.
+- A *frame* has the appends of one sync. Frames are numbered, and begin with their file's random *salt*.
+- A frame is *retired* once its segments are synced, so that it needs no replay.
+- The *witness* is the file `log-witness`. It says whether the log is *live*, that is, must be replayed.
+- `durable-ends` is the file with each partition's synced offset. It *asks for* the log that it names.
+- A file *from another moment* is an older or newer copy, as after a partial restore from a backup.
+
+Decisions
+---------
 Three things vouch for a log. Its headers name the directory and the log. `log-witness` and `durable-ends`
 each name the log that a start must replay, and say how far its frames must reach.
 
@@ -105,7 +117,7 @@ class WalDamage(NamedTuple):
 
 
 class TornFrame(NamedTuple):
-    """A bad frame at the end of a file."""
+    """An incomplete or corrupt frame at the end of a write-ahead log file."""
 
     path: str
     position: int
@@ -133,9 +145,10 @@ class WalSurvey:
         return any(place.problem in lost for place in self.damage)
 
     def after_damage(self) -> list[WalFrame]:
-        """The frames that are newer than every lost one."""
+        """Returns the write-ahead log's frames that are newer than every lost frame."""
         if any(place.problem in _NEWEST_MAY_BE_LOST for place in self.damage):
             return []
+        # A frame counts if the numbers from it to the last one have no gap.
         last = self.frames[-1].number if self.frames else 0
         return [
             frame for at, frame in enumerate(self.frames, 1) if last - frame.number == len(self.frames) - at
@@ -155,7 +168,8 @@ class _ScannedFile:
 
 
 def survey(files: Files, root: str) -> WalSurvey | None:
-    """Examine the log of a data directory. None if it has none and needs none.
+    """Examines the write-ahead log of a data directory, and returns its frames and its damage. Returns None
+    if the directory has no such log and needs none.
 
     Raises FormatTooNew and OSError.
     """
@@ -281,7 +295,9 @@ def _not_named(root: str, asked: MarkedLog | None) -> WalDamage:
 
 
 def _of_another_directory(files: Files, root: str, pair: list[_ScannedFile]) -> list[WalDamage]:
-    """The files that name another directory. The nodes of a cluster have equal segments, so these may fit."""
+    """Returns a problem for each write-ahead log file whose header names another data directory. Comparing
+    bytes would not find these, because the nodes of a cluster have equal segments.
+    """
     try:
         identity = read_identity(files, f"{root}/{IDENTITY_NAME}")
     except DirectoryRefused:

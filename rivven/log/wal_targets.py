@@ -14,6 +14,9 @@ position in its file. That segment is the entry's *target*. This module only rea
 These conclusions rest on three rules of the running broker. It removes a `.deleted` file or folder only after
 the WAL has dropped its entries. It waits for the same before it rewrites a segment. And it copies bytes into
 the WAL only if all earlier bytes of the segment are synced, or are in the WAL too.
+
+`wal_survey` calls `check_targets` and `fit_of`. An entry's `name` identifies its partition. A partition's
+*notes* (`partition-notes`) have its log start, and the *reach* of each rewritten segment: its end offset.
 """
 
 from __future__ import annotations
@@ -34,7 +37,7 @@ OPEN_FILES: Final = 256
 
 
 class WalFrame(NamedTuple):
-    """A whole frame. `size` is without its padding."""
+    """Where an intact frame of the write-ahead log lies. `size` is without its padding."""
 
     number: int
     path: str
@@ -43,7 +46,7 @@ class WalFrame(NamedTuple):
 
 
 class Targets(NamedTuple):
-    """The paths that keep frames from being replayed."""
+    """The segments and partition directories that keep the write-ahead log from being replayed."""
 
     missing: list[str]
     """Segments and partitions that are neither there nor proved deleted."""
@@ -55,23 +58,27 @@ class Targets(NamedTuple):
 
 @dataclass(slots=True)
 class _Logged:
-    """What the frames have of one segment."""
+    """How far the write-ahead log's entries for one segment reach, and how many bytes before them must be in
+    its file.
+    """
 
     end_offset: int = 0
     end_position: int = 0
     synced_bytes: int = 0
-    """The position of the last entry that does not continue the one before it."""
+    """The bytes of the segment that must have been synced, because the write-ahead log does not have them
+    all. It is the position of the last entry that does not continue the one before it.
+    """
 
 
 class Fit(Enum):
     """What a replay would do to the segments."""
 
     APPLIED = auto()
-    """Nothing: they have all the bytes."""
+    """A replay would change nothing, because the segments have all the bytes."""
     FILLS = auto()
-    """It would only append, or fill zeros, which is what a power failure leaves of unsynced pages."""
+    """A replay would only append, or fill zeros, which is what a power failure leaves of unsynced pages."""
     CONFLICTS = auto()
-    """It would overwrite other bytes, or leave a hole."""
+    """A replay would overwrite other bytes of a segment, or leave a gap in its file."""
 
 
 def entries_in(files: Files, frames: Sequence[WalFrame]) -> Iterator[WalEntry]:

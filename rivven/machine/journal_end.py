@@ -1,7 +1,11 @@
-"""Records in a small file where a journal ended at the last clean shutdown. The calls block.
+"""Records in a small file (`<journal>.end`) where the metadata journal ended at the last clean shutdown.
 
-A crash may leave a torn end, but after a clean shutdown nothing may be missing. Without this check the broker
-would trust a truncated journal and delete the partitions of the topics that are missing from it.
+A crash may leave an incomplete write at the journal's end, which a start cuts off. But after a clean shutdown
+nothing may be missing. Without this check the broker would trust a truncated journal, and delete the
+partitions of the topics that are missing from it.
+
+`LocalJournal` calls `note` when it closes. When it opens it calls `check`, and then `forget`, so that the
+file does not exist while the journal is in use. The calls block.
 """
 
 from __future__ import annotations
@@ -30,7 +34,8 @@ def check(files: Files, path: str, size: int) -> None:
         ) from None
     if found is None:
         return
-    end = int.from_bytes(found[1])
+    _, payload = found
+    end = int.from_bytes(payload)
     if size < end:
         raise JournalCorrupt(
             f"{path}: has {size} bytes, but had {end} at the last shutdown;"
@@ -41,8 +46,6 @@ def check(files: Files, path: str, size: int) -> None:
 def forget(files: Files, path: str) -> None:
     """Durably removes the file with the journal's recorded end, before the journal changes and makes that
     outdated. Raises OSError.
-
-    Raises OSError.
     """
     if files.exists(path + SUFFIX):
         files.remove(path + SUFFIX)

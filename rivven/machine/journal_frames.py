@@ -9,6 +9,13 @@
 
 The CRC-32C covers stored length, durable end and the stored payload: whether a frame is whole can be said
 without a key.
+
+A *frame* is one append to the journal (`local_journal`), and its *payload* has that append's records.
+*Sealed* means encrypted. A `Form` is the way in which a file stores payloads.
+
+Each frame has the *durable end*: the position up to which the file was synced when the frame was written.
+That tells damage from an interrupted write. An unreadable frame is damage if a later one shows that it had
+been synced (`proof_of_damage`).
 """
 
 from __future__ import annotations
@@ -34,7 +41,9 @@ STORED_BYTES_MAX = PAYLOAD_BYTES_MAX + 64
 
 SNAPSHOT_SLICE_BYTES = 64 * 1024
 SNAPSHOT_SLICE = 200
-"""Records encoded per turn of the event loop, and per frame, when the journal is rewritten (about 1 ms)."""
+"""The most records of a journal's snapshot that are encoded in one turn of the event loop and into one frame.
+They take about 1 ms.
+"""
 
 FRAME = struct.Struct(">IIQ")
 _COVERED = struct.Struct(">IQ")

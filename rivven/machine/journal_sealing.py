@@ -11,6 +11,13 @@ metadata key; its associated data is format version u8 and incarnation. Associat
 two, position of the frame u64, durable end u64. So a frame that was moved, or that comes from another file,
 is refused. Each file has a key and an incarnation of its own; nonces are random. As with a segment, an older
 copy of the whole file, or a file cut short at a frame, is not recognised.
+
+`local_journal` uses this module if it has a key. A *frame* is one append, and its *payload* has the records.
+Its *durable end* is the position up to which the file was synced before. To *wrap* a key is to encrypt it.
+The *incarnation* is a random id of the file.
+
+Random nonces allow a key only `SEALS_MAX` encryptions. After half of them the file is *worn*, and is
+rewritten with a new key. Shortly before the limit it is *exhausted*, and takes no appends.
 """
 
 from __future__ import annotations
@@ -68,7 +75,7 @@ class JournalKey:
 
     def __init__(self, key: bytes, algorithm: str) -> None:
         self._algorithm = ALGORITHMS[algorithm]
-        self._sealer: Sealer = DataKey(key, 1)
+        self._sealer: Sealer = DataKey(key, ALGORITHMS["aes-256-gcm"])
 
     def new_form(self) -> SealedForm:
         """Returns the header and cipher for a new encrypted journal file, with its own key and random id."""

@@ -7,6 +7,8 @@ Terms
 -----
 - One append is one *frame*, which has a checksum, so an append is atomic.
 - Each frame holds the *durable end*: the position up to which the file was synced when the frame was written.
+- A *commit round* (or *group commit*) syncs the pending writes of the whole data directory together, on the
+  *commit thread*. It calls `begin_sync`, and later `synced` or `sync_failed`.
 - A *mark* is an empty frame after each commit and each rewrite. It only repeats the new durable end.
 
 Threads
@@ -119,8 +121,11 @@ class LocalJournal(Journal):
         """
         self._failure: JournalFailed | None = None
         self._since: list[bytes] | None = None
-        """While compacting: payloads written to the old file, in order. Filled on the commit thread."""
+        """While the journal is compacted: the payloads that were appended to the old file after the snapshot,
+        in order. The commit thread fills it.
+        """
         self._switching = False
+        """Whether a compaction is replacing the journal's file, so that appends must wait."""
         self._idle: asyncio.Future[None] | None = None
 
     # -- opening ---------------------------------------------------------------------------------------------
@@ -387,7 +392,9 @@ class LocalJournal(Journal):
                 self._since = None
 
     def _switch(self, payloads: list[bytes], done: asyncio.Future[None]) -> None:
-        """On the commit thread, between rounds: write the new file and put it in the old one's place."""
+        """Writes the compacted journal file and puts it in the old one's place. It runs on the commit thread,
+        between commit rounds.
+        """
         assert self._since is not None
         fatal: OSError | None = None
         try:

@@ -13,6 +13,13 @@ Raft is safe only if a member never forgets what it has told others. So the *pro
 votes and acknowledgements of entries, wait in `_Write` until its records are durable. Other messages leave at
 once. A crash before the write therefore loses nothing that another node relies on. An error in the engine or
 the journal stops the member for good. All state belongs to the event loop.
+
+Terms
+-----
+- The *quorum* is the group of nodes that replicate the cluster's metadata with Raft.
+- The *engine* (`rivven_raft.Node`) is the Raft algorithm without any I/O. A `Ready` is its output: records to
+  write, messages to send and committed entries to apply.
+- A *tick* is one step of Raft's clock. A *rewrite* replaces the journal's history by a snapshot.
 """
 
 from __future__ import annotations
@@ -55,6 +62,7 @@ REWRITE_TICKS = 20
 """The fewest ticks between journal rewrites. After a full disk, a rewrite may be due again at once."""
 
 _Messages = list[tuple[int, bytes, bool]]
+"""Raft messages to send. Each has the receiver's member id, its bytes, and whether it is a snapshot."""
 
 
 class Status(NamedTuple):
@@ -84,6 +92,7 @@ class _Write:
 
     def __init__(self) -> None:
         self.number = self.term = 0
+        """The number of the newest Raft output (`Ready`) in this write, or 0 if it has none."""
         self.records: quorum_journal.Records = []
         self.snapshot: tuple[int, bytes] | None = None
         self.messages: _Messages = []
@@ -118,24 +127,32 @@ class RaftMember:
         self._send = send
         self._failed = failed
         self._node = Node(member_id, [], ELECTION_TICKS)
-        self._running = self._woken = self._stalled = self._rewrite_due = False
+        self._running = False
+        self._woken = False
+        """Whether a call that takes the Raft engine's output is already scheduled on the event loop."""
+        self._stalled = False
+        self._rewrite_due = False
         self._durable_term = 0
         self._next_write = _Write()
         self._writer: asyncio.Task[None] | None = None
         self._snapshotter: asyncio.Task[None] | None = None
         self._ticked = asyncio.Event()
-        self._now = self._led_at = self._write_began_at = self._rewritten_at = 0
-        """The current tick, and the ticks at which this member last led, began a write, and rewrote its
-        journal.
-        """
+        self._now = 0
+        """The number of Raft ticks since the start. The attributes that end in `_at` are such numbers."""
+        self._led_at = 0
+        self._write_began_at = 0
+        self._rewritten_at = 0
         self._heard_at: dict[int, int] = {}
         self._recent_commits: deque[int] = deque([0], ELECTION_TICKS)
+        """The Raft commit index at each of the latest ticks, the oldest first."""
 
     async def start(self, stored_index: int = 0) -> None:
-        """Load the journal and apply all that it knows to be committed. Raises JournalCorrupt and OSError.
+        """Loads the journal, and applies all entries that it knows to be committed. Raises JournalCorrupt and
+        OSError.
 
-        A lone voter leads at once, unless its log ends before `stored_index`. Leading appends an entry, so
-        after some starts an older copy of the log would seem whole.
+        `stored_index` is an index that this node is known to have reached before. A lone voter leads at once,
+        unless its log ends before that: such a log is an older copy. Leading appends an entry, so after some
+        starts it would be long enough to pass for the current one.
         """
         records = await quorum_journal.load(self._journal)
         try:
@@ -219,16 +236,16 @@ class RaftMember:
             return False
         if voters != now.voters:
             current = self._caught_up()
-            if voters - now.voters - current or 2 * len(voters & current) <= len(voters):
+            added_but_behind = voters - now.voters - current
+            has_majority = 2 * len(voters & current) > len(voters)
+            if added_but_behind or not has_majority:
                 return False
         elif learners == now.learners:
             return True
-        changes = (
-            voters - now.voters,
-            learners - now.learners,
-            (now.voters | now.learners) - voters - learners,
-        )
-        return bool(self._drive(self._node.change_members, *map(sorted, changes)))
+        new_voters = sorted(voters - now.voters)
+        new_learners = sorted(learners - now.learners)
+        removed = sorted((now.voters | now.learners) - voters - learners)
+        return bool(self._drive(self._node.change_members, new_voters, new_learners, removed))
 
     def _caught_up(self) -> set[int]:
         """Returns the responsive members that have a recent commit. Under load, none has the latest."""
@@ -272,6 +289,7 @@ class RaftMember:
         if self._writer is not None and self._now - self._write_began_at > STALL_TICKS:
             self._stall("the disk does not answer")
         if not self._stalled:
+            # Raft's clock pauses for the first `patience` ticks of an unusual silence.
             if not QUIET_TICKS < self._silence() <= QUIET_TICKS + patience:
                 node.tick(randrange(ELECTION_TICKS, 2 * ELECTION_TICKS))  # noqa: S311
             self._consider_snapshot()
@@ -280,9 +298,11 @@ class RaftMember:
         """The ticks since this member last heard from its leader, or, if it is the leader, from a majority. 0
         without a leader.
         """
-        leader, heard_at = self._node.leader, self._heard_at | {self._id: self._now}
+        leader = self._node.leader
+        heard_at = self._heard_at | {self._id: self._now}
         needed = self._node.members()[0] if leader == self._id else [leader]
         times = sorted((heard_at.get(member, self._now) for member in needed), reverse=True)
+        # A majority has been heard at or after the middle one of these times.
         return self._now - times[len(times) // 2] if times else 0
 
     def _turn(self) -> None:

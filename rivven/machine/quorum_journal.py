@@ -1,8 +1,11 @@
-"""Keeps the records of Raft's log in a `LocalJournal`, in atomic writes of any size.
+"""Stores the Raft log of the cluster's metadata in a `LocalJournal`, in atomic writes of any size.
 
-A write is one payload of the engine's records. A snapshot may be larger than a frame, so the payload is split
-into chunks. Each chunk is a record of the journal, whose key is one byte of flags: FIRST and LAST. A write
-without its last chunk was interrupted and never acknowledged, so it is skipped.
+`member.RaftMember` calls this module. Each *write* has the records that the Raft engine wants to be durable
+together. It may contain a snapshot, and so be larger than one append to the journal may be. It is therefore
+encoded as one payload and split into *pieces*.
+
+Each piece is a record of the journal, whose key is one byte of flags: FIRST and LAST. A write without its
+last piece was interrupted and never acknowledged, so it is skipped.
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ Records = list[tuple[bytes, bytes]]
 
 
 def pieces(records: Records) -> Iterator[JournalRecord]:
-    """Split one write into chunks, each of which needs its own journal append."""
+    """Splits one write of Raft records into pieces, each of which needs its own journal append."""
     payload = payload_of(cast("list[JournalRecord]", records))
     for start in range(0, len(payload), PIECE_BYTES):
         end = start + PIECE_BYTES
@@ -37,10 +40,11 @@ async def load(journal: Journal) -> Records:
     async for key, value in journal.load():
         if key is None or value is None or len(key) != 1 or key[0] > FIRST | LAST:
             raise corrupt("a journal record is of a kind that this version does not know")
-        if key[0] & FIRST:
-            parts = []
+        flags = key[0]
+        if flags & FIRST:
+            parts = []  # This also drops the pieces of an interrupted write.
         parts.append(value)
-        if key[0] & LAST:
+        if flags & LAST:
             try:
                 records += records_of(b"".join(parts))
             except struct.error as error:

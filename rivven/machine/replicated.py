@@ -1,10 +1,19 @@
-"""Drives one machine over a log that several nodes keep. `runner` does the same on a single node.
+"""Runs a state machine, the cluster's metadata, over a Raft log. `runner` does the same over a single
+journal.
 
-The committed machine follows the log on every node. The speculative one exists only on the leader, once it
-has applied an entry of its own term and so knows all earlier decisions. A command is answered when its entry
-is applied with the term in which it was decided. If a later term gets there first, it never happened.
+Callers `submit` commands. The Raft *member* (`member.RaftMember`) calls the methods from `open` on.
 
-The machine must answer each command in its own outcome, and must have no deadlines.
+Terms
+-----
+- A state *machine* *decides* a command without changing its state. The *outcome* has the replies, and the
+  *events* that change the state when they are applied.
+- The *committed* machine follows the log on every node.
+- The *speculative* machine also has the decisions that are not committed yet. It exists only on the leader,
+  once that has applied an entry of its own term and so knows all earlier decisions.
+
+A command is answered when its entry is applied with the term in which it was decided. If a later term gets
+there first, the command never happened. The machine must answer each command in its own outcome, and must
+have no deadlines.
 
 A command's entry waits in `_decided` until the Raft member takes it (`propose`), and then in `_proposed`
 until it is applied. The error of a command that does not get that far tells the caller what is known:
@@ -165,11 +174,12 @@ class ReplicatedRunner(Generic[M]):
         self._wake_member = wake_member
 
     def lead(self, term: int | None, *, woken: bool = True) -> None:
-        """Note the term in which this node may decide, if there is one, and prepare for it.
+        """Tells the runner the Raft term in which this node is the leader, or None. A new leader then copies
+        the committed state, to decide commands on the copy.
 
         A large state is copied over many calls, or the new leader would be silent long enough to be deposed.
-        Nobody decides meanwhile, so the state does not change. The copy goes on only when the member was
-        `woken`, because one turn of the loop may bring a message from every node.
+        Nobody decides meanwhile, so the state does not change. The copy advances only in the call that this
+        runner has asked for (`woken`), because one turn of the loop may bring a message from every node.
         """
         if term != self._applied_term or self._wake_member is None:
             self._speculative = self._copying = None
@@ -205,6 +215,7 @@ class ReplicatedRunner(Generic[M]):
         """Apply the next committed entry. Raises JournalCorrupt, because no entry may be skipped."""
         proposed = self._proposed
         if term != self._applied_term:
+            # Terms only rise in the log, so no waiting entry of the earlier term can be committed any more.
             self._drop_decided()
             while proposed:
                 proposed.popleft().answer(NotLeading("another node is the controller"))
@@ -222,6 +233,7 @@ class ReplicatedRunner(Generic[M]):
     async def restore(self, index: int, data: bytes) -> None:
         """Replace the state by a snapshot's, over many turns of the loop. Raises JournalCorrupt."""
         old = self.committed
+        # During the start the state is still empty. Later, readers must not see a half-restored one.
         machine = old if self._wake_member is None else self._factory()
         for records in slices(records_of(data)):
             for event in self._decode(records, index):

@@ -1,5 +1,9 @@
 """Drives one machine: appends what it decides to the journal, and applies what the journal commits.
 
+The machine is a pure state machine, such as a group coordinator. It *decides* a command without changing its
+state. The *outcome* has the replies, and the *events* that change the state when they are applied. The
+*journal* stores the events of each command as one *entry*, and *hands out* the entries that it has committed.
+
 There are two instances of the machine. The *speculative* one has seen every decision, and only `decide` reads
 it. The *committed* one has seen only the entries that the journal handed out, whichever node decided them,
 and everybody else reads it. The runner has no effects of its own; listeners start those after a commit.
@@ -51,7 +55,9 @@ RETRY_WAKE_MS = 1_000
 event does not spin on a dead disk."""
 
 LOAD_SLICE = 2_000
-"""Records that are applied in one turn of the event loop at most. A shard's journal also pauses by time."""
+"""The most journal records that a state machine applies in one turn of the event loop while it loads. A
+coordinator's journal also pauses by time.
+"""
 
 
 def steady_ms(clock: Clock) -> int:
@@ -109,7 +115,9 @@ class Runner(Generic[M]):
         self._entries: deque[Entry] = deque()
         """Entries that the journal has handed out and that are not applied yet."""
         self._refusal: RivvenError | None = None
-        """The error of a refused append, kept until all earlier appends have ended."""
+        """The error with which the journal has refused an append. It is kept until all earlier appends have
+        ended, and then fails the waiting commands.
+        """
         self._waiting: dict[int, tuple[Hashable, asyncio.Future[Any]]] = {}
         self._shares = Ledger()
         self._next_ticket = 0

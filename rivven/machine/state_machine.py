@@ -1,11 +1,16 @@
 """The interface of a state machine: commands in, events and replies out, no effects.
 
-Pure. A machine holds state and changes it only in `apply`; time, entropy and tickets are parameters. It must
-not await, log, read clocks or touch files.
+The cluster's metadata and the coordinators are such machines. A runner (`runner`, `replicated`) gives each
+command to `decide`, stores the resulting events in a journal, and gives them to `apply`. A machine changes
+its state only in `apply`, and must not await, log, read clocks or touch files. So applying the same events
+again, after a restart or on another node, gives the same state.
 
-Two kinds of events leave `decide`: *durable* ones are journaled and replayed at start; *volatile* ones
-change the deciding state only (heartbeats, deadlines, waiting members) and are lost on restart or journal
-failure.
+Terms
+-----
+- A *ticket* is the number of a command that waits for its reply. A later command may answer it.
+- *Durable* events are journaled, and replayed at a start.
+- *Volatile* events (heartbeats, deadlines, waiting members) change only the copy of the machine that decides
+  commands. They are lost on a restart or a journal failure.
 """
 
 from __future__ import annotations
@@ -52,9 +57,10 @@ class Outcome(Struct, frozen=True):
 
 
 class Wake(Struct, frozen=True):
-    """The command the runner gives a machine at its `wake_at`, once after start and once after a rebuild.
+    """The command that lets a state machine check its deadlines. The runner gives it at the time that the
+    machine has asked for (`Outcome.wake_at`), once after the start, and once after a journal failure.
 
-    It has no ticket. The machine must answer with the `wake_at` of its next deadline.
+    Nobody waits for a reply. The outcome must have the `wake_at` of the machine's next deadline.
     """
 
 

@@ -1,6 +1,11 @@
-"""Deadlines for many keys, kept in a heap whose outdated entries are removed lazily.
+"""Deadlines for many keys, such as the session timeouts of groups, for use inside a state machine.
 
-Pure data structure. `set` is the only mutator, so a machine can ask in `decide` and change in `apply`.
+`_at` has each key's current deadline. The heap has a (deadline, key) entry for each call of `set`. An entry
+is *outdated* once its key has another deadline or none. Removing it at once would need a search, so it stays
+until it reaches the top, or until there are so many that the heap is rebuilt.
+
+`set` is the only method that changes anything. So a state machine can ask for the `due` keys while it decides
+a command, which must not change its state, and `set` them when it applies the events.
 """
 
 from __future__ import annotations
@@ -47,12 +52,16 @@ class Timers(Generic[K]):
             heapify(self._heap)
 
     def due(self, now_ms: int, limit: int) -> tuple[list[K], int | None]:
-        """At most `limit` keys that are due, and when to ask again for the others (None: nothing else waits).
+        """Returns at most `limit` keys whose deadline has passed, the earliest first, and the time at which
+        to ask again. That time is None if no other key has a deadline.
 
-        The earliest keys come first. Once they are handled, their entries are at the top of the heap, where
-        `set` removes them. Outdated entries further down would be walked again by every call.
+        Once these keys are handled, their entries are at the top of the heap, where `set` removes them.
+        Outdated entries further down would be walked again by every call.
         """
-        heap, found = self._heap, dict[K, None]()
+        heap = self._heap
+        found: dict[K, None] = {}  # An ordered set.
+        # The heap must not change, so it is walked in order with a second heap of (entry, index) pairs. That
+        # holds the children of the entries that were visited.
         open_nodes = [(heap[0], 0)] if heap else []
         while open_nodes:
             (at, key), index = heappop(open_nodes)

@@ -75,7 +75,7 @@ CONTROL = 0x20
 DELETE_HORIZON = 0x40
 
 _LENGTH_AFTER = 12
-"""batchLength counts the bytes from here on: base offset and the length itself are outside."""
+"""The bytes of a batch that its length field does not count: the base offset and that field itself."""
 _CRC_FROM = 21
 HEADER = Struct(">qiibIhiqqqhii")
 _offset = Struct(">q")
@@ -86,7 +86,9 @@ _int64 = Struct(">q")
 
 
 class CorruptBatch(CorruptMessage):
-    """Framing that cannot be a v2 batch, or a CRC that is wrong: damage, never readable client data."""
+    """Bytes that cannot be a record batch in format v2, or whose CRC is wrong. This is damage, unlike records
+    that a client has encoded wrongly under a valid CRC.
+    """
 
 
 class CountsImpossible(CorruptBatch):
@@ -182,7 +184,7 @@ def crc_matches(buf: BytesLike, pos: int, header: BatchHeader) -> bool:
 def patch_offset_and_epoch(
     buf: bytearray | memoryview, base_offset: int, leader_epoch: int, pos: int = 0
 ) -> None:
-    """Stamp offset and epoch in place; the CRC does not cover them."""
+    """Sets a batch's base offset and leader epoch in place. Its CRC does not cover them."""
     _offset.pack_into(buf, pos, base_offset)
     _int32.pack_into(buf, pos + 12, leader_epoch)
 

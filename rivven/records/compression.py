@@ -31,15 +31,17 @@ Limit (Topics and records): a batch when decompressed, in bytes. Refusal: `MESSA
 """
 
 GZIP_MEMBERS_MAX = 16
-"""Clients write one member; each further one copies the rest of the input, so their number must be
-bounded."""
+"""The most concatenated gzip streams (members) in one batch. Clients write one. Each further one copies the
+rest of the input, so their number must be bounded.
+"""
 
 _XERIAL_MAGIC = b"\x82SNAPPY\x00"
 _XERIAL_HEADER = _XERIAL_MAGIC + b"\x00\x00\x00\x01\x00\x00\x00\x01"
 _XERIAL_BLOCK_BYTES = 32 * 1024
 _LZ4_HEADER = bytes.fromhex("04224d18604082")
-"""Magic, version 1 with independent blocks, 64 KiB blocks, header checksum. Kafka's Java reader refuses
-linked blocks."""
+"""The header of the lz4 frames that the broker writes: magic, version 1 with independent blocks, 64 KiB
+blocks, and the header's checksum. Kafka's Java reader refuses linked blocks.
+"""
 _LZ4_END = b"\x00\x00\x00\x00"
 _LZ4_BLOCK_BYTES = 64 * 1024
 _LZ4_BLOCK_BOUND = _LZ4_BLOCK_BYTES + 1024
@@ -54,7 +56,9 @@ _SNAPPY_RATIO_MAX = 22
 _ZSTD_LEVEL = 3
 _GZIP_WINDOW_BITS = 31
 _OUTPUT_FIRST_BYTES = 1024 * 1024
-"""An announced size up to this is trusted for any input, because clearing it takes only about 20 µs."""
+"""Up to this size, the uncompressed size that compressed data announces is allocated without any check,
+because clearing such a buffer takes only about 20 µs.
+"""
 _OUTPUT_GROWTH = 4
 _OUTPUT_FULL = "failed to write whole buffer"
 """The message of cramjam for an output buffer that is too small. A test checks this wording."""

@@ -25,7 +25,9 @@ class _Digits(str):
 
 
 class FieldCondition:
-    """A path, an operator and a value. A path alone asks whether the field is there. Raises ValueError."""
+    """A filter on a field of a message's JSON, parsed from a text such as `customer.id = 7`. A path alone
+    asks whether the field is there. Raises ValueError for an incomplete text.
+    """
 
     def __init__(self, text: str) -> None:
         found = _OPERATOR.search(text)

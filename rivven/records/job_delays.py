@@ -13,14 +13,15 @@ NOT_BEFORE_HEADER = "rivven-not-before-ms"
 _NAME = NOT_BEFORE_HEADER.encode()
 
 DELAYS_MAX = 512
-"""One search finds this many delays at most, which bounds the coordinator's work on them."""
+"""The most delayed jobs that one search of a queue's batches returns. This bounds the coordinator's work on
+them.
+"""
 
 
 def not_before_ms(value: bytes | None) -> int | None:
     """Parses the value of a job's delay header as milliseconds since 1970, or returns None if it is invalid.
-    Only 0 and numbers of 13 digits count, so that seconds or microseconds are not mistaken for milliseconds.
 
-    Only 0 and 13 digits count, so that seconds or microseconds are not mistaken for milliseconds.
+    Only 0 and numbers of 13 digits count, so that seconds or microseconds are not mistaken for milliseconds.
     """
     if value is not None and (value == b"0" or (len(value) == 13 and value.isdigit())):
         return int(value)

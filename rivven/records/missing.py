@@ -9,7 +9,9 @@ from rivven.records.search import STEP_BYTES
 from rivven.records.unreadable import RecordsUnreadable
 
 RANGES_AT_ONCE = 512
-"""A search ends after this many ranges, which bounds a coordinator's work on them."""
+"""The most ranges of offsets without a record that one search of batches returns. This bounds a coordinator's
+work on them.
+"""
 
 
 def missing_in(data: bytes, first: int) -> tuple[list[tuple[int, int]], int | None]:

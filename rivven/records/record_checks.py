@@ -51,7 +51,9 @@ Refusal: `MESSAGE_TOO_LARGE` (10).
 
 
 class TooMuchWork(RivvenError):
-    """A batch has more records or headers than may be walked. Java's producer then splits it."""
+    """A produced batch has more records or headers than the broker will check in Python. Java's producer then
+    splits the batch.
+    """
 
     code = ErrorCode.MESSAGE_TOO_LARGE
 

@@ -38,7 +38,7 @@ class Wanted(NamedTuple):
 
 
 class SearchResult(NamedTuple):
-    """The messages, and the offsets that are left to search."""
+    """The messages that a search has found, and the offsets that are left to search."""
 
     messages: list[dict[str, Any]]
     low: int

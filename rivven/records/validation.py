@@ -61,8 +61,9 @@ FIRST_ZSTD_VERSION = 7
 """Produce versions below this one predate zstd (KIP-110)."""
 
 INLINE_RECORDS_MAX = 32
-"""Records that the loop checks in Python: about 2 µs each, so some 60 µs, which is what a round trip to a
-worker process costs."""
+"""The most records of a produced batch that are checked in Python on the event loop. At about 2 µs each they
+take some 60 µs, which is what a round trip to a worker process costs.
+"""
 INLINE_HEADERS_MAX = 1024
 """Most headers of a batch that is checked inline. They take half a millisecond."""
 INLINE_BYTES_MAX = 64 * 1024
@@ -234,7 +235,9 @@ def _no_java_client_opens(header: BatchHeader, batch: BytesLike) -> bool:
 
 
 class NeedsPython(Exception):
-    """Finding the error needs a Python loop over the records, which must not run on a thread."""
+    """Raised on a thread when a batch's records need the slow checks in Python, which must run in a worker
+    process instead.
+    """
 
 
 def open_and_validate(

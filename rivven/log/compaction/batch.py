@@ -1,14 +1,26 @@
-"""What compaction keeps of one batch, as a pure function from a batch to the batch to write, if any.
+"""Decides what compaction keeps of one batch, and builds the batch to write. It does no I/O.
 
-The rules are Kafka's. Of each key only the last record stays. A record with a null value (a tombstone) is
-removed once its batch's delete horizon has passed; the horizon is set when a pass first keeps the tombstone,
-as in KIP-534: bit 6 of the attributes, with baseTimestamp holding it. A batch that reaches beyond the key map
-starts no horizon: the values that its later tombstones delete are still there. Base offset, last offset
-delta, epochs and producer fields never change. A batch of which nothing is left is written as an empty one
-while it is the last of a live producer or of the log. Records that do not parse are kept byte for byte.
+`cleaning_pass` calls `clean_batch`, `clean_aborted` or `clean_marker` for each batch of a segment.
 
-Aborted records are removed at once. A marker stays while any batch of its transaction is left. After that it
-is treated like a tombstone, because a slow consumer may have read those batches.
+Terms
+-----
+- A *pass* compacts one partition. It builds a *key map* with the last offset of each key in the *dirty* (not
+  yet compacted) part of the log, and then rewrites the segments.
+- A *tombstone* is a record with a null value. A *marker* is the control batch that ends a transaction.
+- A batch's *delete horizon* is the time from which its tombstones may be removed. As in KIP-534, bit 6 of the
+  attributes says that baseTimestamp holds it.
+- A batch is *needed* if it must stay even without records: it is the last of a live producer or of the log. A
+  marker is also needed while any batch of its transaction is left.
+
+The rules are Kafka's:
+
+- Of each key only the last record stays. Aborted records are removed at once.
+- A tombstone gets a horizon when a pass first keeps it, and is removed once that has passed. A batch that
+  reaches beyond the key map gets none, because the values that its later tombstones delete are still there.
+- A marker that is no longer needed is treated like a tombstone, because a slow consumer may have read the
+  batches of its transaction.
+- Base offset, last offset delta, epochs and producer fields never change.
+- Records that do not parse are kept byte for byte.
 
 A wrong clock may have set a horizon. One that is more than delete.retention.ms away is set again, and none
 passes until its batch is that old.
@@ -109,8 +121,8 @@ def clean_batch(batch: memoryview, header: BatchHeader, rules: CleaningRules, ne
         chosen = _choose(header, body, rules)
     except RecordsUnreadable:
         return Cleaned(Kept.UNREADABLE)
-    whole = header.last_offset < rules.end_offset
-    starts_horizon = chosen.tombstones and whole and rules.sets_horizon(header)
+    fully_mapped = header.last_offset < rules.end_offset
+    starts_horizon = chosen.has_tombstones and fully_mapped and rules.sets_horizon(header)
     removed = header.record_count - chosen.kept
     if not removed and not starts_horizon:
         return _with_correct_header(batch, header)
@@ -136,10 +148,10 @@ def clean_marker(batch: memoryview, header: BatchHeader, rules: CleaningRules, n
         return _UNCHANGED
     if not rules.sets_horizon(header):
         return Cleaned(Kept.DROPPED) if rules.horizon_passed(header) else _UNCHANGED
-    whole = _Chosen(bytearray([1]), 1, 0, False, 0)
-    return Cleaned(
-        Kept.REWRITTEN, _rewrite(batch, header, batch_body(batch, 0, header), whole, rules.new_horizon)
-    )
+    # The marker's only record stays, and its batch gets a delete horizon.
+    chosen = _Chosen(flags=bytearray([1]), kept=1, timestamp_delta_max=0)
+    body = batch_body(batch, 0, header)
+    return Cleaned(Kept.REWRITTEN, _rewrite(batch, header, body, chosen, rules.new_horizon))
 
 
 def _with_correct_header(batch: memoryview, header: BatchHeader) -> Cleaned:
@@ -155,10 +167,12 @@ class _Chosen(NamedTuple):
     """
 
     flags: bytearray
+    """For each record of the batch, 1 if it stays and 0 if it is removed."""
     kept: int
     timestamp_delta_max: int
-    tombstones: bool
-    expired: int
+    has_tombstones: bool = False
+    expired: int = 0
+    """The number of tombstones that are removed because their delete horizon has passed."""
 
 
 def _choose(header: BatchHeader, body: bytes, rules: CleaningRules) -> _Chosen:
@@ -170,6 +184,7 @@ def _choose(header: BatchHeader, body: bytes, rules: CleaningRules) -> _Chosen:
     last_offset = rules.key_map.last_offset
     for index, span in enumerate(batch_spans(header, body)):
         offset = header.base_offset + span.offset_delta
+        # A record goes if it has no key, or if a later record has the same key.
         if span.key_start < 0 or last_offset(body[span.key_start : span.key_end]) > offset:
             continue
         if span.value_start < 0:
@@ -195,7 +210,7 @@ def with_only(
         flags.append(stays(span))
         if flags[-1]:
             timestamp_delta_max = max(timestamp_delta_max, span.timestamp_delta)
-    return _rewrite(batch, header, body, _Chosen(flags, sum(flags), timestamp_delta_max, False, 0), None)
+    return _rewrite(batch, header, body, _Chosen(flags, sum(flags), timestamp_delta_max), horizon=None)
 
 
 def emptied(header: BatchHeader) -> bytearray:
@@ -208,6 +223,7 @@ def _rewrite(
 ) -> bytearray:
     """Returns the batch with only the chosen records, keeping its codec, offsets and timestamps."""
     out = bytearray()
+    # The horizon replaces baseTimestamp, so each record's delta must shift to keep its timestamp.
     shift = 0 if horizon is None else header.base_timestamp - horizon
     for stays, span in zip(chosen.flags, batch_spans(header, body), strict=True):
         if not stays:

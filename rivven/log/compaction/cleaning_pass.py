@@ -1,8 +1,18 @@
-"""One compaction pass: it maps the keys of the dirty part, then rewrites each group of segments.
+"""Does the file work of compacting one partition, in a worker process.
 
-Runs in a worker process (or inline in a simulation) through `Files` and touches only the `.cleaned` files it
-creates; `swap` and the log put them in place. Sources may be plain or sealed, each with its own
-key. Damage (see `rewriting`) raises CorruptMessage and ends the pass.
+`compaction.jobs` drives a `CompactionPass`. It first builds the key map, and then rewrites one group of
+segments after another. `compaction.batch` decides about each batch. A pass touches only the new `.cleaned`
+files that it creates, and the broker puts them in place. So a pass that fails or is killed does no harm.
+Damage in a source raises CorruptMessage and ends the pass.
+
+Terms
+-----
+- A *pass* compacts one partition. It builds a *key map* with the last offset of each key in the *dirty* (not
+  yet compacted) part of the log, and then rewrites the segments.
+- A *group* is a run of adjacent segments that become one. Each may be encrypted, with its own key.
+- A *marker* is the control batch that ends a transaction. A batch is *needed* if it must stay even when all
+  its records go.
+- A batch's *delete horizon* is the time from which compaction may remove its tombstones (KIP-534).
 """
 
 from __future__ import annotations
@@ -33,7 +43,9 @@ SPANS_HELD_MAX = 10_000
 
 
 class MappedKeys(NamedTuple):
-    """The result of mapping. The key map has every key from the first dirty offset to `end_offset`."""
+    """The result of building a compaction's key map. The map has every key from the first uncompacted offset
+    to `end_offset`.
+    """
 
     end_offset: int
     keys: int
@@ -49,13 +61,16 @@ class Rewritten(NamedTuple):
     records_removed: int
     tombstones_removed: int
     tombstones_end: int
+    """The offset after the last batch from which compaction has dropped a tombstone or a transaction marker.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class PassSettings:
-    """The settings of one pass.
+    """The settings of one compaction pass.
 
-    `producers` maps producer ids to their last offsets; `secret` is 16 to 64 random bytes.
+    `producers` maps producer ids to their last offsets, and has the log's last offset under `NO_PRODUCER_ID`.
+    `secret` is 16 to 64 random bytes for the hash of the key map.
     """
 
     now_ms: int

@@ -17,6 +17,8 @@ Why a crash is safe
 Each group is swapped in atomically, and in the order of offsets, so no tombstone goes before the values that
 it deletes. The first dirty offset is saved after the last swap. An interrupted pass is therefore repeated.
 
+Ages are judged by `Clock.expiry_ms`, a time that has certainly been reached even if the clock is wrong.
+
 A partition whose data is damaged is not touched again until restart. Any other failure is logged, counted and
 left for a later round.
 """
@@ -49,6 +51,7 @@ from rivven.log.files import Files
 from rivven.log.rewriting_keys import (
     RewritingKeys,
     SourceFields,
+    has_key,
     plain_target,
     sealed_target,
     source_fields,
@@ -64,7 +67,8 @@ FAILURE_PAUSE_MS = 300_000
 """Pause for a partition after a failed pass. Most causes, such as a full disk, last more than seconds."""
 
 JOB_SECONDS_MAX = 3600.0
-"""Time limit of one job. Mapping or rewriting reads a few GiB at most, at tens of MB/s in the worst case.
+"""The time limit of one compaction job. Reading keys or rewriting segments handles a few GiB at most, at tens
+of MB/s in the worst case.
 
 Pool (Workers): time of a job in the slow compaction worker, which also checks and re-encrypts segments, in
 seconds. Refusal: the job is logged and tried again later. Share: stored data has no principal; topics take
@@ -151,12 +155,12 @@ class CompactionTotals:
 
 @dataclass(slots=True, eq=False)
 class _Lane:
-    """A compaction worker and its time limit. A lane runs one pass at a time."""
+    """A compaction worker process and its time limit. It runs one compaction pass at a time."""
 
     workers: Workers
     seconds_max: float | None
     wake: asyncio.Event = field(default_factory=asyncio.Event)
-    alone: asyncio.Lock = field(default_factory=asyncio.Lock)
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
 
 class Compactor:
@@ -252,7 +256,9 @@ class Compactor:
         return self._long if self._quick is None or topic_id in self._slow_topics else self._quick
 
     async def _clean_next(self, lane: _Lane) -> bool:
-        """Compact the partition that this lane should take next. Returns whether a pass ran to its end."""
+        """Compacts the next partition that is due in this compaction worker. Returns whether a pass ran to
+        its end.
+        """
         chosen = await self._choose(lane)
         if chosen is None:
             return False
@@ -274,7 +280,7 @@ class Compactor:
     async def _pass(self, lane: _Lane, log: CleanableLog, view: CleanableView, plan: CleaningPlan) -> bool:
         """Run one pass, and deal with its failure. Returns whether it ran to its end."""
         try:
-            async with lane.alone:
+            async with lane.lock:
                 return await self._clean(lane, log, view, plan)
         except CorruptMessage as error:
             self._uncleanable.add(log)
@@ -301,7 +307,8 @@ class Compactor:
         now = self._clock.monotonic()
         self._gives_way_until = {topic: end for topic, end in self._gives_way_until.items() if end > now}
         expiry_ms = self._clock.expiry_ms()
-        best: tuple[tuple[float, bool, float], CleanableLog] | None = None
+        best: CleanableLog | None = None
+        best_rank: tuple[float, bool, float] | None = None
         present: set[CleanableLog] = set()
         async for log in pausing(self._logs()):
             key = (log.topic_id, log.partition)
@@ -316,12 +323,12 @@ class Compactor:
             if plan is not None:
                 # Topics that have had no recent turn come first, then urgent plans, then the dirtiest.
                 rank = -self._gives_way_until.get(log.topic_id, now), plan.urgent, plan.dirty_ratio
-                if best is None or rank > best[0]:
-                    best = rank, log
+                if best_rank is None or rank > best_rank:
+                    best, best_rank = log, rank
             if len(view.producer_last_offsets) >= PRODUCERS_TO_PAUSE:
                 await asyncio.sleep(0)
         self._forget_all_but(present)
-        return None if best is None else self._claimed(best[1], expiry_ms)
+        return None if best is None else self._claimed(best, expiry_ms)
 
     def _claimed(
         self, log: CleanableLog, expiry_ms: int
@@ -417,6 +424,7 @@ class Compactor:
     ) -> int:
         """Build the key map in the worker process, and return the offset up to which it reaches."""
         now_ms, expiry_ms = self._clock.now_ms(), self._clock.expiry_ms()
+        # These are the fields of `cleaning_pass.PassSettings`. The last says that the clock is beyond doubt.
         settings = (
             expiry_ms,
             view.config.delete_retention_ms,
@@ -496,4 +504,4 @@ def _is_sealed(view: CleanableView, sources: Sequence[SourceFields]) -> bool:
     """Whether the rewritten segment must be encrypted. Encrypted data never becomes plaintext, even if the
     topic's encryption was turned off.
     """
-    return view.config.encryption_enabled or any(fields[4] is not None for fields in sources)
+    return view.config.encryption_enabled or any(map(has_key, sources))

@@ -1,8 +1,16 @@
-"""The compaction pass as jobs of a worker process: begin, clean group after group, end.
+"""The worker jobs that compact a partition. One such compaction is a *pass*.
 
-The key map stays in the process between the jobs of a pass, so a pass belongs to the one process that
-began it: after the loss of that process its next job fails and the pass is given up. Values are plain
-(see `workers.jobs`).
+`compactor` sends them to one worker process, in this order:
+
+1. `compaction_begin` builds the *key map*, with the last offset of each key in the uncompacted records.
+2. `compaction_clean` rewrites one *group* of adjacent segments into a new file. It is called for each group.
+3. `compaction_end` frees the key map.
+
+The key map stays in the process between the jobs, under the pass's random `tag`. So if that process is lost,
+the next job fails and the pass is given up. That does no harm, because jobs only write new files.
+
+Only built-in values can cross the pipe to a worker process, so named values travel as plain tuples of their
+fields: `settings` is a `PassSettings`, a source a `SourceSegment`, and `target` a `Target`.
 """
 
 from __future__ import annotations
@@ -22,6 +30,8 @@ from rivven.workers.jobs import JobTooLong, WorkerFailed
 
 @dataclass(slots=True)
 class _Running:
+    """A compaction pass in progress, and the processor time that it may still use."""
+
     compaction: CompactionPass
     seconds_left: float | None
     """The processor time left, or None for no limit.

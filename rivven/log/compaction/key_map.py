@@ -1,8 +1,13 @@
-"""The bounded key map of a compaction pass: key to the offset of its last record.
+"""The key map of a compaction: for each record key, the offset of its last record, in bounded memory.
 
-An open-addressing table of 24-byte entries (16-byte keyed hash, 8-byte offset + 1) in one block of
-memory, some eight times denser than a dict. Keys are told apart by their hash alone: BLAKE2b under a key
-drawn for each pass, so nobody can prepare two keys of which one would delete the other.
+A compaction first `put`s the keys of the uncompacted records, until the map is full. It then drops each
+record whose key has a higher `last_offset`.
+
+The map is an open-addressing table of 24-byte entries (16-byte keyed hash, 8-byte offset + 1) in one block of
+memory, some eight times denser than a dict. A slot of zeros is free, which is why 1 is added to the offset.
+
+Keys are told apart by their hash alone. It is BLAKE2b under a secret that is drawn for each compaction, so
+nobody can prepare two keys of which one would delete the other.
 """
 
 from __future__ import annotations

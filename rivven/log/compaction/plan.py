@@ -1,8 +1,14 @@
-"""What to compact and when: the pure plan of one compaction pass over a partition's closed segments.
+"""Decides whether a partition is due for compaction, and which of its segments to rewrite together.
 
-It reads no file and knows no record; `batch` decides about records, `cleaning_pass` does the work.
-Terms are Kafka's: the log below the *first dirty offset* has been cleaned before, what follows is
-*dirty*.
+`compactor` calls these functions. They read no file and know no record: `batch` decides about records, and
+`cleaning_pass` does the work.
+
+Terms
+-----
+- To *clean* is to compact, as in Kafka. A *pass* is one compaction of one partition.
+- The log below the *first dirty offset* has been cleaned before. What follows is *dirty*.
+- Only *closed* segments are cleaned. The *active* one takes the appends, until a *roll* closes it.
+- A *group* is a run of adjacent segments that a pass merges into one.
 """
 
 from __future__ import annotations
@@ -17,16 +23,18 @@ OFFSET_RANGE_MAX = 2**31 - 1
 """Most offsets that a segment can span, because its index stores them relative to the base in 4 bytes."""
 
 EARLY_ROLL_BYTES_MIN = 4 << 20
-"""A replay reads an active segment of this size in a fraction of a second, so it is not closed early."""
+"""The size below which an active segment is not closed early for compaction. A start reads so much in a
+fraction of a second.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class ClosedSegment:
-    """A segment that is no longer written. `end_offset` is the base of the next one. Sizes in bytes,
-    times in ms.
+    """Describes a segment that is no longer written, for a task that reads or rewrites it. `end_offset` is
+    the base offset of the next segment.
 
-    `first_timestamp` is the maximum timestamp of its first batch, `max_timestamp` of all; -1 where unknown.
-    Readers skip the `holes`.
+    `first_timestamp` is the largest timestamp of its first batch, and `max_timestamp` of all; -1 where
+    unknown. `holes` are the damaged byte ranges that readers skip.
     """
 
     base_offset: int
@@ -56,9 +64,11 @@ class CleanableView:
 
 @dataclass(frozen=True, slots=True)
 class CleaningPlan:
-    """One pass: map the keys in `first_dirty_offset..end_offset`, then rewrite every segment below the end.
+    """The plan of one compaction pass: collect the keys in `first_dirty_offset..end_offset`, then rewrite
+    every segment below the end.
 
-    `urgent` says that max.compaction.lag.ms is exceeded; `dirty_ratio` is between 0 and 1.
+    `urgent` says that max.compaction.lag.ms is exceeded. `dirty_ratio` is the uncompacted share of the bytes,
+    between 0 and 1.
     """
 
     segments: tuple[ClosedSegment, ...]
@@ -97,10 +107,11 @@ def plan_cleaning(
 
 
 def is_early_roll_due(active_bytes: int, closed_bytes: int) -> bool:
-    """Whether a log that is replayed should close its active segment, which compaction cannot reach.
+    """Whether to close the active segment before it is full, so that compaction can reach it. This is for
+    internal logs that are read from their beginning to load their state.
 
-    Waiting until it is as large as all before it keeps the log within a small multiple of its live records,
-    and rewrites those only once for as many new bytes.
+    Waiting until the segment is as large as all before it keeps the log within a small multiple of its live
+    records, and rewrites those only once for as many new bytes.
     """
     return active_bytes >= max(EARLY_ROLL_BYTES_MIN, closed_bytes)
 

@@ -1,17 +1,19 @@
-"""Replacing segments by a compacted one so that a crash leaves either the old ones or the new one, never
-a mix.
+"""Replaces segments by a rewritten one, so that a crash leaves either the old ones or the new one, never a
+mix.
 
-A pass writes `<base>.<tag>.cleaned`, synced, beside the segments it will replace. From there (base and
-end are 20 digits; end is the base of the segment after the replaced ones):
+Such a replacement is a *swap*. Compaction, re-encryption and erasure each write `<base>.<tag>.cleaned`,
+synced, beside the segments that it will replace. The log (`store`) then takes the first two steps. `base` and
+`end` are 20 digits, and `end` is the base offset of the segment after the replaced ones.
 
-1. `commit`: rename to `<base>.<end>.swap`, sync the directory. This rename is the one atomic step: before
-   it the old segments count, after it the new one does. The name says which segments it replaces.
+1. `commit`: rename to `<base>.<end>.swap`, sync the directory. This rename is the one atomic step: before it
+   the old segments count, after it the new one does. The name says which segments it replaces.
 2. `finish`: remove every old segment in base..end except the first one's `.log`, sync the directory BEFORE
    renaming `.swap` over that `.log` (else a crash could show the new file beside old ones), sync again.
 3. `recover`, at every opening of a partition: remove `.cleaned`, finish every `.swap`. It may crash and run
    again.
 
-This module also keeps the cleaner's checkpoint. All calls block, so they must not run on the event loop.
+This module also keeps the file `compaction.checkpoint` with the *first dirty offset*, below which the log is
+compacted. All calls block, so they must not run on the event loop.
 """
 
 from __future__ import annotations
@@ -53,9 +55,8 @@ class PreparedSegment:
 
 
 def cleaned_path(directory: str, base_offset: int, tag: str) -> str:
-    """The path that a pass writes to.
-
-    `tag` is lower-case hex and new for every pass, so no two share a file.
+    """Returns the temporary path of a rewritten segment. `tag` is lower-case hex and new for every rewrite,
+    so no two share a file.
     """
     return f"{directory}/{base_offset:020d}.{tag}.cleaned"
 
@@ -137,7 +138,9 @@ def _finish(files: Files, directory: str, base_offset: int, end_offset: int, nam
 
 
 def load_first_dirty_offset(files: Files, directory: str) -> int:
-    """Returns the first dirty offset, or 0 if the checkpoint is missing or damaged (a longer pass)."""
+    """Returns the offset below which a partition is already compacted. If its file is missing or damaged the
+    result is 0, which only makes the next compaction longer.
+    """
     path = f"{directory}/{CHECKPOINT_NAME}"
     try:
         found = framed_file.read(files, path, CHECKPOINT_MAGIC, CHECKPOINT_VERSION)
@@ -161,7 +164,8 @@ def store_first_dirty_offset(files: Files, directory: str, offset: int) -> None:
 
 
 def raised_mark(mark: int, dropped_end: int) -> int:
-    """Returns a log's new `tombstones_end` after compaction dropped tombstones below `dropped_end`.
+    """Returns a log's new `tombstones_end`, the offset below which compaction has dropped tombstones. `mark`
+    is its old value, and `dropped_end` is the end of the latest drop.
 
     The value rises even if `dropped_end` is lower, because a follower that fetches the whole log again
     compares this value to learn whether it missed a dropped tombstone.

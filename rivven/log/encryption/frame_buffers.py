@@ -1,7 +1,9 @@
-"""A pool of buffers for sealed frames, because allocating new pages costs more than the sealing.
+"""A pool of buffers into which the write queue encrypts batches. A batch in its encrypted form is a *frame*.
 
-It is thread-safe. A buffer returns once its frame is written; one that never returns is simply freed. (On a
-virtual machine that hands free pages back to its host, a new buffer for 1 MiB took 1 ms, sealing it 0.1 ms.)
+Allocating new pages costs more than the encryption. On a virtual machine that hands free pages back to its
+host, a new buffer for 1 MiB took 1 ms, and encrypting it 0.1 ms.
+
+The pool is thread-safe. A buffer is given back once its frame is written; one that never is, is simply freed.
 """
 
 from __future__ import annotations
@@ -24,13 +26,13 @@ class FrameBuffers:
 
     def take(self, size: int) -> memoryview:
         """A buffer of exactly this size, with undefined content."""
-        whole = max(SMALLEST_BYTES, 1 << (size - 1).bit_length())
+        capacity = max(SMALLEST_BYTES, 1 << (size - 1).bit_length())
         with self._lock:
-            free = self._free.get(whole)
+            free = self._free.get(capacity)
             if free:
-                self.kept_bytes -= whole
+                self.kept_bytes -= capacity
                 return memoryview(free.pop())[:size]
-        return memoryview(bytearray(whole))[:size]
+        return memoryview(bytearray(capacity))[:size]
 
     def give_back(self, buffer: memoryview) -> None:
         """Return a buffer from `take` that is no longer in use."""

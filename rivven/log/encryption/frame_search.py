@@ -1,7 +1,15 @@
-"""Finds and decrypts whole frames in a sealed segment, as `batch_search` finds batches in a plain one.
+"""Finds and decrypts the batches of an encrypted segment that make up a fetch response.
 
-The only I/O is the caller's `read` function. Limits count the plaintext bytes that a client gets. A frame
-that fails to decrypt is never skipped and never returned.
+`batch_search` does the same for an unencrypted segment. The only I/O is the caller's `read` function. A
+fetch's limits count the plaintext bytes that the client gets. A batch that fails to decrypt is never skipped
+and never returned.
+
+Terms
+-----
+- A *frame* is one encrypted batch in the file. Its offsets and length are *clear*, that is readable without
+  the key, but only decrypting it proves that nobody has changed them.
+- To *open* is to decrypt. A `Seal` is the segment's header with its cipher.
+- A *position* counts bytes in the file. A *chunk* is what one call of `read` returns, and `at` counts in it.
 """
 
 from __future__ import annotations
@@ -56,11 +64,15 @@ def read_frames(
     *,
     passed_max: int,
 ) -> SegmentRead | None:
-    """Like `batch_search.read_batches`, but decrypts, and returns at most `frames_max` batches.
+    """Reads and decrypts at most `frames_max` batches for a fetch, from the one that contains or follows
+    `request.offset`.
+
+    It scans from `position` up to `end`, and reads at most `limit` bytes at once. `indexed` is the last
+    offset that an index claims for the batch at `position`, or -1.
 
     Skipped frames are decrypted too, or a tampered offset would make a reader miss records silently. Returns
-    None if more than `passed_max` must be skipped. Raises BatchDamaged for a missing frame or one that fails
-    to decrypt, and IndexWrong when the index is wrong.
+    None if a read would block, or more than `passed_max` frames must be skipped. Raises BatchDamaged for a
+    missing frame or one that fails to decrypt, and IndexWrong.
     """
     passed = 0
     chunk_bytes = min(max(request.max_bytes, READ_BYTES_MIN), CHUNK_BYTES_MAX) + FRAME_OVERHEAD_BYTES
@@ -75,16 +87,18 @@ def read_frames(
         at = 0
         while at + FRAME_CLEAR_BYTES <= len(chunk):
             _, last, size = _frame_at(chunk, at, position)
-            wants = last >= request.offset
-            if wants and size - FRAME_OVERHEAD_BYTES > request.max_bytes and not request.at_least_one:
+            wanted = last >= request.offset
+            if wanted and size - FRAME_OVERHEAD_BYTES > request.max_bytes and not request.at_least_one:
                 return SegmentRead(request.nothing, position + at)
             # The chunk ends inside this frame, so read the whole frame as the new chunk.
             if at + size > len(chunk):
                 whole = read(size, position + at) if size <= limit else None
                 if whole is None or len(whole) < size:
                     return None
-                chunk, position, at = whole, position + at, 0
-            if wants:
+                chunk = whole
+                position += at
+                at = 0
+            if wanted:
                 return _take(memoryview(chunk), at, position, request, frames_max, seal)
             if passed == passed_max:
                 return None

@@ -4,6 +4,11 @@ topic is then a forgery.
 A topic that is encrypted from its creation is marked with its first keys. This task marks the others: their
 last plain segment was re-encrypted or deleted, or their key store is older than the mark. It runs on the
 event loop, uses only the logs' state and the first bytes of files, and needs no key.
+
+The *mark* is stored in the key store, apart from the data, so that somebody who can write to the disk cannot
+add unencrypted records to such a topic. A mark that came too early would take a sound partition offline. So
+no plain segment may begin between the check and the mark, and the removal of the last one is first made
+durable by a *commit round*, the sync of all pending writes of the data directory.
 """
 
 from __future__ import annotations
@@ -72,8 +77,8 @@ class SealedSurvey:
             await self._pause(LOOK_SECONDS)
 
     async def look(self) -> None:
-        """Finds the encrypted topics that have no plaintext segment left, and records that they may never
-        have one.
+        """Finds the encrypted topics that have no unencrypted segment left, and records that they must never
+        have one again.
         """
         unmarked = self._keys.unmarked()
         topics: dict[UUID, list[PartitionLog]] = {}

@@ -1,7 +1,11 @@
-"""The empty marker file `never-plain`, which says that a partition never held an unencrypted (plain) segment.
+"""The empty marker file `never-plain`, which says that a partition never held an unencrypted (*plain*)
+segment.
 
-It is created durably with the directory of an encrypted partition, before the partition is used. It is
-removed in the commit round that makes the first plain segment's name durable, or when recovery finds a plain
+Destroying a topic's keys erases its records only if none of them was ever on the disk unencrypted.
+`had_plain` answers that.
+
+The file is created durably with the directory of an encrypted partition, before the partition is used. It is
+removed by the same sync that makes the first plain segment's name durable, or when recovery finds a plain
 segment. Doubtful data, such as a tail that lost its first page in a power failure, counts as plain, because
 erasure must not promise too much.
 """
@@ -30,4 +34,5 @@ def take_away(files: Files, directory: str) -> None:
 def had_plain(names: Iterable[str], log_end_offset: int) -> bool:
     """Whether the partition may ever have stored plaintext, judged by the file names in its directory."""
     names = set(names) - {NOTES_NAME}
+    # A partition that never had a record has stored no plaintext, with or without the marker.
     return MARK_NAME not in names and (bool(names) or log_end_offset > 0)

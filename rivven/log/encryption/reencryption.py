@@ -14,6 +14,13 @@ No progress is stored: the segments' headers show which work is left. So a crash
 current segment, and since the request is cleared last, every other step is repeated.
 
 The task runs on the event loop. It must not create topic keys, and never writes plaintext.
+
+Terms
+-----
+- Each encrypted segment has its own *data key*. The segment's header stores it *wrapped*, that is encrypted
+  with a *topic key* from the key store.
+- *Sealed* means encrypted, and *plain* means not encrypted.
+- To *claim* a partition is to add it to the set `claims`, which all tasks that rewrite segments share.
 """
 
 from __future__ import annotations
@@ -50,7 +57,9 @@ from rivven.log.rewriting_keys import (
 from rivven.workers.threads import on_worker
 
 PART_BYTES = 16 << 20
-"""Bytes per job. They take less than a second, so compaction in the same worker process is not held up."""
+"""The bytes that one re-encryption job copies. They take less than a second, so compaction in the same worker
+process is not held up.
+"""
 PART_BYTES_MIN = 64 << 10
 """The fewest bytes that one job copies, however low the rate is, because each job has to open two files."""
 ROUND_SECONDS = 5.0
@@ -232,7 +241,9 @@ class Reencryptor:
         return _Pause(self._clock.monotonic() + length / 1000, length, reason)
 
     async def _survey(self, topic_id: UUID, progress: ReencryptionProgress) -> bool:
-        """Count the progress. Return whether nothing is left and every partition could be checked."""
+        """Updates a topic's re-encryption progress from its segments' headers. Returns whether nothing is
+        left and every partition could be checked.
+        """
         done = left = 0
         problem = ""
         for log in self._logs_of(topic_id):
@@ -251,7 +262,9 @@ class Reencryptor:
         return not left and not problem
 
     async def _finish(self, topic_id: UUID, progress: ReencryptionProgress) -> None:
-        """Forget the topic's unused keys, refuse plain segments from now on, then clear the request."""
+        """Completes a topic's re-encryption: removes its unused keys, refuses unencrypted segments from now
+        on, and then clears the request.
+        """
         try:
             async with self._asking:
                 forgotten = await self._forget_keys(topic_id, progress)
@@ -356,7 +369,7 @@ class Reencryptor:
 
     async def _copy(self, source: SourceFields, target: TargetFields, progress: ReencryptionProgress) -> int:
         """Copy a segment in a worker at the allowed rate, and return the bytes written."""
-        size_bytes = source[3]
+        _, _, _, size_bytes, _, _ = source
         part_bytes = max(PART_BYTES_MIN, min(PART_BYTES, self._rate))
         position = written = 0
         while position < size_bytes:

@@ -1,7 +1,11 @@
-"""Re-encryption as jobs of a worker process: one part of a segment after another under a new data key.
+"""The worker job that copies a segment under a new encryption key, one *part* of a few megabytes at a time.
 
-A job keeps no state. Its arguments say where to continue, so a lost worker costs one part. Records stay as
-they are; only a wrong timestamp in a header is corrected. Values are plain (see `workers.jobs`).
+`reencryption` calls it until the whole *source* segment is copied to the *target* file, and then puts that in
+place. The source is never changed. Records stay as they are; only a wrong timestamp in a batch's header is
+corrected.
+
+A job keeps no state: its arguments say where to continue. Only built-in values can cross the pipe to a worker
+process, so `SourceSegment` and `Target` travel as plain tuples of their fields.
 """
 
 from __future__ import annotations
@@ -38,5 +42,5 @@ def copy_part(
         if position >= until:
             break
     else:
-        position = source.size_bytes
+        position = source.size_bytes  # This also passes a damaged range at the end, which readers skip.
     return position, writer.finish()

@@ -4,6 +4,9 @@ random nonces.
 To *seal* is to encrypt and authenticate, and to *open* is the reverse. A `Sealer` is a cipher with its key,
 and a `Seal` is a segment's header together with its `Sealer`. A *plain* segment is not encrypted.
 
+Each segment has its own *data key*. Its header stores that key *wrapped*, that is encrypted with the topic's
+key. The *incarnation* is a random id of the file. *Clear* bytes are stored unencrypted.
+
 A sealed segment is a header and one frame for each batch. What recovery, indexes and retention need stays
 readable without a key; the records and the batch's CRC do not. A frame is written once and never patched.
 
@@ -221,7 +224,7 @@ def seal_batch(sealer: Sealer, header: SegmentHeader, position: int, batch: memo
 
 
 def new_nonces(count: int) -> list[bytes]:
-    """Random nonces, one for each seal (SP 800-38D 8.2.2).
+    """Returns random nonces, one for each encryption (SP 800-38D 8.2.2).
 
     They come from one system call, because every call releases the interpreter lock and must wait to get it
     back.
@@ -250,6 +253,9 @@ def seal_into(
 
 
 def _clear_marker(batch: memoryview) -> bytes:
+    """Returns the four unencrypted bytes that show a transaction marker's outcome and coordinator epoch in
+    its frame.
+    """
     header = parse_header(batch)
     if not header.is_transactional:
         return bytes(4)
@@ -265,6 +271,7 @@ def frame_marker(header: BatchHeader) -> Marker:
 
 
 def _joined(batch: memoryview) -> bytes:
+    """Returns the bytes of a batch that are encrypted: its CRC and its records."""
     return b"".join((batch[_CRC_AT : _CRC_AT + 4], batch[_RECORDS_AT:]))
 
 

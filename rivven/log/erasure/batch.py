@@ -1,4 +1,15 @@
-"""What an erasure finds in a batch, and what it keeps of it. Pure.
+"""Finds the records of an erasure in one batch, and rebuilds the batch without them. It does no I/O.
+
+The worker jobs in `erasure.jobs` create an `Erasing`, and show it one batch after another.
+
+Terms
+-----
+- A record is *listed* if the erasure names its offset and timestamp.
+- A *stranger* is another record at a listed offset, for example after an unclean election. It is reported,
+  and never removed.
+- The *floor* is the log start offset at the time when the records to erase were searched. The search could
+  not see the records below it, which may still be in a file. So they are all erased too.
+- A batch's *delete horizon* is the time from which compaction may remove its tombstones (KIP-534).
 
 A batch is rebuilt as compaction does it: offsets, epochs, producer fields and the codec stay. Transaction
 markers are never touched. A batch that loses all its records is dropped, because some clients stall on empty
@@ -29,9 +40,10 @@ class Sighting(NamedTuple):
 
 
 class Erasing:
-    """Erases the listed records, and all below `floor`, which no client could search any more.
+    """Removes records from batches: those that `records` lists, and all below the offset `floor`.
 
-    `records` may be several lists in a row. `needed` has the last offsets of batches that must stay.
+    `records` has encoded pairs of offset and timestamp (`erasure.listed`), in any order. `needed` has the
+    last offsets of the batches that must stay even if they lose all their records.
     """
 
     def __init__(self, floor: int, records: bytes, needed: Collection[int] = ()) -> None:
@@ -50,8 +62,8 @@ class Erasing:
         if not self._concerns(header):
             return None
         if header.last_offset < self._floor:
-            return Sighting(header.base_offset, False, -1)
-        for span in self._doomed(header, _body(batch, header)):
+            return Sighting(header.base_offset, tombstone=False, horizon_ms=-1)
+        for span in self._to_erase(header, _body(batch, header)):
             horizon = header.delete_horizon_ms
             offset = header.base_offset + span.offset_delta
             return Sighting(offset, span.value_start < 0, -1 if horizon is None else horizon)
@@ -65,11 +77,12 @@ class Erasing:
             return batch
         if header.last_offset >= self._floor:
             body = _body(batch, header)
-            doomed = {span.offset_delta for span in self._doomed(header, body)}
-            if not doomed:
+            erased = {span.offset_delta for span in self._to_erase(header, body)}
+            if not erased:
                 return batch
-            if len(doomed) < header.record_count:
-                return with_only(batch, header, body, lambda span: span.offset_delta not in doomed)
+            if len(erased) < header.record_count:
+                return with_only(batch, header, body, lambda span: span.offset_delta not in erased)
+        # No record of the batch is left.
         return emptied(header) if header.last_offset in self._needed else None
 
     def _concerns(self, header: BatchHeader) -> bool:
@@ -83,10 +96,11 @@ class Erasing:
         return header.record_count > 0 and (has_listed or header.base_offset < self._floor)
 
     def _listed_from(self, offset: int) -> int | None:
+        """Returns the first offset from `offset` on that is listed for erasure, or None."""
         at = bisect_left(self._offsets, offset)
         return self._offsets[at] if at < len(self._offsets) else None
 
-    def _doomed(self, header: BatchHeader, body: bytes) -> Iterator[RecordSpan]:
+    def _to_erase(self, header: BatchHeader, body: bytes) -> Iterator[RecordSpan]:
         """Yields the batch's records that must be erased. A listed record is recognised by its offset and
         timestamp.
         """

@@ -1,7 +1,19 @@
-"""Erasure as jobs of a worker process: a part of a segment, or of a piece, at a time.
+"""The worker jobs that find and remove the records of an erasure, in local segments and in uploaded batches.
 
-A job keeps no state, and its values are plain (see `workers.jobs`). `wanted` has the arguments of `Erasing`.
-Every job raises CorruptMessage, KeyUnavailable and OSError.
+`erasure.segments` runs `find_listed` and `erase_part` on a segment, in *parts* of a few megabytes, so that it
+can limit the rate. `erase_batches` works on bytes that the caller has read from the object store.
+
+A job keeps no state, and never changes its source: it writes a copy, which the caller puts in place. So a job
+that is interrupted does no harm. Every job raises CorruptMessage, KeyUnavailable and OSError.
+
+Terms
+-----
+- A record is *listed* if the erasure names its offset and timestamp. A *stranger* is another record at a
+  listed offset, for example after an unclean election. It is reported, and never removed.
+- `source` and `target` describe a segment's file and its encryption key (`SourceSegment`, `Target`).
+- *Sealed* means encrypted, and *plain* means not encrypted.
+- Only built-in values can cross the pipe to a worker process, so named values travel as plain tuples of their
+  fields.
 """
 
 from __future__ import annotations
@@ -15,6 +27,9 @@ from rivven.log.rewriting_keys import SourceFields, TargetFields
 from rivven.records.stored import with_true_timestamp
 
 Wanted = tuple[int, bytes, tuple[int, ...]]
+"""What an erasure removes, as the arguments of `Erasing`: the offset below which all records go, the encoded
+list of other records, and the last offsets of the batches that must stay even if they become empty.
+"""
 
 
 def find_listed(
@@ -25,16 +40,21 @@ def find_listed(
     Returns the position reached, whether the search is over, the first such record (`Sighting`), and the
     listed offsets that now hold a different record.
     """
-    erasing, segment, until = Erasing(*wanted), SourceSegment(*source), position + size
+    erasing = Erasing(*wanted)
+    segment = SourceSegment(*source)
+    until = position + size
     file = (files or OsFiles()).open(segment.path, "read")
-    for batch, header, position in read_batches(file, segment, position):  # noqa: B020
-        if found := erasing.first_in(batch, header):
-            return position, True, (*found,), erasing.strangers
-        if header.last_offset + 1 >= erasing.end:
+    found = None
+    over = True
+    for batch, header, next_position in read_batches(file, segment, position):
+        position = next_position
+        found = erasing.first_in(batch, header)
+        if found is not None or header.last_offset + 1 >= erasing.end:
             break
         if position >= until:
-            return position, False, None, erasing.strangers
-    return position, True, None, erasing.strangers
+            over = False
+            break
+    return position, over, None if found is None else (*found,), erasing.strangers
 
 
 def erase_part(
@@ -51,11 +71,18 @@ def erase_part(
     durable up to there.
     """
     files = files or watched(OsFiles())
-    erasing, segment, copy, until = Erasing(*wanted), SourceSegment(*source), Target(*target), position + size
+    erasing = Erasing(*wanted)
+    segment = SourceSegment(*source)
+    copy = Target(*target)
+    until = position + size
     writer = SegmentWriter(files.open(copy.path, "write" if position else "new"), seal_for(copy), written)
     for batch, header, following in read_batches(files.open(segment.path, "read"), segment, position):
-        if (kept := erasing.kept_of(batch, header)) is not None:
-            writer.add((with_true_timestamp(batch, header) or batch) if kept is batch else kept)
+        kept = erasing.kept_of(batch, header)
+        if kept is batch:
+            # The copy loses the file that corrects wrong timestamps, so its headers must be right.
+            writer.add(with_true_timestamp(batch, header) or batch)
+        elif kept is not None:
+            writer.add(kept)
         if following >= until:
             return following, writer.finish()
     return segment.size_bytes, writer.finish()
@@ -64,16 +91,23 @@ def erase_part(
 def erase_batches(
     data: bytes, source: TargetFields, position: int, target: TargetFields, written: int, wanted: Wanted
 ) -> tuple[bytes, bool, list[int]]:
-    """Erases records from stored batches. Returns the remaining bytes, whether any record was erased, and the
-    listed offsets that now hold a different record. The batches lie at `position` of a segment that is sealed
-    as `source` says, and go to `written` of `target`.
+    """Erases records from stored batches that are given as bytes. Returns the remaining bytes, whether any
+    record was erased, and the listed offsets that now hold a different record.
+
+    Encryption binds a batch to its position in its segment. So `data` is decrypted for `position` with the
+    key of `source`, and the result is encrypted for position `written` with the key of `target`.
     """
-    erasing, seal, stays, changed = Erasing(*wanted), seal_for(Target(*target)), bytearray(), False
+    erasing = Erasing(*wanted)
+    seal = seal_for(Target(*target))
+    stays = bytearray()
+    changed = False
     for batch, header in batches_in(memoryview(data), position, seal_for(Target(*source))):
         kept = erasing.kept_of(batch, header)
         changed = changed or kept is not batch
-        if kept is not None and seal is not None:
-            stays += seal_batch(seal.sealer, seal.header, written + len(stays), memoryview(kept))
-        elif kept is not None:
+        if kept is None:
+            continue
+        if seal is None:
             stays += kept
+        else:
+            stays += seal_batch(seal.sealer, seal.header, written + len(stays), memoryview(kept))
     return bytes(stays), changed, erasing.strangers

@@ -1,4 +1,16 @@
-"""Finds the copies of a partition's records that lie outside its segments, and removes those that may go."""
+"""Finds the copies of a partition's records that lie outside its segments, and removes those that may go.
+
+An erasure (`features.erasure`) is complete only if no file has the erased records. After it has rewritten the
+segments, it calls this module for these *leftovers*:
+
+- cut files (`cut-*.bin`), which keep the bytes that recovery or a truncation has removed from the log;
+- deleted segments that wait for file.delete.delay.ms, and their copies in the write-ahead log;
+- unfinished copies of segments (`.cleaned`);
+- whole directories of damaged or former replicas. These are only reported.
+
+The check fails closed: an unknown file makes the erasure wait (`NotYet`), and is not removed. The *janitor*,
+the thread that runs slow file changes in order, lists and removes the files.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +33,9 @@ _WITHOUT_RECORDS = re.compile(
     r"([0-9]{20}\.(index|timeindex|times|snapshot|txnindex)"
     r"|partition-notes|remote-start|leader-epochs|never-plain|erased|compaction\.checkpoint)(\.tmp|\.deleted)?"
 )
-_SPENT = re.compile(r"[0-9]{20}\.(log\.deleted|[0-9a-f]+\.cleaned)")
+"""Matches the names of the files in a partition's directory that never hold records."""
+_REMOVABLE = re.compile(r"[0-9]{20}\.(log\.deleted|[0-9a-f]+\.cleaned)")
+"""Matches the names of deleted segments and of unfinished copies of segments."""
 
 
 async def remove_leftovers(log: PartitionLog) -> None:
@@ -30,18 +44,20 @@ async def remove_leftovers(log: PartitionLog) -> None:
 
     Raises NotYet for any other file that may hold records, RivvenError and OSError.
     """
-    context, first = log.context, log.usable().segments[0].base_offset
+    context = log.context
+    first_base = log.usable().segments[0].base_offset
     # The janitor has renamed every deleted segment by the time it lists the directory.
     names = await on_worker(context.threads, context.janitor, partial(context.files.list, log.path))
     bases = {name: base for name in names if (base := base_offset_of(name)) is not None}
-    spent = [*cut_names(names), *filter(_SPENT.fullmatch, names), *(n for n in bases if bases[n] < first)]
-    if spent:  # The write-ahead log has a deleted segment's records for as long as its file is there.
+    below_log = [name for name, base in bases.items() if base < first_base]
+    removable = [*cut_names(names), *filter(_REMOVABLE.fullmatch, names), *below_log]
+    if removable:  # The write-ahead log has a deleted segment's records for as long as its file is there.
         await context.wal.forget(log.wal_lap)
-    await on_worker(context.threads, context.janitor, partial(_remove, context.files, log.path, spent))
+    await on_worker(context.threads, context.janitor, partial(_remove, context.files, log.path, removable))
     if cut_names(names):
-        log.note_kept(0)
+        log.note_kept(0)  # The cut files no longer count towards the partition's size.
     if any(
-        name not in bases and name not in spent and not _WITHOUT_RECORDS.fullmatch(name) for name in names
+        name not in bases and name not in removable and not _WITHOUT_RECORDS.fullmatch(name) for name in names
     ):
         raise NotYet(
             "the partition's directory has a temporary file, or a file that the broker did not make,"
@@ -74,6 +90,8 @@ async def other_directories(context: LogContext, hosted: Collection[str]) -> dic
             reason = "a damaged replica is kept until its new one is in sync with another"
         else:
             reason = "the directory of a former replica, or a copy of one, is not removed yet"
+        # The key is the name without any suffix: 37 characters of topic id and dash, and the partition's
+        # number.
         found[re.sub(r"(?<=^.{37})([0-9]+).*", r"\1", name)] = reason
     return found
 

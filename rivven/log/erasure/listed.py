@@ -1,5 +1,8 @@
-"""The encoding of a list of records to erase: pairs of offset and timestamp, i64 big endian, ascending by
-offset. Pure.
+"""Encodes the list of the records that an erasure must remove from one partition.
+
+The list is a byte string of pairs: offset and timestamp, each i64 big endian, ascending by offset. In this
+form it is stored in the metadata and sent to worker processes, and can be searched without being decoded.
+Every argument called `records` is such a list, except that of `packed`.
 
 The timestamp tells the listed record from another one that got its offset after an unclean election.
 """
@@ -15,6 +18,7 @@ _PAIR = Struct(">qq")
 
 
 def packed(records: Iterable[tuple[int, int]]) -> bytes:
+    """Encodes (offset, timestamp) pairs, which must ascend by offset, as an erasure's list of records."""
     return b"".join(starmap(_PAIR.pack, records))
 
 

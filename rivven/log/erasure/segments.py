@@ -1,10 +1,21 @@
-"""Finds listed records in a log's segments, and replaces a segment by a copy without them.
+"""Finds the records of an erasure in a log's segments, and replaces a segment by a copy without them.
 
-A record must go if an order lists it, or if it lies below the search's `floor` (`features.erasure.replica`
-has the terms). A worker process reads and writes in parts, at a limited rate. The copy is swapped in as
-compaction's are, so a crash leaves the old segment or the new one. The result is then read again.
+`features.erasure` calls this module on the event loop. A worker process (`erasure.jobs`) reads and writes in
+parts, at a limited rate. The copy is swapped in as compaction's are, so a crash leaves the old segment or the
+new one. The result is then read again.
 
-The caller holds the partition's claim, so that neither compaction nor re-encryption puts a copy of the old
+Terms
+-----
+- A record is *listed* if the erasure names its offset and timestamp. A *stranger* is another record at a
+  listed offset, for example after an unclean election. It is reported, and never removed.
+- The *floor* is the log start offset at the time when the records to erase were searched. The search could
+  not see the records below it, which may still be in a file. So they are all erased too.
+- A *hole* is a damaged range of a segment that readers skip. It cannot be searched, so a segment with a hole
+  is always rewritten, which drops those bytes.
+- A segment is *retired* once it has left its log, because it was deleted, replaced or truncated.
+- *Sealed* means encrypted, and *plain* means not encrypted.
+
+The caller has reserved the partition, so that neither compaction nor re-encryption puts a copy of the old
 segment in place afterwards. Retention and truncation go on, which is why `retired` is checked after awaits.
 """
 
@@ -28,7 +39,14 @@ from rivven.log.files import Files
 from rivven.log.partition_files import ERASED_NAME
 from rivven.log.partition_log import PartitionLog
 from rivven.log.reader import first_header_from
-from rivven.log.rewriting_keys import RewritingKeys, SourceFields, plain_target, sealed_target, source_fields
+from rivven.log.rewriting_keys import (
+    RewritingKeys,
+    SourceFields,
+    has_key,
+    plain_target,
+    sealed_target,
+    source_fields,
+)
 from rivven.log.scanning import BatchDamaged
 from rivven.log.segment import Segment
 from rivven.workers.threads import on_worker
@@ -65,7 +83,9 @@ class Search:
 
     floor: int
     lists: tuple[bytes, ...]
+    """The encoded lists of the records to erase (`erasure.listed`)."""
     clean: set[Segment] = field(default_factory=set)
+    """The segments that were searched and have no record to erase."""
     strangers: set[int] = field(default_factory=set)
 
     def between(self, start: int, end: int) -> bytes:
@@ -120,7 +140,8 @@ class SegmentEraser:
         stored = ClosedSegment(base, end, segment.data.path, segment.written_position, holes=segment.holes)
         parts = [part for each in search.lists if (part := listed.between(each, base, end))]
         position = 0
-        over = not (stored.size_bytes and (parts or base < search.floor))
+        may_have_records = bool(parts) or base < search.floor
+        over = not (stored.size_bytes and may_have_records)
         if not over and base >= search.floor:  # Nothing before the first listed offset has to be read.
             position = await self._position_of(log, segment, min(map(listed.first_offset, parts)))
         source = None if over else await self._source(log, stored)
@@ -143,6 +164,7 @@ class SegmentEraser:
         return None
 
     async def _position_of(self, log: PartitionLog, segment: Segment, offset: int) -> int:
+        """Returns the file position of the segment's first batch that reaches `offset`, or the file's end."""
         context, loaded = log.context, log.usable()
         find = partial(first_header_from, context, segment, offset, log.config.index_interval_bytes)
         written = segment.written_position
@@ -168,10 +190,10 @@ class SegmentEraser:
         if closed is None or segment.retired:
             raise NotYet("a segment cannot be rewritten until all its records are committed")
         source = await self._source(log, closed)
-        # The mark comes first, so that the gaps are not taken for a loss if their notes get lost.
+        # The file `erased` comes first, so that the gaps are no loss even if `partition-notes` gets lost.
         await log.save_file(_mark_erased, "mark the erasure")
         path = swap.cleaned_path(log.path, base, f"e{next(self._copies)}")
-        sealed = source[4] is not None or log.config.encryption_enabled
+        sealed = has_key(source) or log.config.encryption_enabled
         target = sealed_target(self._keys, *log.key, path) if sealed else plain_target(path)
         needed = tuple(last for last in last_offsets(log) if base <= last < closed.end_offset)
         wanted = search.floor, search.between(base, closed.end_offset), needed
@@ -202,7 +224,7 @@ def _mark_erased(files: Files, directory: str) -> None:
 
 
 def last_offsets(log: PartitionLog) -> set[int]:
-    """The last offsets of the batches that must stay, if only as empty ones.
+    """Returns the last offsets of the batches that an erasure must keep, if only as empty ones.
 
     A producer's last batch keeps its sequence number, and without the log's last batch a consumer would never
     reach the end offset.

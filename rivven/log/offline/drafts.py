@@ -1,7 +1,10 @@
 """Keeps changes to files in memory, so that a tool can see their result without making them.
 
-A draft is a file of the disk, or none, together with the pages that were written over it. The disk is opened
-only for reading. The calls block.
+A command's dry run uses `DryRun.view` in place of the real file system. The offline tools use drafts to see
+segments as a replay of the write-ahead log would leave them.
+
+A *draft* is a changed file: its *source* on the disk, if it has one, together with the pages that were
+written over it. The disk is opened only for reading. The calls block.
 """
 
 from __future__ import annotations
@@ -20,14 +23,18 @@ from rivven.log.wal_format import PAGE_BYTES
 
 @dataclass(slots=True)
 class Draft:
+    """A file with changes that exist only in memory."""
+
     source: str | None
     """The path of the file on the disk. None for a new file."""
     kept: int = sys.maxsize
-    """The bytes of the source from this position on were cut off."""
+    """How many bytes of the file on the disk still count. A truncation of the draft lowers it."""
     pages: dict[int, bytearray] = field(default_factory=dict)
     """The changed pages by their numbers."""
     end: int = 0
-    """The end of the furthest write."""
+    """The size that writes and truncations have given the in-memory file. Unchanged bytes on the disk may
+    reach further.
+    """
 
 
 class DraftFile:
@@ -66,7 +73,8 @@ class DraftFile:
 
     def truncate(self, size: int) -> None:
         draft = self._draft
-        draft.kept, draft.end = min(draft.kept, size), size
+        draft.kept = min(draft.kept, size)
+        draft.end = size
         for number, page in draft.pages.items():
             staying = max(0, size - number * PAGE_BYTES)
             page[:] = page[:staying].ljust(PAGE_BYTES, b"\0")
@@ -88,6 +96,8 @@ class DraftFile:
 
 
 class _Name(Enum):
+    """What a dry run has done to a path that is no file any more, or never was one."""
+
     NEW_DIRECTORY = "new directory"
     REMOVED = "removed"
 
@@ -110,7 +120,7 @@ class _DraftFiles(WrappedFiles):
     def __init__(self, files: Files, changes: dict[str, Draft | _Name]) -> None:
         super().__init__(files)
         self._changes = changes
-        """By absolute path. Any other path is as the disk has it."""
+        """What a dry run has done to each absolute path. Any other path is as the disk has it."""
 
     def open(self, path: str, mode: OpenMode) -> File:
         if mode in ("create", "new") and not self.exists(path):

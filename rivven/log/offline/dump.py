@@ -1,8 +1,9 @@
 """Offline dump of a segment (`rivven log dump`): batch headers, and records on request, up to the first
 unreadable position.
 
-It only reads and has no keys, so it shows only the headers of sealed batches. It blocks and loops in Python,
-so the broker's process must not run it.
+It only reads and has no keys, so it shows only the headers of encrypted (*sealed*) batches. Each of those is
+stored in a *frame*, which has a checksum of its own. The dump blocks and loops in Python, so the broker's
+process must not run it.
 """
 
 from __future__ import annotations
@@ -55,7 +56,8 @@ def dump_segment(files: Files, path: str, *, records: bool = False) -> Iterator[
         if sealed:
             intact = frame_intact(batch)
             marker = frame_marker(header) if intact and header.is_control else None
-            yield DumpedBatch(position, header, intact, (), SEALED if records else None, True, marker)
+            unreadable = SEALED if records else None
+            yield DumpedBatch(position, header, intact, unreadable=unreadable, sealed=True, marker=marker)
             continue
         intact = crc_matches(batch, 0, header)
         try:
@@ -63,7 +65,7 @@ def dump_segment(files: Files, path: str, *, records: bool = False) -> Iterator[
             opened = tuple(read_records(batch, 0, header)) if intact and records else ()
             yield DumpedBatch(position, header, intact, opened, marker=marker)
         except RecordsUnreadable as error:
-            yield DumpedBatch(position, header, intact, (), str(error))
+            yield DumpedBatch(position, header, intact, unreadable=str(error))
 
 
 __all__ = ["BatchDamaged", "DumpedBatch", "dump_segment"]

@@ -16,6 +16,17 @@ Terms
 A repair has two steps. `Repair.losses` changes no log: it searches a view of the files as they would be after
 a replay of the write-ahead log. `Repair.give_up` then saves the notes first and replays last, so a repair
 that is interrupted leaves no hole that a start would not know of.
+
+Further terms
+-------------
+- The *durable end* is the offset below which a log was synced, so that its records may have been
+  acknowledged.
+- The *notes* are the file `partition-notes`. It has the log start offset, and says which gaps in the offsets
+  are no damage: those that compaction left, and those that an operator has *given up* (accepted as lost).
+- A *hole* is a damaged byte range of a segment that an operator has *given up*, that is accepted as lost,
+  with `rivven log repair`. Readers skip it.
+- A *cut file* (`cut-*.bin`) keeps the bytes that recovery or a truncation has removed from a log's end.
+- *Sealed* means encrypted, and *plain* means not encrypted.
 """
 
 from __future__ import annotations
@@ -27,7 +38,7 @@ from typing import NamedTuple
 from uuid import UUID
 
 from rivven.log import framed_file, partition_notes, wal_replay
-from rivven.log.batch_order import EpochCheck, Fault, batch_end, offset_fault
+from rivven.log.batch_order import EpochCheck, Fault, last_segment_limit, offset_fault
 from rivven.log.byte_source import FileSource
 from rivven.log.checkpoint import (
     CHECKPOINT_MAGIC,
@@ -107,9 +118,8 @@ def known_of(files: Files, root: str, partitions: Iterable[str]) -> dict[str, Kn
 
 
 def _ends_in(files: Files, root: str) -> DurableEnds | None:
-    """Read the durable ends.
-
-    A lost file is not created, or recovery would treat the missing partitions as never synced.
+    """Opens the file `durable-ends` for changes, or returns None if it is lost. A lost file is not created,
+    or recovery would treat the missing partitions as never synced.
     """
     path = f"{root}/{ENDS_NAME}"
     return load_or_begin(files, path, ()) if files.exists(path) else None
@@ -156,21 +166,25 @@ def epoch_faults(
             file = files.open(path, "read")
             with suppress(BatchDamaged):  # The callers find other damage themselves.
                 sealed = header_in(file.read(SEGMENT_HEADER_BYTES, 0), path) is not None
-                start, holes = SEGMENT_HEADER_BYTES if sealed else 0, notes.holes_in(base, file)
+                start = SEGMENT_HEADER_BYTES if sealed else 0
+                holes = notes.holes_in(base, file)
                 for at, header in scan_headers(
                     FileSource(file), start, file.size(), sealed=sealed, holes=holes
                 ):
                     yield base, at, header, sealed
 
-    epochs = read_epochs(files, directory) or rebuild_epochs((batch[2] for batch in batches()), saved, names)
+    headers = (header for _, _, header, _ in batches())
+    epochs = read_epochs(files, directory) or rebuild_epochs(headers, saved, names)
     check = EpochCheck(epochs, max(notes.log_start_offset, saved.log_start_offset))
-    # Above the recovery point of a replicated log, the epoch file may not have the epochs yet.
-    known = (
-        each for each in batches() if saved.high_watermark < 0 or each[2].last_offset < saved.recovery_point
-    )
-    yield from filter(None, (check.see(*batch) for batch in known))
-    if check.stray is not None and check.stray[1] is not None:
-        yield check.stray[1]
+    replicated = saved.high_watermark >= 0
+    for base, position, header, sealed in batches():
+        # Above the recovery point of a replicated log, the epoch file may not have the epochs yet.
+        if replicated and header.last_offset >= saved.recovery_point:
+            continue
+        if fault := check.check_next(base, position, header, sealed=sealed):
+            yield fault
+    if check.pending_fault is not None:
+        yield check.pending_fault
 
 
 def whole_segment(files: Files, directory: str, base: int, durable_end: int | None) -> Loss:
@@ -196,6 +210,14 @@ def batch_at(files: Files, directory: str, base: int, position: int) -> Loss:
     raise BatchDamaged(position, "no batch begins at this position, because the segment ends before it")
 
 
+class _Searched(NamedTuple):
+    """A partition that a repair has searched, with its current `partition-notes` and the losses found."""
+
+    directory: str
+    notes: PartitionNotes
+    losses: list[Loss]
+
+
 class Repair:
     """The repair of a data directory, a partition's directory or a segment's file.
 
@@ -206,14 +228,16 @@ class Repair:
     def __init__(self, files: Files, path: str) -> None:
         self._files = files
         self._segment: int | None = None
+        """The base offset of the segment, if the operator has named one segment's file."""
         if path.endswith(".log"):
             path, _, name = path.rpartition("/")
             self._segment = base_offset_of(name)
             if self._segment is None:
                 raise ValueError(f"{name}: the file is not named like a segment (20 digits and .log)")
         names = files.list(path)
-        self._whole = IDENTITY_NAME in names
-        if self._whole:
+        self._all_partitions = IDENTITY_NAME in names
+        """Whether the whole data directory is repaired, and not just one partition or segment."""
+        if self._all_partitions:
             self._root = path
             if "partitions" not in names:
                 raise ValueError(
@@ -230,14 +254,14 @@ class Repair:
                 raise ValueError(f"{path} is neither a data directory nor a partition's directory in one")
         self._partitions = [name for name in partitions if not name.endswith(".deleted")]
         self._log_start: int | None = None
-        self._found: list[tuple[str, PartitionNotes, list[Loss]]] = []
+        self._found: list[_Searched] = []
         self.wal: WalSurvey | None = None
         """The write-ahead log that `give_up` replays. `losses` finds it."""
         self.doubts: list[Doubt] = []
         """The partitions that may have lost their newest records with lost frames of the write-ahead log."""
         self.fenced: dict[str, int] = {}
-        """In a cluster: the replicas that may have lost records with damaged frames of the write-ahead log,
-        and their end offsets.
+        """In a cluster: the end offsets, by directory, of the replicas that may have lost records with
+        damaged frames of the write-ahead log.
 
         Their losses are not accepted, because they would then stay in sync without those records. They start
         offline, and are copied again from another replica.
@@ -260,7 +284,7 @@ class Repair:
         """Returns the damaged or missing parts. With `position`, returns the batch there, damaged or not."""
         view = ReplayedFiles(self._files, self._root)
         wal = view.wal or WalSurvey()
-        if self._whole or not wal.damage:
+        if self._all_partitions or not wal.damage:
             self.wal = view.wal
         elif self._log_start is None:
             raise ValueError(f"the write-ahead log of all partitions is damaged: repair {self._root} first")
@@ -272,7 +296,7 @@ class Repair:
         for partition, known in known_of(view, self._root, self._partitions).items():
             directory = f"{self._root}/partitions/{partition}"
             notes = self._notes_in(directory, known)
-            if wal.damage and not self._whole:
+            if wal.damage and not self._all_partitions:
                 losses: list[Loss] = []  # The repair of the whole directory needs this log start first.
             elif self._segment is None:
                 losses = self._losses_of(view, wal, directory, notes, known)
@@ -280,7 +304,7 @@ class Repair:
                 losses = [whole_segment(view, directory, self._segment, known.durable_end)]
             else:
                 losses = [batch_at(view, directory, self._segment, position)]
-            self._found.append((directory, notes, losses))
+            self._found.append(_Searched(directory, notes, losses))
         return [loss for _, _, losses in self._found for loss in losses]
 
     def _losses_of(
@@ -305,7 +329,7 @@ class Repair:
         They are not given up, because their volume may only be unmounted. After a crash, the list may include
         a topic that had just been deleted. Raises FramedFileDamaged, FormatTooNew and OSError.
         """
-        if not self._whole:
+        if not self._all_partitions:
             return []
         files, path = self._files, f"{self._root}/{CHECKPOINT_NAME}"
         found = framed_file.read(files, path, CHECKPOINT_MAGIC, CHECKPOINT_VERSION)
@@ -435,7 +459,9 @@ def _begin_epoch(files: Files, doubt: Doubt) -> None:
 
 
 class _Gap(NamedTuple):
-    """A permitted gap before the last scanned batch. It may also come from a damaged base offset."""
+    """A gap in the offsets before the batch that a repair has just scanned. Gaps are permitted there, but
+    this one may also come from a damaged base offset, which only the next batch can show.
+    """
 
     position: int
     """The position of the batch after the gap."""
@@ -453,7 +479,7 @@ class _LossSearch:
         self._directory = directory
         self._notes = notes
         self._durable_end = known.durable_end
-        self._batch_end = batch_end(known.durable_end, known.saved.log_start_offset)
+        self._last_limit = last_segment_limit(known.durable_end, known.saved.log_start_offset)
         self.expected = notes.past_given_up(notes.log_start_offset)
         """The offset at which the next batch should begin."""
         self._before = NO_SEGMENT
@@ -481,7 +507,7 @@ class _LossSearch:
         try:
             sealed = header_in(file.read(SEGMENT_HEADER_BYTES, 0), path) is not None
         except BatchDamaged as damage:
-            if self._cut_by_recovery(None if following is None else base):
+            if self._cut_by_recovery(data_follows=following is not None):
                 return False
             self._lose(path, damage.reason, _part(file, base, 0, size, base, end))
             self.expected = end
@@ -496,7 +522,7 @@ class _LossSearch:
         """
         path, size = segment_path(self._directory, base), file.size()
         position = SEGMENT_HEADER_BYTES if sealed else 0
-        bound = following or self._batch_end
+        bound = following or self._last_limit
         # Each iteration scans up to the next damage, records that loss, and resumes at the next whole batch.
         while position < size:
             gap: _Gap | None = None
@@ -505,7 +531,10 @@ class _LossSearch:
                 for at, header, stored in scan(FileSource(file), position, size, sealed=sealed, holes=holes):
                     position = at + len(stored)
                     found, expected = header.base_offset, self.expected
-                    if reason := offset_fault(self._notes, base, expected, bound, header):
+                    reason = offset_fault(
+                        self._notes, header, segment_base=base, expected=expected, limit=bound
+                    )
+                    if reason:
                         if gap is not None and gap.earliest_next <= found < expected:
                             # Either of the two batches may have the wrong offset, so both go.
                             self.expected = gap.first_offset
@@ -530,7 +559,7 @@ class _LossSearch:
                 found_whole = next_whole(
                     FileSource(file), max(at + 1, resume), size, self.expected, sealed=sealed
                 )
-                if self._cut_by_recovery(following if found_whole is None else self.expected):
+                if self._cut_by_recovery(data_follows=found_whole is not None or following is not None):
                     return False
                 if found_whole is None:
                     # The rest of the file is lost. A header without any batch goes with it.
@@ -544,13 +573,13 @@ class _LossSearch:
                 self.expected = header.base_offset
         return True
 
-    def _cut_by_recovery(self, whole_behind: int | None) -> bool:
+    def _cut_by_recovery(self, *, data_follows: bool) -> bool:
         """Whether no record from the expected offset on was acknowledged, so that recovery cuts them all.
 
-        `whole_behind` is None if nothing intact follows the damage. That decides if the durable end is lost.
+        If the durable end is unknown, damage counts as unacknowledged unless a batch or segment follows it.
         """
         if self._durable_end is None:
-            return whole_behind is None
+            return not data_follows
         return self.expected >= self._durable_end
 
     def missing_until(self, offset: int, path: str) -> None:

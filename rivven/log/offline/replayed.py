@@ -3,6 +3,13 @@
 After a power failure the segments may lack acknowledged records that only the write-ahead log has. The
 offline tools read through this view, so they neither miss those records nor report false damage. Memory holds
 only the pages that a replay would change. The calls block.
+
+Terms
+-----
+- A *frame* has the appends that one sync of the write-ahead log made durable. Each of its *entries* is a copy
+  of bytes of one segment, with their position.
+- A *draft* is a file together with changes that stay in memory.
+- `durable-ends` is the file that records up to which offset each partition was synced.
 """
 
 from __future__ import annotations
@@ -65,7 +72,9 @@ class ReplayedFiles(WrappedFiles):
             self.exact = {entry.name for entry in entries_in(self._files, wal.after_damage())}
         if self.exists(path := f"{self.root}/{ENDS_NAME}"):
             with suppress(FramedFileDamaged, FormatTooNew):  # The tools report these when they read it.
-                load_or_begin(self, path, ()).raise_to(ends)()
+                # A replay also records the new ends. This opens the file through the view, so only in memory.
+                save_ends = load_or_begin(self, path, ()).raise_to(ends)
+                save_ends()
 
 
 def replayed_around(files: Files, directory: str) -> ReplayedFiles | None:

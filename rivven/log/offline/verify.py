@@ -4,6 +4,17 @@ It only reads and needs no keys: it checks the frames of a sealed segment withou
 is `damage` if records may be lost or wrong, and `hint` if the broker rebuilds the data by itself. Files are
 checked as the replay of a write-ahead log will leave them. It blocks and loops in Python, so the broker's
 process must not run it.
+
+Terms
+-----
+- *Sealed* means encrypted, and *plain* means not encrypted. A sealed segment has a header, and then one
+  *frame* for each batch. A batch's offsets and size can be read without the key.
+- The *notes* are the file `partition-notes`. It has the log start offset, and says which gaps in the offsets
+  are no damage: those that compaction left, and those that an operator has *given up* (accepted as lost).
+- A *hole* is a damaged byte range of a segment that an operator has *given up*, that is accepted as lost,
+  with `rivven log repair`. Readers skip it.
+- The checkpoint and `durable-ends` are files of the data directory that say how far each partition was synced
+  (`Known`). A log that ends before that has lost records.
 """
 
 from __future__ import annotations
@@ -17,7 +28,7 @@ from rivven.config.processes import PROCESSES_NAME
 from rivven.config.settings import LONG_MAX
 from rivven.log import framed_file, partition_notes
 from rivven.log.aborted_files import ABORTED_MAGIC, ABORTED_SUFFIX, ABORTED_VERSION
-from rivven.log.batch_order import batch_end, offset_fault
+from rivven.log.batch_order import last_segment_limit, offset_fault
 from rivven.log.byte_source import FileSource
 from rivven.log.checkpoint import (
     CHECKPOINT_MAGIC,
@@ -33,7 +44,7 @@ from rivven.log.epochs import EPOCHS_MAGIC, EPOCHS_VERSION, decode_epochs
 from rivven.log.files import Files, Lock
 from rivven.log.framed_file import FormatTooNew, FramedFileDamaged
 from rivven.log.identity import DirectoryNotPermitted, lock_directory
-from rivven.log.index import SegmentIndex
+from rivven.log.index import OFFSET_ENTRY_BYTES, TIME_ENTRY_BYTES, SegmentIndex
 from rivven.log.offline.repair import Known, epoch_faults, known_of
 from rivven.log.offline.replayed import ReplayedFiles, replayed_around
 from rivven.log.partition_files import UNKNOWN, was_thinned
@@ -204,6 +215,10 @@ def _verify_partition(files: Files, directory: str, report: LogReport, known: Kn
 
 
 class _Partition:
+    """Verifies the files of one partition, and adds the findings to a report. Call `take_notes` first, and
+    then `segment` for each segment in order.
+    """
+
     def __init__(self, files: Files, directory: str, report: LogReport, known: Known) -> None:
         self._files = files
         self._directory = directory
@@ -211,6 +226,7 @@ class _Partition:
         self._known = known
         self.notes = PartitionNotes()
         self._before = NO_SEGMENT
+        """The base offset of the segment that was verified last."""
 
     def take_notes(self, names: list[str]) -> None:
         """Loads the file `partition-notes`, with its accepted gaps and damage, and reports the ranges that a
@@ -254,13 +270,13 @@ class _Partition:
         last_offsets: list[int] = []
         timestamps: list[int] = []
         end = base
-        limit = following or batch_end(self._known.durable_end, self._known.saved.log_start_offset)
+        limit = following or last_segment_limit(self._known.durable_end, self._known.saved.log_start_offset)
         try:
             sealed = header_in(file.read(SEGMENT_HEADER_BYTES, 0), path) is not None
             report.sealed_segments += sealed
             start = SEGMENT_HEADER_BYTES if sealed else 0
             for position, header, stored in scan(FileSource(file), start, size, sealed=sealed, holes=holes):
-                if reason := offset_fault(self.notes, base, end, limit, header):
+                if reason := offset_fault(self.notes, header, segment_base=base, expected=end, limit=limit):
                     report.add(path, position, reason, damage=True)
                 end = header.last_offset + 1
                 report.batches += 1
@@ -307,9 +323,9 @@ class _Partition:
             self._report.add(index_path, None, "is not the index of a segment of this size")
             return
         for number, reason in _wrong_positions(index, base, positions, last_offsets):
-            self._report.add(index_path, number * 8, reason)
+            self._report.add(index_path, number * OFFSET_ENTRY_BYTES, reason)
         for number, reason in _wrong_times(index, base, last_offsets, timestamps):
-            self._report.add(time_path, number * 12, reason)
+            self._report.add(time_path, number * TIME_ENTRY_BYTES, reason)
 
     def small_files(self, names: list[str], end: int) -> None:
         """Check epochs, snapshots and indexes of aborts. Findings are hints, as all can be rebuilt."""
@@ -342,6 +358,7 @@ class _Partition:
 def _wrong_positions(
     index: SegmentIndex, base: int, positions: list[int], last_offsets: list[int]
 ) -> Iterator[tuple[int, str]]:
+    """Yields the number and the fault of each offset index entry that does not match its batch."""
     for number, (relative, position) in enumerate(index.entries):
         at = bisect.bisect_left(positions, position)
         if at >= len(positions) or positions[at] != position:
@@ -353,6 +370,7 @@ def _wrong_positions(
 def _wrong_times(
     index: SegmentIndex, base: int, last_offsets: list[int], timestamps: list[int]
 ) -> Iterator[tuple[int, str]]:
+    """Yields the number and the fault of each time index entry that does not match the segment's batches."""
     latest = -1
     at = 0
     for number, (timestamp, relative) in enumerate(index.time_entries):
@@ -368,7 +386,8 @@ def _verify_checkpoint(files: Files, path: str, ends: dict[str, int], report: Lo
         found = framed_file.read(files, path, CHECKPOINT_MAGIC, CHECKPOINT_VERSION)
         if found is None:
             return
-        table = load_table(path, found[1], found[0])
+        flags, payload = found
+        table = load_table(path, payload, flags)
     except (FramedFileDamaged, FormatTooNew) as error:
         report.add(path, None, str(error), damage=True)
         return

@@ -74,7 +74,7 @@ class Sharing(World):
         try:
             super().open()
             self.run(self.directory.delete_partition(TOPIC, self.deleting))
-            self.run(self.directory._keeper.save())
+            self.run(self.directory._checkpoints.save())
             self.run(self._removals_saved(self.directory._context))
             self.ledgers[self.deleting], self.deleting = Ledger(), None
             self.run(self.directory.close())

@@ -132,7 +132,7 @@ def test_log_checkpoint_may_lag_but_never_exceeds_the_durable_offset() -> None:
         assert (entry.recovery_point, entry.log_end_offset) == (1, 2)
         b.settle()
         b.threads.advance(10)
-        table = b.directory._keeper.table
+        table = b.directory._checkpoints.table
         assert table.get((TOPIC, 0)) == b.log.checkpoint_entry
 
 
@@ -368,7 +368,7 @@ def test_saved_recovery_point_matches_the_checkpoint_file() -> None:
         b.commit(batch_of(b"a"))
         b.append(batch_of(b"b"))
         b.run(delete_records_before(b.log, 0))
-        entry = b.directory._keeper.table.get((TOPIC, 0))
+        entry = b.directory._checkpoints.table.get((TOPIC, 0))
         assert entry is not None
         assert b.log.durable_end == 2
         assert b.log.usable().saved_recovery_point == entry.recovery_point == 1

@@ -123,7 +123,7 @@ def test_lz4_is_read_with_linked_blocks() -> None:
 def test_concatenated_gzip_members_are_read_up_to_a_limit() -> None:
     member = gzip.compress(b"abc")
     assert decompress(GZIP, member * GZIP_MEMBERS_MAX, 1000) == b"abc" * GZIP_MEMBERS_MAX
-    with pytest.raises(RecordsUnreadable, match="members"):
+    with pytest.raises(RecordsUnreadable, match="concatenated gzip streams"):
         decompress(GZIP, member * (GZIP_MEMBERS_MAX + 1), 1000)
 
 

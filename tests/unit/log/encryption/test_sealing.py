@@ -95,7 +95,7 @@ def test_malformed_encrypted_frame_is_refused() -> None:
     for damaged, reason in (
         (b"xxxx" + frame[4:], "no frame of an encrypted batch begins"),
         (frame[:4] + b"\x09" + frame[5:], "format 9"),
-        (frame[:8] + b"\x00\x00\x10\x00" + frame[12:], "claims a batch of"),
+        (frame[:8] + b"\x00\x00\x10\x00" + frame[12:], "4096 bytes, which does not fit the"),
         (frame[:50], "cut short"),
     ):
         with pytest.raises(CorruptBatch, match=reason):
