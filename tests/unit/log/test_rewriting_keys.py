@@ -58,7 +58,7 @@ def test_rewrite_job_for_an_encrypted_segment_is_refused_without_keys(files: Cra
     sealed = segment(files, header_of(StaticSegmentKeys()).encode())
     with pytest.raises(KeyUnavailable, match=r"/d/s needs an encryption key"):
         source_fields(files, None, TOPIC, 3, [sealed])
-    with pytest.raises(KeyUnavailable, match=r"/d/t needs a key"):
+    with pytest.raises(KeyUnavailable, match=r"/d/t needs an encryption key"):
         sealed_target(None, TOPIC, 3, "/d/t")
 
 
