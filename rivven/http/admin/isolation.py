@@ -36,20 +36,22 @@ class Isolation:
         if not (self._stops and self._membership is not None and self._membership.isolated):
             return
         if route is None or not _diagnoses(route):
-            raise self._refusal("serves nobody until it has one (cluster.isolated: stop)")
+            raise _refusal(
+                f"node {self._membership.node_id} has no quorum, and serves nobody until it has one"
+                " (cluster.isolated: stop)"
+            )
 
     def require_quorum(self) -> None:
         """Raises the 503 problem at once if this node is cut off, instead of waiting for an election."""
         if self._membership is not None and self._membership.cut_off:
-            raise self._refusal("may have missed changes")
+            raise _refusal(f"node {self._membership.node_id} has no quorum, and may have missed changes")
 
     async def unheard(self) -> list[int]:
         return [] if self._membership is None else await self._membership.unheard()
 
-    def _refusal(self, consequence: str) -> Problem:
-        assert self._membership is not None
-        detail = f"node {self._membership.node_id} has no quorum, and {consequence}; ask another node"
-        return Problem(503, detail, error=ErrorCode.NOT_CONTROLLER.name)
+
+def _refusal(reason: str) -> Problem:
+    return Problem(503, f"{reason}; ask another node", error=ErrorCode.NOT_CONTROLLER.name)
 
 
 def _diagnoses(route: Route) -> bool:

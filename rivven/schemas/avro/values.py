@@ -30,7 +30,10 @@ _LOOKS: Final = {
 
 
 class _Misfit(Exception):
-    """A value does not fit its type. Field names are added while unwinding, innermost first."""
+    """A value does not fit its Avro type. Field names are added while unwinding, innermost first.
+
+    `reason` begins with "the value", which `named` replaces by the field's path if there is one.
+    """
 
     def __init__(self, reason: str) -> None:
         self.reason = reason
@@ -38,7 +41,7 @@ class _Misfit(Exception):
 
     def named(self) -> InvalidValue:
         where = f"the field {'.'.join(reversed(self.fields))}" if self.fields else "the value"
-        return InvalidValue(f"{where} {self.reason}")
+        return InvalidValue(where + self.reason.removeprefix("the value"))
 
 
 def decoded(root: AvroType, payload: bytes) -> Any:
@@ -160,17 +163,17 @@ class _AvroDecoder(_AvroCoder):
         try:
             return self._repeated(of, logical.bytes_text(of, raw))
         except ValueError:
-            raise _Misfit("is too long for a decimal") from None
+            raise _Misfit("the value is too long for a decimal") from None
 
     def _text(self) -> str:
         try:
             return self._take(self._number(64)).decode()
         except UnicodeDecodeError:
-            raise _Misfit("is not UTF-8") from None
+            raise _Misfit("the value is not UTF-8") from None
 
     def _take(self, size: int) -> bytes:
         if not 0 <= size <= len(self._payload) - self.at:
-            raise _Misfit("is cut off")
+            raise _Misfit("the value is cut off")
         self.at += size
         return self._payload[self.at - size : self.at]
 
@@ -183,14 +186,14 @@ class _AvroDecoder(_AvroCoder):
                 return (number >> 1) ^ -(number & 1)
             if byte < 128:
                 break
-        raise _Misfit(f"has a number of more than {bits} bits")
+        raise _Misfit(f"the value has a number of more than {bits} bits")
 
     def _index(self, count: int, what: str) -> int:
         return self._checked(self._number(32), count, what)
 
     def _checked(self, index: int, count: int, what: str) -> int:
         if not 0 <= index < count:
-            raise _Misfit(f"has an unknown {what}")
+            raise _Misfit(f"the value has an unknown {what}")
         return index
 
 
@@ -231,7 +234,7 @@ class _AvroEncoder(_AvroCoder):
             try:
                 leaf = _leaf(of, value, is_default)
             except (ValueError, OverflowError):
-                raise _Misfit(f"is not a valid {of.logical[:40] or of.full_name}") from None
+                raise _Misfit(f"the value is not a valid {of.logical[:40] or of.full_name}") from None
             self._step(of, 0, (len(leaf) + len(of.symbols)) // 64)
             return leaf
         return b"".join((_number(len(items)), *items, b"\0")) if items else b"\0"
@@ -240,7 +243,7 @@ class _AvroEncoder(_AvroCoder):
         self._step(of, depth, len(of.fields) // 8)
         if not is_default and not value.keys() <= {each.name for each in of.fields}:
             unknown = min(map(str, value.keys() - {each.name for each in of.fields}))
-            raise _Misfit(f"has the member {unknown[:100]!r}, which {of.full_name} does not have")
+            raise _Misfit(f"the value has the member {unknown[:100]!r}, which {of.full_name} does not have")
         parts = []
         for each in of.fields:
             try:
@@ -249,7 +252,7 @@ class _AvroEncoder(_AvroCoder):
                 elif "default" in each.declared or _is_optional(each.type):
                     parts.append(self.value(each.type, each.declared.get("default"), depth + 1, True))
                 else:
-                    raise _Misfit("is missing and has no default")
+                    raise _Misfit("the value is missing and has no default")
             except _Misfit as misfit:
                 misfit.fields.append(each.name)
                 raise
@@ -262,7 +265,7 @@ class _AvroEncoder(_AvroCoder):
             [(name, inner)] = value.items()
             named = [(index, inner) for index, branch in enumerate(of.inner) if branch.full_name == name]
             tries = named + tries if self._needs_names(of) else tries + named
-        best = _Misfit("fits no branch of its union")
+        best = _Misfit("the value fits no branch of its union")
         for index, tried in tries:
             try:
                 return _number(index) + self.value(of.inner[index], tried, depth, is_default)
