@@ -105,7 +105,9 @@ class AbortedIndex:
             self.add(each)
 
     def between(self, start: int, end: int) -> Iterator[Aborted]:
-        """The transactions that overlap `start..end`. The entries must be in memory."""
+        """Yields the aborted transactions that overlap the offsets `start..end`. The index's entries must be
+        in memory.
+        """
         entries, places = self.entries, range(0, self.size, _entry.size)
         assert entries is not None
 

@@ -44,7 +44,7 @@ def unsaved_indexes(producers: Producers, below: int) -> list[AbortedIndex]:
 
 
 def encode_index(directory: str, index: AbortedIndex) -> tuple[str, bytes]:
-    """The path and the content of an index's file."""
+    """Returns the path and the content of the file that stores an index of aborted transactions."""
     assert index.entries is not None
     content = framed_file.encode(ABORTED_MAGIC, ABORTED_VERSION, index.entries)
     return aborted_path(directory, index.base_offset), content

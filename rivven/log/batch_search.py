@@ -29,7 +29,9 @@ ReadChunk = Callable[[int, int], Buffer | None]
 """read(size, position): returns fewer bytes at the end of the data, and None if the read would block."""
 
 READ_BYTES_MIN = 16 << 10
-"""The smallest read. Finding the batch of an offset takes up to an index interval and a header."""
+"""The fewest bytes that a fetch reads from a segment at once. Finding the batch of an offset takes up to an
+index interval and a header.
+"""
 JOINED_BYTES_MAX = 4096
 """Batches below this size are joined into one buffer, because a buffer for each would cost more than copying
 them.
@@ -190,7 +192,9 @@ def _check_indexed(chunk: Buffer, last_offset: int) -> None:
 def _take(
     read: ReadChunk, chunk: Buffer, at: int, chunk_position: int, request: ReadRequest, limit: int
 ) -> SegmentRead | None:
-    """Take as many batches as fit, from position `at` in the chunk; at least one if requested."""
+    """Collects as many batches as fit a fetch, from position `at` in the bytes that were read. Returns None
+    if the first batch cannot be read now.
+    """
     base, length, delta = _locator.unpack_from(chunk, at)
     size = length + _LENGTH_AFTER
     position = chunk_position + at

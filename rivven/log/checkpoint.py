@@ -332,8 +332,8 @@ SYNC_SECONDS = 1.0
 last interval.
 """
 UNKNOWN_END = -1
-"""The durable end of a partition that is older than `durable-ends`. Every whole batch on the disk then counts
-as durable.
+"""Says that it is unknown how far a partition was synced, because it is older than the file `durable-ends`.
+Every whole batch on the disk then counts as synced.
 """
 
 UNNAMED_LOG = bytes(16)
@@ -394,7 +394,9 @@ class DurableEnds:
         self._changed: tuple[int, int] | None = None
         """The byte range of `_image` that is not yet written to the file."""
         self._refused = False
-        """The commit thread sets this when a write fails. The whole file is then written again."""
+        """Whether the last write of `durable-ends` has failed, so that the whole file must be written again.
+        The commit thread sets it.
+        """
         self._threads: Threads | None = None
         self._syncer: Worker | None = None
         self._timer: Cancellable | None = None
@@ -412,7 +414,8 @@ class DurableEnds:
         self._threads, self._syncer = threads, syncer
 
     def mark(self, log: MarkedLog | None) -> Job:
-        """Name the write-ahead log that a start must replay, or None.
+        """Records in `durable-ends` which write-ahead log a start must replay, or with None that it needs
+        none.
 
         Returns a job for the commit thread that syncs the change or raises OSError.
         """
@@ -479,8 +482,8 @@ class DurableEnds:
         self._touch(first, last)
 
     def lower(self, key: PartitionKey, durable_end: int) -> Job:
-        """Lower a durable end offset. Returns a job for the commit thread that syncs the change or raises
-        OSError.
+        """Lowers the offset up to which a partition is recorded as synced, before a truncation. Returns a job
+        for the commit thread that syncs the change or raises OSError.
         """
         self.move({name_of(key): durable_end})
         return self._saving([self._slots[name_of(key)]])
@@ -553,9 +556,8 @@ class DurableEnds:
             self._timer = None
 
     def _write(self, content: bytes, position: int) -> None:
-        """Write entries on the commit thread.
-
-        A failure is harmless, because the older entries are still true.
+        """Writes changed entries of `durable-ends`, on the commit thread. A failure is harmless, because the
+        older entries are still true.
         """
         try:
             self._write_whole(content, position)

@@ -52,9 +52,10 @@ from rivven.workers.threads import Job, Threads, Worker, times_blocked
 SLOW_WRITE_SECONDS = 0.002
 """A small write on the event loop counts as a stall if it has blocked and taken longer than this."""
 STALLS_SECONDS_MAX = 0.02
-"""Stalls that add up to this within a second mean that the kernel throttles writers for their dirty pages.
+"""If writes block the event loop for this long within one second, the kernel is throttling writers, and a
+thread takes over the writing.
 
-A single short one is usually a wait for the GIL or a lock.
+A single short stall is usually a wait for the GIL or a lock.
 """
 WATCH_SECONDS = 0.001
 """To tell whether a slow write has blocked, the thread's count of sleeps (`times_blocked`) is compared with
@@ -262,8 +263,8 @@ class LogContext:
         return self.checkpoints.table.replicated
 
     def watch_writes(self, now: float) -> None:
-        """Note how often this thread has slept, so that `note_slow_write` can tell whether a write
-        blocked.
+        """Reads how often this thread has slept so far, so that `note_slow_write` can tell whether a slow
+        write has waited for the disk or was only preempted.
         """
         self._blocked, self.watched_until = times_blocked(), now + WATCH_SECONDS
 

@@ -114,7 +114,7 @@ class LogChecker:
             await self._pause(max(1.0, self._interval - (self._clock.monotonic() - started)))
 
     async def check_all(self) -> None:
-        """One pass over all logs."""
+        """Checks every log once for damage."""
         logs = list(self._logs())
         # A pass begins at any partition, or a broker that restarts often would never reach the last ones.
         first = self._clock.now_ms() % len(logs) if logs else 0

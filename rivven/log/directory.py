@@ -135,7 +135,9 @@ class LogDirectory:
         self.damaged = set(_keys_of(name.removesuffix(removal.DAMAGED_SUFFIX) for name in aside))
         """The partitions that have a damaged replica kept in a `.damaged` directory."""
         self._deleted: dict[PartitionKey, PartitionLog | None] = {}
-        """Deleted replicas that the disk or a thread may still refer to."""
+        """The deleted replicas whose saved offsets may still be on the disk, or whose files a thread may
+        still use.
+        """
         self._logged: dict[PartitionKey, int] = {}
         """For each deleted partition whose records may still be in the write-ahead log: the number of the
         newest period (lap) of that log that has some.
@@ -325,7 +327,9 @@ class LogDirectory:
                 await self._context.wal.forget(max(laps, default=0))
 
     async def forget_deleted(self) -> None:
-        """Wait until no state of deleted replicas can affect new ones. Raises KAFKA_STORAGE_ERROR."""
+        """Waits until no running job or saved offset of a deleted replica is left, so that a new replica of
+        the same partition cannot be affected. Raises KAFKA_STORAGE_ERROR.
+        """
         context, deleted = self._context, dict(self._deleted)
         if not deleted:
             return

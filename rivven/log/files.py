@@ -126,7 +126,9 @@ class Files(Protocol):
     def set_modified_ms(self, path: str, time_ms: int) -> None: ...
 
     def make_directory(self, path: str) -> None:
-        """Create one directory, readable only by its owner. Its parent must exist, it must not."""
+        """Creates one directory, readable only by its owner. The parent must exist, and the directory itself
+        must not.
+        """
         ...
 
     def rename(self, source: str, target: str) -> None:
@@ -475,8 +477,9 @@ class FileRef:
         self.dropped = False
         """The cache sets this once the file is deleted or replaced, and then keeps it open no longer."""
         self.pinned: File | None = None
-        """An open file to use instead of the path, while the path still names the file that is being
-        replaced."""
+        """An open file that the cache returns instead of opening the path. A rewritten segment needs it while
+        its path still names the old file.
+        """
 
 
 class Loan:
@@ -710,9 +713,10 @@ class _SyncGuardedFile(WrappedFile):
 
 
 class SharingFiles(WrappedFiles):
-    """Wraps `Files` and closes cached files when a call finds no free descriptor.
+    """Wraps `Files`, and closes cached files when a call finds no free descriptor.
 
-    `sync_all` does nothing unless all files that rely on it are on `one_disk`.
+    `one_disk` says that all logs are on the data directory's file system. Otherwise one syncfs would not
+    cover them, so `sync_all` returns False.
     """
 
     def __init__(self, files: Files, cache: FileCache, *, one_disk: bool = True) -> None:
@@ -740,7 +744,9 @@ class SharingFiles(WrappedFiles):
 
 
 class PatientFiles(SharingFiles):
-    """`SharingFiles` for threads: a call waits for a free file descriptor instead of failing."""
+    """Wraps `Files` for use on a thread: a call that finds no free file descriptor waits for one instead of
+    failing.
+    """
 
     def open(self, path: str, mode: OpenMode) -> File:
         return with_retries(lambda: super(PatientFiles, self).open(path, mode))

@@ -15,10 +15,14 @@ from __future__ import annotations
 import asyncio
 
 WORK_PER_PAUSE = 5_000
-"""The units of work after which opening logs pauses for the event loop. They take about 10 ms."""
+"""How much opening of logs may happen before a pause for the event loop, in units of loading one producer's
+state. So many take about 10 ms.
+"""
 
 WORK_OF_A_LOG = 150
-"""The work of listing a log's directory and reading its small files."""
+"""The estimated cost of listing a log's directory and reading its small files, in units of loading one
+producer's state.
+"""
 
 WORK_OF_A_SEGMENT = 10
 INDEX_ENTRIES_PER_WORK = 10

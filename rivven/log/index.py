@@ -86,7 +86,9 @@ class SegmentIndex:
         return self._times[-1], self._time_offsets[-1]
 
     def latest_time_before(self, relative_offset: int) -> tuple[int, int] | None:
-        """The last time entry about batches that end before `relative_offset`."""
+        """Returns the last time index entry (timestamp, relative last offset) whose batch ends before
+        `relative_offset`, or None.
+        """
         at = bisect_left(self._time_offsets, relative_offset) - 1
         if at < 0:
             return None

@@ -50,7 +50,7 @@ STALE_SUFFIXES = (".deleted", ".tmp")
 NEVER_SAVED = CheckpointEntry(
     leader_epoch=0, log_start_offset=0, recovery_point=0, log_end_offset=0, size_bytes=0, oldest_timestamp=-1
 )
-"""The entry for a new partition, which the checkpoint does not have yet."""
+"""The checkpoint entry that stands in for a new partition, which the checkpoint file does not have yet."""
 UNKNOWN = NEVER_SAVED._replace(log_start_offset=-1)
 """The checkpoint entry of a partition whose checkpoint was lost. Only its file `partition-notes` then says
 where the log starts.
@@ -100,8 +100,8 @@ class OpenPlan:
 class OpenedPartition:
     """The state that was read from a partition's directory.
 
-    `cut_bytes` were cut off the log's end; `kept_bytes` is the size of all cut files, old and new. `touched`
-    means that the index and the producer state differ from their files.
+    `cut_bytes` were just cut off the log's end. `kept_bytes` is the size of all files that keep such bytes,
+    old and new. `touched` means that the index and the producer state differ from their files.
     """
 
     segments: list[Segment]

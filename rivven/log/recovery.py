@@ -139,13 +139,17 @@ class _Recovery:
         self._notes, self._noted = notes_of(files, plan, self._names)
         self._start = max(plan.saved.log_start_offset, self._notes.log_start_offset)
         self._point = plan.saved.recovery_point
-        """The recovery point. Segments wholly below it are not scanned."""
+        """The recovery point: the offset below which batches and indexes were synced, so that segments wholly
+        below it are not scanned.
+        """
         known = plan.durable_end
         self._durable_end = None if known is None else max(known, self._point)
         """The offset below which nothing may be missing, or None if `durable-ends` has lost it."""
         self._cut_bytes = 0
         self._risen: LeaderEpochs | None = None
-        """The leader epochs after `_raise_epoch`. One recovery raises the epoch at most once."""
+        """The leader epochs after this recovery has begun a new one, or None if it has not. It does that at
+        most once.
+        """
         self._names_before = list(self._names)
         """The directory's file names before this recovery saved any truncated bytes in a new file."""
         self._epoch_seen = False
@@ -272,7 +276,9 @@ class _Recovery:
         return False
 
     def _scan_tail(self, segments: list[Segment]) -> tuple[list[Segment], int]:
-        """Verify each segment that reaches the recovery point. Returns the kept segments and the log end."""
+        """Verifies each segment that may have unsynced data. Returns the segments that stay in the log, and
+        the log end offset.
+        """
         kept: list[Segment] = []
         expected = self._start
         if segments:
@@ -418,7 +424,9 @@ class _Recovery:
         return expected, None
 
     def _cut_off(self, kept: list[Segment], file: File, log_end: int) -> None:
-        """Truncate the last kept segment at its verified end, and save the rest in a cut file."""
+        """Truncates the last segment that stays in the log after its last good batch, and saves the removed
+        bytes in a file beside it.
+        """
         segment = kept[-1]
         position = segment.written_position
         if position == 0:

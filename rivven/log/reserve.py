@@ -82,7 +82,9 @@ class DiskReserve:
         return self._size(self._path) >= self._wanted()
 
     def lend(self, path: str, needed: int) -> bool:
-        """Free `needed` bytes for `path`; False if it is on another disk or the reserve is too small."""
+        """Frees `needed` bytes of the disk reserve, so that a write to `path` can succeed. Returns False if
+        the path is on another disk, or the reserve is too small.
+        """
         if self._files.disk_of(path) != self._files.disk_of(self._root):
             return False
         with self._lock:
@@ -138,7 +140,7 @@ class DiskReserve:
             self.became_full()
 
     def _wanted(self) -> int:
-        """The required size, rounded to whole pieces so that it seldom changes."""
+        """Returns the size that the disk reserve should have. It is rounded up, so that it seldom changes."""
         return BYTES_MIN + (1 + CHECKPOINTS * self._size(self._checkpoint) // PIECE_BYTES) * PIECE_BYTES
 
     def _size(self, path: str) -> int:

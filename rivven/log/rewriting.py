@@ -121,7 +121,9 @@ def read_batches(file: File, source: SourceSegment, position: int = 0) -> Iterat
 def batches_in(
     data: memoryview, position: int, seal: Seal | None
 ) -> Iterator[tuple[memoryview, BatchHeader]]:
-    """Like `read_batches`, for whole batches in memory that lie at `position` of their segment."""
+    """Yields stored batches from memory, each checked, and decrypted if `seal` is given. `position` is where
+    `data` lies in its segment. Raises CorruptMessage.
+    """
     at = 0
     while at < len(data):
         try:

@@ -44,7 +44,9 @@ _MAGIC_AT = 16
 
 
 class BatchDamaged(Exception):
-    """The bytes at `position` are not a whole, intact batch, or not a whole, intact frame with one."""
+    """A segment has no complete batch with a valid checksum at `position`, or the batch there does not fit
+    the log.
+    """
 
     def __init__(self, position: int, reason: str) -> None:
         super().__init__(f"position {position}: {reason}")
@@ -167,7 +169,7 @@ class _Window:
         return self._chunk[at : at + size]
 
     def batch(self, position: int, check_crc: bool = True) -> tuple[BatchHeader, memoryview]:
-        """Header and bytes, with the frame, of the batch at `position`. Raises BatchDamaged."""
+        """Returns the header and the stored bytes of the batch at `position`. Raises BatchDamaged."""
         header = self.header(position)
         size = header.size_bytes + self.overhead
         stored = self.bytes(position, size)

@@ -29,7 +29,9 @@ index entry.
 INDEX_ENTRIES_MAX = 10 * 1024 * 1024 // 8
 """Offset index entries per segment, as Kafka's segment.index.bytes of 10 MiB allows."""
 UNKNOWN_TIMESTAMP = -2
-"""The largest timestamp of a closed segment is not loaded yet. In contrast, -1 means no timestamp."""
+"""Says that a closed segment's largest timestamp has not been loaded yet. In contrast, -1 means that it has
+none.
+"""
 
 
 class Unread(Enum):
@@ -164,7 +166,9 @@ class Segment:
 
     @property
     def index_room(self) -> int:
-        """The bytes by which the index may still grow. A batch is larger than its index entries."""
+        """The bytes by which the segment's index may still grow. An append of fewer bytes always fits,
+        because a batch is larger than its index entries.
+        """
         return INDEX_ENTRIES_MAX * 8 - (0 if self.index is None else self.index.bytes_used)
 
     def note(self, last_offset: int, size: int, max_timestamp: int, interval: int) -> None:

@@ -40,9 +40,10 @@ class PlainRefused(SegmentRefused):
 
 
 def learn(cache: FileCache, segment: Segment) -> SegmentHeader | None:
-    """Read and cache a segment's header. Returns None for a plain segment. Blocking.
+    """Reads a segment's encryption header and remembers it in `segment.sealed`. Returns None for an
+    unencrypted segment. It blocks.
 
-    Raises BatchDamaged, OSError, and PlainRefused if the topic has only sealed segments.
+    Raises BatchDamaged, OSError, and PlainRefused if the topic may have only encrypted segments.
     """
     sealed = segment.sealed
     if isinstance(sealed, Unread):

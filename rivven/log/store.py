@@ -168,9 +168,10 @@ class LoadedLog:
         self.saved_recovery_point = 0
         """The recovery point in the checkpoint on disk."""
         self.saved_start = 0
-        """The log start in the checkpoint on disk. Only files below it are removed."""
+        """The log start offset in the checkpoint on disk. Only the segments below it may be removed."""
         self.replacing = False
-        """Compaction is exchanging segments: none may be deleted meanwhile."""
+        """Whether a rewritten segment is being put in place of old ones. No segment may be deleted meanwhile.
+        """
         self.never_plain = False
         """Whether the directory has the marker file which says that it never held unencrypted records
         (`encryption.plain_history`).
@@ -484,7 +485,9 @@ class LogStore:
     # -- opening and ending ----------------------------------------------------------------------------------
 
     def open_plan(self, saved: CheckpointEntry, *, synced: bool = False) -> OpenPlan:
-        """The plan for opening the log from its checkpoint entry `saved`. See `OpenPlan` for `synced`."""
+        """Collects the settings and saved offsets that opening this log needs. `saved` is its checkpoint
+        entry, and `synced` says that the whole file system was synced since the crash.
+        """
         context = self.context
         noted = context.durable_ends.get(self.key)
         durable_end = 0 if noted is None else noted.durable_end
@@ -542,7 +545,9 @@ class LogStore:
 
     @property
     def must_wait_to_open(self) -> bool:
-        """Whether the log is not open yet, and the loop needs a pause from opening others (`first_use`)."""
+        """Whether a caller should wait before it uses this log, because the log is not open yet and opening
+        others has kept the event loop busy for too long.
+        """
         return self.loaded is None and self.context.first_uses.pause_is_due
 
     async def wait_to_open(self) -> None:
@@ -740,7 +745,9 @@ class LogStore:
             self.context.durable_ends.put(self.key, noted._replace(kept_bytes=size))
 
     def forget(self, loaded: LoadedLog, segments: Sequence[Segment]) -> None:
-        """Retire these segments: drop their indexes from memory and close their files."""
+        """Marks these segments as no longer part of the log, drops their indexes from memory and closes their
+        files.
+        """
         for segment in segments:
             segment.retired = True
             if loaded.dirty.pop(segment, None) is not None:
@@ -794,9 +801,10 @@ class LogStore:
         return segments
 
     async def replace_segments(self, old: Sequence[int], prepared: PreparedSegment) -> bool:
-        """Put a rewritten segment in place of those with these base offsets; False when they are gone.
+        """Puts a rewritten segment in place of the segments with the base offsets `old`. Returns False if
+        that was not done, for example because they are gone.
 
-        Once begun, the exchange is completed even if the caller is cancelled.
+        Once begun, the replacement is completed even if the caller is cancelled.
         """
         # A replay must not write into the new file. Deletions and truncations go on during this wait.
         closed = [] if self.loaded is None else _segments_with(self.loaded, old, prepared)

@@ -161,7 +161,7 @@ def finish_frame(frame: bytearray, salt: bytes, number: int) -> None:
 
 
 def is_whole(frame: bytes) -> bool:
-    """Whether a frame without its padding matches its checksum."""
+    """Whether a frame of the write-ahead log, without its padding, matches its checksum."""
     _, _, _, stored_crc = FRAME_HEAD.unpack_from(frame)
     return bool(stored_crc == _crc(frame))
 

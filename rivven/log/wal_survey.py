@@ -130,7 +130,9 @@ class WalSurvey:
     """
 
     frames: list[WalFrame] = field(default_factory=list)
-    """The frames that may be replayed, in order. With `damage`, that is for an operator to decide."""
+    """The write-ahead log's frames that may be replayed, in order. If there is `damage`, an operator must
+    decide whether they are.
+    """
     damage: list[WalDamage] = field(default_factory=list)
     torn: TornFrame | None = None
     """A damaged last frame that `log-witness` does not list as synced. Most likely the crash interrupted its
@@ -157,7 +159,9 @@ class WalSurvey:
 
 @dataclass(slots=True)
 class _ScannedFile:
-    """What `wal-0` or `wal-1` holds. Without a `header`, no frame can be recognised."""
+    """The header, frames and damage that were found in one of the write-ahead log's two files. Without a
+    `header`, no frame can be recognised.
+    """
 
     path: str
     header: WalHeader | None = None
@@ -314,7 +318,9 @@ def _of_another_directory(files: Files, root: str, pair: list[_ScannedFile]) -> 
 def _frames_of_this_log(
     pair: list[_ScannedFile], witness: Witness, foreign: list[WalDamage]
 ) -> list[WalFrame]:
-    """The frames that a repair can still replay if only one of the two files is foreign."""
+    """Returns the frames that a repair can still replay if only one of the write-ahead log's two files comes
+    from elsewhere.
+    """
     refused = [place.path for place in foreign]
     own = [each for each in pair if _is_of(each, witness) and each.path not in refused]
     return [frame for each in own for frame in each.frames if frame.number > witness.retired]

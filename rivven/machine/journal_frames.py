@@ -115,7 +115,9 @@ def frame_at(data: bytes, position: int) -> tuple[bytes, int] | None:
 
 
 def proof_of_damage(data: bytes, position: int) -> int | None:
-    """Returns the position of a later frame that proves `position` was durable, or None."""
+    """Searches behind an unreadable journal frame for a later one which records that `position` had been
+    synced. Returns that frame's position, which proves damage, or None if this may be an interrupted write.
+    """
     for later in range(position + 1, len(data) - FRAME.size + 1):
         _, _, durable = FRAME.unpack_from(data, later)
         if position < durable <= later and frame_at(data, later) is not None:

@@ -131,7 +131,9 @@ class LocalJournal(Journal):
     # -- opening ---------------------------------------------------------------------------------------------
 
     async def load(self) -> AsyncIterator[JournalRecord]:
-        """Yield all records, and cut off a torn end. Raises JournalCorrupt or OSError."""
+        """Yields all records of the journal, and cuts off a last write that a crash has interrupted. Raises
+        JournalCorrupt or OSError.
+        """
         self._remove_leftover()
         there = self._files.exists(self._path)
         if not there and self._was_sealed:
@@ -222,8 +224,8 @@ class LocalJournal(Journal):
             )
 
     def _seal_file(self, payloads: list[bytes]) -> None:
-        """Replaces an unencrypted journal file by an encrypted one, and removes the saved plaintext of torn
-        ends.
+        """Replaces an unencrypted journal file by an encrypted one. It also removes the file with unencrypted
+        bytes that an earlier start has cut off.
         """
         side = f"{self._path}.cut"
         # Do this first, because once the journal is sealed nothing shows that these bytes are plain.
@@ -234,7 +236,7 @@ class LocalJournal(Journal):
         _log.warning("%s: was plain, is sealed from now on", self._path)
 
     def _cut(self, data: bytes) -> None:
-        """Cut off the torn end, after saving its bytes in a side file."""
+        """Cuts an interrupted write off the journal's end, after saving its bytes in a file beside it."""
         assert self._file is not None
         side = f"{self._path}.cut"
         _log.warning("%s: cut %d unfinished bytes at %d", self._path, len(data) - self._end, self._end)

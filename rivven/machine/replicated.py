@@ -115,9 +115,11 @@ class ReplicatedRunner(Generic[M]):
         return self._speculative is not None
 
     def submit(self, command: Any) -> asyncio.Future[Any]:
-        """Decide a command now. The future gets its reply or refusal, NotLeading or CommitUnknown.
+        """Decides a command now, and proposes its events to Raft. The future gets its reply or refusal,
+        NotLeading or CommitUnknown.
 
-        A reply without events waits for an entry too, because this node may have been deposed unawares.
+        Even a command that changes nothing waits for a commit, because this node may have lost the leadership
+        without knowing it.
         """
         future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         if self._speculative is None or self._wake_member is None:

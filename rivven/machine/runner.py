@@ -113,7 +113,7 @@ class Runner(Generic[M]):
         self._speculative: M = machine_factory()
         self._decisions: deque[_Decision] = deque()
         self._entries: deque[Entry] = deque()
-        """Entries that the journal has handed out and that are not applied yet."""
+        """The entries that the journal has committed and that are not applied yet."""
         self._refusal: RivvenError | None = None
         """The error with which the journal has refused an append. It is kept until all earlier appends have
         ended, and then fails the waiting commands.
@@ -239,7 +239,9 @@ class Runner(Generic[M]):
             self._reply(outcome.replies)
 
     def _journal_events(self, outcome: Outcome) -> None:
-        """Append an outcome's events, and apply them to the speculative machine. Raises EntryRefused."""
+        """Appends a decided command's events to the journal, and applies them to the copy of the state that
+        has the uncommitted decisions. Raises EntryRefused.
+        """
         if self._refusal is not None:
             return  # its ticket fails together with the refused one
         encode = self._speculative.encode

@@ -311,7 +311,9 @@ def gap_batch(offset: int, leader_epoch: int) -> bytearray:
 
 
 def seal_batch(header: BatchHeader, payload: BytesLike) -> bytearray:
-    """Join a header and its already compressed `payload` into a batch, and compute length and CRC."""
+    """Builds a batch from a header and its already compressed records, and computes its length and CRC. It
+    does not encrypt.
+    """
     batch = bytearray(HEADER_BYTES)
     length = HEADER_BYTES - _LENGTH_AFTER + len(payload)
     HEADER.pack_into(batch, 0, *header._replace(batch_length=length, crc=0))

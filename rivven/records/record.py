@@ -59,7 +59,8 @@ INT64_MAX = 2**63 - 1
 
 _new_span = partial(tuple.__new__, RecordSpan)  # `_make` is Python code.
 _one_byte = [(byte >> 1) ^ -(byte & 1) if byte < 0x80 else None for byte in range(256)]
-"""By first byte: the value of a one-byte varint, or None if more bytes follow."""
+"""A table of the values of all one-byte varints, indexed by that byte. It has None where more bytes follow.
+"""
 
 
 def read_varint(data: bytes, position: int) -> tuple[int, int]:

@@ -164,7 +164,9 @@ def _whole(header: BatchHeader, body: bytes, span: RecordSpan) -> tuple[Any, ...
 
 
 def committed_batches(batches: list[Batch], aborted: list[tuple[int, int]]) -> Iterator[Batch]:
-    """Leave out markers and aborted transactions. A transaction lasts until its producer's next marker."""
+    """Yields the batches that a read-committed consumer would get, leaving out transaction markers and
+    aborted transactions.
+    """
     coming, aborting = deque(sorted(aborted)), set[int]()
     for position, header in batches:
         while coming and coming[0][0] <= header.last_offset:

@@ -1,4 +1,4 @@
-"""The failures of opening a batch whose CRC is right: the client's own data does not decode.
+"""The errors for a batch whose CRC is right, but whose records do not decode: the client has sent them so.
 
 A reader of the log keeps the bytes and skips the records. Validation of a produce request answers
 INVALID_RECORD. Damage on disk is a different error, `batch.CorruptBatch`.

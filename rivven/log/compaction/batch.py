@@ -49,7 +49,9 @@ from rivven.records.record import RecordSpan, write_record_tail
 from rivven.records.stored import with_true_timestamp
 
 HORIZON_MS_MAX = 2**62
-"""A delete.retention.ms near the 64-bit limit must not overflow the field that holds the horizon."""
+"""The latest delete horizon (the time from which tombstones may go) that compaction sets. A
+delete.retention.ms near the 64-bit limit would otherwise overflow its field.
+"""
 
 SKEW_MS = 60_000
 """The tolerated clock difference: a delete horizon that another node has set may be this much later than this
@@ -134,7 +136,9 @@ def clean_batch(batch: memoryview, header: BatchHeader, rules: CleaningRules, ne
 
 
 def clean_aborted(header: BatchHeader, needed: bool) -> Cleaned:
-    """Compact a batch of an aborted transaction: drop it, or keep it without records if it is `needed`."""
+    """Compacts a batch of an aborted transaction: drops it, or keeps it without records if it is `needed`, as
+    the last batch of a producer or of the log is.
+    """
     if not needed:
         return Cleaned(Kept.DROPPED, None, header.record_count)
     return Cleaned(Kept.EMPTIED, emptied(header), header.record_count) if header.record_count else _UNCHANGED

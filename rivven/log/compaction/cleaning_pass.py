@@ -104,7 +104,8 @@ class CompactionPass:
     def map_keys(
         self, segments: Sequence[SourceSegment], first_dirty_offset: int, end_offset: int
     ) -> MappedKeys:
-        """Read the keys of the dirty part until it ends or the map is full.
+        """Builds the map from each key to its last offset, by reading the uncompacted records until they end
+        or the map is full.
 
         Raises CorruptMessage and OSError.
         """

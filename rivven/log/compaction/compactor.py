@@ -112,7 +112,9 @@ class CleanableLog(Protocol):
     def deleted(self) -> bool: ...
 
     async def wait_to_open(self) -> None:
-        """Wait until `cleanable` may open the log without holding up the event loop."""
+        """Waits until this log may be opened without holding up the event loop, which opening many logs at
+        once would do.
+        """
         ...
 
     def cleanable(self, now_ms: int) -> CleanableView | None:
@@ -228,7 +230,9 @@ class Compactor:
             self._wake()
 
     async def compacted_end(self, log: CleanableLog) -> int:
-        """The offset below which the log has only each key's last record."""
+        """Returns the offset below which the log is compacted, so that it has only each key's last record
+        there.
+        """
         return await self._first_dirty_offset(log, log.path)
 
     async def force(self, log: CleanableLog, *, again: bool) -> bool:

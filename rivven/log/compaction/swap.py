@@ -62,7 +62,9 @@ def cleaned_path(directory: str, base_offset: int, tag: str) -> str:
 
 
 def swap_path(directory: str, base_offset: int, end_offset: int) -> str:
-    """The name a compacted segment has between `commit` and `finish`."""
+    """Returns the path of a rewritten segment that has replaced the old ones, while their files are being
+    removed.
+    """
     return f"{directory}/{base_offset:020d}.{end_offset:020d}.swap"
 
 
@@ -73,7 +75,9 @@ def discard(files: Files, path: str) -> None:
 
 
 def commit(files: Files, directory: str, prepared: PreparedSegment) -> str:
-    """Switch to the new segment and return the path that it has until `finish`. Raises OSError."""
+    """Makes a rewritten segment replace the old ones, by one atomic and durable rename. Returns the path that
+    it has until `finish`. Raises OSError.
+    """
     path = swap_path(directory, prepared.base_offset, prepared.end_offset)
     if prepared.max_timestamp < 0:
         with suppress(OSError):  # If this fails, the segment keeps its new mtime and expires later.
@@ -84,7 +88,9 @@ def commit(files: Files, directory: str, prepared: PreparedSegment) -> str:
 
 
 def _inherit_time(files: Files, directory: str, prepared: PreparedSegment) -> None:
-    """Retention judges a segment without timestamps by its file's time, which a rewrite must not renew."""
+    """Gives a rewritten segment the modification time of those that it replaces. Retention judges a segment
+    without timestamps by that time, which a rewrite must not renew.
+    """
     times = [
         files.modified_ms(f"{directory}/{match[0]}")
         for match in map(_segment_name.fullmatch, files.list(directory))
@@ -95,7 +101,9 @@ def _inherit_time(files: Files, directory: str, prepared: PreparedSegment) -> No
 
 
 def finish(files: Files, directory: str, base_offset: int, end_offset: int) -> None:
-    """Remove the segments that a committed swap replaces, and rename it. Idempotent. Raises OSError."""
+    """Removes the old segments that a rewritten one has replaced, and gives that its final name. It may be
+    repeated after a crash. Raises OSError.
+    """
     _finish(files, directory, base_offset, end_offset, files.list(directory))
 
 

@@ -30,7 +30,9 @@ from rivven.log.segment_kind import PlainRefused, learn
 from rivven.workers.threads import on_worker
 
 LOOK_SECONDS = 60.0
-"""Interval between checks of unmarked topics. With segments in memory, a partition takes about 10 µs."""
+"""The interval at which encrypted topics that may still have unencrypted segments are checked again. With its
+segments in memory, a partition takes about 10 µs.
+"""
 
 ROUNDS = 2
 """Commit rounds to wait for, so that a removed plain file cannot reappear. The running round may have begun
@@ -47,7 +49,7 @@ class MarkKeys(Protocol):
         ...
 
     def plain_held_back(self, topic_id: UUID) -> AbstractContextManager[None]:
-        """Within this context, no plain segment of the topic is created."""
+        """Returns a context within which the topic begins no unencrypted segment."""
         ...
 
     async def mark_only_sealed(self, topic_id: UUID) -> bool:
@@ -94,9 +96,10 @@ class SealedSurvey:
 
 
 async def mark_if_only_sealed(keys: MarkKeys, topic_id: UUID, logs: Sequence[PartitionLog]) -> bool:
-    """Mark a topic durably if none of its `logs` has a plain segment. Return whether it is marked.
+    """Records durably that a topic has only encrypted segments, if none of its `logs` has another. Returns
+    whether that is recorded.
 
-    Raises RivvenError when the mark cannot be stored.
+    Raises RivvenError if the key store cannot be written.
     """
     # No plain segment may begin between the check of a log and the mark.
     with keys.plain_held_back(topic_id):

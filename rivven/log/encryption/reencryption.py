@@ -345,7 +345,9 @@ class Reencryptor:
         header: SegmentHeader | None,
         progress: ReencryptionProgress,
     ) -> bool:
-        """Copy one segment and put the copy in its place; False if the log changed meanwhile."""
+        """Copies one segment under the newest key, and puts the copy in its place. Returns False if the log
+        changed meanwhile.
+        """
         new, _ = self._keys.create(log.topic_id, log.partition)
         path = swap.cleaned_path(log.path, segment.base_offset, new.incarnation.hex())
         source = fields_of(segment, header, self._keys)

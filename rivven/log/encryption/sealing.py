@@ -89,7 +89,9 @@ class KeyUnavailable(StorageFailed):
 
 
 class FrameRefused(StorageFailed):
-    """A frame is whole but fails to decrypt: the key is wrong, or the frame was moved or tampered with."""
+    """Encrypted data is complete but fails to decrypt: the key is wrong, or the data was moved or tampered
+    with.
+    """
 
 
 class Sealer(Protocol):
@@ -117,7 +119,9 @@ class SegmentHeader(NamedTuple):
 
     @property
     def binding(self) -> bytes:
-        """The associated data of the wrapped data key, and the prefix of every frame's associated data."""
+        """The bytes that tie ciphertext to this segment file. They are the associated data of its encrypted
+        data key, and begin that of each batch.
+        """
         return _binding.pack(FORMAT_VERSION, self.topic_id.bytes, self.partition, self.incarnation)
 
     def encode(self) -> bytes:
@@ -276,7 +280,9 @@ def _joined(batch: memoryview) -> bytes:
 
 
 def parse_frame(content: Buffer, at: int) -> tuple[BatchHeader, int]:
-    """Returns the batch header (without CRC) and frame size. Needs FRAME_CLEAR_BYTES. Raises CorruptBatch."""
+    """Reads the unencrypted start of a stored encrypted batch, and returns the batch's header (without its
+    CRC) and the stored size. Needs `FRAME_CLEAR_BYTES`. Raises CorruptBatch.
+    """
     if len(content) - at < FRAME_CLEAR_BYTES:
         raise CorruptBatch("an encrypted batch's frame is cut short")
     magic, version, _, _, size, _ = _frame.unpack_from(content, at)
@@ -294,7 +300,7 @@ def parse_frame(content: Buffer, at: int) -> tuple[BatchHeader, int]:
 
 
 def frame_intact(frame: memoryview) -> bool:
-    """Whether the CRC-32C of a whole frame matches."""
+    """Whether an encrypted batch, as it is stored, matches its CRC-32C. This needs no key."""
     found: int = _crc.unpack_from(frame, _FRAME_CRC_AT)[0]
     return found == _frame_crc(frame)
 

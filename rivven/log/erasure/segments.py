@@ -105,7 +105,7 @@ class Search:
 
 
 class SegmentEraser:
-    """Searches segments for listed records, and rewrites them without those.
+    """Searches a log's segments for the records of an erasure, and rewrites them without those.
 
     It runs on the event loop. Its methods raise NotYet, other RivvenErrors, and OSError.
     """

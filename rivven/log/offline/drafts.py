@@ -38,7 +38,9 @@ class Draft:
 
 
 class DraftFile:
-    """An open draft. Implements `File`. Raises OSError if its source cannot be read."""
+    """An open file whose writes stay in memory, on top of the bytes on the disk. Implements `File`. Raises
+    OSError if the file on the disk cannot be read.
+    """
 
     def __init__(self, files: Files, draft: Draft) -> None:
         self._source = None if draft.source is None else files.open(draft.source, "read")

@@ -96,7 +96,9 @@ class Known(NamedTuple):
 
     saved: CheckpointEntry
     durable_end: int | None
-    """The durable end, or None if it is unknown. Every whole batch then counts as durable."""
+    """The offset below which the partition was synced, or None if that is unknown. Every whole batch then
+    counts as synced.
+    """
 
 
 def known_of(files: Files, root: str, partitions: Iterable[str]) -> dict[str, Known]:
@@ -417,7 +419,9 @@ class Repair:
         wal_replay.replay(files, self._root, ends, wal)
 
     def remove_cut(self) -> None:
-        """Remove the files that recovery has put aside, and their recorded size. Raises OSError."""
+        """Removes the files in which recovery has kept the bytes that it cut off logs, and their recorded
+        size. Raises OSError.
+        """
         ends = _ends_in(self._files, self._root)
         for directory, _, _ in self._found:
             for name in cut_names(self._files.list(directory)):
@@ -487,7 +491,9 @@ class _LossSearch:
         self.losses: list[Loss] = []
 
     def segment(self, base: int, following: int | None) -> bool:
-        """Search one segment. Return False if the rest was never acknowledged, so that recovery cuts it."""
+        """Searches one segment for lost records. Returns False if the rest of the log was never acknowledged,
+        so that recovery cuts it.
+        """
         path = segment_path(self._directory, base)
         file = self._files.open(path, "read")
         size = file.size()
