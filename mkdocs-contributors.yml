@@ -18,6 +18,7 @@ nav:
   - Overview: internals/index.md
   - DESIGN.md
   - internals/formats.md
+  - internals/key-providers.md
   - internals/benchmarks.md
   - internals/soak.md
   - internals/releases.md

@@ -1,4 +1,4 @@
-"""The bytes of sealed payloads: as the manual's examples have them, and open for nothing else."""
+"""The bytes of sealed payloads: as the formats page's examples have them, and open for nothing else."""
 
 from __future__ import annotations
 
@@ -22,10 +22,11 @@ from rivven_client.payload_format import (
 from rivven_keys.provider import WrappedKey
 from tests.dev.runbook import blocks
 
-MANUAL = Path(__file__).parents[3] / "docs" / "secure/payloads.md"
+FORMATS = Path(__file__).parents[3] / "docs" / "internals/formats.md"
+SECTION = "Values that clients encrypt"
 DATA_KEY = bytes(range(32))
 NONCES = [bytes(range(12)), bytes(range(12, 24))]
-WHOLE, BY_FIELD = json.loads(dict(blocks(MANUAL, "Format"))["json"])
+WHOLE, BY_FIELD = json.loads(dict(blocks(FORMATS, SECTION))["json"])
 
 
 def seal(example: dict[str, Any], **changes: str) -> PayloadSeal:
@@ -47,7 +48,7 @@ def test_documented_encrypted_payload_examples_match_what_is_written_and_read() 
 
 def test_documented_decryption_program_opens_the_example_payloads() -> None:
     names: dict[str, Any] = {}
-    exec(dict(blocks(MANUAL, "Format"))["python"], names)
+    exec(dict(blocks(FORMATS, SECTION))["python"], names)
     opened, header = names["opened"], WHOLE["header"].encode()
     assert opened(DATA_KEY, "orders", header, bytes.fromhex(WHOLE["sealed in hex"])) == b"one order"
     from base64 import b64decode
@@ -122,7 +123,7 @@ def test_payload_data_key_appears_in_no_repr() -> None:
     assert "AAEC" in KeyHeader("1", WrappedKey("file", "k", b"\0\1\2")).encode().decode()
 
 
-def test_payload_header_cannot_claim_fewer_encrypted_fields_than_the_rules_require() -> None:
+def test_client_refuses_a_payload_with_fewer_encrypted_fields_than_configured() -> None:
     rules = SealingRules({"customers": ["/name", "/phone?"]}, plain=["old"])
     assert rules.accepted("orders", ()) is None and rules.accepted("customers", ()) is None
     for topic, sealed, lacking in (
