@@ -368,7 +368,7 @@ def test_source_code_rebinds_no_global_variable() -> None:
         assert not [f"{module.path}:{node.lineno}" for node in module.of(ast.Global)]
 
 
-def test_randomness_is_banned_only_in_simulated_modules() -> None:
+def test_ban_on_the_random_module_applies_only_to_modules_that_run_in_simulations() -> None:
     [rule] = [rule for rule in RULES if rule.name == "entropy"]
     text = "import random\nrandom.random()\n"
     assert rule.broken_by(Module("rivven.cluster.x", "x.py", text))

@@ -36,7 +36,7 @@ def test_distribution_is_named_rivven_broker_and_installs_only_the_rivven_comman
     assert list(PROJECT["scripts"]) == ["rivven"]
 
 
-def test_install_hints_name_the_packages_that_the_extras_install() -> None:
+def test_missing_extra_hints_list_the_same_packages_as_pyproject_toml() -> None:
     assert {extra: names for extra, names in EXTRAS.items() if extra != "all"} == PACKAGES
 
 
@@ -54,7 +54,7 @@ def test_no_install_instruction_fetches_the_project_by_name_from_a_public_index(
     assert not found
 
 
-def test_documented_install_commands_match_the_extras() -> None:
+def test_documented_pip_commands_name_only_packages_of_the_declared_extras() -> None:
     known = {name for packages in EXTRAS.values() for name in packages} | TOOLS
     pages = [name for name in tracked() if name.endswith((".md", ".yaml")) or name == "Makefile"]
     named = {word for name in pages for word in by_index_name(text_of(name))}

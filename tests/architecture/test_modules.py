@@ -66,7 +66,7 @@ def problems_of(path: Path) -> list[str]:
     return found
 
 
-def test_module_selector_includes_submodules_and_fails_for_a_stale_name() -> None:
+def test_architecture_test_helper_selects_submodules_and_fails_for_a_stale_module_name() -> None:
     assert {"rivven.log", "rivven.log.compaction.plan"} <= select("rivven.log").keys()
     assert set(select("rivven.workers.process")) == {"rivven.workers.process"}
     for stale in ("rivven.lo", "rivven.log.gone", "rivven.gone*"):

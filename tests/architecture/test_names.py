@@ -53,7 +53,7 @@ def offences(tree):
     return found
 
 
-def test_request_handlers_leave_topic_and_group_name_translation_to_the_gate():
+def test_request_handlers_do_not_translate_topic_or_group_names_themselves():
     gate = select(*GATE)
     found = {name: offences(each.tree) for name, each in select(*REQUEST_PATH).items() if name not in gate}
     assert {name: kinds for name, kinds in found.items() if kinds} == EXCEPTIONS

@@ -246,7 +246,7 @@ def test_apply_command_acts_only_with_the_callers_permissions(broker, admin):
         api_of(broker, maker).post("/v1/users/admin/password/compare", {"password": PASSWORD})
 
 
-def test_tenant_administrator_runs_apply_inside_the_tenant(broker, admin):
+def test_tenant_administrator_can_use_the_apply_command_within_its_tenant(broker, admin):
     tenant = make_tenant(broker, "inside")
     more = "\n---\nnamespaces: [{name: dev}]\ntopics: [{name: trial, namespace: dev}]"
     as_alice = {"account": tenant.account()}

@@ -388,7 +388,7 @@ def test_cli_dry_run_against_unfinished_operations_changes_no_file(stage, comman
 @pytest.mark.parametrize(
     "line", ["user create other --generate", "group reset-offsets g --topic plain --to-earliest --yes"]
 )
-def test_dry_run_file_check_detects_the_changes_of_a_real_run(stage, line):
+def test_dry_run_test_harness_detects_the_file_changes_of_a_real_run(stage, line):
     code, changed = stage.changed_by(line)
     assert code == 0 and changed
 

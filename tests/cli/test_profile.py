@@ -68,7 +68,9 @@ def test_profile_stores_a_piped_password_and_uses_it_for_later_commands(
 
 
 @pytest.mark.slow
-def test_profile_finds_the_admin_api_for_a_user_without_rights(home, broker, stranger):
+def test_profile_create_discovers_the_admin_api_address_even_for_a_user_without_rights(
+    home, broker, stranger
+):
     create = ["profile", "create", "here", "--bootstrap-server", stranger.bootstrap, "--ca", stranger.ca]
     create += ["--user", "mallory", "--password-file", "-", "--replace", "-o", "json"]
     refused = home(*create, text="not the password")

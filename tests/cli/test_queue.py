@@ -147,7 +147,7 @@ def test_queue_can_be_declared_with_apply_and_exported(broker):
     assert yaml.safe_load(run(broker, "export", account=second).stdout).items() >= file.items()
 
 
-def test_documented_queue_test_passes_after_a_fixture_reset_and_tenants_get_queues():
+def test_documented_work_queue_test_passes_and_the_fixture_creates_queues_for_tenants():
     page = (Path(__file__).parents[2] / "docs/use/work-queue.md").read_text(encoding="utf-8")
     [source] = [each for each in re.findall(r"```python\n(.*?)```", page, re.DOTALL) if "pytest" in each]
     exec(source, names := {})

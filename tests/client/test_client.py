@@ -152,7 +152,7 @@ async def test_sdk_consumer_can_pause_seek_and_report_its_lag(login, topic):
             await asyncio.wait_for(anext(consumer), 0.5)
 
 
-async def test_rebalance_hooks_may_call_the_consumer(login, topic):
+async def test_sdk_rebalance_callbacks_may_call_the_consumer(login, topic):
     seen = []
 
     async def assigned(places):

@@ -57,7 +57,9 @@ def run(broker: Broker, tmp_path: Path):
 
 
 @pytest.mark.nightly
-def test_order_billing_and_invoice_examples_process_each_order_once(run, broker: Broker) -> None:
+def test_example_programs_for_orders_billing_and_invoices_process_each_order_once(
+    run, broker: Broker
+) -> None:
     assert len(run("orders.py", "10")) == 10
     assert run("report.py", "24") == ["tea: 10"]
     billed = run("billing.py", "7") + run("billing.py", "3")

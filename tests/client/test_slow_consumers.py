@@ -126,7 +126,7 @@ def test_consumer_close_raises_when_the_final_commit_fails(broker, login, name):
         consumer.close()
 
 
-def test_a_reader_without_a_group_reads_a_new_partition_from_its_beginning(broker, login, name):
+def test_sdk_consumer_without_a_group_reads_an_added_partition_from_its_beginning(broker, login, name):
     settings = {"topic.metadata.refresh.interval.ms": 100}
     with sync.Consumer(name, start="latest", settings=settings, **login) as consumer:
         add_partitions(broker.connection(), name, 2)

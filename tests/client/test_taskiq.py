@@ -249,7 +249,7 @@ async def test_taskiq_failure_is_final_when_its_retry_pause_would_outlast_the_re
     assert site.dead(1) == ["ZeroDivisionError"]
 
 
-async def test_retiring_taskiq_worker_finishes_the_jobs_it_has_fetched(site):
+async def test_stopping_taskiq_worker_finishes_the_jobs_it_has_fetched(site):
     broker, calls = site.broker(results=None), []
     task = broker.register_task(lambda number: calls.append(number), "note")
     sent = await asyncio.gather(*(task.kiq(number) for number in range(5)))

@@ -207,7 +207,7 @@ def test_fixture_broker_exits_with_its_parent_process_however_the_parent_ends(tm
         socket.create_connection((host, int(port)), 5)
 
 
-def test_fixture_broker_stays_available_to_an_interrupted_test() -> None:
+def test_fixture_broker_keeps_running_when_its_test_gets_ctrl_c() -> None:
     code = (
         "import os, signal; from rivven.testing import Broker\n"
         "signal.signal(signal.SIGINT, signal.default_int_handler)\n"  # A background job inherits SIG_IGN.
@@ -255,7 +255,7 @@ def leave_nothing() -> None:
 
 
 @pytest.mark.nightly
-def test_fixture_brokers_share_only_a_launcher_that_exits_with_the_last_broker() -> None:
+def test_fixture_brokers_are_independent_and_their_shared_launcher_exits_with_the_last_one() -> None:
     code = """
 import os
 from rivven.testing import Broker

@@ -99,7 +99,7 @@ BAD_SENDS = {
 }
 
 
-async def test_failed_unawaited_send_aborts_the_transaction_block(producer, name, output):
+async def test_failed_unawaited_send_aborts_the_sdk_transaction(producer, name, output):
     for bad in BAD_SENDS.values():
         with pytest.raises(Refused):
             async with producer.transaction():
@@ -114,7 +114,7 @@ async def test_failed_unawaited_send_aborts_the_transaction_block(producer, name
     assert output() == b"whole"
 
 
-def test_send_failure_swallowed_inside_a_transaction_block_still_aborts_it(login, name, output):
+def test_send_failure_swallowed_inside_an_sdk_transaction_still_aborts_it(login, name, output):
     with sync.Producer(transactional_id=name, values=JSON, **login) as producer:
         for value in (object(), "x" * 2_000_000):
             with pytest.raises(Refused), producer.transaction():
@@ -126,7 +126,7 @@ def test_send_failure_swallowed_inside_a_transaction_block_still_aborts_it(login
     assert output() == b"2"
 
 
-async def test_transaction_block_raises_the_error_of_a_send_that_the_broker_refused(
+async def test_sdk_transaction_raises_the_error_of_a_send_that_the_broker_refused(
     broker, producer, name, output
 ):
     with broker.fails("Produce", "INVALID_RECORD", 1), pytest.raises(Refused):
@@ -206,7 +206,7 @@ def test_sdk_transaction_that_fails_before_registering_its_consumer_loses_no_inp
 
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("inside", [True, False])
-async def test_transaction_block_aborts_when_its_consumer_lost_partitions(
+async def test_sdk_transaction_aborts_when_its_consumer_lost_partitions(
     broker, producer, consumer, name, output, inside
 ):
     async def read_through_a_rebalance():
@@ -297,7 +297,7 @@ async def test_sdk_transaction_that_timed_out_before_it_began_can_be_retried(
     assert output() == b"abc"
 
 
-def test_transaction_block_repeated_after_an_abort_gets_a_warning(blocking, name, caplog):
+def test_sdk_warns_when_a_record_is_processed_again_after_an_aborted_transaction(blocking, name, caplog):
     producer, consumer = blocking
     record = next(consumer)
     for fails in (True, False):

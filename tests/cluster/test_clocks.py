@@ -21,7 +21,7 @@ def expires(cluster, topic):
     cluster.until(lambda: first_offset(cluster[cluster.leader(topic)], topic) > offset, "retention")
 
 
-def test_controller_whose_clock_is_eight_days_ahead_deletes_nothing(tmp_path):
+def test_controller_whose_clock_is_eight_days_ahead_deletes_no_records_early(tmp_path):
     cluster = ShippedCluster(tmp_path, settings=OFTEN | {"delete.topic.grace.ms": DAY * 1000})
     clocks = {node_id: WallClock(node) for node_id, node in cluster.nodes.items()}
     with cluster:

@@ -190,7 +190,7 @@ def test_runbook_makes_a_partition_without_a_leader_writable_again(site):
 
 
 @pytest.mark.nightly
-def test_recovery_from_an_outdated_node_loses_only_what_it_announces(site):
+def test_disaster_recovery_from_an_outdated_node_loses_only_the_data_that_it_warns_of(site):
     site.found()
     site.types("systemctl stop rivven # on 1\nrivven topic create unknown\nrivven produce unknown forgotten")
     site.types("rivven produce orders forgotten")

@@ -125,7 +125,7 @@ def warned_of(said):
     return list(map(int, re.findall(r"node (\d+) has not heard", said.err)))
 
 
-def test_node_stopped_by_isolation_refuses_every_route_but_those_for_diagnosis(site):
+def test_isolated_node_that_stopped_serving_refuses_all_but_its_diagnostic_admin_routes(site):
     stopped, answered = web(site.cluster, 4), set()
     index = stopped.get("/v1/metadata").json["metadata"]["index"]
     paths = web(site.cluster, 2).get("/openapi.json").json["paths"]
@@ -149,7 +149,7 @@ def test_node_stopped_by_isolation_refuses_every_route_but_those_for_diagnosis(s
     assert web(site.cluster, 1).get("/v1/users").status == 200
 
 
-def test_node_stopped_by_isolation_serves_no_console(site):
+def test_isolated_node_that_stopped_serving_refuses_the_console(site):
     stopped, visitor = web(site.cluster, 4), site.before.visitor
     assert {visitor.ask("GET", route).status for route in ("/me", "/topics", "/v1/cluster")} == {503}
     assert stopped.post("/console/session", None).status == stopped.get("/console/").status == 503
@@ -200,7 +200,7 @@ def test_a_token_is_revoked_although_the_first_addresses_have_no_quorum(site, ri
     assert "leaked" in rivven("auth token list", nodes=(4, 1)).out, "an old copy is better than none"
 
 
-def test_cli_commands_over_kafkas_protocol_find_the_majority_and_name_isolated_nodes(rivven):
+def test_cli_reaches_the_majority_side_of_a_network_partition_and_names_isolated_nodes(rivven):
     user, topic = fresh("user"), fresh()
     rule = f"--principal user:{user} --resource topic:{topic} --action describe"
     for line in (
@@ -262,7 +262,7 @@ def test_metadata_change_is_sent_to_another_node_after_the_controller_refuses_it
     site.cluster.until(lambda: web(site.cluster, 2).as_user(user).get("/v1/whoami").status == 200)
 
 
-def test_sdk_finds_the_majority_beside_isolated_nodes(site):
+def test_sdk_reaches_the_majority_side_of_a_network_partition(site):
     node, role = site.cluster[1], fresh("role")
     login = {
         "servers": f"{address(1)}:9092",

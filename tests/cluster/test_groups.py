@@ -124,7 +124,7 @@ def test_waiting_group_join_is_answered_when_its_coordinator_stops(cluster):
 
 
 @pytest.mark.slow
-def test_coordinator_without_followers_confirms_no_offset_commit(cluster):
+def test_group_coordinator_confirms_no_offset_commit_while_its_followers_are_down(cluster):
     topic, group = cluster.create_topic(), fresh()
     own = coordinator(cluster, group)
     with cluster.client(own) as client:

@@ -137,7 +137,7 @@ def test_user_deletion_that_arrives_in_a_snapshot_ends_its_sessions(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_lost_password_is_reset_on_one_stopped_node(tmp_path):
+def test_lost_password_can_be_reset_offline_on_one_stopped_cluster_node(tmp_path):
     with ShippedCluster(tmp_path) as cluster:
         node = cluster[3]
         assert reset(node).returncode == ExitCode.DATA_DIRECTORY

@@ -105,7 +105,7 @@ def test_coordinator_loads_only_a_short_tail_after_a_kill_beside_an_open_transac
         assert re.search(r"loaded groups from __consumer_offsets-0 in \S+ s: \d+ live", broker.logged())
 
 
-def test_single_node_is_ready_but_not_synced_while_its_coordinators_load(tmp_path):
+def test_readyz_succeeds_but_syncedz_fails_while_a_single_node_loads_its_coordinators(tmp_path):
     hold = tmp_path / "hold"
     hold.touch()
     broker = ShippedBroker(tmp_path / "node", settings=ONE_SHARD)
@@ -151,7 +151,7 @@ def test_cluster_is_not_reported_healthy_while_another_node_loads_its_coordinato
 @pytest.mark.cluster
 @pytest.mark.nightly
 @pytest.mark.timeout(480)
-def test_upgrade_and_failover_with_a_releases_long_offsets_history_fence_no_node(tmp_path):
+def test_upgrade_and_failover_with_a_long_offsets_log_from_a_released_version_fence_no_node(tmp_path):
     shards, rounds = 50, 100
     groups = {shard_of(f"group-{number}", shards): f"group-{number}" for number in range(2_000)}.values()
     cluster = ShippedCluster(

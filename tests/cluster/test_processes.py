@@ -193,7 +193,7 @@ def test_encrypted_partitions_survive_a_crash_while_shrinking_to_one_process(tmp
 
 
 @pytest.mark.slow
-def test_missing_data_directory_of_a_server_process_is_never_skipped(tmp_path):
+def test_broker_refuses_to_start_when_the_data_directory_of_one_of_its_processes_is_missing(tmp_path):
     machine = Machine(broker := ShippedBroker(tmp_path))
     with machine.with_count(2):
         machine.create()
@@ -257,7 +257,7 @@ def test_process_that_crashes_after_a_secret_rotation_restarts_with_the_new_secr
 
 
 @pytest.mark.nightly
-def test_kills_at_any_moment_of_adding_and_removing_processes_lose_nothing(tmp_path):
+def test_kill_while_changing_the_number_of_broker_processes_loses_no_record(tmp_path):
     machine = Machine(broker := ShippedBroker(tmp_path, extra={"storage": {"encryption": {"enabled": True}}}))
 
     def interrupt(count):
@@ -286,7 +286,7 @@ def test_kills_at_any_moment_of_adding_and_removing_processes_lose_nothing(tmp_p
 
 
 @pytest.mark.nightly
-def test_required_audit_topic_on_another_process_blocks_neither_stop_nor_start(tmp_path):
+def test_required_audit_topic_led_by_another_broker_process_blocks_neither_stop_nor_start(tmp_path):
     audit = {"output": [{"type": "file"}, {"type": "topic", "required": True}]}
     extra = {"audit": audit, "storage": {"encryption": {"enabled": True}}}
     machine = Machine(broker := ShippedBroker(tmp_path, extra=extra))

@@ -205,7 +205,7 @@ def test_single_node_can_be_downgraded_to_the_released_version(tmp_path):
 
 
 @pytest.mark.nightly
-def test_nodes_with_either_tls_engine_and_earlier_commits_replicate_from_each_other(tmp_path):
+def test_nodes_with_different_tls_engines_and_versions_replicate_from_each_other(tmp_path):
     cluster = encrypted_nodes_of(SECOND_RELEASE, tmp_path, {})
     cluster[2].program, cluster[3].program = program_of(LAST_WITHOUT_RUSTLS, tmp_path), RIVVEN
     cluster.add(4)

@@ -140,7 +140,7 @@ def test_creating_a_topic_with_only_the_topic_create_right_audits_no_denial(
     assert not [e for e in events(broker) if e["principal"] == principal and e["result"] == "denied"]
 
 
-def test_allowed_access_is_audited_the_first_time_and_then_counted(
+def test_allowed_access_is_audited_once_as_an_event_and_then_as_counts(
     broker: ShippedBroker, admin: Client, plain: Connection, user: Account
 ) -> None:
     topic = admin.create_topic()

@@ -182,7 +182,9 @@ def test_audit_verify_reports_a_deleted_file_despite_a_forged_retention_record(o
 
 
 @pytest.mark.nightly
-def test_saved_audit_heads_detect_tampering_that_the_chain_alone_cannot(own_directory: Path) -> None:
+def test_audit_verify_with_a_saved_chain_hash_detects_tampering_that_the_chain_alone_cannot(
+    own_directory: Path,
+) -> None:
     with ShippedBroker(own_directory) as broker:
         load(broker, 5)
         assert broker.stop() == 0

@@ -30,7 +30,7 @@ def written_anew(lines: list[bytes], *, drop: str) -> bytes:
 
 
 @pytest.mark.parametrize("changed", [False, True])
-def test_unsigned_short_audit_log_is_detected_without_a_saved_head(
+def test_forged_unsigned_audit_log_is_detected_without_a_saved_chain_hash(
     own_directory: Path, changed: bool
 ) -> None:
     with ShippedBroker(own_directory) as broker:

@@ -194,7 +194,7 @@ def test_tenant_audit_flood_is_aggregated_into_counts_and_earlier_events_stay_se
 
 
 @pytest.mark.nightly
-def test_tenants_audit_trail_reports_what_the_size_limit_removed(own_directory: Path) -> None:
+def test_tenant_audit_report_shows_a_gap_for_lines_removed_by_the_size_limit(own_directory: Path) -> None:
     settings = {"log.retention.check.interval.ms": 200}
     with ShippedBroker(own_directory, settings=settings) as broker:
         tenant = make_tenant(broker, "acme", audit_bytes=1 << 30)

@@ -119,7 +119,7 @@ def test_authorizer_decisions_have_a_consistent_verdict_and_a_one_line_reason(
 
 
 @given(subject=subjects, question=actions)
-def test_authorize_any_allows_an_operation_that_is_allowed_on_one_resource(
+def test_any_resource_authorization_allows_an_operation_that_is_allowed_on_one_resource(
     subject: Subject, question: Action
 ) -> None:
     for make in every():

@@ -125,7 +125,7 @@ def test_open_transaction_can_end_in_a_deleted_topic_that_is_kept_for_restore(cl
     assert client.committed(group, name).committed_offset == -1
 
 
-def test_purge_during_an_open_transaction_leaves_no_offset_to_a_new_topic_of_that_name(client, admin):
+def test_topic_purged_during_an_open_transaction_leaves_no_offset_to_a_new_topic_of_its_name(client, admin):
     name, group, producer = client.create_topic(), fresh("g"), Transactional(client)
     assert client.commit(group, name, 5) == 0
     assert not any((producer.init(), producer.add_offsets(group), producer.send_offset(group, name, 7)))
@@ -177,7 +177,7 @@ def test_topic_restore_needs_create_and_read_and_grants_no_new_readers(broker, c
 
 
 @pytest.mark.parametrize("operation", [Operation.WRITE, Operation.DELETE, Operation.ALTER_CONFIGS])
-def test_restore_under_a_new_name_gives_readers_no_write_access_and_lifts_no_denial(
+def test_topic_restore_under_a_new_name_is_refused_if_it_would_add_write_access_or_lift_a_denial(
     broker, client, admin, operation
 ):
     name, new, user = fresh(), fresh(), client.create_user()
@@ -197,7 +197,9 @@ def test_restore_under_a_new_name_gives_readers_no_write_access_and_lifts_no_den
         own.restore_topic(name, new_name=new)
 
 
-def test_only_an_administrator_can_restore_a_topic_for_a_formerly_denied_user(broker, client, admin):
+def test_only_an_administrator_can_restore_a_topic_that_a_formerly_denied_user_could_then_read(
+    broker, client, admin
+):
     name, user = fresh(), client.create_user()
     for operation in Operation.CREATE, Operation.READ:
         client.allow(user.user, operation, TOPIC, name, pattern=PatternType.PREFIXED)
@@ -310,7 +312,9 @@ def test_shredding_a_topic_also_shreds_soft_deleted_topics_of_the_same_name(brok
     assert not files_of(broker, kept)
 
 
-def test_deleted_topics_of_a_namespace_are_restorable_count_for_its_quota_and_go_with_it(broker, admin):
+def test_soft_deleted_tenant_topics_are_restorable_count_for_quota_and_are_deleted_with_the_namespace(
+    broker, admin
+):
     tenant = make_tenant(broker, "acme", {"prod": {"storage": 100_000}, "test": {}})
     with Client(tenant.connection()) as client, tenant.admin() as own, tenant.admin("test") as sister:
         name, topic_id = deleted(client, bytes(150_000))

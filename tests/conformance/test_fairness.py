@@ -86,7 +86,7 @@ def test_huge_request_of_an_administrator_does_not_block_other_clients(
     assert len(answer.topics) == CREATED and not any(topic.error_code for topic in answer.topics)
 
 
-def test_names_invented_by_one_user_neither_fill_the_audit_trail_nor_drop_others_events(
+def test_flood_of_denied_invented_topic_names_neither_fills_the_audit_trail_nor_drops_other_events(
     broker: ShippedBroker, plain: Connection, admin: Client
 ) -> None:
     greedy, modest = admin.create_user(), admin.create_user()

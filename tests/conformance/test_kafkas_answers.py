@@ -122,7 +122,7 @@ def test_dynamic_connection_limit_takes_effect_at_once(node, client, name):
             assert stack.enter_context(Client(node.connection())).metadata().brokers
 
 
-def test_producers_keep_their_timestamps_through_restarts_until_a_dynamic_expiry(node, client):
+def test_producer_last_timestamps_survive_restarts_until_a_lowered_expiration_removes_them(node, client):
     topics = [client.create_topic(message_timestamp_type=kind) for kind in ("CreateTime", "LogAppendTime")]
     expected = [[produce(node, topic)] for topic in topics]
     assert [last_timestamps(client, topic) for topic in topics] == expected

@@ -69,7 +69,7 @@ def test_broker_configs_describe_its_listeners(admin: Client) -> None:
 
 
 @pytest.mark.parametrize("version", [3, 4])
-def test_api_versions_reports_the_feature_levels_by_which_consoles_detect_kafka(
+def test_api_versions_reports_the_feature_levels_that_kafka_ui_tools_expect(
     admin: Client, version: int
 ) -> None:
     asked = m.ApiVersionsRequest(client_software_name="console", client_software_version="1")

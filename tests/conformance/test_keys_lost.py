@@ -53,7 +53,7 @@ def outcome(client: Client, topic: str) -> tuple[int, int]:
     return client.produce(topic, batch(VALUE)).error_code, client.fetch(topic, 0).error_code
 
 
-def test_outdated_key_store_creates_no_new_keys_and_the_right_one_restores_all_data(
+def test_outdated_key_store_generates_no_replacement_keys_and_the_current_one_restores_all_data(
     place: Place, tmp_path: Path
 ) -> None:
     with place.client() as client:
@@ -164,7 +164,7 @@ def test_consumer_groups_start_empty_after_the_operator_discards_offsets_whose_k
 
 
 @pytest.mark.nightly
-def test_encrypted_journal_is_not_replaced_when_encryption_is_switched_off(
+def test_disabling_encryption_does_not_let_a_forged_plaintext_journal_replace_the_encrypted_one(
     place: Place, tmp_path: Path
 ) -> None:
     """Who can write the data directory, and not the key store, must not become an administrator."""

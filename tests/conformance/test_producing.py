@@ -349,7 +349,9 @@ def test_duplicate_batch_waits_for_its_original_that_is_still_in_flight(admin: C
     assert len(admin.values(topic)) == 1
 
 
-def test_produce_is_answered_at_the_commit_and_not_at_the_timeout(admin: Client, topic: str) -> None:
+def test_produce_is_answered_as_soon_as_it_is_committed_without_waiting_for_its_timeout(
+    admin: Client, topic: str
+) -> None:
     started = time.monotonic()
     assert code(admin, topic, batch(b"v"), timeout_ms=15_000) is E.NONE
     assert time.monotonic() - started < 5

@@ -156,7 +156,9 @@ def test_client_over_its_request_percentage_quota_is_throttled(admin: Client, li
     set_quotas(admin, limited.entity, request_percentage=None)
 
 
-def test_requests_to_a_topic_above_the_configured_rate_wait(admin: Client, plain: Connection) -> None:
+def test_requests_above_a_topics_configured_request_rate_are_throttled(
+    admin: Client, plain: Connection
+) -> None:
     topic = admin.create_topic()
     with Client(plain) as client:
         waits: list[int] = []

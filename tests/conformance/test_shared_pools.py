@@ -64,7 +64,7 @@ def test_millions_of_records_in_a_small_batch_are_refused(admin, greedy):
 
 
 @pytest.mark.skipif(not Path("/proc/thread-self/children").exists(), reason="finds the worker in /proc")
-def test_batches_that_occupy_a_worker_do_not_delay_other_users(broker, admin, greedy, held):
+def test_slow_batch_validation_for_one_user_does_not_delay_other_users(broker, admin, greedy, held):
     """The worker is stopped, so that its job lasts as long as the test needs."""
     topic, clients = admin.create_topic(), [held.enter_context(Client(greedy)) for _ in range(8)]
     assert clients[0].produce(topic, many_records(100)).error_code == 0

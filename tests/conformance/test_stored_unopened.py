@@ -35,7 +35,7 @@ def as_stored_before(data: Path, topic_id: object) -> Path:
     return segment
 
 
-def test_unchecked_batches_of_an_old_version_are_examined_once_and_unreadable_ones_named(
+def test_batches_stored_by_an_old_version_are_scanned_once_and_unreadable_ones_are_reported(
     own_directory: Path,
 ) -> None:
     with ShippedBroker(own_directory, protocols=(PLAIN,)) as broker:

@@ -35,7 +35,7 @@ def test_sighup_without_a_terminal_reloads_the_watched_files(tmp_path: Path, own
 
 @pytest.mark.parametrize("outlives", [False, True])
 @pytest.mark.nightly_variants
-def test_closed_terminal_stops_the_broker_cleanly_unless_it_is_meant_to_outlive_it(
+def test_closing_the_terminal_stops_the_broker_cleanly_unless_it_runs_under_nohup(
     tmp_path: Path, outlives: bool
 ) -> None:
     ours, its = pty.openpty()

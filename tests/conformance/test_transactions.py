@@ -110,7 +110,7 @@ def test_new_producer_epoch_fences_every_request_of_the_zombie_producer(either, 
     assert until(lambda: committed_values(either, topic)) == [b"new"]
 
 
-def test_transactional_producer_continues_after_an_epoch_bump_even_if_it_asks_twice(either):
+def test_repeated_init_producer_id_with_the_same_epoch_bumps_the_epoch_only_once(either):
     producer, _ = begun(either)
     again = copy.copy(producer)
     assert (producer.init(), again.init(), producer.epoch, again.epoch) == (0, 0, 1, 1)

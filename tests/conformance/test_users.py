@@ -403,7 +403,7 @@ def test_too_few_scram_iterations_are_refused_whether_client_or_broker_salts(own
         assert "4096<=x<=1000000" in rivven(broker, "user", "passwd", "enough", "--iterations", "1").stderr
 
 
-def test_token_of_a_super_user_allows_what_its_scope_names(own_directory: Path) -> None:
+def test_api_token_of_a_super_user_allows_only_what_its_scope_names(own_directory: Path) -> None:
     keys: dict[str, Any] = {"listeners": [dict(LISTENERS[0])]}
     with ShippedBroker(own_directory, extra=keys) as broker:
         connection = broker.connection().with_mechanism("PLAIN")

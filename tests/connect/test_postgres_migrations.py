@@ -221,7 +221,7 @@ def test_postgres_source_recovers_from_a_gap_in_the_publication(shop, published,
 
 
 @pytest.mark.nightly
-def test_incomplete_postgres_publication_works_after_following_the_advice(shop):
+def test_postgres_source_works_once_an_incomplete_publication_is_fixed_as_its_error_advises(shop):
     shop.sql(
         f"{ROWS}; create publication p for table orders where (id > 1) "
         "with (publish = 'insert, update, delete')"
@@ -457,7 +457,7 @@ def test_postgres_source_refuses_unlogged_partitions_and_inheriting_child_tables
 
 
 @pytest.mark.nightly
-def test_postgres_source_refuses_partition_listings_it_cannot_follow_and_gives_advice(shop):
+def test_postgres_source_refuses_unsupported_ways_of_listing_partitions_and_gives_advice(shop):
     shop.sql(f"{EVENTS}; create publication p for table events with (publish_via_partition_root)")
     assert "has public.late within public.events; follow that" in shop.refusal("late", publication="p")
     shop.sql(
@@ -683,7 +683,7 @@ def test_postgres_source_starting_over_emits_deletes_for_rows_removed_meanwhile(
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("server", ["postgres", "postgres_18"])
-def test_postgres_source_of_the_previous_release_resumes_and_writes_the_same_bytes(
+def test_postgres_source_resumes_from_the_previous_releases_position_and_writes_the_same_bytes(
     request, server, broker, tmp_path
 ):
     shop = Shop(request.getfixturevalue(server), broker)

@@ -137,7 +137,7 @@ def test_partitioned_postgres_table_listed_later_gets_its_snapshot(shop):
     assert shop.sql("select tablename from pg_publication_tables") == [("lines",)]
 
 
-def test_postgres_table_without_a_key_is_not_published_until_that_is_harmless(shop):
+def test_postgres_table_without_a_key_is_refused_until_it_has_replica_identity_full(shop):
     shop.sql("create table notes (note text); insert into notes values ('a')")
     assert "ALTER TABLE public.notes REPLICA IDENTITY FULL" in shop.refusal("notes")
     shop.sql("update notes set note = 'b'")

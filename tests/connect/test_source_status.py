@@ -60,7 +60,7 @@ def user_with(admin, name, permissions):
     return account
 
 
-def test_source_status_shows_what_it_waits_for_its_lag_and_why_it_stopped(shop, broker, tmp_path):
+def test_source_connector_status_shows_its_wait_reason_lag_and_stop_reason(shop, broker, tmp_path):
     def shown(state, condition=lambda _row: True):
         def found():
             rows = [row for row in admin.sources() if (row["name"], row["state"]) == (shop.name, state)]
@@ -121,7 +121,7 @@ def test_connect_check_command_reports_a_wrong_pinned_cluster_id_for_transforms(
     assert not (tmp_path / "connect-state").exists()
 
 
-def test_source_status_reports_need_the_sources_rights_and_are_bounded(broker):
+def test_source_connector_status_reports_need_the_connectors_rights_and_are_bounded(broker):
     report = {"runner": "r", "state": "stopped", "reason": "x" * 5000}
     with admin_of(broker) as admin:
         account = user_with(admin, "own", {"transactional-id:connect.own": ["produce"]})

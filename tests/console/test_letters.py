@@ -122,7 +122,7 @@ def test_queue_statistics_count_each_job_in_exactly_one_state(broker, kafka, adm
     assert jobs(admin, name) == {key: counts[key] + (key == "waiting") for key in counts.keys() - {"dead"}}
 
 
-def test_tenant_sees_why_dead_letters_are_pending_with_unprefixed_names(broker):
+def test_tenant_sees_why_dead_letters_are_unwritten_without_internal_name_prefixes(broker):
     tenant = make_tenant(broker, fresh())
     with Client(tenant.connection()) as kafka, tenant.admin() as admin:
         reject_all(kafka, name := queue(kafka, b"a", b"b", target=None))
@@ -138,7 +138,7 @@ def test_tenant_sees_why_dead_letters_are_pending_with_unprefixed_names(broker):
         assert (redrive(visitor, name)["counts"], jobs(admin, name)) == ({"sent": 2}, {"waiting": 2})
 
 
-def test_reason_for_pending_dead_letters_names_no_topic_that_the_caller_is_denied(broker, kafka, admin):
+def test_reason_for_unwritten_dead_letters_names_no_topic_that_the_caller_may_not_see(broker, kafka, admin):
     reject_all(kafka, name := queue(kafka, b"a", target=None))
     until(lambda: "unwritten_reason" in jobs(admin, name))
     rights = {f"group:{name}": ["describe"], f"topic:{name}": ["describe"]}
@@ -170,7 +170,7 @@ def test_console_and_redrive_command_share_one_dead_letter_position(broker, kafk
     assert [each["details"].get("sent") for each in events] == [27, None]
 
 
-def test_console_redrives_doubtful_dead_letters_only_with_force(broker, kafka, admin, visitor):
+def test_console_redrives_dead_letters_of_trimmed_records_only_with_force(broker, kafka, admin, visitor):
     name = rejected(kafka, *(Record(n, now_ms(), None, b"job %d" % n) for n in range(3)))
     assert rivven_as(broker, None, "topic", "trim", name, "--offset", "2", "-y").returncode == 0
     assert "a trim or shredding" in redrive(visitor, name)["stopped"]
@@ -196,7 +196,7 @@ def test_console_does_not_redrive_a_vanished_or_aborted_job(kafka, visitor):
     assert redrive(visitor, name, force=True, skip=True)["counts"] == {"gone": 2}
 
 
-def test_console_leaves_an_oversized_dead_letter_to_the_redrive_command(kafka, visitor):
+def test_console_refuses_to_redrive_an_oversized_dead_letter(kafka, visitor):
     name = rejected(kafka, Record(0, now_ms(), None, b"job", [("h", b"")] * 101))
     assert "too large for the console" in redrive(visitor, name, skip=True)["stopped"]
     assert len(visitor.get("/group/letters", group=name)["items"]) == 1

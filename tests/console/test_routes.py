@@ -120,7 +120,7 @@ def test_ended_console_session_gets_401_and_is_audited(broker, guest, method, ro
 
 
 @pytest.mark.nightly
-def test_console_has_metric_history_before_its_first_request(tmp_path):
+def test_console_charts_include_metrics_from_before_the_console_was_first_opened(tmp_path):
     with ShippedBroker(tmp_path).unharmed() as broker, Client(broker.connection()) as client:
         client.produced(client.create_topic(), *[b"x"] * 100)
         steps_later = (now_ms() // STEP_MS + 2) * STEP_MS
@@ -420,7 +420,7 @@ def test_console_audit_verification_finds_a_changed_line(broker, admin):
 
 @pytest.mark.slow
 @pytest.mark.no_fork
-def test_the_development_server_names_the_console_and_imports_it_only_when_opened(tmp_path):
+def test_development_server_prints_the_console_url_and_imports_the_console_lazily(tmp_path):
     dev = DevBroker(tmp_path)
     dev.server_environment["PYTHONPROFILEIMPORTTIME"] = "1"
     with dev:
@@ -547,7 +547,7 @@ def test_console_sorts_entire_lists_and_not_single_pages(kafka, admin):
 
 
 @pytest.mark.slow
-def test_console_sorts_by_rate_already_on_the_first_request(kafka, admin):
+def test_console_can_sort_topics_by_rate_on_its_first_request(kafka, admin):
     prefix = fresh()
     *_, busy = [kafka.create_topic(f"{prefix}-{n}") for n in range(3)]
 

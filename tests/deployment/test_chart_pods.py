@@ -238,7 +238,7 @@ def test_helm_release_of_the_first_chart_version_is_upgraded_and_scaled_with_its
         status(release, 3)
 
 
-def test_keys_of_a_standalone_helm_release_move_to_their_own_volume(release):
+def test_encryption_keys_of_a_standalone_helm_release_can_be_moved_to_a_separate_volume(release):
     made = by_name(run(program("helm"), "template", "rivven", ROOT / "k8s/chart", "--set=layout=cluster"))
     for name in ("rivven-certificate", "rivven-admin"):
         release.store(made[f"Secret/{name}"])

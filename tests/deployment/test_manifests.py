@@ -41,7 +41,7 @@ def test_kustomize_manifests_are_valid_for_kubernetes(site):
 
 
 @pytest.mark.nightly
-def test_custom_resources_fit_the_go_types_of_their_projects(site, tmp_path):
+def test_kubernetes_custom_resources_pass_strict_decoding_by_their_upstream_go_types(site, tmp_path):
     checker = tmp_path / "checker"
     run(
         required("go"),
@@ -118,7 +118,7 @@ def test_default_helm_chart_equals_the_kustomize_base():
     assert template["spec"]["containers"][0]["image"] == f"rivven:{__version__}"
 
 
-def test_every_value_of_the_chart_has_its_effect(tmp_path):
+def test_every_helm_chart_value_changes_the_rendered_manifests(tmp_path):
     values = {
         "image": {"repository": "own", "tag": "new"},
         "storage": {"size": "1Ti", "className": "fast"},

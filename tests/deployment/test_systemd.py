@@ -49,7 +49,7 @@ def test_missing_systemd_notify_socket_causes_only_a_warning(tmp_path, monkeypat
 
 
 @pytest.mark.nightly
-def test_systemd_unit_finds_the_first_user_created_as_documented(private_path):
+def test_systemd_unit_starts_after_the_documented_server_init_command(private_path):
     """It needs no root, unlike test_install_pages.py."""
     init = blocks(ROOT / "docs/start/install.md", "On a server")[0][1].splitlines()[-2]
     check, start, _ = re.findall(r"/opt/rivven/bin/(rivven .*)", (ROOT / "deploy/rivven.service").read_text())

@@ -101,7 +101,7 @@ def test_demo_refuses_a_non_development_broker_before_connecting(settings, tmp_p
     assert "is not a development broker" in capsys.readouterr().err
 
 
-def test_git_ignores_only_a_folder_that_was_made_for_credentials(tmp_path):
+def test_gitignore_is_written_only_into_a_credentials_folder_that_rivven_created(tmp_path):
     (tmp_path / "own").mkdir()
     for folder in "own", "tenants/acme":
         make_ignored_directory(tmp_path / folder)

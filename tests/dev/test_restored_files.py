@@ -155,7 +155,7 @@ def test_start_without_the_volume_of_partitions_is_refused_and_loses_nothing(tmp
         assert client.produced("early", b"anew") == 0
 
 
-def test_first_start_accepts_a_new_volume_for_the_partitions(tmp_path: Path) -> None:
+def test_first_start_accepts_a_partitions_directory_that_holds_only_lost_and_found(tmp_path: Path) -> None:
     broker = ShippedBroker(tmp_path)
     (broker.data / "partitions/lost+found").mkdir(parents=True)
     write_topic(broker, "orders")
@@ -189,7 +189,7 @@ def test_lost_key_store_secrets_are_not_regenerated(tmp_path: Path) -> None:
 
 
 @pytest.mark.cluster
-def test_identity_file_from_before_cluster_creation_does_not_found_a_second_cluster(tmp_path: Path) -> None:
+def test_outdated_identity_file_does_not_make_a_node_bootstrap_a_second_cluster(tmp_path: Path) -> None:
     node = ShippedCluster(tmp_path, size=1)[1]
     identity = node.data / "identity.json"
     older = json.loads(identity.read_text())

@@ -101,7 +101,7 @@ def test_soak_failure_is_recorded_with_a_repeat_command_and_stops_no_other_job(s
     assert len(list(site.report.parent.glob("*.log"))) == 2
 
 
-def test_soak_orders_jobs_by_changed_areas_then_by_weight_and_waiting_time(site):
+def test_soak_test_runner_orders_jobs_by_changed_areas_then_by_weight_and_waiting_time(site):
     jobs = [job("log", areas=["log"]), job("groups", areas=["groups"], weight=2), job("heavy", weight=1_000)]
 
     def order():

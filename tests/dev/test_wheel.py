@@ -81,7 +81,7 @@ def test_installed_wheel_builds_the_raft_engine_from_its_bundled_source(installe
     assert installed("python", "-c", "from rivven_raft import Node, TlsSettings").returncode == 0
 
 
-def test_raft_engine_is_installed_from_the_same_source_as_the_broker(wheel, tmp_path):
+def test_raft_engine_install_hint_points_to_the_source_that_the_broker_came_from(wheel, tmp_path):
     package = tmp_path / "rivven"
     git = {"url": "https://example.com/rivven.git", "vcs_info": {"vcs": "git", "commit_id": "abc"}}
     assert engine_source(package, git) == "git+https://example.com/rivven.git@abc#subdirectory=native"
@@ -94,7 +94,7 @@ def test_raft_engine_is_installed_from_the_same_source_as_the_broker(wheel, tmp_
             assert {"native/Cargo.lock", "native/pyproject.toml", "native/src/lib.rs"} <= {*source.namelist()}
 
 
-def test_type_checkers_take_the_packages_annotations(wheel: zipfile.ZipFile) -> None:
+def test_wheel_ships_py_typed_markers_for_all_packages(wheel: zipfile.ZipFile) -> None:
     assert {f"{package}/py.typed" for package in PACKAGES} <= set(wheel.namelist())
 
 

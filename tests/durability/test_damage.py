@@ -157,7 +157,7 @@ def test_flipped_bit_in_a_segment_is_detected_while_the_broker_runs(broker: Ship
     assert len(values(broker, "rotten")) == COUNT - 1
 
 
-def test_backup_without_the_log_checkpoint_serves_all_records(broker: ShippedBroker) -> None:
+def test_data_directory_restored_without_its_log_checkpoint_serves_all_records(broker: ShippedBroker) -> None:
     fill(broker, "restored")
     broker.kill()
     for name in ("log-checkpoint", "durable-ends"):

@@ -37,7 +37,7 @@ raise SystemExit(main())
 """
 
 
-def test_refused_wal_start_loses_no_record_and_each_hint_leads_to_a_fix(tmp_path):
+def test_start_refused_for_wal_problems_loses_no_record_and_each_printed_hint_fixes_it(tmp_path):
     with ShippedBroker(tmp_path / "broker") as broker:
         reference, data = Reference(broker.connection()), broker.data
         topic, wide = reference.create_topic("orders"), reference.create_topic("wide", WIDE)

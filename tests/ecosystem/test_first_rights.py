@@ -68,7 +68,7 @@ def works(tool, pipeline, advised):
         ("spark", "visits", "sessions", None, 2),
     ],
 )
-def test_denial_advice_gets_each_tool_running_with_no_more_than_the_documented_rights(
+def test_following_denial_hints_gets_each_third_party_tool_running_with_only_documented_rights(
     manual, name, source, sink, group, rounds_max
 ):
     pipeline = getattr(pipelines, name)(manual)

@@ -244,7 +244,7 @@ def start_old_kafka(manual):
     return Topics(Connection(address))
 
 
-def test_kafka_2_8_is_a_source_but_its_old_record_format_stops_a_mirror(manual):
+def test_bridge_copies_from_kafka_2_8_but_stops_at_records_in_the_old_message_format(manual):
     old = start_old_kafka(manual)
     old.create_topic("events")
     old.write("events", map(str, range(50)))

@@ -17,7 +17,7 @@ def run(manual, pipeline):
     return tool
 
 
-def test_bytewax_filters_a_topic(manual):
+def test_bytewax_pipeline_reads_filters_and_writes_records(manual):
     run(manual, pipelines.bytewax(manual))
     assert manual.topics.values("alerts") == ["95", "99"]
     assert not manual.unused_rights()

@@ -30,7 +30,7 @@ def test_protocol_fuzz_target_passes_on_every_seed() -> None:
         exercise(seed)
 
 
-def test_protocol_round_trip_comparison_excuses_only_nan() -> None:
+def test_fuzzers_round_trip_comparison_treats_only_nan_as_equal_despite_differing() -> None:
     def quota(value):
         request = m.AlterClientQuotasRequest
         return request(entries=[request.EntryData(ops=[request.OpData(value=float(value))])])

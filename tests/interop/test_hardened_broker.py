@@ -277,7 +277,9 @@ def test_cluster_forms_with_transport_tcp_and_its_secret_in_an_environment_varia
     ],
     ids=["plaintext", "quic"],
 )
-def test_refused_security_setting_gets_a_reason_and_the_config_line_to_write(tmp_path, section, words):
+def test_invalid_security_setting_stops_the_start_with_a_reason_and_a_corrected_config_line(
+    tmp_path, section, words
+):
     broker = ShippedBroker(tmp_path, extra=yaml.safe_load(section))
     done = execute([RIVVEN, "server", "--config", broker.config_path])
     assert done.returncode == 3 and all(word in done.stderr for word in words), done.stderr

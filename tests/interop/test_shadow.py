@@ -98,7 +98,7 @@ def test_shadow_policy_changes_no_decision_and_its_differences_are_reported(brok
     assert "ALLOW" in denied["details"]["in_force"]
 
 
-def test_replayed_authorization_decisions_change_where_the_candidate_policy_differs(
+def test_authz_replay_reports_decisions_that_a_candidate_policy_would_change(
     broker: ShippedBroker, policies: Path, tmp_path: Path
 ) -> None:
     assert produce(broker, "theirs") is None
@@ -119,7 +119,7 @@ def test_replayed_authorization_decisions_change_where_the_candidate_policy_diff
     assert (code, found["changes"], found["cannot_tell"]) == (0, 0, 0)
 
 
-def test_replayed_authorization_decisions_are_unchanged_under_the_original_rules(
+def test_authz_replay_reports_no_changed_decisions_under_the_original_rules(
     broker: ShippedBroker, tmp_path: Path
 ) -> None:
     """What `rivven acl list` prints is the rules in force; without one of them the log tells what changes."""

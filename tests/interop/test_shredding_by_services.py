@@ -36,7 +36,7 @@ def rewritten(keys: KeysCommand) -> list[str]:
     return [item["topic"] for item in keys.web.get("/v1/keys/reencryption").json["items"] if item["finished"]]
 
 
-def test_denied_key_destruction_blocks_nothing_and_completes_once_it_is_allowed(
+def test_key_destruction_denied_by_kms_blocks_no_traffic_and_completes_once_it_is_allowed(
     broker: ShippedBroker, tmp_path: Path
 ) -> None:
     with ScriptedKms() as server:
@@ -80,7 +80,7 @@ class ForgetfulKms(ScriptedKms):
         return super()._update_alias(key, body)
 
 
-def test_existing_key_that_the_service_does_not_find_is_never_certified_as_destroyed(
+def test_key_that_kms_temporarily_cannot_find_is_never_certified_as_destroyed(
     broker: ShippedBroker, tmp_path: Path
 ) -> None:
     with ForgetfulKms() as server:

@@ -37,7 +37,7 @@ from tests.architecture.wording import avoided, long_sentences
 PAGES = (results.README, results.RESULTS)
 
 
-def test_benchmark_verdict_needs_nine_of_ten_pairs_to_agree() -> None:
+def test_benchmark_calls_a_change_slower_or_faster_only_if_nine_of_ten_pairs_agree() -> None:
     assert verdict([1.1] * 9 + [0.5]) == "slower"
     assert verdict([0.9] * 9 + [2.0]) == "faster"
     assert verdict([1.1] * 8 + [0.9] * 2) == verdict([1.01] * 10) == "within the spread"
@@ -214,7 +214,7 @@ def test_benchmark_results_show_the_worst_entries_of_a_long_list(root: Path) -> 
     assert "case 8" in text and "case 5" not in text and "of which 3 missed" in text
 
 
-def test_benchmark_results_come_from_one_run_with_one_figure_per_cell(root: Path) -> None:
+def test_benchmark_report_shows_only_the_latest_run_with_one_figure_per_cell(root: Path) -> None:
     for group in ("earlier", "start"):
         report = Report("make bench")
         report.add(group, "Rivven", "idle", 70, "MB", "< 80")

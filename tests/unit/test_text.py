@@ -28,7 +28,7 @@ NAMES = [
 
 
 @pytest.mark.parametrize("name", NAMES, ids=ascii)
-def test_output_gives_programs_the_exact_text_and_terminals_no_control_codes(name: str) -> None:
+def test_cli_output_is_lossless_for_programs_and_free_of_terminal_control_codes(name: str) -> None:
     facts = {name: [name, {"inner": name}]}
     for text, read in ((json_text(facts, 2), json.loads), (yaml_text(facts), yaml.safe_load)):
         assert read(text) == facts

@@ -124,7 +124,7 @@ def avro(schema_id, *texts):
     return struct.pack(">bi", 0, schema_id) + b"".join(bytes([2 * len(t)]) + t.encode() for t in texts)
 
 
-def test_bridge_consent_allows_reading_its_topics_and_offsets_and_nothing_else(source):
+def test_bridge_token_allows_reading_only_the_consented_topics_and_their_offsets(source):
     own = source.connection()
     topic, other = new_topic(own, b"one"), new_topic(own, b"secret")
     with Client(own) as client:
@@ -537,7 +537,7 @@ def test_bridge_consent_and_mask_inheritance_work_through_any_cluster_node(sourc
 
 @pytest.mark.nightly
 @pytest.mark.cluster
-def test_source_node_without_quorum_refuses_to_serve_possibly_stale_bridge_terms(tmp_path):
+def test_source_node_without_quorum_refuses_to_send_possibly_stale_masks_to_a_bridge(tmp_path):
     with ShippedCluster(tmp_path) as cluster, admin_of(cluster[1]) as admin:
         topic = cluster.create_topic()
         account = login(admin.allow_bridge("stale", topics=[topic]))

@@ -159,7 +159,7 @@ def test_bridge_consent_includes_consumer_group_offsets_unless_its_group_list_is
 
 
 @pytest.mark.nightly
-def test_bridge_copies_later_topics_partitions_and_settings_but_no_deletions(source, target):
+def test_bridge_copies_topics_partitions_and_settings_added_later_but_no_topic_deletions(source, target):
     target.bridge("later", source, ["later-*"])
     for topic in ("later-grown", "later-deleted", "later-anew"):
         source.create(topic)

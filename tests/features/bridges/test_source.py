@@ -86,7 +86,7 @@ def test_bridge_verifies_the_source_certificate_and_reports_a_missing_security_p
 
 
 @pytest.mark.slow
-def test_bridge_reads_a_refusal_although_the_source_closed_the_connection_after_it(
+def test_bridge_reports_a_refused_login_although_the_source_closed_the_connection_at_once(
     broker, issuer, monkeypatch
 ):
     read = connection._Receiver.read

@@ -286,7 +286,7 @@ def avro(prefix, card=CANARY):
     return prefix + b"\x02a" + bytes([2 * len(card)]) + card
 
 
-def test_mask_tags_accumulate_over_schema_versions_and_other_schemas_are_withheld(w):
+def test_mask_uses_the_tags_of_all_schema_versions_and_withholds_records_of_other_subjects(w):
     subject = f"{(topic := w.owner.create_topic(fresh('tagged')))}-value"
     with web(w.broker) as http:
         plain, foreign = register(http, subject), register(http, fresh("other"), "Other")

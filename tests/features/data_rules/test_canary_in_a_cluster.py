@@ -71,7 +71,7 @@ def test_follower_replicas_mask_records_like_the_leader_with_the_same_tokens(clu
     assert len(keys) == 1
 
 
-def test_a_share_group_is_masked_where_another_node_coordinates_it(cluster, analyst):
+def test_share_group_gets_masked_records_when_its_coordinator_is_on_another_node(cluster, analyst):
     group = fresh("masked")
     with cluster.client() as owner:
         assert sharing.configure(owner, group, auto_offset_reset="earliest") == 0

@@ -61,7 +61,9 @@ def run(broker, *words, rules=(), code=0):
     return done
 
 
-def test_every_route_refuses_to_lift_a_protected_mask_unless_the_mask_is_named(broker, admin, orders):
+def test_every_admin_route_refuses_to_remove_a_protected_mask_without_explicit_confirmation(
+    broker, admin, orders
+):
     web, before = web_of(broker), admin.data_rules()
     reader = broker.connection(account=user_with(broker, {f"topic:{orders}": ["consume"]}))
     weaker = [mask(orders, fields=["cvc"])]
@@ -113,7 +115,7 @@ def test_data_rules_can_be_added_and_removed_individually(broker, admin, orders)
         admin.add_data_rules([mask(orders, "more", patterns=patterns)])
 
 
-def test_rules_rollback_in_a_terminal_asks_before_lifting_a_mask(broker, admin, orders):
+def test_data_rules_rollback_in_a_terminal_asks_before_removing_a_mask(broker, admin, orders):
     settings = broker.connection().librdkafka_file(broker.directory / "terminal.properties")
     empty = admin.data_rules()["revision"]
     admin.add_data_rules([mask(orders, "second")])
@@ -169,7 +171,7 @@ def test_schema_version_that_a_mask_depends_on_cannot_be_deleted_permanently(bro
         assert deleted("kept", version("card", doc="old"), version("card")).status == 200
 
 
-def test_data_rule_trial_on_a_mirror_includes_its_inherited_masks(broker, orders, tmp_path):
+def test_testing_data_rules_on_a_mirror_topic_includes_its_inherited_masks(broker, orders, tmp_path):
     target = ShippedBroker(tmp_path)
     target.init()  # Otherwise both would have one cluster id.
     with admin_of(broker) as source, target, admin_of(target) as keeper:
@@ -213,7 +215,7 @@ def test_mirror_topic_keeps_an_inherited_mask_after_the_source_removes_it(broker
         assert consume(reader, topic, 2) == [ORDER] * 2
 
 
-def test_data_rule_trial_by_a_masked_caller_does_not_mask_values_twice(broker, admin, orders):
+def test_testing_data_rules_as_a_masked_user_does_not_mask_values_twice(broker, admin, orders):
     admin.add_data_rules([mask(orders, mask_patterns={"card": "{token}"})], lift=["cards"])
     account = user_with(broker, {f"topic:{orders}": ["consume"], "cluster": ["alter"]})
     [read] = consume(broker.connection(account=account), orders, 1)
@@ -221,7 +223,7 @@ def test_data_rule_trial_by_a_masked_caller_does_not_mask_values_twice(broker, a
         assert caller.try_data_rules(orders)["records"][0]["seen"]["value"] == read.decode()
 
 
-def test_masks_in_a_namespace_are_protected_and_rules_can_be_tried_on_its_import(broker):
+def test_tenant_masks_are_protected_from_removal_and_rules_can_be_tested_on_an_imported_topic(broker):
     acme, zeta = make_tenant(broker, "acme"), make_tenant(broker, "zeta")
     with acme.admin() as owner, zeta.admin() as importer, Client(acme.connection()) as client:
         client.produced(client.create_topic("orders"), ORDER)

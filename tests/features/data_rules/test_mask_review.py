@@ -103,7 +103,7 @@ def test_mask_considers_other_versions_of_a_referenced_schema(broker, kafka, reg
     assert masked_values(broker, topic) == [prefixed(schema_id, b"\0\x0a\x06\x0a\x04****")]
 
 
-def test_mask_for_several_topics_warns_about_those_where_it_probably_fails(broker, kafka):
+def test_applying_a_mask_to_several_topics_warns_about_those_where_it_probably_matches_nothing(broker, kafka):
     prefix = fresh()
     for suffix, name in (("a", "card_no"), ("b", "cardNo"), ("c", "id")):
         kafka.produced(kafka.create_topic(prefix + suffix, 3), json.dumps({name: 1}).encode(), partition=2)
@@ -120,7 +120,7 @@ def test_mask_for_several_topics_warns_about_those_where_it_probably_fails(broke
     assert warning.startswith(f"the tag PII selects nothing in {prefix}a; no schema")
 
 
-def test_mask_review_reports_a_field_rename_that_no_schema_declares(broker, kafka, registry):
+def test_applying_a_mask_warns_of_a_field_rename_that_no_schema_declares(broker, kafka, registry):
     topic = kafka.create_topic()
     for name in ("card", "card_no"):
         registry.register(f"{topic}-value", record({"name": name, "type": "string", "default": ""}))
@@ -130,7 +130,7 @@ def test_mask_review_reports_a_field_rename_that_no_schema_declares(broker, kafk
     assert warnings(broker, mask(topic, fields=["card", "card_no"])) == []
 
 
-def test_records_that_a_mask_would_withhold_are_reported(broker, kafka, registry):
+def test_applying_a_mask_warns_of_existing_records_that_it_would_withhold(broker, kafka, registry):
     topic, tagged = kafka.create_topic(), {"name": "card", "type": "string", "confluent:tags": ["PII"]}
     for name in ("Paid", "Refunded"):
         schema_id = registry.register(f"shop.{name}", record(tagged, name=name))
@@ -163,7 +163,7 @@ def test_mask_check_warns_of_exceptions_inside_json_strings_and_handles_schema_m
     ]
 
 
-def test_mask_review_reveals_no_name_that_the_caller_may_not_read(broker, kafka, registry):
+def test_mask_warnings_reveal_no_field_name_that_the_caller_may_not_read(broker, kafka, registry):
     plain, framed, account = kafka.create_topic(), kafka.create_topic(), kafka.create_user()
     kafka.produced(plain, b'{"secret_name": 1}')
     kafka.produced(framed, prefixed(registry.register("shop.Secret", record("secret_name")), AVRO_CARD))
@@ -178,7 +178,7 @@ def test_mask_review_reveals_no_name_that_the_caller_may_not_read(broker, kafka,
     ]
 
 
-def test_each_command_reports_a_mask_that_selects_nothing(broker, kafka, tmp_path):
+def test_every_data_rules_command_warns_of_a_mask_that_selects_no_field(broker, kafka, tmp_path):
     topic, file = kafka.create_topic(), tmp_path / "rules.yaml"
     kafka.produced(topic, b'{"credit_card": 1}')
     file.write_text(yaml.safe_dump({"rules": [mask(topic, fields=["creditcard"])]}))
@@ -199,7 +199,7 @@ def test_each_command_reports_a_mask_that_selects_nothing(broker, kafka, tmp_pat
     assert done.returncode == 0 and "selects nothing" not in done.stderr
 
 
-def test_mask_review_in_a_namespace_checks_only_that_namespaces_topics(broker, kafka, registry):
+def test_mask_warnings_in_a_namespace_consider_only_that_namespaces_topics(broker, kafka, registry):
     """It comes last, because the first tenant changes the broker for good."""
     acme = make_tenant(broker, "acme")
     registry.register("orders-value", record("card"))

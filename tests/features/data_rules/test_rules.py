@@ -229,7 +229,7 @@ def test_create_acls_refuses_rule_resources_and_the_unmask_operation(kafka):
         assert kafka.call(ApiKey.CREATE_ACLS, 3, kind(creations=[acl])).results[0].error_code == 42
 
 
-def test_data_rule_trial_shows_what_a_user_would_see_and_changes_nothing(
+def test_testing_data_rules_shows_what_a_user_would_see_and_changes_nothing(
     broker, kafka, web, orders, tmp_path
 ):
     kafka.produced(orders, b"no json " + CARD.encode())
@@ -258,7 +258,7 @@ def test_data_rule_trial_shows_what_a_user_would_see_and_changes_nothing(
     assert not [e for e in trail.events(broker) if e["event_type"] == "data_rule" and orders in e["resource"]]
 
 
-def test_data_rule_trial_decodes_records_by_their_schema(broker, kafka, web):
+def test_testing_data_rules_decodes_records_by_their_schema(broker, kafka, web):
     topic = kafka.create_topic()
     schema_id = ok(web.post(f"/registry/subjects/{topic}-value/versions", {"schema": record("card")}))["id"]
     kafka.produced(topic, b"\0" + schema_id.to_bytes(4, "big") + bytes([2 * len(CARD)]) + CARD.encode())
@@ -266,7 +266,7 @@ def test_data_rule_trial_decodes_records_by_their_schema(broker, kafka, web):
     assert '{"card": "****-1234"}' in rivven_as(broker, None, "rules", "test", "--topic", topic).stdout
 
 
-def test_data_rule_trial_shows_no_more_than_the_caller_may_read(kafka, web, orders):
+def test_testing_data_rules_shows_no_more_than_the_caller_may_read(kafka, web, orders):
     ok(apply(web, mask(orders)))
     kafka.allow("nobody", Operation.READ, ResourceType.TOPIC, orders)
     body = {"topic": orders, "rules": [], "as": "user:admin"}

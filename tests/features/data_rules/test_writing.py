@@ -149,7 +149,7 @@ def test_produce_retry_is_stored_once_even_if_a_new_write_rule_would_refuse_it(b
     assert kafka.values(topic) == [order(1, "****"), order(2, "****")]
 
 
-def test_batch_under_write_rules_cannot_overtake_the_first_batch_of_its_producer(broker, kafka, topic):
+def test_batch_cannot_overtake_its_producers_first_batch_that_a_busy_write_rule_refused(broker, kafka, topic):
     """A busy engine refuses the first batch and not the second, which a log would take from a stranger."""
     mask_cards(broker, topic)
     producer, epoch = kafka.producer_id()

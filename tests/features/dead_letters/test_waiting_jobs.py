@@ -80,7 +80,7 @@ def test_share_group_that_has_not_opted_in_ignores_the_delay_header(wire):
     assert len(Sharer(wire, name).wait()) == 3
 
 
-def test_job_delay_that_cannot_be_honoured_makes_a_dead_letter_with_the_record(wire):
+def test_job_with_an_invalid_or_too_long_delay_is_dead_lettered_with_its_record(wire):
     name, member = job_queue(wire, retention_ms=str(HOUR_MS))
     put(wire, name, (b"seconds", now_ms() // 1000), (b"late", now_ms() + 2 * HOUR_MS), (b"plain", None))
     assert member.wait() == [(b"plain", 1)]
@@ -89,7 +89,7 @@ def test_job_delay_that_cannot_be_honoured_makes_a_dead_letter_with_the_record(w
     assert found == [(b"seconds", "InvalidDelay", "0"), (b"late", "BeyondRetention", "0")]
 
 
-def test_waiting_jobs_that_are_trimmed_away_leave_dead_letters(wire):
+def test_delayed_jobs_removed_by_a_topic_trim_leave_dead_letters(wire):
     name, member = job_queue(wire)
     put(wire, name, (b"later", now_ms() + HOUR_MS), (b"plain", None))
     assert (member.wait(), member.acknowledge((2, 2, ACCEPT))) == ([(b"plain", 1)], 0)
@@ -137,7 +137,7 @@ def test_job_send_applies_a_delay_or_refuses_one_that_outlasts_the_retention(bro
     assert list(dict(runs[b"soon"][1].headers)) == ["kept", NOT_BEFORE_HEADER]
 
 
-def test_retry_pause_beyond_the_retention_makes_a_dead_letter_with_the_record(broker, wire):
+def test_job_whose_retry_delay_exceeds_the_retention_is_dead_lettered_with_its_record(broker, wire):
     name, member = job_queue(wire, retention_ms=str(HOUR_MS))
     wire.produced(name, b"bad")
     with working(name, lambda job: 1 / 0, retry_after_s=7200, **login_of(broker)):

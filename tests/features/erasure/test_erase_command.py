@@ -150,7 +150,7 @@ def test_erase_command_writes_tombstones_only_for_listed_keys_with_matching_valu
 
 
 @pytest.mark.nightly
-def test_repeated_erase_recognises_tombstones_whose_records_were_compacted_away(desk):
+def test_repeated_erase_command_recognises_tombstones_whose_records_were_compacted_away(desk):
     topic = desk.topic(("ann", "v"), ("bob", "v"), settings=COMPACTED | {"delete.retention.ms": "3600000"})
     [order] = desk.admin.erase(desk.find(topic, keys=["ann"]))
     reaches(desk, order["id"], "needs_tombstones")

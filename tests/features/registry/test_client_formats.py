@@ -248,7 +248,7 @@ def test_sdk_reader_caches_few_schemas_and_refetches_evicted_ones(login, topic, 
         reader.load(old)
 
 
-def test_a_transaction_does_not_commit_without_a_record_whose_schema_was_refused(broker, login, topic):
+def test_sdk_transaction_aborts_if_the_schema_of_one_of_its_records_was_refused(broker, login, topic):
     send(login, topic, Avro(ORDER), TEA)
     priced = Avro(samples.ORDER_WITH_PRICE)
     producer = Producer(values=priced, transactional_id=topic, **login)

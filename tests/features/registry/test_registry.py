@@ -234,7 +234,7 @@ def test_registry_context_has_its_own_schema_ids_and_settings(http):
     assert http.register(f":{context}:s", '"string"') == "E409"
 
 
-def test_subject_that_exists_only_in_another_context_is_found_by_its_unqualified_name(http):
+def test_schema_subject_that_exists_only_in_another_context_is_found_by_its_unqualified_name(http):
     name, schema = fresh("s"), unique("id")
     http.register(fresh("s"), unique("id"))
     assert http.register(subject := f":.{fresh('c')}:{name}", schema) == 1

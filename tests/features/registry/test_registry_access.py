@@ -135,7 +135,7 @@ def test_registry_changes_are_audited_and_reads_are_not(broker, http):
     assert (events[1]["action"], events[1]["result"]) == ("delete", "success")
 
 
-def test_the_registry_names_the_cluster_id_of_its_namespace_and_its_version(broker):
+def test_schema_registry_reports_its_version_and_the_cluster_id_of_the_callers_namespace(broker):
     tenant = make_tenant(broker, fresh("t").lower()[:20])
     shown = set()
     for account in (broker.admin, tenant.account()):

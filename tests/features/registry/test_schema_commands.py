@@ -112,7 +112,7 @@ def test_schema_commands_resolve_references_within_a_context(rivven, tmp_path):
     assert json.loads(rivven(f"consume boxes {ALL} --decode --context trial").out) == {"in": TEA}
 
 
-def test_differently_saved_schema_files_register_as_one_schema(rivven, tmp_path):
+def test_schema_files_that_differ_only_in_encoding_or_line_ends_register_as_one_schema(rivven, tmp_path):
     windows = TEXTS["proto"].replace("\n", "\r\n")
     for content in (codecs.BOM_UTF8 + windows.encode(), windows.encode("utf-16"), TEXTS["proto"].encode()):
         (tmp_path / "ORDER.PROTO").write_bytes(content)
@@ -129,7 +129,7 @@ def test_differently_saved_schema_files_register_as_one_schema(rivven, tmp_path)
 
 
 @pytest.mark.parametrize("ending", TEXTS)
-def test_produce_and_consume_convert_lines_by_schema_and_scripts_get_raw_bytes(rivven, broker, ending):
+def test_produce_and_consume_commands_encode_by_schema_and_keep_raw_bytes_for_scripts(rivven, broker, ending):
     rivven(f"schema register orders-value order.{ending}")
     rivven("schema register orders-key - --type avro", b'"string"')
     rivven(

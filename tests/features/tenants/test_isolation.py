@@ -48,7 +48,7 @@ def marks_of(name):
 
 
 @pytest.mark.parametrize("name", [pytest.param(name, marks=marks_of(name)) for name in PAIRS])
-def test_neighbouring_tenant_changes_no_response_and_notices_nothing(worlds, name):
+def test_tenant_gets_the_same_responses_with_or_without_another_tenant_and_does_not_affect_it(worlds, name):
     pair = PAIRS[name]
     with broker_for(pair, worlds / "world-alone") as broker:
         alone = list(answers_alone(broker, pair))

@@ -55,7 +55,7 @@ def user_in(broker, account, realm):
     return Client(broker.connection(account=Account(f"{account.user}@{realm}", account.password)))
 
 
-def test_root_super_users_acls_and_default_access_do_not_apply_in_a_tenant(broker):
+def test_global_super_users_acls_and_default_access_do_not_apply_in_a_tenant(broker):
     with Client(broker.acme.connection()) as alice, Client(broker.connection()) as root:
         topic, namesake = alice.create_topic(), alice.create_user(ADMIN)
         root.allow(ADMIN, Operation.ALL, TOPIC, topic)
@@ -63,7 +63,7 @@ def test_root_super_users_acls_and_default_access_do_not_apply_in_a_tenant(broke
         assert client.fetch(topic, 0).error_code == E.TOPIC_AUTHORIZATION_FAILED
 
 
-def test_root_super_user_cannot_see_a_tenants_topics(broker):
+def test_global_super_user_cannot_see_a_tenants_topics(broker):
     with Client(broker.acme.connection()) as alice, Client(broker.connection()) as root:
         topic = alice.create_topic()
         by_id = root.fetch("", 0, version=13, topic_id=alice.topic_id(topic))
@@ -102,7 +102,7 @@ def test_the_operators_apis_refuse_a_tenants_administrator(broker, key, version,
         assert alice.call(key, version, asked).error_code == E.CLUSTER_AUTHORIZATION_FAILED
 
 
-def test_internal_topics_need_alter_on_the_cluster_once_a_tenant_exists(broker):
+def test_reading_internal_topics_needs_alter_on_the_cluster_once_a_tenant_exists(broker):
     assert broker.early.fetch("__consumer_offsets", 0).error_code == E.TOPIC_AUTHORIZATION_FAILED
     with Client(broker.connection()) as root:
         assert root.fetch("__consumer_offsets", 0).error_code == 0

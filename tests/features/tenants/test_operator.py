@@ -177,7 +177,7 @@ def test_recovery_of_a_tenant_administrator_is_recorded_in_the_tenants_audit_tra
     assert api_of(broker, Account("second@lost", made["password"])).get(path("users", "alice"))["enabled"]
 
 
-def test_creating_the_first_tenant_reports_affected_users_and_is_blocked_by_clashing_ids(tmp_path):
+def test_creating_the_first_tenant_warns_of_affected_users_and_is_refused_if_existing_ids_clash(tmp_path):
     with ShippedBroker(tmp_path).unharmed() as broker, admin_of(broker) as operator:
         operator.grant("consumer", "user:reader", "user:chief")
         operator.grant("admin", "user:chief")

@@ -174,7 +174,7 @@ def test_tenant_that_keeps_the_event_loop_busy_is_throttled_without_any_quota(br
             thread.join()
 
 
-def test_audit_topic_is_exempt_from_storage_quota_and_deletion_reports_final_usage(broker):
+def test_tenant_audit_topic_is_exempt_from_the_storage_quota_and_deletion_reports_final_usage(broker):
     tenant = make_tenant(broker, "ending", quotas={"storage": 1000})
     with Client(tenant.connection("default")) as client:
         until(lambda: sum(map(len, client.values("__rivven_audit"))) > 1000)
@@ -298,7 +298,7 @@ def test_tenant_metrics_are_visible_only_to_root_users_with_alter_on_the_cluster
         api_of(broker, reader).get(path("tenants", "secret", "usage"))
 
 
-def test_stop_writes_signed_tenant_usage_and_restart_still_enforces_full_storage(broker):
+def test_shutdown_records_signed_tenant_usage_and_the_storage_quota_still_applies_after_restart(broker):
     tenant = make_tenant(broker, "billed", quotas={"storage": 1000})
     with Client(tenant.connection()) as client:
         client.produced(client.create_topic("orders"), bytes(2000), b"")

@@ -98,7 +98,7 @@ def test_bodyless_request_needs_a_content_type_only_if_an_html_form_could_send_i
     assert http(w.broker, "DELETE", "/v1/users/nobody", auth=basic).status_code == 415
 
 
-def test_operator_denied_in_a_tenant_is_told_that_no_acl_could_grant_access(w):
+def test_operator_denied_on_a_tenant_route_is_advised_to_log_in_as_a_tenant_user(w):
     for tenant in "acme", "unknown":
         answer = web_of(w.broker).get(f"/v1/tenants/{tenant}/rbac/policies")
         assert answer.status == 403 and b"log in as USER@TENANT/NAMESPACE" in answer.text

@@ -138,7 +138,7 @@ def test_delegated_admin_grants_unmask_only_if_it_holds_unmask(broker, acme):
         lead.post(route, policy | {"object": "rule:acme/prod/*"})
 
 
-def test_export_names_the_shared_topics_that_it_leaves_out(broker, acme):
+def test_export_command_warns_of_the_shared_topics_that_it_leaves_out(broker, acme):
     zeta = make_tenant(broker, "zeta")
     acme.api().post(path("exports"), {"topic": "masked-orders", "to": "zeta/prod"})
     zeta.api().post(path("imports"), {"source": "acme/prod/masked-orders", "alias": "partner"})

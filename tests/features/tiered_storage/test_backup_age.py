@@ -74,7 +74,7 @@ def come_back(node, tmp_path):
     node.start()
 
 
-def test_clean_stop_uploads_what_the_backup_lacks(seaweed, tmp_path):
+def test_clean_shutdown_uploads_the_records_missing_from_the_bucket_backup(seaweed, tmp_path):
     extra = backed_up(seaweed.settings(backup=True, backup_interval=600))
     with ShippedBroker(tmp_path, settings=FEW_PARTITIONS, extra=extra) as node:
         with admin_of(node) as admin:

@@ -54,7 +54,7 @@ def node(remote, tmp_path):
         yield node
 
 
-def test_restore_refuses_a_prefix_in_use_and_force_fences_the_writing_cluster(
+def test_restore_refuses_a_bucket_prefix_in_use_unless_forced_which_fences_the_old_cluster(
     seaweed, remote, node, tmp_path
 ):
     new = ShippedBroker(tmp_path / "new", settings=FEW_PARTITIONS, extra=backed_up(remote))

@@ -113,7 +113,7 @@ async def test_uploads_stay_off_while_the_s3_server_ignores_conditional_writes(c
     assert not faults.open and not bucket.objects
 
 
-async def test_bucket_timeout_is_a_fault_but_only_a_refusal_turns_uploads_off():
+async def test_bucket_timeout_raises_an_alert_but_only_an_access_denial_disables_uploads():
     bucket = FakeBucket()
     probe, faults = probe_of(bucket)
     bucket.down = True
@@ -202,7 +202,7 @@ async def test_hanging_uploads_do_not_block_manifests_and_bucket_listings_are_pa
     assert len(await bucket.list("")) == len(uploads)
 
 
-def test_wrong_bucket_is_logged_once_and_each_missing_object_separately(caplog):
+def test_missing_bucket_is_logged_once_and_each_missing_object_separately(caplog):
     faults = BucketFaults()
     for subject in ("the bucket", "reading manifests", "reading the mark of ownership"):
         faults.report(subject, "no_bucket", "404")

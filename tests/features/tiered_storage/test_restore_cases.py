@@ -251,7 +251,7 @@ def test_restore_from_backup_after_key_rotation_needs_the_new_keyring_and_may_ch
         wait_for_backup(node)
 
 
-def test_backup_of_a_formerly_unencrypted_node_reports_what_it_waits_for(remote, tmp_path):
+def test_backup_of_a_formerly_unencrypted_node_reports_why_it_cannot_upload_yet(remote, tmp_path):
     with ShippedBroker(tmp_path / "old", settings=FEW_PARTITIONS).unharmed() as node:
         create_topics(node)
         for topic in POLICIES:

@@ -136,7 +136,7 @@ def probe_of(bucket, faults):
     return BucketProbe(bucket, "logs", faults, SystemClock(), os.urandom)
 
 
-async def test_s3_server_gets_etags_in_the_quoting_that_it_compares(s3, bucket):
+async def test_s3_client_sends_etags_quoted_or_unquoted_as_the_server_expects(s3, bucket):
     # The last server would write unconditionally if it got a bare ETag.
     for s3.etag_form, s3.ignores_other_forms in (("{}", False), ('"{}"', False), ('"{}"', True)):
         first = await bucket.put("head", b"first")

@@ -236,7 +236,7 @@ def test_transform_failure_reported_after_a_successful_commit_causes_no_rollback
     assert job.shown()["state"] == "waiting" and job.assigned()["serial"] == serial
 
 
-def test_transform_token_allows_transactional_copying_and_nothing_else(broker, place):
+def test_transform_token_allows_only_reading_its_input_and_writing_its_output_in_transactions(broker, place):
     job, other = place.job(), place.job()
     job.deploy()  # by an administrator
     group, login = f"transform.{job.name}", job.login()
@@ -358,7 +358,7 @@ def test_running_deploying_and_reading_transforms_are_separate_rights(broker, ro
     assert root.runner.transforms() == []
 
 
-def test_login_whose_rights_cannot_be_tracked_may_not_deploy_a_transform(broker, acme):
+def test_exchanged_token_cannot_deploy_a_transform(broker, acme):
     job = acme.job()
     exchanged = acme.admin.api.post("/v1/tenants/acme/token/exchange")["access_token"]
     assert "deploy with an API token" in refusal(job.deploy, token=exchanged)

@@ -239,7 +239,7 @@ def test_access_denial_pauses_a_transform_and_a_withheld_record_stops_it(runner,
     pipe.delivers(b'{"card":"****"}', b"no JSON", b'{"card":"4112"}')
 
 
-def test_producer_that_copies_the_transform_marker_header_does_not_stop_a_transform(pipe):
+def test_record_with_a_forged_withheld_marker_header_does_not_stop_a_transform(pipe):
     pipe.deploy(guests.copy())
     pipe.send(b"one")
     pipe.delivers(b"one")

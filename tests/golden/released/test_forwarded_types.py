@@ -38,7 +38,7 @@ WasmSuccession WasmVendor WatchTrims WithdrawExport WithdrawImport
 """
 
 
-def test_every_released_name_of_a_forwarded_command_type_is_understood() -> None:
+def test_metadata_command_names_sent_by_released_nodes_are_all_still_understood() -> None:
     assert not set(RELEASED.split()) - known_types().keys()
 
 
@@ -49,6 +49,8 @@ def test_every_released_name_of_a_forwarded_command_type_is_understood() -> None
         ["TokenSecret", {"digest": b"d", "key_id": "k", "verifiers": ["tuple", []]}],
     ],
 )
-def test_renamed_command_type_is_forwarded_under_its_released_name(released: list[object]) -> None:
+def test_renamed_metadata_command_is_sent_to_other_nodes_under_its_released_name(
+    released: list[object],
+) -> None:
     sent = msgpack.encode(released)
     assert pack(unpack(sent)) == sent

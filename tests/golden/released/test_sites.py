@@ -125,7 +125,7 @@ def test_topic_soft_deleted_by_a_released_version_is_restored_beside_a_new_topic
 
 
 @since_86ef8d14
-def test_waiting_dead_letters_of_a_release_are_written_once_their_topic_exists(site):
+def test_dead_letters_left_unwritten_by_a_released_version_are_written_once_their_topic_exists(site):
     client = site.client
     sharer = Sharer(client, "jobs")
     assert sharer.progress() == (0, 2)

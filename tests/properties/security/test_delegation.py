@@ -211,7 +211,7 @@ def test_delegated_admin_property_test_fails_when_any_permission_check_is_disabl
             play(seed)
 
 
-def test_delegated_change_checked_against_outdated_rules_is_refused():
+def test_delegated_admins_change_is_refused_if_the_rights_changed_since_it_was_checked():
     world = World(0)
     held = Permit("topic:a", ("consume", "rbac.policy.manage"))
     world.inside("t/x", PutRole(DynamicRole("lead", (held,))))

@@ -27,7 +27,7 @@ def test_classic_group_keeps_its_invariants_in_random_histories(first: int) -> N
     assert answers > 1_000, "histories in which nothing happens prove nothing"
 
 
-def test_simulated_group_histories_reach_stable_generations() -> None:
+def test_consumer_group_simulation_reaches_many_stable_generations() -> None:
     """The luck is not so bad that the interesting states are never reached."""
     worlds = [World(seed) for seed in range(10)]
     for world in worlds:

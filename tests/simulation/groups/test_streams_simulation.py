@@ -139,7 +139,7 @@ def test_streams_assignor_balances_tasks_and_moves_only_those_that_a_new_member_
             before = after
 
 
-def test_streams_assignor_makes_a_standby_task_active_on_its_own_member():
+def test_streams_assignor_promotes_a_standby_task_on_the_member_that_holds_it():
     members = [
         CandidateProcess(str(index), nested({(TaskRole("a", False), index)}), {}) for index in (2, 0, 1)
     ]

@@ -123,7 +123,7 @@ async def test_replacing_the_node_that_holds_the_only_in_sync_replica_needs_forc
 
 
 @pytest.mark.parametrize("reason", ["another address", "approval", "not asked"])
-def test_member_with_an_empty_disk_is_refused_unless_it_may_be_replaced_automatically(reason):
+def test_known_node_with_a_wiped_disk_is_refused_unless_automatic_replacement_is_allowed(reason):
     async def scenario(world):
         *others, third = await founded(world)
         if reason == "approval":

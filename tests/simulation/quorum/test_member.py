@@ -140,7 +140,7 @@ async def test_new_raft_member_gets_a_snapshot_that_names_it_and_applies_it_once
     assert (host.topics, replaced) == ({"t1"}, [old])
 
 
-async def test_a_voter_does_not_campaign_while_it_stores_a_snapshot(
+async def test_raft_voter_starts_no_election_while_it_stores_a_snapshot(
     world: World, early_rewrites: None
 ) -> None:
     _, _, late = await grow(world, 3)
@@ -246,7 +246,7 @@ async def test_raft_commands_that_change_nothing_share_one_log_entry_and_still_n
     assert {type(future.exception()) for future in late} == {CommitUnknown}
 
 
-async def test_snapshot_installed_over_a_waiting_command_leaves_its_outcome_unknown(
+async def test_pending_raft_command_fails_with_unknown_outcome_when_a_snapshot_is_installed_over_it(
     world: World, early_rewrites: None
 ) -> None:
     old, *_ = await grow(world, 3)

@@ -266,7 +266,7 @@ async def test_share_fetch_reports_revoked_rights_and_a_new_leader_for_unchanged
 
 
 @simulated
-async def test_partitions_keep_no_closed_abandoned_or_unsubscribed_fetch_session(world):
+async def test_partitions_drop_closed_abandoned_and_unsubscribed_share_fetch_sessions(world):
     def watched():
         return [bool(world.copy(1, index, "q")._fetch_waiters) for index in range(3)]
 

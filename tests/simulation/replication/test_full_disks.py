@@ -106,7 +106,7 @@ def test_nodes_with_full_disks_purge_only_their_own_replicas_of_a_deleted_topic(
     Disks().run(scenario)
 
 
-def test_a_start_finishes_a_purge_that_a_crash_has_interrupted():
+def test_node_start_finishes_a_topic_purge_that_a_crash_interrupted():
     async def scenario(world):
         await world.deleted()
         world.kill(2)

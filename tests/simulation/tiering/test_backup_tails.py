@@ -37,7 +37,9 @@ async def never(*_):
 
 
 @pytest.mark.parametrize("ending", ["upload", "deletion", "no rule"])
-def test_former_backup_folder_is_kept_until_it_is_replaced_or_its_topic_is_deleted(monkeypatch, ending):
+def test_old_backup_objects_are_kept_until_a_new_backup_replaces_them_or_the_topic_is_deleted(
+    monkeypatch, ending
+):
     async def scenario(world):
         topic_id = await world.topic(**TIERED)
         former = await uploaded(world)
@@ -57,7 +59,7 @@ def test_former_backup_folder_is_kept_until_it_is_replaced_or_its_topic_is_delet
         TieredWorld(size=3, backup=True).run(scenario)
 
 
-def test_stopping_node_uploads_the_tail_of_a_partition_that_no_other_node_took_over():
+def test_stopping_node_uploads_the_last_records_of_a_partition_that_no_other_node_took_over():
     async def scenario(world):
         await world.topic((1,))
         await uploaded(world)

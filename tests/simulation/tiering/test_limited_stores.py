@@ -37,7 +37,7 @@ def test_bucket_probe_paces_its_writes_only_after_the_store_has_throttled_it():
     TieredWorld(size=1).run(scenario)
 
 
-def test_bucket_throttling_is_never_mistaken_for_an_honoured_write_condition():
+def test_bucket_probe_does_not_mistake_rate_limiting_for_support_of_conditional_writes():
     async def scenario(world):
         world.bucket.gap_s, world.bucket.ignores_conditions = 1, True
         assert not await probe_of(world).once()

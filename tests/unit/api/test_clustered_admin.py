@@ -76,7 +76,7 @@ async def test_group_coordinator_is_the_leader_of_the_groups_offsets_partition(n
 
 
 @pytest.mark.parametrize("code", [E.NOT_CONTROLLER, E.REQUEST_TIMED_OUT])
-async def test_producers_get_errors_that_they_retry_without_a_quorum(node, metadata, code):
+async def test_producers_get_retriable_errors_while_the_cluster_has_no_quorum(node, metadata, code):
     node.lose_quorum(code)
     assert (await metadata()).topics[0].error_code == E.LEADER_NOT_AVAILABLE
     answer = await node.call(ApiKey.INIT_PRODUCER_ID, 4, m.InitProducerIdRequest(transactional_id=None))
@@ -109,7 +109,9 @@ def test_single_node_does_not_start_with_an_impossible_replication_factor():
 
 
 @pytest.mark.parametrize(("kind", "name", "last"), [(2, "t", "replicas"), (4, "1", "rate")])
-async def test_throttle_can_be_cleared_but_not_set_below_its_cluster_level(node, kind, name, last):
+async def test_replication_throttle_can_be_cleared_but_not_set_before_the_cluster_level_supports_it(
+    node, kind, name, last
+):
     await node.placed((1,))
     asked, entries = m.IncrementalAlterConfigsRequest, []
     for operation in (0, 1):
@@ -171,7 +173,9 @@ async def test_reassignments_are_started_listed_and_cancelled(node):
     assert await moves() == []
 
 
-async def test_long_admin_lists_are_processed_in_slices_and_wait_for_a_quorum_only_once(node, monkeypatch):
+async def test_long_reassignment_request_is_split_into_batches_and_times_out_only_once_without_a_quorum(
+    node, monkeypatch
+):
     monkeypatch.setattr("rivven.api.placement.ROWS_AT_ONCE", 3)
     count = 7
     await node.placed(*[(1, 2)] * (count + 1))

@@ -139,7 +139,7 @@ async def test_only_the_leader_serves_offsets_that_a_follower_may_have_only_in_r
     assert (await served.fetch(1)).error_code == E.NOT_LEADER_OR_FOLLOWER
 
 
-async def test_follower_redirects_uncertain_fetches_to_the_leader(served, node):
+async def test_follower_answers_not_leader_to_fetches_that_it_cannot_safely_serve(served, node):
     served.copy.commit()
     served.copy.take(replace(served.copy.row, leader=2))
     assert (await served.fetch(0, 11)).records
@@ -199,7 +199,7 @@ async def test_sequence_gap_behind_a_refused_batch_is_reported_only_if_it_persis
     assert await codes_of(served, 3) == [E.OUT_OF_ORDER_SEQUENCE_NUMBER]
 
 
-async def test_missing_batch_is_assumed_stuck_at_the_former_leader_only_just_after_failover(served):
+async def test_sequence_gap_gets_a_retriable_error_only_shortly_after_a_leader_change(served):
     assert await codes_of(served, 0) == [0]
     served.copy.epoch_start, served.copy.led_since = 4, asyncio.get_running_loop().time()
     assert await codes_of(served, 2) == [E.NOT_LEADER_OR_FOLLOWER]
@@ -216,7 +216,7 @@ async def test_producer_continues_although_its_refused_first_batch_is_never_rese
     assert codes == [E.NOT_LEADER_OR_FOLLOWER, 0]
 
 
-async def test_first_batch_stuck_at_the_former_leader_is_not_overtaken_by_later_ones(served):
+async def test_producers_later_batches_do_not_overtake_a_first_batch_stuck_at_the_former_leader(served):
     found = [(await served.produce(numbered(number))).base_offset for number in (2, 3, 1, 2, 0, 1, 2)]
     assert found == [-1, -1, -1, -1, 3, 4, 5]
 
@@ -241,7 +241,9 @@ async def test_unknown_producers_are_accepted_once_the_table_of_refused_producer
 
 
 @pytest.mark.parametrize("timeout_ms", [0, -1])
-async def test_clustered_request_without_a_timeout_does_not_wait_forever(served, monkeypatch, timeout_ms):
+async def test_produce_without_a_timeout_waits_for_followers_only_for_a_default_time(
+    served, monkeypatch, timeout_ms
+):
     monkeypatch.setattr("rivven.api.produce.DEFAULT_TIMEOUT_MS", 1)
     answer = asyncio.Future()
     served._produce.start(context(10), produce("t", batch_of(b"x"), timeout_ms=timeout_ms), answer.set_result)

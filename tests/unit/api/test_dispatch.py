@@ -182,7 +182,7 @@ async def test_unexpected_handler_error_is_logged_once_and_answered_without_deta
     assert "unexpected error in HEARTBEAT" in caplog.text
 
 
-async def test_filtering_handler_that_checks_no_permission_fails_its_request(caplog) -> None:
+async def test_listing_handler_that_checks_no_permission_fails_instead_of_leaking_data(caplog) -> None:
     async def careless(context, request):
         return m.MetadataResponse(cluster_id="leak")
 

@@ -46,7 +46,7 @@ async def test_masking_that_was_slow_on_the_event_loop_moves_to_worker_processes
     assert await site.read("t") == await site.read("t") and site.jobs == ["apply_rules"]
 
 
-async def test_reader_with_the_unmask_right_needs_no_masking_plan(site):
+async def test_fetch_by_a_user_with_the_unmask_right_skips_masking_entirely(site):
     await site.topic("t", LARGE)
     site.unmasks = True
     assert await site.read("t") == [(0, [LARGE])] and not site.enforcer._plans
@@ -125,14 +125,14 @@ async def test_masked_fetch_that_is_out_of_time_returns_no_records_for_further_p
     assert await site.read("a", "b") == [(0, [masked_order(1)]), (0, [])]
 
 
-async def test_cache_of_masking_plans_is_bounded(site, monkeypatch):
+async def test_cache_of_compiled_masking_rules_is_bounded(site, monkeypatch):
     monkeypatch.setattr(enforcer, "PLANS_MAX", 2)
     for name in "abca":
         await TopicRules(site.enforcer, name, [CARDS]).mask((CARDS,), batch_of(order(1)))
     assert [key[0] for key in site.enforcer._plans] == ["c", "a"]
 
 
-async def test_masking_reports_are_aggregated_and_bounded(site, monkeypatch):
+async def test_audit_events_for_withheld_records_are_aggregated_and_bounded(site, monkeypatch):
     monkeypatch.setattr(reports, "KINDS_MAX", 3)
     for topic in "aaabcde":
         site.enforcer.reports.withheld(context().subject, topic, {"cards": 2})

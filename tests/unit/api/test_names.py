@@ -29,27 +29,29 @@ async def check_listed_only_through_the_gate(monkeypatch, ask, name):
         (0, m.DescribeTopicPartitionsRequest()),
     ],
 )
-async def test_topic_listing_of_a_super_user_still_passes_the_name_filter(world, monkeypatch, version, asked):
+async def test_topic_listing_of_a_super_user_still_passes_the_tenant_name_filter(
+    world, monkeypatch, version, asked
+):
     await world.topic("t")
     await check_listed_only_through_the_gate(
         monkeypatch, lambda: world.call(asked.__api_key__, version, asked), "t"
     )
 
 
-async def test_group_listing_of_a_super_user_still_passes_the_name_filter(tasks, monkeypatch):
+async def test_group_listing_of_a_super_user_still_passes_the_tenant_name_filter(tasks, monkeypatch):
     groups = await Coordination(tasks).start()
     await groups.member("g")
     await check_listed_only_through_the_gate(monkeypatch, lambda: groups.call(5, m.ListGroupsRequest()), "g")
 
 
-async def test_reassignment_listing_of_a_super_user_still_passes_the_name_filter(node, monkeypatch):
+async def test_reassignment_listing_of_a_super_user_still_passes_the_tenant_name_filter(node, monkeypatch):
     await node.placed((1, 2))
     assert await reassign(node, [1, 3]) == [ErrorCode.NONE]
     asked = m.ListPartitionReassignmentsRequest(topics=None)
     await check_listed_only_through_the_gate(monkeypatch, lambda: node.call(asked.__api_key__, 0, asked), "t")
 
 
-async def test_super_user_cannot_delete_by_id_a_topic_that_the_name_filter_hides(world, monkeypatch):
+async def test_super_user_cannot_delete_by_id_a_topic_that_the_tenant_name_filter_hides(world, monkeypatch):
     topic = await world.topic("t")
     monkeypatch.setattr(Names, "by_id", lambda *_: None)
     asked = m.DeleteTopicsRequest(topics=[m.DeleteTopicsRequest.DeleteTopicState(topic_id=topic.topic_id)])

@@ -38,7 +38,7 @@ async def create(world, user, **topics):
     return [topic.error_code for topic in (await world.call(ApiKey.CREATE_TOPICS, 7, request, user)).topics]
 
 
-async def test_user_gets_nine_tenths_of_the_partition_limit_and_the_administrator_the_rest(tenants):
+async def test_ordinary_user_can_create_at_most_nine_tenths_of_the_partition_limit(tenants):
     assert await create(tenants, "a", x=50, y=50, z=40) == [0, E.POLICY_VIOLATION, 0]
     growth = m.CreatePartitionsRequest.CreatePartitionsTopic(name="a-x", count=51, assignments=None)
     grown = await tenants.call(ApiKey.CREATE_PARTITIONS, 3, m.CreatePartitionsRequest(topics=[growth]), "a")
@@ -65,12 +65,12 @@ async def test_one_user_cannot_take_the_entire_limit_of_groups_with_settings(ten
     assert (await alter("a", 0), await alter("b", 0)) == (0, 0)
 
 
-async def test_concurrent_create_topics_requests_cannot_exceed_the_users_partition_share(tenants):
+async def test_concurrent_create_topics_requests_cannot_exceed_the_per_user_partition_limit(tenants):
     codes = await asyncio.gather(*(create(tenants, "a", **{f"t{number}": 10}) for number in range(10)))
     assert sorted(codes) == [[0]] * 9 + [[E.POLICY_VIOLATION]]
 
 
-async def test_auto_created_topic_counts_against_the_users_partition_share(tenants):
+async def test_auto_created_topic_counts_against_the_per_user_partition_limit(tenants):
     await tenants.topic("a-x", 89)
     chain = AuthorizerChain({"acl": AclAuthorizer(lambda: tenants.metadata.image.acls)})
     access, shares = (
@@ -82,7 +82,7 @@ async def test_auto_created_topic_counts_against_the_users_partition_share(tenan
         await shares.auto_create(access, "a-z", tenants.metadata.create_default_topic)
 
 
-async def test_partition_share_in_a_cluster_counts_the_replicas_of_each_node(node, monkeypatch):
+async def test_per_user_partition_limit_in_a_cluster_counts_the_replicas_on_each_node(node, monkeypatch):
     monkeypatch.setattr("rivven.api.partition_shares.PARTITIONS_TOTAL_MAX", 20)
     await node.allow("a", Operation.ALL, ResourceType.TOPIC, "a-", PatternType.PREFIXED)
     request = creation(new("a-x", 18, 3), new("a-y", 1, 3))

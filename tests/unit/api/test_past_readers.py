@@ -46,18 +46,18 @@ def gains(then, now, name="payroll"):
     return result(now.gains(unpacked(note), name))
 
 
-def test_new_user_gains_access_by_a_topic_restore_unless_everybody_could_read():
+def test_topic_restore_reports_a_new_user_as_gaining_access_unless_everybody_could_read_before():
     ann, everybody, staff = FileUser("ann", groups=("staff",)), acl("User:*"), acl("Group:staff")
     assert gains(survey(everybody), survey(everybody, users=[ann])) == {}
     assert gains(survey(staff), survey(staff, users=[ann])) == {"user:ann": "reads"}
 
 
-def test_formerly_disabled_user_gains_access_by_a_topic_restore():
+def test_topic_restore_reports_a_formerly_disabled_user_as_gaining_access():
     then, now = (survey(acl("User:*"), users=[FileUser("ann", enabled)]) for enabled in (False, True))
     assert (gains(then, now), gains(now, then)) == ({"user:ann": "reads"}, {})
 
 
-def test_topic_restore_counts_a_past_denial_although_no_acl_names_its_principal_now():
+def test_topic_restore_reports_a_formerly_denied_user_as_gaining_access():
     everybody, staff = acl("User:*"), acl("Group:staff")
     assert gains(survey(everybody, acl("User:eve", Permission.DENY)), survey(everybody)) == {
         "user:eve": "reads"
@@ -65,7 +65,7 @@ def test_topic_restore_counts_a_past_denial_although_no_acl_names_its_principal_
     assert set(gains(survey(staff, acl("Group:guests", Permission.DENY)), survey(staff))) == {"group:guests"}
 
 
-def test_additional_allowed_address_counts_as_access_gained_by_a_topic_restore():
+def test_topic_restore_reports_a_newly_allowed_client_address_as_gained_access():
     local = survey(acl("User:ann", host="127.0.0.1"))
     assert gains(local, survey(acl("User:ann"))) == {"user:ann": "reads"}
     assert gains(survey(), local) == {"user:ann": "reads from 127.0.0.1"}

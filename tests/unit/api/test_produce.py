@@ -175,7 +175,7 @@ async def test_each_batch_of_a_produce_request_has_its_own_outcome(produced: Pro
     assert u == [(0, E.INVALID_RECORD, -1), (1, 0, 0), (2, E.UNKNOWN_TOPIC_OR_PARTITION, -1)]
 
 
-async def test_small_batch_does_not_overtake_one_of_the_same_request_under_inspection(
+async def test_small_batch_does_not_overtake_an_earlier_batch_of_its_request_that_is_being_validated(
     produced: Produced,
 ) -> None:
     await produced.plane.topic("t", compression_type="uncompressed")

@@ -54,7 +54,7 @@ async def test_producer_limit_evicts_no_idle_producer_after_a_suspicious_clock_j
     assert await send("greedy", 20, ahead_ms=2 * IDLE_MS) == E.POLICY_VIOLATION
 
 
-async def test_idle_producers_are_evicted_even_just_after_a_recount_for_another_user(send):
+async def test_idle_producer_ids_are_evicted_even_just_after_the_limit_check_of_another_user(send):
     assert [await send("greedy", number) for number in range(18)] == [0] * 18
     assert await send("other", 100, later_ms=RECOUNT_MS) == 0
     assert await send("greedy", 20, later_ms=RECOUNT_MS + 1) == 0

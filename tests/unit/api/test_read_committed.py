@@ -134,7 +134,7 @@ async def test_transaction_markers_fence_older_epochs_and_are_fenced_by_newer_on
     assert [partition.has_open_transaction(7, epoch) for epoch in (1, 2)] == [False, True]
 
 
-async def test_transaction_marker_waits_for_no_other_batch_and_invalidates_the_producers_guard(
+async def test_transaction_marker_is_written_at_once_and_invalidates_pending_produce_verifications(
     fetched, partition
 ):
     guard = partition.transaction_guard()

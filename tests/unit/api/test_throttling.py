@@ -160,7 +160,7 @@ def test_request_quota_is_charged_as_a_percentage_of_event_loop_time() -> None:
 
 
 @pytest.mark.parametrize("key", sorted(GROUP_APIS), ids=lambda key: key.name)
-def test_throttling_never_mutes_group_members_for_long(key: ApiKey) -> None:
+def test_quota_throttling_delays_group_heartbeats_and_joins_only_briefly(key: ApiKey) -> None:
     world = World(**{REQUEST_PERCENT: 10.0})
     usage = Usage()
     usage.busy_s = 5

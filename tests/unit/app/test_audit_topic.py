@@ -16,7 +16,7 @@ READERS = {"alone": auditing._last_number, "cluster": partial(audit_relay._last_
 
 
 @pytest.mark.parametrize("reader", READERS)
-def test_last_audit_topic_line_is_found_in_a_large_encrypted_batch(reader):
+def test_newest_audit_topic_record_is_found_inside_a_large_encrypted_batch(reader):
     config, keys = KINDS[1]
     config = replace(config, segment_bytes=1 << 20)
     lines = [json.dumps({"sequence": n, "previous": "", "timestamp": ""}).encode() for n in range(501, 701)]

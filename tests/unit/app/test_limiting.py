@@ -46,5 +46,7 @@ def test_connection_limit_that_fits_the_descriptor_limit_is_kept(
     assert caplog.records == []
 
 
-def test_few_connections_are_allowed_however_low_the_descriptor_limit(tmp_path: Path) -> None:
+def test_connection_limit_never_drops_below_its_minimum_however_low_the_descriptor_limit(
+    tmp_path: Path,
+) -> None:
     assert connections_max(config(tmp_path), 64) == CONNECTIONS_MIN

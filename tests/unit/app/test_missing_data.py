@@ -43,7 +43,7 @@ def test_data_directory_symlink_to_a_missing_volume_is_refused(tmp_path):
         "identity.json encryption.key",
     ],
 )
-def test_missing_data_check_passes_a_directory_that_has_data(tmp_path, names):
+def test_check_for_an_unmounted_volume_accepts_a_data_directory_that_has_data(tmp_path, names):
     assert require_data(config_with(tmp_path, names)) is None
 
 

@@ -74,7 +74,7 @@ def test_startup_tuning_freezes_gc_objects_and_sets_the_thread_switch_interval()
         sys.setswitchinterval(before)
 
 
-async def test_gc_freezes_objects_at_a_full_collection_only_after_enough_growth(monkeypatch) -> None:
+async def test_gc_freeze_runs_at_a_full_collection_only_after_enough_new_objects(monkeypatch) -> None:
     objects, frozen_at = [0], []
     monkeypatch.setattr(gc, "freeze", lambda: frozen_at.append(objects[-1]))
     settling = asyncio.ensure_future(settle_after_growth(lambda: objects[-1]))

@@ -172,7 +172,7 @@ async def test_outside_change_of_the_audit_file_is_noticed_at_the_next_write(how
     assert ("kept_as" in events[1]["details"]) is (how != "removed")
 
 
-async def test_full_disk_refuses_changes_and_leaves_no_partial_audit_line() -> None:
+async def test_full_audit_disk_refuses_admin_changes_and_leaves_no_partial_audit_line() -> None:
     world = await file_world()
     await write(world)
     world.files.faults.append(Fault("write", written=30, times=1))

@@ -47,7 +47,7 @@ def test_secrets_are_hidden_in_every_audit_field(kind: str, before: str) -> None
 
 
 @pytest.mark.parametrize("kind", SECRETS)
-def test_truncating_an_audit_text_leaves_no_unrecognised_part_of_a_secret(kind: str) -> None:
+def test_truncating_an_audit_text_leaves_no_unredacted_part_of_a_secret(kind: str) -> None:
     text = "client " + "".join(SECRETS[kind])
     for characters in range(len(text)):
         short = cut_short(text, characters)

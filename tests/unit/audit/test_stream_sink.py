@@ -14,7 +14,7 @@ from rivven.audit.stream_sink import StreamSink
 from tests.shipped.authority import Authority
 
 
-def test_audit_stream_sink_rereads_its_cas_after_a_failure(
+def test_kafka_audit_sink_rereads_its_ca_file_after_a_failure(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Who changes the other cluster's authority restarts nothing."""

@@ -61,7 +61,7 @@ async def test_audit_intent_is_on_stable_storage_when_the_call_returns() -> None
     assert [event["result"] for event in world.events()] == ["intent", "intent"]
 
 
-async def test_stored_audit_head_survives_a_power_failure() -> None:
+async def test_stored_audit_chain_hash_survives_a_power_failure() -> None:
     world = await file_world()
     world.trail.event(LOGIN)
     await world.run()
@@ -190,7 +190,7 @@ async def test_audit_events_beyond_the_backlog_are_counted_and_the_gap_is_record
 
 
 @pytest.mark.parametrize("block", [False, True])
-async def test_audit_reserve_on_a_full_disk_is_kept_for_changes_that_free_space(block: bool) -> None:
+async def test_reserved_audit_space_on_a_full_disk_is_kept_for_changes_that_free_space(block: bool) -> None:
     sink = MemorySink()
     world = await memory_world((sink, True), settings=TrailSettings(block=block))
     full = True
@@ -404,7 +404,7 @@ async def test_audit_counts_wait_for_room_instead_of_displacing_other_events() -
     assert sum(event["details"]["count"] for event in counts) + dropped == 600
 
 
-async def test_audit_trail_chains_one_chunk_per_loop_turn_however_often_it_was_drained() -> None:
+async def test_audit_trail_schedules_only_one_chunk_of_hashing_per_event_loop_turn() -> None:
     world = await file_world()
     await world.run()
     scheduled = []

@@ -87,14 +87,14 @@ def test_audit_verify_finds_deleted_moved_added_and_repeated_lines() -> None:
     assert not verify(made[:4], made[8:]).intact
 
 
-def test_audit_verify_detects_a_truncated_end_only_with_a_saved_head() -> None:
+def test_audit_verify_detects_a_truncated_end_only_with_a_saved_chain_hash() -> None:
     made = lines(20)
     assert verify(made[:12]).intact
     report = verify(made[:12], heads=(line_hash(made[-1]),))
     assert "the end was cut off" in report.findings[0].reason
 
 
-def test_audit_verify_detects_a_rewritten_chain_only_with_a_saved_head_or_the_key() -> None:
+def test_audit_verify_detects_a_rewritten_chain_only_with_a_saved_chain_hash_or_the_key() -> None:
     made = lines(20)
     forged = lines(20, every=100)
     assert verify(forged, heads=(line_hash(made[-1]),)).findings

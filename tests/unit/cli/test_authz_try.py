@@ -194,7 +194,7 @@ def test_authz_replay_reevaluates_decisions_from_an_audit_log(
     assert "changes:" in capsys.readouterr().out, "nothing within the last week"
 
 
-def test_authz_replay_reports_facts_that_the_audit_log_lacks(
+def test_authz_replay_reports_request_attributes_that_the_audit_log_lacks(
     tmp_path: Path, policies: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The example has neither groups nor facts of the connection but the address."""
@@ -248,7 +248,7 @@ def test_authz_replay_rebuilds_the_full_request_from_a_complete_audit_event() ->
         recorded(json.loads(encode(AuditEvent("authorization", "login"), 0, 1, "")))
 
 
-def test_authz_replay_evaluates_an_hourly_count_at_its_own_hour() -> None:
+def test_authz_replay_evaluates_an_hourly_count_at_the_hour_it_covers() -> None:
     during, after = "2026-01-05T17:10:00.000Z", "2026-01-05T18:00:00.002Z"
     line = {"principal": "user:ann", "action": "produce", "resource": "topic:t", "result": "allowed"}
     counted = recorded(line | {"timestamp": after, "details": {"counted_since": during}})

@@ -64,7 +64,7 @@ def test_invalid_time_argument_is_refused(text):
         moment_in(text, NOW)
 
 
-def test_ambiguous_time_error_offers_each_reading_in_an_accepted_form():
+def test_cli_error_for_an_ambiguous_time_offers_each_interpretation_in_an_accepted_form():
     with pytest.raises(ValueError, match="ambiguous") as seconds:
         moment_in("1767225600", NOW)
     forms = re.findall(r"\d{4}-\S+Z|@\d+", str(seconds.value))

@@ -28,7 +28,7 @@ def test_progress_line_appears_only_on_a_terminal_and_is_erased_afterwards(
         assert stream.getvalue().endswith("\r\x1b[K") == shown
 
 
-def test_quick_work_shows_no_progress_line(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cli_shows_no_progress_line_for_quick_operations(monkeypatch: pytest.MonkeyPatch) -> None:
     screen = Screen()
     monkeypatch.setattr("sys.stderr", screen)
     monkeypatch.setattr(progress, "QUIET_S", 3600)

@@ -152,7 +152,7 @@ def test_audit_report_sums_topic_use_over_nodes_and_only_within_the_period():
     assert (found["verdict"], found["covered"], found["gaps"]) == ("intact", True, [])
 
 
-def test_audit_report_excludes_later_use_and_flags_counts_at_the_period_edges():
+def test_audit_report_excludes_access_after_its_period_and_flags_counts_that_straddle_the_edges():
     one, two = MadeUp(), MadeUp()
     one.does(1_030, "before", "consume", "topic:t", count=9, first_use=False)
     one.does(1_030, "within", "consume", "topic:t")
@@ -170,7 +170,7 @@ def test_audit_report_excludes_later_use_and_flags_counts_at_the_period_edges():
     }
 
 
-def test_audit_report_assumes_that_a_session_open_in_the_period_may_have_listed_names():
+def test_audit_report_does_not_call_a_login_unused_if_its_session_was_open_during_the_period():
     def ended(second, who, since):
         details = {"credential": "token", "credential_id": who, "connected_at_ms": EPOCH_MS + 1000 * since}
         trail.add(second, "session", "end", principal=f"user:{who}", details=details)
@@ -198,7 +198,7 @@ def test_audit_report_bounds_the_number_of_names_invented_by_a_client(monkeypatc
     assert (len(found["topics"]), [gap["hides"] for gap in found["gaps"]]) == (3, [["details"]])
 
 
-def test_audit_report_treats_an_unmask_event_without_a_topic_as_only_possible():
+def test_audit_report_lists_an_unmask_event_without_a_topic_as_only_possibly_applying():
     trail = MadeUp()
     for who in "old", "new", "upgraded", "masked":
         trail.does(2_000, who, "consume", "topic:orders").does(2_000, who, "consume", "topic:other")
@@ -373,7 +373,7 @@ def test_audit_report_counts_a_token_as_used_by_a_session_that_began_earlier():
     assert report(trail, **held)["tokens"][1]["state"] == "cannot tell"
 
 
-def test_audit_report_keeps_namespaces_apart_and_tenant_use_out_of_the_root():
+def test_audit_report_keeps_namespaces_apart_and_omits_tenant_access_from_the_global_report():
     trail = MadeUp().does(2_000, "ann", "consume", "topic:orders", realm="acme/prod")
     assert states(trail, acl()) == ["unused"]
     permit = grant("permission", "", "role:r", "p", allows=Permit("topic:*", ("consume",)))
@@ -390,7 +390,9 @@ def test_audit_report_takes_the_end_of_a_tenants_logging_gap_from_the_gap_event(
     assert [gap["until"] for gap in report(trail, tenant="acme")["gaps"]] == [until]
 
 
-def test_audit_pages_follow_rotations_and_hide_tenants_without_breaking_the_chain(tmp_path, monkeypatch):
+def test_audit_paging_follows_file_rotations_and_hides_tenant_lines_without_breaking_the_chain(
+    tmp_path, monkeypatch
+):
     monkeypatch.setattr(jobs, "PAGE_BYTES", 2_000)
     trail = MadeUp()
     for second in range(100, 3_000, 100):

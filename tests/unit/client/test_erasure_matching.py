@@ -75,7 +75,7 @@ def test_erasure_matches_keys_and_headers_in_text_and_binary_form():
     )
 
 
-def test_erasure_match_raises_for_unsearchable_data_unless_another_part_matches():
+def test_erasure_search_raises_on_unsearchable_data_unless_another_part_of_the_record_matches():
     for value in b"4711;Ann", b'{"id": "\xff"}', b"[" * 100_000:
         with pytest.raises(Unsearchable):
             matches(value=value, fields={"id": [4711]})

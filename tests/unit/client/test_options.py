@@ -36,7 +36,9 @@ def test_pipelined_client_needs_room_for_at_least_one_record():
         PipelinedClient(servers="127.0.0.1:1", tls=False, in_flight=0)
 
 
-def test_login_from_the_environment_applies_when_the_program_passes_servers(tmp_path, monkeypatch):
+def test_sdk_uses_credentials_from_the_environment_even_when_servers_are_passed_in_code(
+    tmp_path, monkeypatch
+):
     monkeypatch.chdir(tmp_path)
     env = {"XDG_CONFIG_HOME": str(tmp_path), "RIVVEN_USER": "ann", "RIVVEN_PASSWORD": "secret"}
     settings = profile_for({"servers": "127.0.0.1:1"}, env).settings

@@ -49,7 +49,9 @@ def test_missing_payload_field_is_refused_by_its_path_unless_it_is_optional() ->
 
 
 @pytest.mark.parametrize("text", ['{"card":"4111"}', '{"card":[{"number":"4111"}]}', '"4111"', "[4111]"])
-def test_payload_of_unexpected_structure_is_not_treated_as_missing_its_fields(text: str) -> None:
+def test_field_encryption_refuses_a_payload_of_unexpected_structure_even_for_optional_fields(
+    text: str,
+) -> None:
     with pytest.raises(FieldsRefused, match="but something else") as caught:
         marked(text, "/card/number?")
     assert "4111" not in str(caught.value)

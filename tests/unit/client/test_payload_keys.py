@@ -92,7 +92,7 @@ def test_data_key_is_replaced_by_age_and_the_old_one_still_decrypts(world: World
     assert world.process().opening("t", first.header).open(first.seal(bytes(12), b"old")) == b"old"
 
 
-def test_data_key_is_used_fewer_times_than_random_nonces_allow(world: World) -> None:
+def test_payload_data_key_is_replaced_before_its_random_nonce_use_limit(world: World) -> None:
     keys = world.process(uses_max=10)
     first = keys.sealing("t", 5)
     assert keys.sealing("t", 1) is first, "over the half another one is made"

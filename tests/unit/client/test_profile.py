@@ -156,7 +156,7 @@ def test_invalid_client_settings_file_is_refused(tmp_path: Path, content: bytes,
         read_properties(path)
 
 
-def test_profiles_file_without_a_default_falls_through_to_the_next_source(tmp_path: Path) -> None:
+def test_profiles_file_without_a_default_profile_is_skipped_in_the_profile_lookup(tmp_path: Path) -> None:
     env = stored(tmp_path, "profiles: {}\n")
     assert read_profile(tmp_path / "config" / "rivven" / "profiles.yaml", None, env) is None
     with pytest.raises(ProfileError, match="no server"):

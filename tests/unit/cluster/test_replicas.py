@@ -87,7 +87,7 @@ async def test_new_broker_defaults_reach_topics_that_do_not_override_them(plane:
     assert found == {"plain": 99, "own": 7}
 
 
-async def test_late_topic_metadata_does_not_undo_newer_settings_or_partitions(plane: DataPlane) -> None:
+async def test_stale_topic_metadata_does_not_undo_newer_settings_or_partitions(plane: DataPlane) -> None:
     """Or a topic that was switched off and on again could go on in plain."""
     first = await plane.topic("t")
     newest = replace(first, partitions=2, version=3, configs={"retention.ms": "3"})
@@ -105,7 +105,7 @@ async def test_late_metadata_of_a_deleted_topic_does_not_replace_its_successor(p
     assert [partition.topic_id for partition in plane.replicas] == [new.topic_id]
 
 
-async def test_metadata_commit_reconciles_only_its_own_topics_and_earlier_failed_ones(
+async def test_metadata_change_updates_replicas_only_of_its_own_topics_and_of_earlier_failed_ones(
     plane: DataPlane,
 ) -> None:
     named, broken, other = View("named"), View("broken"), View("other")

@@ -85,7 +85,7 @@ def test_tilde_in_a_config_path_means_the_home_directory(
         ("104857600", "7d", "log.segment.bytes: '7d' is not a whole number"),
     ],
 )
-def test_meaningless_spellings_in_a_config_file_are_refused(
+def test_config_values_with_ambiguous_or_invalid_spelling_are_refused(
     tmp_path: Path, clean: str, written: str, reason: str
 ) -> None:
     with pytest.raises(ConfigError, match=reason):

@@ -107,7 +107,7 @@ def test_number_of_configuration_environment_variables_is_limited(file: Path) ->
         load(file, {**settings, "RIVVEN_DATA_DIR": "d"})
 
 
-def test_platform_variables_for_a_service_called_rivven_are_ignored(file: Path) -> None:
+def test_kubernetes_service_variables_that_begin_with_rivven_are_not_read_as_config(file: Path) -> None:
     platform = {
         "RIVVEN_SERVICE_HOST": "10.0.0.1",
         "RIVVEN_PORT_9092_TCP": "tcp://10.0.0.1:9092",

@@ -115,7 +115,7 @@ def test_oidc_prefixes_that_could_be_confused_are_refused(first: str, second: st
 
 
 @pytest.mark.parametrize("insecure", [False, True])
-def test_oauthbearer_needs_tls_whatever_else_is_allowed(insecure: bool) -> None:
+def test_oauthbearer_listener_needs_tls_even_in_insecure_mode(insecure: bool) -> None:
     listener = LISTENER | {"protocol": "sasl_plaintext", "sasl": ["oauthbearer"]}
     with pytest.raises(ConfigError, match=r"listeners\[0\].sasl: OAUTHBEARER sends the token itself"):
         validate(BASE | {"listeners": [listener], "insecure": insecure}, "test")
@@ -158,7 +158,7 @@ def test_oidc_needs_no_name_prefix_if_client_certificates_are_not_used_for_login
         assert validate(config | {"admin": admin}, "test").other_name_sources == {}
 
 
-def test_oidc_issuers_are_refused_if_nothing_accepts_their_tokens() -> None:
+def test_oidc_issuer_config_is_refused_if_no_listener_or_admin_api_accepts_bearer_tokens() -> None:
     scram = {"listeners": [LISTENER | {"sasl": ["SCRAM-SHA-256"]}]}
     for oidc in ({"issuers": [ISSUER]}, {"issuers_file": "issuers.yaml"}):
         config = BASE | scram | {"auth": {"oidc": oidc}}

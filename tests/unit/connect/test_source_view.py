@@ -21,7 +21,7 @@ def test_source_lag_is_the_age_of_the_oldest_unconfirmed_wal():
     assert found == (3499 - 55, 2499)
 
 
-def test_source_status_stays_stopped_while_it_is_being_retried():
+def test_source_connector_status_stays_stopped_while_it_is_being_retried():
     view = SourceView()
     lag_after(view, 100, 20, 10)
     view.stopped("a row is too large")

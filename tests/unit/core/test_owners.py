@@ -131,7 +131,7 @@ def test_permission_error_names_the_blocking_path_and_the_command_to_fix_it(fold
     assert as_service(key.read_text).endswith(f"run `chmod u+rwX '{key}'`")
 
 
-def test_permission_log_line_names_the_owner_but_follows_no_path_found_in_a_text(folder):
+def test_permission_error_log_suggests_chown_only_for_the_real_path_and_not_for_paths_in_a_text(folder):
     (key := folder / "key").touch(0o600)
 
     def logged():

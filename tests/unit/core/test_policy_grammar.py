@@ -69,7 +69,7 @@ def test_too_wide_or_mismatched_tenant_policies_are_refused(action, text, why):
         parse_policy(action, text)
 
 
-def test_policy_action_on_a_wider_object_grants_only_the_resources_it_applies_to():
+def test_tenant_policy_on_a_namespace_grants_an_action_only_on_resource_types_it_applies_to():
     def within(action, text):
         return [(realm, permit.resource) for realm, permit in permits_within(action, text)]
 

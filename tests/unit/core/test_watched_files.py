@@ -151,7 +151,7 @@ async def test_file_watcher_compares_content_periodically_even_if_the_metadata_i
     assert calls == [1]
 
 
-async def test_file_watcher_offers_a_change_again_that_could_not_be_applied(tmp_path: Path) -> None:
+async def test_file_watcher_reports_a_change_again_if_it_could_not_be_applied(tmp_path: Path) -> None:
     path = tmp_path / "leaf.crt"
     path.write_text("begins tomorrow")
     calls = []

@@ -118,7 +118,7 @@ def test_group_upgrade_is_prevented_by_the_migration_policy_or_custom_assignor_d
         assert world.consumers is None
 
 
-def test_a_static_member_that_upgrades_its_group_leaves_no_deadline_behind():
+def test_static_member_that_switches_group_protocol_leaves_no_stale_session_timer():
     world = Calm()
     world.classic_join()
     finish(world.ask(c.SyncGroup("g", 1, "i-1", assignments=(("i-1", b""),))))

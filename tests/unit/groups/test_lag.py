@@ -8,7 +8,7 @@ def test_consumer_lag_counts_only_offsets_between_log_start_and_log_end():
     assert lags_in(offsets, dict.fromkeys(range(4), (4, 10))) == [3, 6, 0, None]
 
 
-def test_largest_consumer_lags_are_kept_and_no_owner_crowds_out_another():
+def test_lag_metric_keeps_the_largest_lags_and_a_fair_number_for_each_tenant():
     largest = LargestLags(4)
     for lag in (50, 90, 10, 70, 80, 60):
         largest.add("big", f"g{lag}", "t", [lag, None, 0])

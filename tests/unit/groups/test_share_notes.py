@@ -42,7 +42,7 @@ def test_enabling_jobs_on_a_share_group_is_refused_below_its_cluster_level():
         opt_in(JOBS_LEVEL - 1)
 
 
-def test_job_failure_causes_are_not_stored_and_are_dropped_first_when_memory_is_full():
+def test_job_failure_causes_stay_in_memory_only_and_are_dropped_first_when_it_is_full():
     image, bound = new_image(), 100_000
     image.apply(TopicCreated("t", PLACE[0], 1, {}, False))
     image.apply(GroupConfigsChanged("g", {JOBS: "true"}, DeadLetterWriter("User:a")))

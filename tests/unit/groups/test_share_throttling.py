@@ -53,7 +53,7 @@ def work_through(limit, partitions, batch, bad, *, exact=False, crashes=False):
 
 @pytest.mark.parametrize("limit", [2, 3, 5, 10])
 @pytest.mark.parametrize(("partitions", "batch"), [(1, 20), (1, 1), (3, 5)])
-def test_share_redelivery_gives_up_only_the_poison_record(limit, partitions, batch):
+def test_share_group_redelivery_discards_only_the_poison_record(limit, partitions, batch):
     everything = {(index, offset) for index in range(partitions) for offset in range(20)}
     for offset, exact, crashes in ((0, False, False), (7, True, False), (19, False, True)):
         bad = partitions - 1, offset

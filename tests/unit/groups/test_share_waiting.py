@@ -84,7 +84,7 @@ def test_deleting_a_large_share_group_in_steps_frees_all_memory_of_its_delayed_j
     assert answers == [None, None, 0] and queue.ledger.used == 0
 
 
-def test_waiting_jobs_are_still_delivered_after_the_share_group_opts_out():
+def test_delayed_jobs_are_still_delivered_after_jobs_are_disabled_on_the_share_group():
     queue = Queue()
     queue.fetch()
     queue.image.apply(GroupConfigsChanged("g", {JOBS: "false"}, None))

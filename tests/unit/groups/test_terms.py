@@ -96,7 +96,9 @@ async def test_offset_commit_decided_in_an_old_coordinator_term_is_not_written_i
     assert shard.copy.log_end_offset == 0
 
 
-async def test_offset_commit_that_timed_out_counts_if_the_followers_get_it_later(shard, monkeypatch):
+async def test_timed_out_offset_commit_still_takes_effect_if_the_followers_replicate_it_later(
+    shard, monkeypatch
+):
     monkeypatch.setattr(term, "COMMIT_SECONDS", 0)
     with pytest.raises(CoordinatorUnavailable):
         await shard.groups.submit(COMMIT)
@@ -127,7 +129,7 @@ async def test_topic_recreated_during_the_offsets_load_inherits_no_offsets(shard
     assert not shard.groups.committed_offsets("g")
 
 
-async def test_topic_deletion_does_not_reach_a_group_shard_that_arrives_after_it(shard):
+async def test_topic_deletion_removes_no_offsets_from_a_coordinator_shard_loaded_afterwards(shard):
     waiting = await shard.waiting(COMMIT)
     shard.elect(2)
     with pytest.raises(NotCoordinator):

@@ -149,7 +149,7 @@ def test_first_dev_start_shows_the_password_once_and_in_no_command_line(
         assert leaks([one.password], {"pasted": line}) == [], "a command line shows up in process lists"
 
 
-def test_first_dev_start_hints_match_the_command_name_and_the_file_location(
+def test_first_dev_start_prints_commands_with_the_actual_program_name_and_config_path(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)

@@ -158,14 +158,16 @@ def test_clock_skew_allows_a_late_jwt_login_but_lengthens_no_session() -> None:
         ("groups", {"_claim_names": "groups"}),
     ],
 )
-def test_jwt_with_omitted_groups_is_not_treated_as_having_no_groups(path: str, said: dict[str, Any]) -> None:
+def test_jwt_with_a_groups_overage_claim_is_refused_instead_of_treated_as_having_no_groups(
+    path: str, said: dict[str, Any]
+) -> None:
     """Entra ID does so above 200; a rule that denies one of them something would not apply."""
     with pytest.raises(ClaimRefused, match=f"^{path}: the issuer has left the groups out of the token"):
         read_claims(good(**said), replace(ISSUER, groups_claim=path), NOW)
     assert read_claims(good(**said), ISSUER, NOW).groups == (), "where nobody asks for groups"
 
 
-def test_overage_marker_for_another_claim_does_not_affect_jwt_groups() -> None:
+def test_jwt_overage_marker_for_another_claim_does_not_affect_its_groups() -> None:
     said = {"_claim_names": {"address": "src1"}, "hasgroups": False, "groups": ["a"]}
     assert read_claims(good(**said), replace(ISSUER, groups_claim="groups"), NOW).groups == ("a",)
     said = {"roles": ["r"], "hasgroups": True}

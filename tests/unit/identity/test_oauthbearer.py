@@ -156,7 +156,9 @@ def test_oauthbearer_without_tls_is_refused_before_the_token_is_checked() -> Non
 
 
 @pytest.mark.parametrize(("known", "ends"), [(True, Authenticated), (False, Challenge)])
-async def test_deferred_oauthbearer_login_ends_like_an_immediate_one(known: bool, ends: type) -> None:
+async def test_oauthbearer_login_that_waits_for_a_key_fetch_ends_like_an_immediate_one(
+    known: bool, ends: type
+) -> None:
     later = key_set(KEY, NEW) if known else None
     found = begin(World(keys=KeysAtHand(key_set(KEY), later))).step(message(token(key=NEW)), NOW)
     assert isinstance(found, Deferred)

@@ -43,7 +43,7 @@ async def test_each_key_fetch_sends_the_brokers_current_service_account_token(cl
         await fetch_keys(replace(source(cluster), token_path=None))
 
 
-async def test_brokers_token_is_not_sent_to_a_url_that_only_the_issuer_names(cluster, pki, tmp_path):
+async def test_brokers_service_account_token_is_not_sent_to_a_jwks_url_from_discovery(cluster, pki, tmp_path):
     (tmp_path / "other").mkdir()
     with ScriptedCluster(pki, tmp_path / "other") as other:
         cluster.discovery = {"jwks_uri": f"{other.url}/keys"}
@@ -67,7 +67,7 @@ async def test_invalid_token_file_is_neither_sent_nor_shown_in_errors(cluster, t
     assert not cluster.requests
 
 
-def test_brokers_token_is_sent_only_over_https_and_for_the_operators_issuers():
+def test_brokers_service_account_token_is_sent_only_over_https_to_operator_configured_issuers():
     settings = {"issuer": "https://localhost", "audiences": ["rivven"], "token_path": "token"}
     with pytest.raises(ValidationError, match="only over https"):
         OidcIssuerConfig.model_validate(settings | {"jwks_url": "http://localhost/keys"})
@@ -77,7 +77,7 @@ def test_brokers_token_is_sent_only_over_https_and_for_the_operators_issuers():
         IssuerRequest.model_validate(settings)
 
 
-def test_service_account_token_sets_the_issuer_but_not_the_url_for_keys(cluster):
+def test_kubernetes_issuer_name_comes_from_the_service_account_token_but_the_jwks_url_does_not(cluster):
     [issuer], _ = first_issuers(config(cluster.section()), None)
     assert (issuer.issuer, issuer.document_url) == (CLUSTER, f"{cluster.url}/openid/v1/jwks")
 
@@ -94,7 +94,7 @@ def test_wrong_audience_or_unusable_service_account_token_stops_the_start(cluste
             first_issuers(config(cluster.section(**keys)), None)
 
 
-def test_only_the_kubernetes_issuer_can_name_a_service_account():
+def test_only_the_kubernetes_oidc_issuer_may_produce_service_account_principals():
     section, other = {"audiences": ["rivven"]}, {"issuer": "https://localhost", "audiences": ["rivven"]}
     config(section, issuers=[other | {"prefix": "kc-"}])
     for keys, reason in (

@@ -68,7 +68,7 @@ def test_first_matching_principal_rule_wins_and_is_reported() -> None:
     assert rules.apply("O=Org") == MappedName("O=Org", "DEFAULT")
 
 
-def test_principal_rule_with_a_lost_backslash_is_reported_with_the_name_it_gives() -> None:
+def test_principal_mapping_reports_the_rule_and_resulting_name_when_a_backslash_is_missing() -> None:
     """confluent-kubernetes-examples#133: in YAML ``\\s`` had lost its backslash."""
     assert PrincipalRules(["RULE:^CN[s]?=(s?)(.*)$/$2/"]).apply("CN=sr") == MappedName(
         "r", "RULE:^CN[s]?=(s?)(.*)$/$2/"

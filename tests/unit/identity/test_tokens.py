@@ -203,7 +203,9 @@ def test_token_is_valid_only_while_the_identity_that_created_it_is(store: Store,
     assert isinstance(proved, Rejected)
 
 
-def test_token_whose_origin_cannot_be_checked_is_refused(store: Store) -> None:
+def test_api_token_created_with_a_certificate_is_refused_when_certificates_are_not_accepted(
+    store: Store,
+) -> None:
     new = store.make(owner=CAROL, creator=CAROL, local_owner=False, origin=ORIGINS[1])
     assert store.refused(new.text).endswith("made with a certificate, and none is accepted here")
 
@@ -222,7 +224,7 @@ def test_local_user_does_not_inherit_the_token_of_an_external_user_of_that_name(
     store.accepted(given.text)
 
 
-def test_token_check_ignores_credentials_that_are_no_tokens(store: Store) -> None:
+def test_api_token_revalidation_ignores_sessions_with_other_credentials(store: Store) -> None:
     password = Credential("password", "alice", 1)
     assert store.authentication.no_longer_valid(password, ("x",), NOW) is None
 

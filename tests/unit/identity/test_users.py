@@ -191,7 +191,7 @@ class TestSessions:
         users.replace_file_users({"fred": fred})
         assert users.no_longer_valid(*session) == "the user's password was changed"
 
-    def test_user_check_ignores_credentials_that_are_no_passwords(self, users: Users) -> None:
+    def test_password_revalidation_ignores_sessions_with_other_credentials(self, users: Users) -> None:
         assert users.no_longer_valid(NO_CREDENTIAL, ()) is None
         assert users.no_longer_valid(Credential("token", "mallory"), ("x",)) is None
 

@@ -229,7 +229,9 @@ async def test_queued_password_guesses_for_one_user_do_not_displace_another_user
     assert world.passwords.refused_for_room == 37
 
 
-async def test_previously_correct_password_is_checked_ahead_of_any_number_of_guesses(world: World) -> None:
+async def test_previously_correct_password_is_verified_ahead_of_any_number_of_queued_guesses(
+    world: World,
+) -> None:
     assert isinstance(await world.verify("ann", "right"), Authenticated)
     world.clock.seconds += 3600
     busy = await world.occupied()
@@ -273,7 +275,9 @@ async def test_password_queue_is_bounded_in_total_and_evicts_from_the_fullest_ad
     await asyncio.gather(*others, *busy)
 
 
-async def test_shared_password_check_evicted_from_one_address_continues_for_the_other(world: World) -> None:
+async def test_password_check_shared_by_two_addresses_continues_when_one_is_evicted_from_the_queue(
+    world: World,
+) -> None:
     busy = await world.occupied()
     guesses = [world.start("ann", f"guess{i}", HERE) for i in range(4)]
     await settled()

@@ -225,7 +225,7 @@ def reads(kms):
     return sum(request.method == "GET" for request in kms.requests)
 
 
-def test_gcp_kms_wraps_need_no_key_reads_and_still_follow_automatic_rotation(kms, connect):
+def test_gcp_kms_provider_follows_automatic_rotation_without_reading_the_key_on_each_wrap(kms, connect):
     provider = connect()
     assert {provider.wrap("", PLAIN, CONTEXT).key_id for _ in range(5)} == {FIRST}
     kms.rotate()

@@ -103,7 +103,7 @@ def test_a_keyring_that_others_can_read_is_refused_by_name(private_path: Path) -
         provider.current_id("")
 
 
-def test_a_missing_keyring_says_how_to_make_one() -> None:
+def test_missing_keyring_error_explains_how_to_create_one() -> None:
     with pytest.raises(KeyGone, match=r"/keyring: there is no keyring.*rivven keys init"):
         on_disk(CrashFiles()).current_id("")
 

@@ -204,7 +204,9 @@ def test_aws_kms_rotation_copies_the_old_keys_policy_and_names_it_in_the_descrip
     assert kms.aliases[kms.ALIAS] == made.arn
 
 
-def test_moved_aws_kms_alias_is_remembered_for_ten_minutes(kms: ScriptedKms) -> None:
+def test_aws_kms_provider_trusts_its_own_alias_change_over_stale_answers_for_ten_minutes(
+    kms: ScriptedKms,
+) -> None:
     clock = HandClock()
     provider = KmsProvider(config(kms.url), clock)
     old = kms.aliases[kms.ALIAS]
@@ -348,7 +350,7 @@ def test_aws_kms_key_not_found_shortly_after_a_change_is_not_reported_destroyed(
     provider.close()
 
 
-def test_aws_kms_key_never_seen_since_the_start_is_not_reported_destroyed(kms: ScriptedKms) -> None:
+def test_unknown_aws_kms_key_is_not_reported_destroyed_shortly_after_a_start(kms: ScriptedKms) -> None:
     """The change may have been made by the process before."""
     clock = HandClock()
     provider = KmsProvider(config(kms.url), clock, earlier_changes=True)
@@ -390,7 +392,7 @@ def test_missing_aws_kms_alias_is_no_proof_of_key_destruction(
         ("", "not the ARN"),
     ],
 )
-def test_aws_kms_not_found_from_elsewhere_is_no_proof_of_key_destruction(
+def test_aws_kms_not_found_for_a_key_of_another_account_or_region_is_no_proof_of_destruction(
     shared: tuple[ScriptedKms, KmsProvider], key_id: str, why: str
 ) -> None:
     _, provider = shared

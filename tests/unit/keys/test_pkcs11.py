@@ -187,7 +187,7 @@ def test_pkcs11_payloads_decrypt_after_rotation_but_not_with_a_foreign_key(token
 
 
 @pytest.mark.parametrize("appended", [b"", b"the token's!"])
-def test_pkcs11_token_that_replaces_the_nonce_wraps_nothing(provider, monkeypatch, appended):
+def test_pkcs11_wrap_is_refused_if_the_token_replaces_the_callers_nonce(provider, monkeypatch, appended):
     encrypt = implementation._encrypt
     monkeypatch.setattr(
         implementation, "_encrypt", lambda *given: bytes(12) + encrypt(*given)[12:] + appended

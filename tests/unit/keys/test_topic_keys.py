@@ -229,7 +229,7 @@ async def test_topic_remembers_the_kek_names_that_formerly_wrapped_its_keys(worl
         assert (stored.key_name, set(stored.former_names)) == ("one", {"", "two"})
 
 
-async def test_topic_at_the_limit_of_former_kek_names_keeps_its_current_one(world: World) -> None:
+async def test_topic_refuses_another_kek_name_once_its_list_of_former_names_is_full(world: World) -> None:
     async with world.broker() as keys:
         for number in range(FORMER_NAMES_MAX + 2):
             world.provider.rotate(f"name-{number}")

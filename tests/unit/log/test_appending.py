@@ -282,7 +282,7 @@ def test_large_appends_are_encrypted_and_written_a_megabyte_at_a_time() -> None:
         assert b.log.written_end == 6
 
 
-def test_encrypted_segment_leaves_only_batch_headers_readable_without_their_crc() -> None:
+def test_encrypted_segment_exposes_batch_headers_but_not_their_crc_or_records() -> None:
     with broker(config=SEALED, keys=StaticSegmentKeys()) as b:
         batch = batch_of(MARKER, producer_id=77)
         b.commit(batch)

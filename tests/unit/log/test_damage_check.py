@@ -217,7 +217,7 @@ def test_flipped_leader_epoch_of_a_batch_does_not_enter_the_rebuilt_epoch_file(n
     assert [loss.part.first_offset for loss in repaired(files)] == [number]
 
 
-def test_leader_epochs_that_an_earlier_version_forgot_are_not_reported_as_damage() -> None:
+def test_leader_epochs_missing_from_files_of_an_earlier_version_are_not_reported_as_damage() -> None:
     files = written((0,) * 8)
     for number in (PER_SEGMENT - 1, PER_SEGMENT):
         flip(files, number, EPOCH_END, 0)

@@ -296,7 +296,7 @@ def test_topic_deleted_right_before_a_crash_is_dropped_from_the_log_checkpoint()
         assert not verify(files, ROOT).damaged
 
 
-def test_stop_while_partition_folders_are_missing_does_not_mark_a_crash_as_recovered() -> None:
+def test_shutdown_with_missing_partition_folders_does_not_mark_an_earlier_crash_as_recovered() -> None:
     with broker() as b:
         b.commit(batch_of(b"x"))
         files = b.stop()
@@ -321,7 +321,7 @@ def test_clean_stop_of_the_log_directory_waits_for_writes_in_flight() -> None:
         assert b.directory.was_clean and len(b.read_all()) == 2
 
 
-def test_log_directory_stop_that_cannot_save_everything_is_not_marked_clean() -> None:
+def test_shutdown_is_not_marked_clean_if_the_log_cannot_save_its_snapshots() -> None:
     with broker() as b:
         b.commit(batch_of(b"a", producer_id=1))
         b.files.faults.append(Fault("open", errno.ENOSPC, ".snapshot"))
@@ -374,7 +374,7 @@ def test_saved_recovery_point_matches_the_checkpoint_file() -> None:
         assert b.log.usable().saved_recovery_point == entry.recovery_point == 1
 
 
-async def test_stop_before_log_recovery_is_not_marked_clean() -> None:
+async def test_shutdown_before_log_recovery_is_not_marked_clean() -> None:
     """An offline tool, or a start that fails early, closes the directory without opening its partitions."""
     files, threads = CrashFiles(), LoopThreads(asyncio.get_running_loop())
 

@@ -181,7 +181,7 @@ def test_segment_roll_is_durable_only_after_the_directory_is_synced() -> None:
 @pytest.mark.parametrize(
     "changed", [{"segment_bytes": 100}, {"segment_ms": 1}, {"encryption_enabled": True}], ids=str
 )
-def test_changed_topic_settings_roll_a_segment_that_had_room(changed) -> None:
+def test_changed_topic_settings_can_roll_the_active_segment_before_it_is_full(changed) -> None:
     with broker(keys=StaticSegmentKeys()) as b:
         b.commit(*(batch_of(b"a") for _ in range(3)))
         b.clock.ms += 1

@@ -116,7 +116,7 @@ def test_restart_on_a_full_disk_uses_the_remaining_reserve_to_delete_records(b: 
         assert len(_segments(b)) == 1
 
 
-def test_another_full_disk_does_not_use_up_the_disk_reserve() -> None:
+def test_write_to_another_full_disk_does_not_release_the_data_disks_reserved_space() -> None:
     """A log of audit lines on a disk of its own, say."""
 
     class TwoDisks(CrashFiles):

@@ -59,7 +59,7 @@ def test_rewriting_a_segment_without_timestamps_does_not_delay_its_retention():
 
 
 @pytest.mark.parametrize("limit", [{"retention_ms": 1000}, {"retention_ms": -1, "retention_bytes": 400}])
-def test_retention_deletes_an_emptied_segment_only_together_with_the_next_one(limit):
+def test_retention_deletes_a_segment_emptied_by_compaction_only_together_with_the_next_one(limit):
     with broker(config=TopicConfig(**limit)) as b:
         write(b, NOW - 500, NOW - 500)
         rewrite(b, 0, 1)

@@ -31,7 +31,7 @@ def header_of(keys: StaticSegmentKeys, topic_id: UUID = TOPIC, partition: int = 
     return keys.create(topic_id, partition)[0]
 
 
-def test_rewrite_job_for_a_plain_segment_needs_no_key(files: CrashFiles) -> None:
+def test_segment_rewrite_needs_no_key_for_a_plaintext_segment(files: CrashFiles) -> None:
     plain = segment(files, b"\0" * 200)
     assert source_fields(files, None, TOPIC, 3, [plain]) == ((0, 5, "/d/s", 200, None, ()),)
     assert read_segment_header(files, segment(files, b""), TOPIC, 3) is None
@@ -45,7 +45,7 @@ def test_rewrite_job_for_an_encrypted_segment_carries_its_data_key(files: CrashF
     assert source_fields(files, keys, TOPIC, 3, [sealed]) == ((0, 5, "/d/s", 134, keys.export(header), ()),)
 
 
-def test_rewrite_target_gets_its_own_data_key() -> None:
+def test_each_rewritten_segment_gets_its_own_data_key() -> None:
     keys = StaticSegmentKeys()
     targets = [sealed_target(keys, TOPIC, 3, "/d/t") for _ in range(2)]
     assert targets[0][2] != targets[1][2]

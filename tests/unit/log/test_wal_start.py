@@ -112,7 +112,7 @@ def test_wal_damage_refuses_the_start_until_a_repair(harm, said: str) -> None:
     assert min(counts_after_start(files)) >= 1
 
 
-def test_bad_wal_frame_of_the_last_second_counts_as_torn_and_is_logged(caplog) -> None:
+def test_damaged_wal_frame_from_the_last_second_is_treated_as_a_torn_write_and_logged(caplog) -> None:
     files = crashed()
     damage_frames(files, -1)
     report = verify(files, ROOT)
@@ -293,7 +293,7 @@ def test_wal_replay_skips_the_frames_of_a_segment_deleted_by_retention(renamed_f
         assert b.read_all() == left
 
 
-def test_partition_newer_than_the_checkpoint_is_not_recreated_while_its_folder_is_missing() -> None:
+def test_new_partition_with_a_missing_folder_goes_offline_and_is_not_recreated() -> None:
     with broker() as b:
         b.commit(batch_of(b"acknowledged"))
         files = b.stop(clean=False)

@@ -238,7 +238,7 @@ async def test_flipped_bit_in_a_journal_that_was_just_sealed_is_refused_and_not_
     await assert_damage_in_the_last_record_is_refused(disk)
 
 
-async def test_journal_compaction_becomes_due_although_each_broker_run_adds_little(disk, monkeypatch) -> None:
+async def test_journal_becomes_due_for_compaction_after_many_short_broker_runs(disk, monkeypatch) -> None:
     monkeypatch.setattr(local_journal, "COMPACTION_BYTES_MIN", 1000)
     for number in range(30):
         await disk.reopen(crash=5)

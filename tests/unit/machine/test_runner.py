@@ -35,7 +35,7 @@ async def test_state_machine_reply_waits_until_its_events_are_committed(tasks: T
     assert runner.committed.values == ["a"]
 
 
-async def test_state_machine_reply_without_events_waits_for_the_commit_it_depends_on(tasks: Tasks) -> None:
+async def test_state_machine_read_waits_for_the_pending_commit_that_it_depends_on(tasks: Tasks) -> None:
     journal = MemoryJournal(manual=True)
     runner = await started(journal, tasks)
     write = runner.submit(("set", "a"))

@@ -51,7 +51,9 @@ def test_peer_frames_of_all_sizes_arrive_and_stay_valid_after_the_call(loop: str
         runner.run(run())
 
 
-async def test_peer_call_outlasts_its_timeout_if_the_caller_itself_was_stalled(nodes: Nodes) -> None:
+async def test_peer_call_does_not_time_out_because_the_calling_process_itself_was_paused(
+    nodes: Nodes,
+) -> None:
     one, two = nodes.start(1), nodes.start(2)
     await one.ask(2)
     held = held_calls(two)

@@ -59,7 +59,9 @@ async def test_peer_with_another_cluster_secret_is_refused(
     assert not one.links.refuses(2)
 
 
-async def test_peer_of_another_cluster_is_refused_but_a_new_node_may_greet(nodes: Nodes) -> None:
+async def test_peer_of_another_cluster_is_refused_but_a_node_that_wants_to_join_may_connect(
+    nodes: Nodes,
+) -> None:
     one, two = nodes.start(1), nodes.start(2)
     one.cluster_id = "theirs"
     with pytest.raises(Incompatible, match=r"node 1 belongs to another cluster \(theirs\)"):
@@ -149,7 +151,7 @@ async def test_peer_call_from_a_non_member_reaches_no_handler(nodes: Nodes, gree
     await two.reports("member")
 
 
-async def test_every_false_peer_login_proof_gets_the_same_answer(nodes: Nodes) -> None:
+async def test_every_invalid_peer_login_proof_gets_the_same_refusal(nodes: Nodes) -> None:
     two, own = nodes.start(2), credentials(1)
     first = await dial(nodes, two, own.client.context)
     first.send(recorded := await first.prove(two, own))

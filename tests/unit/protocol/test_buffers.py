@@ -24,7 +24,7 @@ def test_buffer_pool_does_not_hand_out_a_buffer_that_is_still_referenced() -> No
     assert pool.take(MEGABYTE) is first
 
 
-def test_searching_the_buffer_pool_changes_no_byte() -> None:
+def test_buffer_pool_leaves_the_content_of_a_reused_buffer_unchanged() -> None:
     pool = BufferPool()
     first = pool.take(SMALLEST)
     first[:] = bytes(range(256)) * (len(first) // 256)

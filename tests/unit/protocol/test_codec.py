@@ -238,7 +238,9 @@ def test_fetch_responses_carry_the_callers_buffers_without_copying(version: int)
 
 @pytest.mark.parametrize("version", [11, 12])
 @pytest.mark.parametrize("size", [126, 127, GATHERED_FROM_BYTES - 1, GATHERED_FROM_BYTES, 16_382, 16_383])
-def test_encoded_records_have_the_same_length_whether_copied_or_gathered(version: int, size: int) -> None:
+def test_fetch_response_encodes_the_same_whether_records_are_copied_or_sent_as_separate_buffers(
+    version: int, size: int
+) -> None:
     answer = small_fetch_answer(b"r" * size)
     buffers = codec.write_response_buffers(ApiKey.FETCH, version, answer, 1)
     assert (len(buffers) > 1) == (size >= GATHERED_FROM_BYTES)

@@ -56,7 +56,7 @@ def test_layout_computes_the_minimum_size_of_array_elements() -> None:
     assert compact.minimum_size(m.FetchRequest.FetchTopic) == 1 + 1 + 1
 
 
-def test_codec_uses_gathered_buffers_only_for_messages_with_records() -> None:
+def test_codec_uses_scatter_gather_buffers_only_for_messages_with_records() -> None:
     carrying = {
         cls.__name__
         for cls in [*m.REQUESTS.values(), *m.RESPONSES.values()]
@@ -65,7 +65,7 @@ def test_codec_uses_gathered_buffers_only_for_messages_with_records() -> None:
     assert carrying == {"ProduceRequest", "FetchResponse", "ShareFetchResponse"}
 
 
-def test_gathered_response_writes_the_fields_after_its_records() -> None:
+def test_scatter_gather_response_also_writes_the_fields_after_its_records() -> None:
     f = m.FetchResponse
     one, two = b"1" * GATHERED_FROM_BYTES, b"2" * GATHERED_FROM_BYTES
     topic = f.FetchableTopicResponse(

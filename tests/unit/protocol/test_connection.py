@@ -64,7 +64,7 @@ def test_received_frame_has_its_own_writable_bytes() -> None:
     assert bytes(frame.data) == b"First"
 
 
-def test_two_connections_may_share_the_scratch_buffer() -> None:
+def test_two_connections_sharing_a_scratch_buffer_do_not_mix_their_frames() -> None:
     scratch = bytearray(32)
     one, two = ProtocolCore(scratch=scratch), ProtocolCore(scratch=scratch)
     first, second = framed(b"a" * 50), framed(b"b" * 20)

@@ -83,7 +83,7 @@ def test_nested_structs_are_attributes_of_their_message() -> None:
 PRIMITIVES = {"i8", "i16", "i32", "i64", "string", "uuid"}
 
 
-def test_message_fields_declare_the_entities_that_authorisation_needs() -> None:
+def test_protocol_fields_declare_the_resource_names_that_authorization_needs() -> None:
     entities = {field.name: field.entity for field in m.ProduceRequest.__fields__}
     assert entities["transactional_id"] == "transactionalId"
     assert {f.name: f.entity for f in m.JoinGroupRequest.__fields__}["group_id"] == "groupId"

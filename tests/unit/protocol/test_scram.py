@@ -183,7 +183,9 @@ def test_scram_final_nonce_must_match_the_challenge() -> None:
 @pytest.mark.parametrize(
     ("prefix", "accepted"), [(CLIENT_NONCE, True), ("x", False), (CLIENT_NONCE * 2, False)]
 )
-def test_scram_final_nonce_may_repeat_the_client_nonce_in_front(prefix: str, accepted: bool) -> None:
+def test_scram_accepts_the_doubled_client_nonce_that_old_librdkafka_sends(
+    prefix: str, accepted: bool
+) -> None:
     """librdkafka before 2.6.1 (librdkafka#4895); the whole nonce of the challenge is still checked."""
     first = scram.parse_client_first(FIRST)
     challenge = scram.server_first(first, VERIFIER, SERVER_NONCE)

@@ -96,7 +96,7 @@ def test_batch_crc_does_not_cover_offset_and_leader_epoch() -> None:
     assert crc_matches(batch, 0, after)
 
 
-def test_log_append_time_is_inside_the_crc_and_gives_every_record_its_time() -> None:
+def test_log_append_time_updates_the_batch_crc_and_applies_to_every_record() -> None:
     buffer = bytearray(5) + sample()
     patch_log_append_time(memoryview(buffer), 123456, pos=5)
     header = parse_header(buffer, 5)

@@ -33,12 +33,12 @@ def test_batch_with_too_many_records_or_headers_to_renumber_is_refused_as_too_la
         assert refused.value.code is ErrorCode.MESSAGE_TOO_LARGE
 
 
-def test_batch_of_a_usual_size_with_wrong_offsets_is_corrected():
+def test_normal_sized_batch_with_wrong_record_offsets_is_renumbered():
     corrected = open_and_validate(many_records(10_000), RULES, None, 1 << 20)
     assert first_offset_with_timestamp(corrected, 0, 9_999)[0] == 9_999
 
 
-def test_event_loop_does_not_walk_the_headers_of_a_batch_that_has_many(monkeypatch):
+def test_batch_with_very_many_headers_is_not_parsed_on_the_event_loop(monkeypatch):
     monkeypatch.setattr("rivven.records.record_checks.check_headers", lambda *_: pytest.fail("walked"))
     monkeypatch.setattr("rivven.records.record.check_headers", lambda *_: pytest.fail("walked"))
     assert inline(many_headers(100_000, NONE, offset=5)) is None

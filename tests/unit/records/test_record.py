@@ -53,7 +53,7 @@ def test_encoded_record_has_kafkas_byte_layout() -> None:
     assert body.hex() == "20" + "00" + "06" + "02" + "026b" + "047676" + "04" + "02680278" + "026e01"
 
 
-def test_record_spans_distinguish_null_from_empty() -> None:
+def test_record_parser_distinguishes_null_from_empty_keys_and_values() -> None:
     body = body_of(Record(100, 1000, None, b""), Record(101, 1000, b"", None))
     first, second = spans(body, 2, 1, 1000)
     assert (first.key_start, first.value_end - first.value_start) == (-1, 0)
@@ -62,7 +62,7 @@ def test_record_spans_distinguish_null_from_empty() -> None:
     assert record_at(body, second, 100, 1000) == Record(101, 1000, b"", None, [])
 
 
-def test_record_spans_locate_every_record_and_header() -> None:
+def test_record_parser_locates_every_record_and_header_in_a_batch() -> None:
     records = [
         Record(
             100 + index, 1000 + 37 * index, b"k" * index, b"v" * (index * 50), [("h" * index, b"")] * index

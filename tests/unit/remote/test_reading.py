@@ -80,7 +80,7 @@ def test_remote_read_serves_every_offset_even_for_batches_larger_than_the_cache(
         assert not read(t, 0, 10, at_least_one=False).buffers
 
 
-def test_remote_cache_miss_returns_at_once_shares_its_download_and_wakes_the_reader():
+def test_remote_read_cache_miss_starts_one_shared_download_and_wakes_the_reader_when_done():
     with uploaded(*even()) as t:
         woken = []
         t.run(t.remote.footer(t.pieces()[0]))

@@ -173,7 +173,7 @@ def test_bucket_that_refuses_every_conditional_write_is_reported(t, monkeypatch)
     assert not t.faults
 
 
-def test_bucket_alert_expires_when_the_failed_action_is_not_repeated(t):
+def test_bucket_alert_clears_after_a_while_if_the_failed_operation_does_not_recur(t):
     t.bucket.down = True
     with pytest.raises(NoVerdict):
         t.run(t.store.delete(["any"]))
@@ -425,7 +425,7 @@ def test_bucket_objects_are_replaced_atomically_with_one_manifest_write(t):
     assert all(key.startswith(FOLDER) for key in t.bucket.objects.keys() - {"owner"})
 
 
-def test_only_a_few_of_many_partitions_call_the_bucket_at_once(t):
+def test_concurrent_bucket_calls_are_limited_across_partitions(t):
     logs = [t.broker.open(index) for index in range(1, 2 * CHANGES_MAX)]
     remotes = [RemoteLog(t.store, log, 0, lambda: 0, t.keys) for log in logs]
 

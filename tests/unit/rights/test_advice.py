@@ -109,7 +109,7 @@ def test_every_denied_operation_gets_advice_for_exactly_that_right(engines):
     names,
     st.booleans(),
 )
-def test_following_denial_advice_allows_only_what_was_tried(engines, prefix, who, asked, name, anywhere):
+def test_following_denial_advice_grants_only_the_denied_access(engines, prefix, who, asked, name, anywhere):
     check(engines, prefix + who, *asked, name, anywhere)
 
 

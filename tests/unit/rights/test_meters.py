@@ -49,7 +49,7 @@ def test_tenant_meters_count_request_time_in_percent_and_mutations_in_partitions
     assert acme.prod.answered(1.0) == 1000
 
 
-def test_quota_debt_from_requesting_billions_of_partitions_is_repaid_within_a_minute():
+def test_throttling_for_a_request_of_billions_of_partitions_ends_within_a_minute():
     acme = Acme({"controller_mutation_rate": 10})
     acme.prod.answered(0, mutations=2**31)
     acme.now = 61
@@ -84,7 +84,7 @@ def test_tenant_quota_counts_usage_on_all_nodes_and_namespaces_and_its_refusal_n
         (0.5, {"a": 0.5}, ("a",), False, {}),
     ],
 )
-def test_only_tenants_above_an_equal_share_of_a_busy_event_loop_are_throttled(
+def test_busy_event_loop_throttles_only_tenants_that_use_more_than_an_equal_part_of_it(
     busy, used, held, root, expected
 ):
     assert loop_parts(busy, used, held, root=root) == pytest.approx(expected)

@@ -84,7 +84,7 @@ def test_quota_of_another_user_does_not_apply() -> None:
     assert resolve({(("user", "v"),): {PRODUCE_BYTES: 1.0}}, PRODUCE_BYTES, "u", "c") is None
 
 
-def test_quota_delays_nothing_within_the_rate_and_debt_is_repaid_over_time() -> None:
+def test_quota_delays_nothing_within_the_rate_and_throttles_overuse_proportionally() -> None:
     limited = quotas({(("user", "u"),): {PRODUCE_BYTES: 100.0}})
     assert limited.use(PRODUCE_BYTES, "u", "c", 100, now=0) == 0
     assert limited.use(PRODUCE_BYTES, "u", "c", 50, now=0) == pytest.approx(0.5)

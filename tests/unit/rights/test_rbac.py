@@ -147,7 +147,7 @@ def test_role_changes_take_effect_at_once() -> None:
     assert not may(engine, *question)
 
 
-def test_rbac_notices_a_rebuilt_metadata_image_with_restarted_versions() -> None:
+def test_rbac_cache_is_invalidated_by_rebuilt_metadata_with_the_same_version_number() -> None:
     stores = [Store(), Store()]
     stores[0].bind("producer", "User:ann")
     stores[1].version = stores[0].version

@@ -137,7 +137,7 @@ def test_number_before_a_credit_card_leaves_no_part_of_the_card_unmasked():
     ("name", "regex", "value"),
     [("phone", r"\d{10}", "2025550199"), ("ssn", r"\d{9}", "219099999"), ("iban", r"DE[\d_]+", IBAN)],
 )
-def test_pii_checksum_check_accepts_the_spelling_of_a_custom_expression(name, regex, value):
+def test_pii_checksum_validation_accepts_separators_from_a_custom_regex(name, regex, value):
     value = value.replace(" ", "_").encode()
     assert Matcher([(name, regex, True)]).find(value) == [(0, len(value), 0)]
 

@@ -51,7 +51,7 @@ def test_error_in_a_data_rules_document_names_its_location(document, where):
     assert refused.value.where == f"rules.1.{where}"
 
 
-def test_displayed_data_rules_can_be_applied_again():
+def test_displayed_data_rules_parse_back_to_the_same_rules():
     documents = [
         rule("Validate", "a", ["*", "t*"], subjects=["s"]),
         rule(name="b", patterns=["email"], key="clear", **{"except": []}),

@@ -184,7 +184,7 @@ def test_data_rule_refusals_name_record_rule_and_field_but_no_value():
         rules.write(batch_of(good), work_max=10_000)
 
 
-def test_data_rules_without_a_subject_treat_values_as_json_and_keys_as_anything():
+def test_validate_rule_without_a_schema_requires_json_values_and_accepts_any_key():
     assert Rules(Validate()).refusal((b"\0\xff", b'"lone"')) is None
     assert Rules(Validate()).refusal(b"{").problem == "it is not JSON"
     keyed = Rules(Validate(), shapes={1: shape("AVRO", '"long"')}, subjects={"t-key": (1,)})

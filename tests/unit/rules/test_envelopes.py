@@ -16,7 +16,7 @@ def key_of(schema, payload):
 
 @pytest.mark.parametrize("order", [1, -1], ids=["schema first", "payload first"])
 @pytest.mark.parametrize("config", [MaskField(fields=("row",)), MaskField(except_=("id",))])
-def test_masking_a_connect_envelope_keeps_bytes_base64_and_the_schema_unchanged(config, order):
+def test_masking_a_kafka_connect_envelope_keeps_its_schema_and_valid_base64_bytes(config, order):
     row = struct(
         pay=DECIMAL,
         photos=of("array", items=of("bytes")),
@@ -73,7 +73,7 @@ def test_masking_json_or_patterns_inside_envelope_bytes_yields_valid_base64():
     )
 
 
-def test_every_value_of_a_connect_key_becomes_a_token_of_its_type():
+def test_masking_a_kafka_connect_key_turns_each_value_into_a_token_of_the_same_type():
     schema = struct(id=of("int16"), name=of("string"), raw=of("bytes"))
     keys = [key_of(schema, {"id": each, "name": "ada", "raw": "AQ=="}) for each in range(5)]
     assert all(key["schema"] == schema for key in keys)
@@ -94,7 +94,7 @@ def test_every_value_of_a_connect_key_becomes_a_token_of_its_type():
         (of("int32"), 5, "write"),
     ],
 )
-def test_connect_key_without_fields_becomes_one_token_in_an_envelope(schema, payload, when):
+def test_masking_a_kafka_connect_key_without_fields_gives_one_token_in_an_envelope(schema, payload, when):
     config, key = MaskField(when, ("other",)), envelope(schema, payload)
     record = Rules(config).stored((key, None)) if when == "write" else Rules(config).seen((key, None))
     assert json.loads(record.key) == {"schema": of("string", optional=False), "payload": token(key).decode()}
@@ -107,5 +107,5 @@ def test_json_key_without_an_envelope_stays_json_when_masked_on_read(key):
 
 
 @pytest.mark.parametrize("key", [b"ada", b"7", b"{ada}", b'"a" b', b"[", b""])
-def test_token_of_a_non_json_key_has_no_quotes(key):
+def test_masking_a_non_json_key_gives_an_unquoted_token(key):
     assert Rules(MaskField(fields=("other",))).seen((key, None)).key == token(key)

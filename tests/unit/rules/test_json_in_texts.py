@@ -49,7 +49,7 @@ def test_mask_reaches_a_field_of_json_inside_a_string_and_changes_no_other_byte(
 
 
 @pytest.mark.parametrize("form", FORMATS)
-def test_masks_keep_ordinary_strings_and_withhold_broken_embedded_json_with_the_field(form):
+def test_masking_withholds_broken_embedded_json_that_names_a_masked_field_but_keeps_other_strings(form):
     for text in ("[INFO] card accepted", "{card}", "[", '{"id":', '["card"]', "[" * 100, '"card": so', ""):
         shapes, value = carried(form, text)
         assert Rules(CARDS, shapes=shapes).masked(value) == value
@@ -70,7 +70,7 @@ def test_embedded_json_is_masked_although_its_bracket_or_leading_blanks_are_esca
     assert json.loads(masked) == {"body": '\n {"card":0}'}
 
 
-def test_mask_pointers_lead_into_embedded_json_but_exceptions_do_not():
+def test_mask_pointers_reach_into_embedded_json_but_except_entries_do_not():
     value = nested('{"a":{"card":1},"card":2}', 1).encode()
 
     def body(**config):

@@ -31,7 +31,7 @@ def avro_key(kind):
     return schema, key_rules(shape("AVRO", json.dumps(schema)))
 
 
-def test_key_tokens_of_numbers_are_a_permutation_that_fits_every_type():
+def test_tokenising_numeric_keys_is_a_permutation_that_stays_within_each_integer_type():
     small = [TOKENS.of_number(each, 8) for each in range(-128, 128)]
     assert sorted(small) == list(range(-128, 128)) != small
     for least, beyond in ((0, 31), (2**31, 32), (2**32, 53), (2**53, 63), (2**63, 64)):
@@ -43,7 +43,7 @@ def test_key_tokens_of_numbers_are_a_permutation_that_fits_every_type():
     assert len({each.of_number(7, 64) for each in (TOKENS, *others)}) == 3
 
 
-def test_key_token_of_a_number_never_changes():
+def test_tokens_of_numeric_keys_match_their_golden_values():
     assert [TOKENS.of_number(each, 64) for each in (7, -7, 2**40)] == [
         1929115043,
         -231770788,
@@ -94,7 +94,7 @@ def test_protobuf_keys_get_the_same_tokens_as_other_formats(kind):
         assert message.FromString(key[1:]) == message(id=expected, ids=[expected, TOKENS.of_number(0, 64)])
 
 
-def test_masking_withholds_a_protobuf_key_that_would_lose_a_part():
+def test_masking_withholds_a_record_whose_protobuf_key_cannot_be_fully_tokenised():
     rules = key_rules(shape("PROTOBUF", 'syntax = "proto3"; message K { bool id = 1; bytes b = 2; }'))
     assert seen(rules, b"\0\x12\1a") == b"\0\x12\1a"
     assert seen(rules, b"\0\x08\1") is None and seen(rules, b"\0\x18\1") is None

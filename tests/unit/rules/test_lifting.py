@@ -83,13 +83,13 @@ NO_WEAKER = [
 
 
 @pytest.mark.parametrize(("old", "new", "said"), WEAKER)
-def test_rule_change_that_masks_less_is_reported_with_what_it_reveals(old, new, said):
+def test_data_rule_change_that_masks_less_is_reported_with_what_it_reveals(old, new, said):
     [found] = lifted(old, new)
     assert found.rule == "cards" and said in found.shows
 
 
 @pytest.mark.parametrize(("old", "new"), NO_WEAKER)
-def test_rule_change_that_masks_as_much_does_not_count_as_lifting_a_mask(old, new):
+def test_data_rule_change_that_masks_at_least_as_much_is_not_reported_as_unmasking(old, new):
     assert lifted(old, new, mask("another")) == []
 
 

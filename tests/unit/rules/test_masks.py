@@ -66,7 +66,7 @@ def test_masking_a_container_masks_all_its_values_and_keeps_their_types():
     assert masked(value, config) == {"a": {"t": "****", "n": [0, None, False], "card": "7890"}, "b": 7}
 
 
-def test_field_selected_by_a_mask_wins_over_an_exception():
+def test_field_listed_in_a_mask_stays_masked_even_inside_an_excepted_object():
     config = MaskField(fields=("ssn",), except_=("who", "/list/0"))
     value = {"who": {"ssn": "1", "id": 2}, "rest": 3, "list": [4, 5]}
     assert masked(value, config) == {"who": {"ssn": "****", "id": 2}, "rest": 0, "list": [0, 0]}
@@ -127,6 +127,6 @@ def test_masking_bounds_nesting_depth_and_output_growth():
     assert rules.masked(b'{"a":""}')
 
 
-def test_masking_does_not_reveal_field_names_that_look_like_data():
+def test_masking_diagnostics_hide_field_names_that_look_like_personal_data():
     assert [shown_name(name) for name in (b"line2", b"x-user_id")] == ["line2", "x-user_id"]
     assert {shown_name(name) for name in (b"a@b.c", b"c4111", b"Jane Doe", b"a" * 65, b"\xff")} == {"*"}

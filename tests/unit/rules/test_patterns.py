@@ -70,13 +70,13 @@ def test_card_pattern_matches_between_other_numbers_but_not_a_timestamp(matcher)
     assert found(", ".join(map(str, times)), matcher) == []
 
 
-def test_check_of_a_pii_pattern_can_be_turned_off():
+def test_checksum_validation_of_a_pii_pattern_can_be_turned_off():
     assert found("1234-5678-9012-3456", Matcher([("credit_card", SIXTEEN, True)])) == []
     assert found("1234-5678-9012-3456", Matcher([("credit_card", SIXTEEN, False)])) != []
 
 
 @pytest.mark.parametrize("regex", [r"^K\d+$", r"\bK\d+\b", r"\AK[^]$^]+\z", r"(?i)^\Qk\E\p{^L}[[:digit:]^]$"])
-def test_raw_byte_prefilter_passes_matches_whatever_anchors_a_pattern_has(regex):
+def test_pii_prefilter_on_raw_bytes_keeps_matches_of_anchored_patterns(regex):
     matcher = Matcher([("own", regex, True)])
     assert found("K12", matcher) == ["K12"]
     assert found("xK12x", matcher) == []
@@ -91,13 +91,13 @@ def test_invalid_pii_pattern_is_refused(regex, why):
         Matcher([("own", regex, True)])
 
 
-def test_very_many_pattern_matches_end_in_one_that_covers_the_rest_of_the_text():
+def test_pii_matcher_at_its_match_limit_treats_the_rest_of_the_text_as_one_match():
     spans = Matcher([("own", "a*b|a", True)]).find(b"a" * 5_000)
     assert len(spans) == MATCHES_MAX and spans[-1][1] == 5_000
     assert Matcher([("own", "(a+)+b", True)]).find(b"a" * 100_000) == []
 
 
-def test_long_text_of_false_pattern_matches_is_handed_to_a_worker():
+def test_pii_scan_of_a_text_with_many_near_matches_moves_to_a_worker_process():
     rule = DataRule("pii", (), DetectPii((TextPattern("iban"),)))
     engine = RuleEngine(RulePlan("orders", (rule,)))
     clean, alarming = (build_batch([Record(0, 0, None, word * 2_000, [])]) for word in (b"abcd ", b"GB12 "))

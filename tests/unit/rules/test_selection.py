@@ -68,7 +68,7 @@ def test_dotted_mask_path_begins_at_any_depth_and_also_matches_a_name_with_a_dot
     assert seen(value, MaskField(fields=("$.a.b",)))["in"] == value["in"]
 
 
-def test_dotted_name_in_a_masks_except_list_exempts_no_nested_field():
+def test_dotted_name_in_the_except_list_of_a_mask_leaves_the_nested_field_masked():
     assert seen({"a.b": "x", "a": {"b": "x"}}, MaskField(except_=("a.b",))) == {
         "a.b": "x",
         "a": {"b": "****"},
@@ -117,7 +117,7 @@ def test_partial_mask_format_for_a_schema_tag_does_not_weaken_the_mask_of_a_name
     assert json.loads(masked[5:]) == {"pan": "****", "iban": "1234"}
 
 
-def test_tag_paths_match_as_their_regular_expressions_do():
+def test_schema_tag_paths_with_wildcards_match_like_the_equivalent_regex():
     rng, meanings = random.Random(0), {"**": ".*", "*": "[^.]*", "?": "[^.]", ".": r"\."}
     for _ in range(2_000):
         path, name = ("".join(rng.choices(letters, k=rng.randint(1, 5))) for letters in ("ab.**?", "ab."))

@@ -74,7 +74,7 @@ def test_mask_tag_whose_path_names_no_field_is_reported(kind):
     assert misses(MaskField(tags=("meta",)), kind, metadata=metadata) == [("tag", "meta", "meta")]
 
 
-def test_mask_entry_is_matched_against_sampled_records_where_no_schema_declares_it():
+def test_mask_field_not_declared_by_any_schema_is_looked_up_in_sampled_records():
     samples = [(-1, b"\xff"), (-1, b"7"), (-1, b'{"a.b": 1, "user": [{"e_mail": null}]}')]
     config = MaskField(fields=("a.b", "user.e_mail", "email"))
     assert misses(config, samples=samples) == [("field", "email", "e_mail")]
@@ -101,7 +101,7 @@ def test_mask_pattern_overruled_by_another_mask_is_reported():
     assert verdict(MaskField(fields=("cards",), mask_patterns=patterns), "AVRO").overruled
 
 
-def test_mask_entry_counts_as_matched_by_a_name_inside_embedded_json():
+def test_mask_field_found_inside_embedded_json_is_not_reported_as_unmatched():
     samples = [(-1, json.dumps({"payload": json.dumps({"card": {"pan": "x"}})}).encode())]
     config = MaskField(fields=("pan", "card.pan", "/payload/card", "pam"))
     assert misses(config, samples=samples) == [("field", "pam", "pan")]

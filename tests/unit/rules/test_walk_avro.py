@@ -114,7 +114,7 @@ def test_avro_tag_does_not_reach_a_field_of_the_same_name_in_another_record():
     assert shown == {"name": "****", "shop": {"name": "y"}}
 
 
-def test_avro_blocks_lose_their_sizes_only_when_something_is_masked():
+def test_avro_masking_rewrites_sized_array_blocks_only_when_something_is_masked():
     schema, payload = record(field("a", array("string"))), b"\x01\x04\x02x" + b"\x02\x02y" + b"\0"
     assert walk(walker(schema, fields=("a",)), payload) == b"\x02\x08****" * 2 + b"\0"
     assert walk(walker(schema, fields=("b",)), payload) is None

@@ -120,7 +120,7 @@ def test_wider_json_schema_reads_a_narrower_one_but_not_the_reverse(narrow, wide
     assert rule in rules(wide, narrow)
 
 
-def test_list_of_types_narrows_a_json_schema_without_a_type():
+def test_adding_a_type_list_to_an_untyped_json_schema_is_reported_as_narrowing():
     assert "TYPE_NARROWED" in rules({"minimum": 1}, {"minimum": 1, "type": ["number", "null"]})
 
 
@@ -143,7 +143,7 @@ def test_json_schema_property_with_a_default_may_become_required():
     assert rules(closed(), closed(["a"], a=TEXT)) == ["REQUIRED_PROPERTY_ADDED_TO_UNOPEN_CONTENT_MODEL"]
 
 
-def test_incompatible_optional_json_property_is_named_with_the_policy_that_allows_it():
+def test_json_schema_incompatibility_for_an_added_property_names_the_policy_that_allows_it():
     old, new = opened(inner=opened()), opened(inner=opened(note=TEXT))
     (message,) = incompatibilities(source(new), source(old), False)
     assert "#/properties/inner/properties/note" in message

@@ -89,7 +89,7 @@ def test_json_schema_patterns_follow_ecma_262(pattern, good, bad):
         refusal(schema, json.dumps(refused).encode())
 
 
-def test_json_schema_pointer_may_lead_through_a_pattern():
+def test_json_schema_ref_resolves_through_a_pattern_properties_key():
     schema = {"patternProperties": {r"\d": {"type": "null"}}, "items": {"$ref": r"#/patternProperties/\d"}}
     assert refusal(source(schema), b"[1]")[0] == "/0"
 

@@ -102,7 +102,7 @@ def test_sample_value_of_a_json_schema_is_valid_and_shows_its_fields(schema):
     assert list(value) == ["it"]
 
 
-def test_sample_value_uses_optional_members_and_the_schemas_examples():
+def test_generated_json_sample_uses_optional_properties_and_the_schemas_examples():
     members = {"city": {"examples": ["Oslo"]}, "next": {"$ref": "#"}, "note": {"type": ["null", "string"]}}
     assert sample("JSON", {"properties": members})[0] == {"city": "Oslo", "note": "note"}
 

@@ -81,7 +81,7 @@ async def test_produce_requests_overlap_on_a_connection_while_other_requests_run
 
 
 @pytest.mark.parametrize("first", [True, False])
-async def test_only_the_first_response_of_an_event_loop_turn_is_sent_at_once(
+async def test_first_response_of_an_event_loop_turn_is_sent_at_once_and_later_ones_are_batched(
     wired: Wired, first: bool
 ) -> None:
     waited = []
@@ -305,7 +305,7 @@ async def test_socket_read_that_would_block_keeps_no_buffer_alive() -> None:
     await wired.end()
 
 
-async def test_ended_session_gets_responses_only_to_requests_already_begun(
+async def test_terminated_session_gets_responses_only_to_requests_already_begun(
     wired: Wired, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(connection, "ENDED_SECONDS_MAX", 600)  # That deadline has a test of its own.
@@ -319,14 +319,14 @@ async def test_ended_session_gets_responses_only_to_requests_already_begun(
     assert len(wired.produced) == 1
 
 
-async def test_an_ended_session_that_is_idle_closes_at_once(wired: Wired) -> None:
+async def test_terminated_session_closes_its_idle_connection_at_once(wired: Wired) -> None:
     await wired.send(metadata(1))
     assert await wired.answers(1) == [1]
     wired.session.end("the user is gone")
     assert wired.is_closed
 
 
-async def test_ended_session_waits_only_briefly_for_pending_responses(
+async def test_terminated_session_waits_only_briefly_for_pending_responses(
     wired: Wired, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(connection, "ENDED_SECONDS_MAX", 0.01)
@@ -341,7 +341,7 @@ async def parked(_context: RequestContext, _request: Any) -> Any:
     await asyncio.Event().wait()
 
 
-async def test_ended_session_drops_its_parked_requests_and_closes(
+async def test_terminated_session_drops_its_long_polls_and_closes(
     wired: Wired, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(connection, "_PARKED", frozenset({ApiKey.METADATA}))

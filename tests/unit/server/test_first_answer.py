@@ -17,7 +17,7 @@ async def test_failed_send_does_not_block_the_other_responses_of_the_loop_turn()
     assert errors == [ZeroDivisionError] and not first.taken
 
 
-async def test_deferred_sends_do_not_run_in_the_context_of_the_first_request() -> None:
+async def test_batched_response_sends_do_not_inherit_the_context_of_the_first_request() -> None:
     first, seen = FirstAnswer(), []
     token = CURRENT.set(object())
     first.later(asyncio.get_running_loop(), lambda: seen.append(CURRENT.get()))

@@ -35,7 +35,7 @@ def test_large_frame_holds_its_reserved_memory_until_it_is_answered() -> None:
     assert world.requests.used_bytes == 0
 
 
-def test_large_frame_waits_in_line_for_memory() -> None:
+def test_large_request_frame_waits_until_the_memory_budget_has_room() -> None:
     world = World()
     others: list[object] = []
     world.requests.take_whole(MIB, others.append)
@@ -49,7 +49,7 @@ def test_large_frame_waits_in_line_for_memory() -> None:
     assert world.requests.used_bytes == 0
 
 
-def test_frame_that_leaves_the_memory_queue_reserves_nothing() -> None:
+def test_request_frame_cancelled_while_waiting_for_memory_reserves_nothing() -> None:
     world = World()
     others: list[object] = []
     world.strangers.take_whole(MIB, others.append)

@@ -5,7 +5,7 @@ import asyncio
 from rivven.server.mute import MuteTimer
 
 
-async def test_connection_mute_lasts_for_the_longest_duration_asked_and_ends_once() -> None:
+async def test_connection_throttling_lasts_for_the_longest_requested_duration_and_ends_once() -> None:
     loop = asyncio.get_running_loop()
     ended: list[float] = []
     over = asyncio.Event()

@@ -45,7 +45,7 @@ def is_open(path, *bits):
         (0o755, 0o644, True),
     ],
 )
-def test_group_permissions_on_a_key_file_are_accepted_only_as_fs_group_sets_them(
+def test_group_readable_key_file_is_accepted_only_with_the_modes_that_kubernetes_fs_group_sets(
     tmp_path, directory, mode, expected
 ):
     assert is_open(key_in(tmp_path / "keys", directory, mode)) is expected

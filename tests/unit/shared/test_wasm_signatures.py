@@ -78,7 +78,7 @@ def test_wasm_module_with_an_invalid_name_is_refused_even_from_a_trusted_vendor(
         s.verify_vendor(parts, [s.public_of(VENDOR)])
 
 
-def test_signed_statement_of_one_domain_is_invalid_in_another():
+def test_signed_wasm_deployment_cannot_be_used_as_a_key_rotation_statement():
     pinned = [s.public_of(CLUSTER)]
     statement = s.sign_statement(CLUSTER, "deployment", {"key": s.public_of(STRANGER).hex()})
     assert s.verify_statement(statement, "deployment", pinned)

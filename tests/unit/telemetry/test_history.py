@@ -9,7 +9,7 @@ def charts(history, now_ms, key=NODE, **figures):
     return history.charts(key, first_step(now_ms), now_ms, figures)
 
 
-def test_metric_history_has_a_rate_for_the_first_seconds_and_none_before_them():
+def test_metric_history_shows_a_rate_for_the_first_interval_and_no_data_before_the_start():
     found = charts(History(START + 5_000), START + 15_000, requests=50, storage=7)
     assert found["requests"] == [None] * (STEPS - 1) + [5] and found["storage"][-2:] == [None, 7]
 

@@ -310,7 +310,7 @@ def test_two_brokers_in_one_process_share_no_metrics() -> None:
     assert values(second, "rivven_received_bytes_total") == {(): 0}
 
 
-def test_most_idle_data_rule_metric_series_is_evicted_to_make_room() -> None:
+def test_least_recently_used_data_rule_metric_series_is_evicted_at_the_limit() -> None:
     metrics = Metrics()
     metrics.rule_matched(OTHER_RULES, 1, 1)
     for number in range(RULE_SERIES_MAX + 1):

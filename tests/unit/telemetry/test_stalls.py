@@ -67,7 +67,7 @@ async def test_stall_monitor_keeps_no_reference_to_a_stalled_functions_objects()
     assert "hold_the_loop" in causes, "the control: it was looked at"
 
 
-async def test_event_loop_stall_without_work_blames_no_function() -> None:
+async def test_stall_monitor_blames_no_function_when_the_event_loop_thread_was_not_scheduled() -> None:
     """A thread that is not scheduled stands somewhere too; naming the place would accuse the innocent."""
     stalls = LoopStalls(Histogram(STALL_BUCKETS))
     stalls.start()

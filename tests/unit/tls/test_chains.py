@@ -34,7 +34,7 @@ def test_chain_check_reports_certificates_that_are_expired_or_not_yet_valid() ->
     assert "certificate 1 ended at" in (chain_problem(leaf.ders, now_ms(6 * DAY_S)) or "")
 
 
-def test_chain_check_reports_a_certificate_that_issued_none_of_the_others() -> None:
+def test_certificate_chain_check_reports_a_certificate_that_is_not_part_of_the_chain() -> None:
     root = Authority()
     middle = Authority("middle", root)
     lower = Authority("lower", middle)

@@ -64,7 +64,7 @@ def test_complete_crl_may_have_a_distribution_point() -> None:
         check_signatures([crl], [authority.certificate])
 
 
-def test_crl_for_cas_only_needs_a_crl_for_users_beside_it() -> None:
+def test_crl_limited_to_ca_certificates_is_refused_without_one_for_end_entities() -> None:
     authority = Authority()
     users, authorities = (
         authority.crl(extensions=[point(**{f"only_contains_{kind}_certs": True})]) for kind in ("user", "ca")

@@ -70,7 +70,7 @@ def test_encrypted_key_selects_the_rustls_engine(start, tmp_path, form):
 
 @WITH_RUSTLS
 @pytest.mark.parametrize("place", ["", ".certificates[0]", ".sni.kafka.example"])
-def test_one_key_that_rustls_lacks_selects_the_ssl_engine_for_the_section(start, tmp_path, place):
+def test_one_key_type_unsupported_by_rustls_makes_the_listener_use_python_ssl(start, tmp_path, place):
     odd = pair(tmp_path, ed448.Ed448PrivateKey.generate(), "odd")
     usual = pair(tmp_path, ed25519.Ed25519PrivateKey.generate())
     further = {"sni": {"kafka.example": odd}} if "sni" in place else {"certificates": [odd]}
@@ -81,7 +81,9 @@ def test_one_key_that_rustls_lacks_selects_the_ssl_engine_for_the_section(start,
 
 @pytest.mark.parametrize("asked", ["optional", "required"])
 @pytest.mark.parametrize(("setting", "level"), [("auto", "INFO"), ("rustls", "WARNING")])
-def test_client_certificates_select_the_ssl_engine(start, tmp_path, asked, setting, level):
+def test_listener_with_client_certificates_uses_python_ssl_instead_of_rustls(
+    start, tmp_path, asked, setting, level
+):
     (tmp_path / "ca.crt").write_bytes(ROOT.pem)
     found = start(pair(tmp_path) | {"ca_path": tmp_path / "ca.crt", "client_auth": asked}, setting)
     assert found[:2] == ("ssl", level)
@@ -113,7 +115,7 @@ def test_tls_engine_setting_can_force_ssl(start, tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rule", ["Ciphersuites = TLS_AES_256_GCM_SHA384", "MaxProtocol = TLSv1.2"])
-def test_system_policy_that_forbids_a_cipher_suite_keeps_the_ssl_engine(tmp_path, rule):
+def test_system_policy_that_forbids_a_cipher_suite_disables_rustls(tmp_path, rule):
     """OpenSSL reads its configuration once in a process."""
     policy = tmp_path / "openssl.cnf"
     policy.write_text(f"openssl_conf = a\n[a]\nssl_conf = b\n[b]\nsystem_default = c\n[c]\n{rule}\n")

@@ -119,7 +119,7 @@ async def test_briefly_half_written_certificate_pair_raises_no_alarm(
     assert world.metric("rivven_tls_reloads_total")[("server.tls", "failure")] == 0
 
 
-async def test_client_trust_is_rechecked_after_cas_or_crls_change(world: World) -> None:
+async def test_client_certificates_are_rechecked_after_the_ca_or_crl_files_change(world: World) -> None:
     world.section("mtls")
     alice = world.clients.issue("alice")
     (world.directory / "crl.pem").write_bytes(world.clients.crl(alice))

@@ -107,7 +107,7 @@ def test_generated_certificates_of_every_key_type_pass_a_strict_verifier(kind: s
     assert facts[0].authority_key_id == facts[1].subject_key_id == pki.key_id(signer.key)
 
 
-def test_key_kinds_and_profiles_of_the_command_match_the_pki_module() -> None:
+def test_tls_command_offers_the_same_key_types_and_profiles_as_the_pki_module() -> None:
     assert KEY_KINDS == pki.KEY_KINDS
     assert set(PROFILES) == set(pki.PROFILES)
     assert all(hasattr(x509.ReasonFlags, name) for name in REASONS.values())

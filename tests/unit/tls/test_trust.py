@@ -137,7 +137,9 @@ class TestAuthorities:
         leaf = Authority("middle", root, extensions=[extension]).issue()
         assert reason(trust(root), leaf) == (problem and f"CN=middle {problem}")
 
-    def test_recheck_takes_no_new_path_with_name_constraints_that_openssl_has_not_verified(self) -> None:
+    def test_client_recheck_refuses_a_new_chain_with_name_constraints_that_openssl_has_not_verified(
+        self,
+    ) -> None:
         old, new = Authority("old"), Authority("new")
         key = Authority("middle").key
         narrow = x509.NameConstraints([x509.DNSName("example.com")], excluded_subtrees=None)

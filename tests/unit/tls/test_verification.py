@@ -161,7 +161,9 @@ def test_tls_verify_reports_a_mismatched_or_damaged_key(shop: Workshop) -> None:
     only(judged(config(whole)), PROBLEM, "server.tls.key_path", "damaged private key")
 
 
-def test_tls_verify_reports_a_chain_certificate_that_issued_nothing(shop: Workshop, tmp_path: Path) -> None:
+def test_tls_verify_reports_an_unrelated_certificate_in_the_chain_file(
+    shop: Workshop, tmp_path: Path
+) -> None:
     tls, stranger = shop.pair("127.0.0.1"), Workshop(tmp_path, "Stranger")
     path = Path(tls["cert_path"])
     path.write_bytes(path.read_bytes() + stranger.ca.read_bytes())

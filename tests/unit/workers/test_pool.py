@@ -361,7 +361,7 @@ def test_worker_pool_refuses_values_that_cannot_be_serialised() -> None:
         frame(object())
 
 
-async def test_worker_job_is_copied_only_when_taken_and_never_after_its_caller_cancelled() -> None:
+async def test_worker_pool_copies_job_arguments_only_at_dispatch_and_never_after_cancellation() -> None:
     pool = WorkerPool()
     try:
         first = asyncio.create_task(pool.run("max_timestamp_offset", bytes(KEYED)))

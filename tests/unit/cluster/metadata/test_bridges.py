@@ -123,7 +123,7 @@ def test_mirror_replaces_an_unsupported_source_setting_by_the_nearest_value(mach
 
 
 @pytest.mark.parametrize("name", ["cleanup.policy", "retention.ms"])
-def test_mirror_never_guesses_a_source_setting_that_decides_about_deletion(machine, name):
+def test_bridge_reports_an_unknown_source_retention_or_cleanup_setting_instead_of_guessing(machine, name):
     run(machine, CreateBridge(WEST))
     assert name in follow(machine, orders=SourceTopic(THEIRS, 1, {name: "sometimes"})).problems["orders"]
 
@@ -172,7 +172,9 @@ def test_bridge_gap_and_checkpoint_commands_are_refused_below_their_cluster_leve
             run(machine, command)
 
 
-def test_bridge_promotion_can_be_repeated_and_only_its_last_step_ends_the_mirrors(machine, mirrored):
+def test_bridge_promotion_is_idempotent_and_mirrors_become_ordinary_topics_only_at_its_last_step(
+    machine, mirrored
+):
     step = move(machine, "promoting").step
     assert move(machine, "promoting").step == step
     with pytest.raises(RivvenError, match="is promoting"):

@@ -81,13 +81,13 @@ def test_tenant_erasure_may_finish_before_the_deletion_of_its_namespace(machine)
     assert not machine.image.of(Endings).by_number
 
 
-def test_tenant_deletion_does_not_count_as_an_erasure(machine):
+def test_plain_tenant_deletion_cannot_be_turned_into_a_cryptographic_erasure(machine):
     assert "no key" in refusal(machine, BeginEnding("zeta", 4, "", "5a" * 16), ErrorCode.POLICY_VIOLATION)
     run(machine, BeginEnding("acme", ACME))
     assert "being deleted" in refusal(machine, ERASE, ErrorCode.POLICY_VIOLATION)
 
 
-def test_tenants_topics_keep_its_kek_and_no_other_topic_gets_it(machine):
+def test_tenant_kek_is_used_by_all_its_topics_and_refused_for_any_other_topic(machine):
     run(machine, AlterTopicConfigs("@acme/prod.3/orders", (), replace=True))
     assert machine.image.topics["@acme/prod.3/orders"].configs == KEYED
     for name, operation in ("encryption.enabled", 0), ("encryption.key", 1):

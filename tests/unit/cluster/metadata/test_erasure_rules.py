@@ -67,7 +67,7 @@ def test_one_requester_cannot_use_up_all_erasure_orders(monkeypatch):
     desk.order("0-other", "User:b")
 
 
-def test_ended_erasure_orders_are_evicted_from_the_tenant_that_has_most(monkeypatch):
+def test_finished_erasure_orders_are_evicted_first_from_the_tenant_that_has_most(monkeypatch):
     monkeypatch.setattr(erasure_rules, "ENDED_RECORDS", 3_500)
     desk = OrderDesk()
     for key, prefix in (("0-a", ""), *((f"7-{n}", "@acme/prod.7/") for n in range(4))):
@@ -98,7 +98,7 @@ def test_erasure_orders_are_refused_for_internal_topics_and_older_clusters():
         desk.do(AlterTopicConfigs("t", (ConfigChange("retention.ms", ConfigOperation.SET, "5"),)))
 
 
-def test_changed_policy_fails_an_erasure_order_before_it_starts():
+def test_erasure_order_fails_if_the_topics_cleanup_policy_changed_before_it_starts():
     (desk := OrderDesk()).order("0-a")
     desk.do(AlterTopicConfigs("t", (ConfigChange("cleanup.policy", ConfigOperation.SET, "compact"),)))
     desk.do(StartErasure("0-a"))

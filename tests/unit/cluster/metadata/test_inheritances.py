@@ -35,7 +35,7 @@ CARDS = DataRule("cards", ("orders",), MaskField(fields=("card",)))
 REALM, STORED = "acme/default", "@acme/default.2/orders"
 
 
-def test_bytes_that_all_mirrors_together_inherit_from_their_sources_are_bounded(machine, monkeypatch):
+def test_total_size_of_rules_and_schemas_that_mirrors_inherit_is_bounded(machine, monkeypatch):
     monkeypatch.setattr(inherited, "INHERITED_BYTES_MAX", 150)
     run(machine, CreateBridge(WEST))
     follow(machine, orders=SourceTopic(THEIRS, 1), orders2=SourceTopic(UUID(int=3), 1))

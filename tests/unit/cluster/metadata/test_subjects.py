@@ -76,7 +76,7 @@ def test_schema_histories_survive_forwarding_and_snapshots_and_reuse_no_id(machi
     assert vars(restored(machine).image.of(Subjects)) | {"version": 0} == vars(subjects) | {"version": 0}
 
 
-def test_tenant_gets_only_its_share_of_the_schema_registry_and_frees_it_when_deleted(machine, monkeypatch):
+def test_tenant_has_a_bounded_part_of_the_schema_registry_which_its_deletion_frees(machine, monkeypatch):
     monkeypatch.setattr(realms, "REGISTRY_BYTES_MAX", 100_000)
     tenant, root = run(machine, CreateTenant(Tenant("acme"))), machine.image.of(Subjects)
     inside = machine.image.realms.images["acme/default"].of(Subjects)

@@ -46,7 +46,7 @@ def test_moves_of_a_drain_use_the_drains_throttle_rate(cluster):
     assert cluster.node(2).throttle == 0
 
 
-def test_older_nodes_never_see_a_replication_throttle():
+def test_replication_throttles_are_refused_until_all_nodes_support_them():
     cluster = Controller()
     rate = ConfigChange("leader.replication.throttled.rate", 0, "1")
     for command in (DrainNode(1, throttle=1), Reassign((), throttle=1), AlterBrokerConfigs("1", (rate,))):

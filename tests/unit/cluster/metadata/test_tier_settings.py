@@ -66,7 +66,7 @@ def test_local_retention_counts_only_in_a_tiered_topic():
 
 
 @pytest.mark.parametrize("value", ["false", None])
-def test_turning_tiered_storage_off_needs_the_consent_to_delete(cluster, value):
+def test_disabling_tiered_storage_needs_remote_log_delete_on_disable(cluster, value):
     partition = cluster.partition(1, **ON)
     with pytest.raises(InvalidConfig, match=r"remote\.log\.delete\.on\.disable=true"):
         alter(cluster, partition, remote_storage_enable=value)

@@ -18,7 +18,7 @@ def test_backup_age_is_that_of_the_oldest_record_awaiting_upload():
     assert look(backlog, 600, end=9, uploaded=9) == 600
 
 
-def test_records_from_before_a_restart_inherit_the_previous_backup_age():
+def test_records_not_uploaded_before_a_restart_keep_the_previous_backup_age():
     assert look(UploadBacklog(), 100, end=5, uploaded=0) == 7
 
 
@@ -29,7 +29,7 @@ def test_backup_age_counts_a_replicas_records_only_once_it_is_in_sync_but_from_t
     assert look(backlog, 300, end=5, uploaded=0) == 100
 
 
-def test_backup_age_over_a_long_outage_uses_few_entries_and_never_looks_younger():
+def test_backup_age_tracking_stays_bounded_in_a_long_outage_and_never_understates_the_age():
     backlog = UploadBacklog()
     for number in range(3 * STEPS_MAX):
         look(backlog, 100 + number, end=number, uploaded=0)

@@ -53,9 +53,7 @@ async def served(pki: Pki) -> AsyncIterator[Served]:
 
 
 @pytest.mark.slow
-async def test_admin_requests_that_outlive_their_connections_leave_room_for_others(
-    served, monkeypatch
-) -> None:
+async def test_abandoned_admin_requests_of_one_user_do_not_block_other_users(served, monkeypatch) -> None:
     monkeypatch.setattr("rivven.http.admin.dispatch.REQUESTS_MAX", 10)
     running = []
     STARTED.clear()

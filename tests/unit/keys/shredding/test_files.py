@@ -28,7 +28,9 @@ def kept(tmp_path: Path) -> ErasureFiles:
     return ErasureFiles(files, open_key_store(files, path, "cluster-1", may_create=True))
 
 
-def test_running_erasure_is_saved_loaded_and_cleared_at_every_step(kept: ErasureFiles) -> None:
+def test_state_of_a_running_shredding_round_trips_through_the_key_store_at_every_step(
+    kept: ErasureFiles,
+) -> None:
     assert kept.load_erasure() is None
     for step in Step:
         kept.save_erasure(an_erasure().at(step))

@@ -99,7 +99,7 @@ class TestShredding:
             assert "orders" in site.image.topics
             await operations.reencrypt("orders")  # its keys may change again
 
-    async def test_shredding_also_destroys_keks_that_wrapped_the_topic_under_another_name(
+    async def test_shredding_also_destroys_keks_that_the_topic_used_earlier_under_another_key_name(
         self, site: Site
     ) -> None:
         async with site.process() as operations:
@@ -267,7 +267,9 @@ class TestARefusalToDestroy:
         with pytest.raises(StorageFailed, match="in the background: ScheduleKeyDeletion: AccessDenied"):
             await operations.shred("orders", "user:a", accept_plaintext=False)
 
-    async def test_refused_kek_destruction_blocks_only_another_shredding(self, site: Site) -> None:
+    async def test_refused_kek_destruction_blocks_further_shredding_but_no_other_key_operation(
+        self, site: Site
+    ) -> None:
         async with site.process() as operations:
             await self.shredded(site, operations)
             assert operations.running is not None and str(operations.running.step) == "rewrapped"

@@ -376,7 +376,7 @@ async def test_shredding_does_not_endlessly_retry_a_destruction_that_the_provide
     assert tries == ["k1", "k2"] and not world.certificates
 
 
-async def test_shredding_issues_no_certificate_for_a_pending_destruction_without_a_date() -> None:
+async def test_shredding_issues_no_certificate_if_the_provider_gives_no_date_for_key_destruction() -> None:
     world = World()
     world.destroy = lambda key_id: Destruction(False, None)  # type: ignore[method-assign]
     with pytest.raises(StorageFailed, match="does not report when"):

@@ -177,7 +177,7 @@ def horizon_from(now: int, *, timestamp: int = 10 * DAY) -> bytearray:
     return batch
 
 
-def test_delete_horizon_set_by_a_clock_that_was_ahead_is_set_again() -> None:
+def test_compaction_resets_a_delete_horizon_that_was_set_by_a_clock_running_ahead() -> None:
     batch = clean(horizon_from(400 * DAY), rules({}, now=11 * DAY, retention=DAY)).batch
     assert batch is not None and parse_header(batch).delete_horizon_ms == 12 * DAY
     assert [record.timestamp for record in read_records(batch, 0, parse_header(batch))] == [10 * DAY]
@@ -189,7 +189,7 @@ def test_delete_horizon_set_by_a_clock_that_was_behind_spares_a_young_tombstone(
     assert clean(batch, rules({}, now=11 * DAY, retention=DAY)).kept is Kept.DROPPED
 
 
-def test_compaction_sets_no_delete_horizon_while_the_clock_is_in_doubt() -> None:
+def test_compaction_sets_no_delete_horizon_after_a_suspicious_clock_jump() -> None:
     doubted = CleaningRules(KeyMap(1 << 16, b"s"), 1000, 0, DAY, current=False)
     for batch in (build_batch([Record(10, DAY, b"a", None)]), horizon_from(10 * DAY)):
         assert clean(batch, doubted).kept is Kept.UNCHANGED

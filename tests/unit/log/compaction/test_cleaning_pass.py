@@ -127,7 +127,7 @@ def test_compaction_streams_batches_of_many_records_instead_of_holding_them_in_m
     assert [r.offset for r in read_records(content, 0, parse_header(content))] == [2]
 
 
-def test_compaction_counts_and_keeps_unreadable_batches_of_the_dirty_range() -> None:
+def test_compaction_counts_and_keeps_unreadable_batches_among_the_uncompacted_records() -> None:
     broken = bytes(seal_batch(parse_header(batch(1, b"k")), b"\xff" * 30))
     files, segments = disk(batch(0, b"a") + broken + batch(2, b"a"))
     work = CompactionPass(files, settings())

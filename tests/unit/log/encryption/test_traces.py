@@ -40,7 +40,7 @@ def test_topic_counts_as_encrypted_on_disk_if_any_partition_has_an_encrypted_seg
 @pytest.mark.parametrize(
     ("partition", "suffix"), [("0.deleted", "log"), ("0", "index"), ("0", "log.deleted")]
 )
-def test_scan_for_sealed_topics_ignores_deleted_partitions_and_other_files(
+def test_scan_for_encrypted_topics_ignores_deleted_partitions_and_other_files(
     tmp_path: Path, partition: str, suffix: str
 ) -> None:
     topic = uuid4()
@@ -48,7 +48,9 @@ def test_scan_for_sealed_topics_ignores_deleted_partitions_and_other_files(
     assert traces_of(OsFiles(), str(tmp_path), [topic]).sealed == set()
 
 
-def test_scan_for_sealed_topics_does_not_take_an_unreadable_segment_for_plain(tmp_path: Path) -> None:
+def test_scan_for_encrypted_topics_fails_on_an_unreadable_segment_instead_of_assuming_plaintext(
+    tmp_path: Path,
+) -> None:
     topic = uuid4()
     (tmp_path / f"{topic}-0").mkdir()
     (tmp_path / f"{topic}-0" / f"{0:020d}.log").mkdir()

@@ -222,7 +222,7 @@ def test_log_repair_is_refused_while_a_broker_runs() -> None:
 
 
 @kinds
-def test_log_repair_removes_bytes_cut_by_recovery_only_on_request(
+def test_log_repair_deletes_the_bytes_saved_by_recovery_truncation_only_on_request(
     config: TopicConfig, keys: SegmentKeys
 ) -> None:
     files = filled(config, keys)

@@ -213,7 +213,7 @@ def test_interrupted_wal_repair_never_lets_the_broker_serve_a_log_with_a_hole() 
 
 
 @pytest.mark.parametrize(("frame", "online"), [(2, [False, True]), (3, [True, False])])
-def test_cluster_member_starts_replicas_offline_that_may_have_lost_wal_records(frame: int, online) -> None:
+def test_cluster_node_keeps_replicas_offline_that_may_have_lost_wal_records(frame: int, online) -> None:
     files = crashed(member=True)
     damage_frames(files, frame)
     with Repair(files, ROOT) as repair:

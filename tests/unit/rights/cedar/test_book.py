@@ -69,7 +69,7 @@ def test_invalid_cedar_policy_is_refused_with_a_one_line_reason(text: str, reaso
     assert "\n" not in found
 
 
-def test_policy_file_is_refused_if_cedar_counts_its_policies_differently(
+def test_policy_file_is_refused_if_our_splitter_and_cedar_count_different_policies(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """It could be a forbid: files that are read differently here and there are refused."""

@@ -71,7 +71,7 @@ def test_cedar_permit_to_write_implies_describe_as_in_kafka(tmp_path: Path) -> N
     assert engine.authorize_any(user("u", "orders"), READ, TOPIC).verdict is Verdict.NO_OPINION
 
 
-def test_cedar_denies_describe_if_it_is_forbidden_and_drops_it_if_write_is_forbidden(tmp_path: Path) -> None:
+def test_cedar_forbid_on_write_also_removes_the_describe_that_write_implied(tmp_path: Path) -> None:
     forbid = '@id("no") forbid(principal, action == Action::"{}", resource is Topic);'
     blind = authorizer(tmp_path, ORDERS + forbid.format("Describe"))
     assert on_topic(blind, WRITE)(user("u", "orders"), "orders-1").allowed
@@ -80,7 +80,7 @@ def test_cedar_denies_describe_if_it_is_forbidden_and_drops_it_if_write_is_forbi
     assert on_topic(mute, DESCRIBE)(user("u", "orders"), "orders-1").verdict is Verdict.NO_OPINION
 
 
-def test_cedar_does_not_evaluate_the_same_policies_again_for_implying_operations(
+def test_cedar_check_for_describe_does_not_reevaluate_the_policies_per_implying_operation(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Describe follows from four operations; policies about every action have answered for all of them."""
@@ -103,7 +103,7 @@ def some(engine: CedarAuthorizer, subject: Subject) -> Verdict:
     return engine.authorize_any(subject, WRITE, TOPIC).verdict
 
 
-def test_cedar_answers_authorize_any_from_policy_scopes(tmp_path: Path) -> None:
+def test_cedar_answers_an_any_resource_check_from_policy_scopes(tmp_path: Path) -> None:
     text = '@id("x") permit(principal == User::"u", action == Action::"Write", resource == Topic::"t");'
     engine = authorizer(tmp_path, text)
     assert some(engine, user("u")) is Verdict.ALLOW
@@ -120,14 +120,14 @@ def test_cedar_answers_authorize_any_from_policy_scopes(tmp_path: Path) -> None:
         ('principal == User::"v", action, resource is Topic', Verdict.ALLOW),
     ],
 )
-def test_only_a_cedar_forbid_of_every_resource_denies_authorize_any(
+def test_only_a_cedar_forbid_of_every_resource_denies_an_any_resource_check(
     tmp_path: Path, forbid: str, expected: Verdict
 ) -> None:
     engine = authorizer(tmp_path, ORDERS + f'@id("no") forbid({forbid});')
     assert some(engine, user("u", "orders")) is expected
 
 
-def test_cedar_conditions_without_a_resource_apply_to_authorize_any(tmp_path: Path) -> None:
+def test_cedar_conditions_that_ignore_the_resource_apply_to_an_any_resource_check(tmp_path: Path) -> None:
     text = '@id("x") permit(principal, action, resource is Topic) when { context.tls && context.hour < 9 };'
     clock = Standing(3)
     engine = authorizer(tmp_path, text, clock=clock)
@@ -137,7 +137,7 @@ def test_cedar_conditions_without_a_resource_apply_to_authorize_any(tmp_path: Pa
     assert some(engine, user()) is Verdict.NO_OPINION
 
 
-def test_failing_cedar_permit_blocks_nothing_else_but_a_failing_forbid_does(tmp_path: Path) -> None:
+def test_cedar_evaluation_error_denies_only_the_resources_that_its_policy_covers(tmp_path: Path) -> None:
     failing = '@id("sum") {}(principal, action, {}) when {{ ' + MIDNIGHT_OVERFLOWS + " }};"
     elsewhere = authorizer(
         tmp_path, ORDERS + failing.format("permit", 'resource == Topic::"t"'), clock=Standing(1)
@@ -231,7 +231,9 @@ def test_changed_cedar_policies_invalidate_cached_decisions(tmp_path: Path) -> N
     assert ask(user("u", "orders"), "orders-1").verdict is Verdict.DENY
 
 
-def test_attributes_that_no_policy_mentions_do_not_split_the_cedar_cache(tmp_path: Path) -> None:
+def test_cedar_cache_is_shared_by_requests_that_differ_only_in_attributes_no_policy_uses(
+    tmp_path: Path,
+) -> None:
     roles = Roles()
     ask = on_topic(authorizer(tmp_path, ORDERS, roles), WRITE)
     for number in range(10):

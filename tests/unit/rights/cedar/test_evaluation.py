@@ -65,7 +65,7 @@ askers = st.builds(
     name=st.sampled_from(["t", "s", "other"]),
     operation=st.sampled_from([Operation.READ, Operation.WRITE]),
 )
-def test_evaluating_only_relevant_cedar_policies_equals_evaluating_all(
+def test_skipping_irrelevant_cedar_policies_gives_the_same_decision_as_evaluating_all(
     tmp_path: Path, chosen: list[tuple[str, ...]], asker: Asker, name: str, operation: Operation
 ) -> None:
     text = "\n".join(

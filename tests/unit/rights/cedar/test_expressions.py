@@ -51,7 +51,9 @@ def test_context_attributes_and_entities_are_read_from_policy_conditions(tmp_pat
     assert found.entities == {("Group", "g"), ("Role", "r"), ("Group", "h")}
 
 
-def test_policy_that_uses_the_entire_context_mentions_all_its_attributes(tmp_path: Path) -> None:
+def test_cedar_policy_that_uses_the_entire_context_counts_as_depending_on_all_attributes(
+    tmp_path: Path,
+) -> None:
     text = '@id("x") permit(principal, action, resource) when { {a: context}.a.hour == 1 };'
     assert "*" in policy(tmp_path, text).mentions.context
 
@@ -77,7 +79,7 @@ def test_cedar_record_keys_are_not_mistaken_for_operators() -> None:
         ("unless { true }", False),
     ],
 )
-def test_policy_is_unconditional_only_if_its_conditions_always_hold(
+def test_cedar_policy_counts_as_unconditional_only_if_its_conditions_always_hold(
     tmp_path: Path, conditions: str, expected: bool
 ) -> None:
     found = policy(tmp_path, f'@id("x") permit(principal, action, resource) {conditions};')

@@ -93,13 +93,13 @@ def test_long_list_in_a_cedar_policy_does_not_count_as_nesting() -> None:
     assert answer(f'principal in [{users}, User::"alice"]') is Verdict.ALLOW
 
 
-def test_chain_rewriting_leaves_ordinary_cedar_policies_unchanged() -> None:
+def test_rebalancing_long_operator_chains_leaves_ordinary_cedar_policies_unchanged() -> None:
     for path in (Path(__file__).parents[4] / "config").rglob("*.cedar"):
         for statement in split_statements(path.read_text()):
             assert shallow(statement.text) == statement.text
 
 
-def test_cedar_policy_with_few_clauses_is_not_joined() -> None:
+def test_cedar_policy_with_few_when_clauses_is_not_rewritten() -> None:
     policy = {"conditions": [{"kind": "when", "body": {"Value": True}}] * 3}
     assert joined(policy) is policy
 
@@ -135,7 +135,7 @@ def _flat(node: object) -> object:
 
 @settings(max_examples=examples(100))
 @given(TERMS)
-def test_rewritten_cedar_chain_parses_to_an_equivalent_expression(condition: str) -> None:
+def test_rebalanced_cedar_operator_chain_parses_to_an_equivalent_expression(condition: str) -> None:
     policy = POLICY.format(condition.replace("x ", "1 "))
     chain = " || ".join(["true"] * 20)  # so that it is not left as it is
     policy = policy.replace("when {", f"when {{ {chain} }} when {{")
