@@ -27,7 +27,7 @@ NO_LIMIT: Final = 0
 """The value of `limit` in `offset_fault` when it is unknown where a segment's offsets end."""
 
 
-class Fault(NamedTuple):
+class BatchFault(NamedTuple):
     """A damaged batch: the base offset of its segment, its position in that file, and what is wrong."""
 
     base_offset: int
@@ -39,7 +39,7 @@ class SuspectEpoch(NamedTuple):
     """A leader epoch that the latest checked batch carries, although the log's epoch list names another."""
 
     epoch: int
-    fault: Fault | None
+    fault: BatchFault | None
     """The damage to report unless the next batch has the same epoch. None if the batch is not to blame."""
 
 
@@ -94,13 +94,13 @@ class EpochCheck:
         """The latest batch's unexpected epoch, if any. A check that continues this one is created with it."""
 
     @property
-    def pending_fault(self) -> Fault | None:
+    def pending_fault(self) -> BatchFault | None:
         """The damage of the latest batch's leader epoch, which counts if no batch follows to confirm it."""
         return None if self.suspect is None else self.suspect.fault
 
     def check_next(
         self, segment_base: int, position: int, header: BatchHeader, *, sealed: bool
-    ) -> Fault | None:
+    ) -> BatchFault | None:
         """Checks the next batch's leader epoch. Returns the damage of the *previous* batch, if that had an
         unexpected epoch which this batch does not confirm.
         """
@@ -117,6 +117,6 @@ class EpochCheck:
             return None
         fault = None
         if not sealed and header.last_offset >= self._listed_from:
-            fault = Fault(segment_base, position, f"leader epoch {found} instead of {expected}")
+            fault = BatchFault(segment_base, position, f"leader epoch {found} instead of {expected}")
         self.suspect = SuspectEpoch(found, fault)
         return previous_fault

@@ -34,9 +34,9 @@ from rivven.clock import Clock
 from rivven.core.turns import pausing
 from rivven.errors import RivvenError
 from rivven.log import partition_notes
-from rivven.log.batch_order import Fault, SuspectEpoch
+from rivven.log.batch_order import BatchFault, SuspectEpoch
 from rivven.log.compaction.compactor import Workers
-from rivven.log.damage_check_jobs import Progress, SegmentCheck, check_batches
+from rivven.log.damage_check_jobs import CheckProgress, SegmentCheck, check_batches
 from rivven.log.epoch_file import read_epochs
 from rivven.log.epochs import LeaderEpochs
 from rivven.log.files import Files
@@ -139,7 +139,7 @@ class LogChecker:
             path = segment_path(log.path, fault.base_offset)
             log.take_offline(f"{path}, position {fault.position}: {fault.reason}")
 
-    async def _first_fault(self, log: PartitionLog, state: LoadedLog | _Unloaded) -> Fault | None:
+    async def _first_fault(self, log: PartitionLog, state: LoadedLog | _Unloaded) -> BatchFault | None:
         """Returns the log's first damage. Damage in a segment that changed meanwhile does not count."""
         suspect: SuspectEpoch | None = None
         for segment in list(state.segments):
@@ -164,11 +164,11 @@ class LogChecker:
 
     async def _check_segment(
         self, log: PartitionLog, state: LoadedLog | _Unloaded, segment: Segment, suspect: SuspectEpoch | None
-    ) -> Progress:
+    ) -> CheckProgress:
         """Checks one segment for damage at the allowed rate, until its end or its first fault."""
         context = log.context
         base = segment.base_offset
-        progress = Progress(position=0, expected_offset=base, suspect=suspect)
+        progress = CheckProgress(position=0, expected_offset=base, suspect=suspect)
         if not segment.written_position or _changed(log, segment):
             return progress
         # The segment is described before the first await, so that its size, offsets and epochs agree.
@@ -177,7 +177,7 @@ class LogChecker:
             try:
                 await on_worker(context.threads, context.readers, lambda: learn(context.cache, segment))
             except BatchDamaged as damage:
-                return progress._replace(fault=Fault(base, damage.position, damage.reason))
+                return progress._replace(fault=BatchFault(base, damage.position, damage.reason))
             check = check._replace(sealed=segment.sealed is not None)
         progress = progress._replace(position=segment.start)
         while progress.position < check.end_position and not _changed(log, segment):
@@ -192,7 +192,9 @@ class LogChecker:
             await self._pause(max(0.0, checked_bytes / self._rate - taken))
         return progress
 
-    async def _check_part(self, log: PartitionLog, check: SegmentCheck, progress: Progress) -> Progress:
+    async def _check_part(
+        self, log: PartitionLog, check: SegmentCheck, progress: CheckProgress
+    ) -> CheckProgress:
         context = log.context
         arguments = tuple(check), progress.as_builtins()
         if log.size_bytes <= SMALL_LOG_BYTES:
@@ -200,7 +202,7 @@ class LogChecker:
             result = await on_worker(context.threads, context.readers, job)
         else:
             result = await self._workers.run("check_part", *arguments)
-        return Progress.from_builtins(result)
+        return CheckProgress.from_builtins(result)
 
 
 def _changed(log: PartitionLog, segment: Segment) -> bool:

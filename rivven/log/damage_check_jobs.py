@@ -4,8 +4,8 @@ The broker rereads all logs slowly in the background (`damage_check.LogChecker`)
 this module in *parts* of a few megabytes, so that it can limit the rate. Each batch of a part must match its
 checksum, follow the offsets of the batch before it, and have the leader epoch that the log expects.
 
-A job only reads, and keeps no state: it gets the `Progress` of the previous part and returns its own. It does
-not decide what damage means, because only the broker knows whether the file has changed meanwhile.
+A job only reads, and keeps no state: it gets the `CheckProgress` of the previous part and returns its own. It
+does not decide what damage means, because only the broker knows whether the file has changed meanwhile.
 
 Only built-in values can cross the pipe to a worker process. So the named values below travel as ordinary
 tuples, which `as_builtins` and `from_builtins` convert.
@@ -16,7 +16,7 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from rivven.log import partition_notes
-from rivven.log.batch_order import EpochCheck, Fault, SuspectEpoch, offset_fault
+from rivven.log.batch_order import BatchFault, EpochCheck, SuspectEpoch, offset_fault
 from rivven.log.byte_source import FileSource
 from rivven.log.epochs import decode_epochs
 from rivven.log.files import Files, OsFiles
@@ -49,7 +49,7 @@ class SegmentCheck(NamedTuple):
     """Whether to drop the file's cached pages first, because they would hide damage on the disk."""
 
 
-class Progress(NamedTuple):
+class CheckProgress(NamedTuple):
     """How far the check of a segment for damage has come."""
 
     position: int
@@ -58,14 +58,14 @@ class Progress(NamedTuple):
     """The offset after the last checked batch."""
     suspect: SuspectEpoch | None
     """An unexpected leader epoch in the last checked batch. The next batch shows whether it is damage."""
-    fault: Fault | None = None
+    fault: BatchFault | None = None
     """The first damage that was found. It ends the check."""
 
     def as_builtins(self) -> Builtins:
         return _without_names(self)
 
     @classmethod
-    def from_builtins(cls, fields: Builtins) -> Progress:
+    def from_builtins(cls, fields: Builtins) -> CheckProgress:
         position, expected_offset, suspect, fault = fields
         if suspect is not None:
             epoch, suspect_fault = suspect
@@ -77,8 +77,8 @@ def _without_names(value: tuple[Any, ...]) -> Builtins:
     return tuple(_without_names(field) if isinstance(field, tuple) else field for field in value)
 
 
-def _fault_of(fields: Builtins | None) -> Fault | None:
-    return None if fields is None else Fault(*fields)
+def _fault_of(fields: Builtins | None) -> BatchFault | None:
+    return None if fields is None else BatchFault(*fields)
 
 
 def check_part(segment: Builtins, progress: Builtins) -> Builtins:
@@ -87,13 +87,13 @@ def check_part(segment: Builtins, progress: Builtins) -> Builtins:
 
 
 def check_batches(files: Files, segment: Builtins, progress: Builtins) -> Builtins:
-    """Checks the next part of a segment for damage. Takes a `SegmentCheck` and a `Progress`, and returns the
-    new `Progress`, all as ordinary tuples. Raises OSError.
+    """Checks the next part of a segment for damage. Takes a `SegmentCheck` and a `CheckProgress`, and returns
+    the new `CheckProgress`, all as ordinary tuples. Raises OSError.
     """
-    return _check(files, SegmentCheck(*segment), Progress.from_builtins(progress)).as_builtins()
+    return _check(files, SegmentCheck(*segment), CheckProgress.from_builtins(progress)).as_builtins()
 
 
-def _check(files: Files, segment: SegmentCheck, start: Progress) -> Progress:
+def _check(files: Files, segment: SegmentCheck, start: CheckProgress) -> CheckProgress:
     notes = partition_notes.decode(segment.path, segment.encoded_notes)
     epochs = EpochCheck(decode_epochs(segment.encoded_epochs), notes.log_start_offset, start.suspect)
     file = files.open(segment.path, "read")
@@ -111,13 +111,13 @@ def _check(files: Files, segment: SegmentCheck, start: Progress) -> Progress:
                 notes, header, segment_base=base, expected=expected, limit=segment.end_offset
             )
             if reason:
-                return start._replace(fault=Fault(base, position, reason))
+                return start._replace(fault=BatchFault(base, position, reason))
             if fault := epochs.check_next(base, position, header, sealed=segment.sealed):
                 return start._replace(fault=fault)
             expected = header.last_offset + 1
             next_position = position + len(stored)
             if next_position - start.position >= segment.part_bytes:
-                return Progress(next_position, expected, epochs.suspect)
+                return CheckProgress(next_position, expected, epochs.suspect)
     except BatchDamaged as damage:
-        return start._replace(fault=Fault(base, damage.position, damage.reason))
-    return Progress(segment.end_position, expected, epochs.suspect)
+        return start._replace(fault=BatchFault(base, damage.position, damage.reason))
+    return CheckProgress(segment.end_position, expected, epochs.suspect)

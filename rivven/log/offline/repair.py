@@ -38,7 +38,7 @@ from typing import NamedTuple
 from uuid import UUID
 
 from rivven.log import framed_file, partition_notes, wal_replay
-from rivven.log.batch_order import EpochCheck, Fault, last_segment_limit, offset_fault
+from rivven.log.batch_order import BatchFault, EpochCheck, last_segment_limit, offset_fault
 from rivven.log.byte_source import FileSource
 from rivven.log.checkpoint import (
     CHECKPOINT_MAGIC,
@@ -157,7 +157,7 @@ def find_losses(files: Files, directory: str, notes: PartitionNotes, known: Know
 
 def epoch_faults(
     files: Files, directory: str, notes: PartitionNotes, saved: CheckpointEntry
-) -> Iterator[Fault]:
+) -> Iterator[BatchFault]:
     """The batches of a partition whose leader epoch is damaged. Raises FormatTooNew and OSError."""
     names = sorted(files.list(directory))
     bases = [base for name in names if (base := base_offset_of(name)) is not None]
