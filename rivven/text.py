@@ -234,7 +234,7 @@ start.
 def checked_region(name: str) -> str:
     """Returns `name` if it is a valid region name. Raises ValueError otherwise."""
     if not re.fullmatch(r"[a-z0-9][a-z0-9._-]{0,62}", name):
-        raise ValueError("a region is named by 1 to 63 lower-case letters, digits, '.', '_' and '-'")
+        raise ValueError("a region's name must have 1 to 63 lower-case letters, digits, '.', '_' and '-'")
     return name
 
 

@@ -160,7 +160,9 @@ class AclHandlers:
 
     def _check_enabled(self) -> None:
         if not self._enabled:
-            raise RivvenError("no authorizer reads ACLs on this broker", ErrorCode.SECURITY_DISABLED)
+            raise RivvenError(
+                "ACLs are disabled: no authorizer reads ACLs on this broker", ErrorCode.SECURITY_DISABLED
+            )
 
 
 async def _matching(turn: TimeSlice, image: MetadataImage, asked: AclFilter) -> list[AclBinding]:

@@ -68,5 +68,7 @@ def _checked(change: ConfigChange) -> tuple[int | None, float | None]:
         raise InvalidConfig(f"{change.name}: the level must be one of {', '.join(_NUMBERS)}")
     seconds = time_in("s", duration)
     if timed and not 0 < (seconds or 0) <= FALLBACK_DAYS * 86_400:
-        raise InvalidConfig(f"{change.name}: the time must be like 90s or 10m, and at most {FALLBACK_DAYS}d")
+        raise InvalidConfig(
+            f"{change.name}: the log level's duration must be like 90s or 10m, and at most {FALLBACK_DAYS}d"
+        )
     return _NUMBERS[name], seconds

@@ -95,12 +95,14 @@ def build_table(handlers: HandlerSet) -> Table:
     )
     missing = [key.name for key in APIS if key not in table.rows and key not in TELEMETRY_APIS]
     if missing:
-        raise ValueError(f"offered without a handler: {', '.join(missing)}")
+        raise ValueError(f"these Kafka APIs are offered without a handler: {', '.join(missing)}")
     silent = [
         row.key.name for key, row in table.rows.items() if (row.audited is None) is not (key in UNAUDITED)
     ]
     if silent:
-        raise ValueError(f"does not say what the audit trail hears of it: {', '.join(silent)}")
+        raise ValueError(
+            f"these Kafka APIs do not declare how they are recorded in the audit trail: {', '.join(silent)}"
+        )
     return table
 
 

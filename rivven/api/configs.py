@@ -240,7 +240,8 @@ class ConfigHandlers:
         _refuse_tenants(context)
         if name != str(self._metadata.node_id):
             raise InvalidRequest(
-                f"each broker answers for its own loggers, and this is broker {self._metadata.node_id}"
+                "a request about loggers must go to the broker that it names, and this is broker"
+                f" {self._metadata.node_id}"
             )
 
     async def _terms(
@@ -280,7 +281,8 @@ class ConfigHandlers:
                 entries = broker_entries(self._layers_with_factor(), wanted) + facts
                 return sorted(entries, key=lambda entry: entry.setting.name)
             raise InvalidRequest(
-                f"the broker's name must be {self._metadata.node_id} (this broker), or empty for all brokers"
+                f"the name of the broker resource must be {self._metadata.node_id} (this broker), or empty"
+                " for all brokers"
             )
         if kind == ConfigResource.GROUP:
             if not name:
@@ -290,9 +292,9 @@ class ConfigHandlers:
         if kind == ConfigResource.CLIENT_METRICS:
             _refuse_tenants(context)
             if not name:
-                raise InvalidRequest("the name of the subscription is empty")
+                raise InvalidRequest("the name of the client metrics subscription is empty")
             return subscription_entries(self._metadata.image.of(ClientMetrics).by_name.get(name, {}), wanted)
-        raise InvalidRequest("this broker has no settings of that kind of resource")
+        raise InvalidRequest("this broker has no settings for the resource type in the request")
 
     async def list_config_resources(
         self, context: RequestContext, request: m.ListConfigResourcesRequest
@@ -365,7 +367,7 @@ class ConfigHandlers:
                 if code := context.names.refusal(_ALTER, resource):
                     raise RivvenError(DENIED, code)
                 if times > 1:
-                    raise InvalidRequest("the resource is named twice")
+                    raise InvalidRequest("the request is invalid: the resource is named twice")
                 changes = tuple(_change(config) for config in resource.configs)
                 await self._alter_one(context, kind, name, changes, replace, request.validate_only)
             except RivvenError as error:
@@ -408,7 +410,7 @@ class ConfigHandlers:
                 raise InvalidRequest("log levels change only with IncrementalAlterConfigs")
             alter_loggers(changes, validate_only)
         else:
-            raise InvalidRequest("this broker has no settings of that kind of resource")
+            raise InvalidRequest("this broker has no settings for the resource type in the request")
 
     def _check_for_tenant(self, name: str, changes: Sequence[ConfigChange]) -> None:
         topic = self._metadata.image.topics.get(name)
@@ -440,7 +442,8 @@ class ConfigHandlers:
                 )
                 if not room(own, used, GROUPS_MAX):
                     raise RivvenError(
-                        "this user has used up its share of the groups with settings",
+                        "this user has used up its share of the cluster's limit on groups with settings of"
+                        " their own",
                         ErrorCode.POLICY_VIOLATION,
                     )
             if any(change.name in (DEAD_LETTER_TOPIC, DEAD_LETTER_COPY) for change in command.changes):
@@ -453,7 +456,8 @@ class ConfigHandlers:
 def _refuse_tenants(context: RequestContext) -> None:
     if context.names.prefix:
         raise RivvenError(
-            "only the cluster's operator may use these settings", ErrorCode.CLUSTER_AUTHORIZATION_FAILED
+            "only the cluster's operator may use these settings: they are not available to a tenant",
+            ErrorCode.CLUSTER_AUTHORIZATION_FAILED,
         )
 
 

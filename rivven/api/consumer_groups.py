@@ -178,7 +178,10 @@ async def _subscribed(
     if names is None:
         return None
     if len(names) > TOPICS_MAX or sum(len(name.encode()) for name in names) > MEMBER_BYTES_MAX:
-        raise InvalidRequest(f"a subscription has at most {TOPICS_MAX} names and {MEMBER_BYTES_MAX} bytes")
+        raise InvalidRequest(
+            f"a consumer's subscription may have at most {TOPICS_MAX} topic names and {MEMBER_BYTES_MAX}"
+            " bytes"
+        )
     await this_turn().through(context.names.require(DESCRIBE_TOPIC, request))
     return interned(frozenset(names))
 

@@ -92,11 +92,14 @@ class DelegationTokenHandlers:
             Operation.CREATE_TOKENS, ResourceType.USER, str(owner)
         ):
             raise RivvenError(
-                "not authorised to create tokens for this owner",
+                "the client is not authorised to create tokens for this owner",
                 ErrorCode.DELEGATION_TOKEN_AUTHORIZATION_FAILED,
             )
         if any(renewer.principal_type != "User" for renewer in request.renewers):
-            raise RivvenError("a renewer must be a User", ErrorCode.INVALID_PRINCIPAL_TYPE)
+            raise RivvenError(
+                "a delegation token's renewer must be a principal of type User",
+                ErrorCode.INVALID_PRINCIPAL_TYPE,
+            )
         asked_ms = request.max_lifetime_ms
         lifetime_ms = self._max_lifetime_ms if asked_ms <= 0 else min(asked_ms, self._max_lifetime_ms)
         token, new = await self._tokens.issue(
@@ -177,7 +180,8 @@ class DelegationTokenHandlers:
         subject = context.session.subject
         if subject is None or not may_manage_tokens(subject, context.session.credential):
             raise RivvenError(
-                "tokens are not managed with a token or anonymously: log in as a user",
+                "an anonymous client, or one that logged in with a token, cannot manage tokens: log in as a"
+                " user",
                 ErrorCode.DELEGATION_TOKEN_REQUEST_NOT_ALLOWED,
             )
         return subject.principal

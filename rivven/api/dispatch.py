@@ -412,7 +412,7 @@ class Dispatch:
         now_ms = self._clock.now_ms()
         row = self._rows.get(key)
         if row is None:
-            raise UnsupportedApi(f"API key {key} is not offered")
+            raise UnsupportedApi(f"API key {key} is not offered by this broker")
         subject = session.subject
         if subject is not None and subject.client_id != client_id:
             subject = session.subject_of(client_id or "")
@@ -442,7 +442,7 @@ class Dispatch:
         realm = realms.built.get(principal.realm) or realms.of(principal.realm)
         if realm is None or not realm.active:
             raise NotAuthenticated(
-                f"{row.key.name} was requested after the end or suspension of {principal.realm}"
+                f"{row.key.name} was requested after the namespace {principal.realm} was deleted or suspended"
             )
         if row.reach in _OWN_HANDLERS:
             row = realm.rows[row.key]

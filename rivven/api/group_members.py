@@ -81,7 +81,7 @@ class MemberRequests:
                 raise RivvenError(reply.message, reply.error)
             else:
                 return reply
-        raise CoordinatorUnavailable("other requests keep changing this member")
+        raise CoordinatorUnavailable("other requests keep changing this group member; try again")
 
     async def _matches_in(
         self, context: RequestContext, group_id: str, own: str

@@ -50,7 +50,7 @@ async def matching_names(pattern: str, names: Iterable[T], shown: Callable[[T], 
             await turn.next()
         text = shown(name).encode()
         if len(text) > bytes_max:
-            raise _invalid("it is too complex to match against the longest name")
+            raise _invalid("the regular expression is too complex to match against the longest name")
         if compiled.fullmatch(text):
             found.append(name)
     return found
@@ -60,11 +60,11 @@ def _compile(pattern: str) -> Any:
     import re2
 
     if len(pattern) > PATTERN_CHARACTERS_MAX:
-        raise _invalid(f"it is longer than {PATTERN_CHARACTERS_MAX} characters")
+        raise _invalid(f"the regular expression is longer than {PATTERN_CHARACTERS_MAX} characters")
     # RE2 expands repetitions and Unicode classes before it checks its own limit, which can take 200 ms.
     repeated = sum(map(int, re.findall(r"\{(?:[0-9]+,)?([0-9]+),?\}", pattern)))
     if repeated + _UNICODE_CLASS_STEPS * pattern.lower().count(r"\p") > PATTERN_STEPS_MAX:
-        raise _invalid("it is too complex")
+        raise _invalid("the regular expression is too complex")
     options = re2.Options()
     options.max_mem, options.never_capture, options.log_errors = _PATTERN_MEMORY, True, False
     try:
@@ -72,7 +72,7 @@ def _compile(pattern: str) -> Any:
     except re2.error as error:
         raise _invalid(error.args[0].decode(errors="replace")) from None
     if compiled.programsize > PATTERN_STEPS_MAX:
-        raise _invalid("it is too complex")
+        raise _invalid("the regular expression is too complex")
     return compiled
 
 

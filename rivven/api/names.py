@@ -227,7 +227,7 @@ class Names:
         """Raises unless the caller has the right on every one of the topics that a group has stored."""
         for name in topics:
             if not self._access.allowed(operation, _TOPIC, name):
-                raise RivvenError("not authorised for one of the topics", DENIED_CODES[_TOPIC])
+                raise RivvenError("the client is not authorised for one of the topics", DENIED_CODES[_TOPIC])
             yield
 
     def visible(

@@ -98,7 +98,9 @@ class OffsetHandlers:
                 entries.append(entry)
                 try:
                     if asked.partition_index in seen:
-                        raise RivvenError("a partition is named twice", ErrorCode.INVALID_REQUEST)
+                        raise RivvenError(
+                            "a partition is named twice in the ListOffsets request", ErrorCode.INVALID_REQUEST
+                        )
                     seen.add(asked.partition_index)
                     await self._handles.replicas.wait_to_open(topic.name, asked.partition_index)
                     partition = self._handles.get(context, topic.name).leader(asked.partition_index)
@@ -161,7 +163,8 @@ class OffsetHandlers:
         since = _SPECIAL_SINCE.get(timestamp)
         if (since is not None and context.api_version < since) or timestamp < EARLIEST_PENDING_UPLOAD:
             raise RivvenError(
-                "this special timestamp needs a newer version of ListOffsets", ErrorCode.UNSUPPORTED_VERSION
+                "the requested special (negative) timestamp needs a newer version of ListOffsets",
+                ErrorCode.UNSUPPORTED_VERSION,
             )
         log = partition.log
         if timestamp == LATEST:

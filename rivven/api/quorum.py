@@ -91,7 +91,7 @@ class QuorumHandlers:
     async def describe_quorum(self, context: RequestContext, request: m.DescribeQuorumRequest) -> _Described:
         """The metadata log as its leader sees it. Learners are what Kafka calls observers."""
         if len(request.topics) != 1 or len(request.topics[0].partitions) != 1:
-            raise InvalidRequest("exactly one partition must be named")
+            raise InvalidRequest("a DescribeQuorum request must name exactly one partition")
         (asked,) = request.topics
         if (asked.topic_name, asked.partitions[0].partition_index) != (METADATA_TOPIC, 0):
             raise UnknownTopicOrPartition("only the metadata log has a quorum")
@@ -118,7 +118,7 @@ class QuorumHandlers:
         levels: dict[str, int] = {}
         for update in request.feature_updates:
             if update.feature in levels:
-                raise InvalidRequest("a feature is named twice")
+                raise InvalidRequest("a feature is named twice in the UpdateFeatures request")
             levels[update.feature] = update.max_version_level
             if fixed := _fixed_features(self._level).get(update.feature):
                 if update.max_version_level != fixed:

@@ -48,7 +48,7 @@ class QuotaHandlers:
         components = request.components[: len(ENTITY_TYPES) + 1]  # Any more must include an invalid one.
         wanted = {component.entity_type: component for component in components}
         if len(wanted) != len(components):
-            raise InvalidRequest("an entity type is named twice")
+            raise InvalidRequest("an entity type is named twice in the quota filter")
         if unknown := wanted.keys() - ENTITY_TYPES:
             raise RivvenError(f"there is no quota entity type {min(unknown)}", ErrorCode.UNSUPPORTED_VERSION)
         matches = {kind: _matcher(component) for kind, component in wanted.items()}
@@ -113,7 +113,7 @@ def _matcher(component: m.DescribeClientQuotasRequest.ComponentData) -> Callable
         case 2:
             return lambda name: True
         case _:
-            raise InvalidRequest(f"there is no match type {component.match_type}")
+            raise InvalidRequest(f"the quota filter has the unknown match type {component.match_type}")
 
 
 def _matched(entity: QuotaEntity, matches: Mapping[str, Callable[[str | None], bool]], strict: bool) -> bool:
@@ -126,10 +126,10 @@ def _matched(entity: QuotaEntity, matches: Mapping[str, Callable[[str | None], b
 def _alteration(entry: m.AlterClientQuotasRequest.EntryData) -> QuotaAlteration:
     entity = tuple(sorted((component.entity_type, component.entity_name) for component in entry.entity))
     if len({kind for kind, _ in entity}) != len(entity):
-        raise InvalidRequest("an entity type is named twice")
+        raise InvalidRequest("an entity type is named twice in one quota entity")
     keys = [operation.key for operation in entry.ops]
     if len(set(keys)) != len(keys):
-        raise InvalidRequest("a quota is named twice")
+        raise InvalidRequest("a quota is named twice for the same entity")
     return QuotaAlteration(
         entity,
         tuple((operation.key, None if operation.remove else operation.value) for operation in entry.ops),

@@ -80,7 +80,10 @@ class SequenceGaps:
                     return  # If refusals were forgotten before their retries, nobody would get through.
                 del self._unknown[oldest]
             self._unknown[key] = steady_ms, sequence
-        raise RivvenError("the producer's oldest batch must come first", ErrorCode.NOT_LEADER_OR_FOLLOWER)
+        raise RivvenError(
+            "the batch is out of sequence: the producer's oldest batch must come first",
+            ErrorCode.NOT_LEADER_OR_FOLLOWER,
+        )
 
     def answer(self, error: RivvenError, partition: Partition, header: BatchHeader) -> RivvenError:
         """Returns the error for a batch that the log refused: a retriable one if the gap is excusable."""

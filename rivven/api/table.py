@@ -150,7 +150,10 @@ class Row:
             if isinstance(rule, Require | Split) and rule.resource_type is not ResourceType.CLUSTER:
                 marked = entity_field(self.request, ENTITIES[rule.resource_type])
                 if marked.is_list is not isinstance(rule, Split):
-                    raise ValueError(f"{self.key.name}: a list needs Split, and a single name needs Require")
+                    raise ValueError(
+                        f"{self.key.name}: the authorisation rule does not fit the request's field: a list"
+                        " needs Split, and a single name needs Require"
+                    )
                 self.entities[rule.resource_type] = marked
 
     def failure(self, request: Request, version: int, code: ErrorCode, reason: str = "") -> Response:
@@ -192,17 +195,24 @@ class Table:
         self.rows: dict[int, Row] = {}
         for row in rows:
             if not row.rules:
-                raise ValueError(f"{row.key.name} states no authorisation rule")
+                raise ValueError(f"the API table's row for {row.key.name} states no authorisation rule")
             if (row.handler is None) == (row.start is None):
-                raise ValueError(f"{row.key.name} needs exactly one of handler and start")
+                raise ValueError(
+                    f"the API table's row for {row.key.name} needs exactly one of `handler` and `start`"
+                )
             if row.failed is None and all(isinstance(rule, Filter | Each | Open) for rule in row.rules):
-                raise ValueError(f"{row.key.name} does not say how it fails")
+                raise ValueError(
+                    f"the API table's row for {row.key.name} needs `failed`, which builds its error response"
+                )
             if row.key in self.rows:
                 raise ValueError(f"{row.key.name} is registered twice")
             if row.key not in APIS:
                 raise ValueError(f"{row.key.name} has no version range")
             if (row.reach is Reach.OPEN) != isinstance(row.rules[0], Open):
-                raise ValueError(f"{row.key.name}: the reach OPEN and the rule `Open` go together")
+                raise ValueError(
+                    f"{row.key.name}: the API table's row must have both `Reach.OPEN` and the rule `Open`,"
+                    " or neither"
+                )
             _check_names(row)
             self.rows[row.key] = row
 
@@ -210,12 +220,20 @@ class Table:
 def _check_names(row: Row) -> None:
     """Raises ValueError unless each kind of name in a request has a rule, or a cluster permission does."""
     if fields := unmarked(row.request) + unmarked(RESPONSES[row.key]):
-        raise ValueError(f"{row.key.name} does not say whether {fields[0]} is a name")
+        raise ValueError(
+            f"the schema of {row.key.name} does not say whether {fields[0]} is a name that needs"
+            " authorisation"
+        )
     named = {None if isinstance(mark, ByType) else mark for mark in entities_of(row.request)}
     ruled = {rule.entity for rule in row.rules if isinstance(rule, Each)}
     if ruled - named:
-        raise ValueError(f"{row.key.name} has a rule about names that its request does not mark")
+        raise ValueError(
+            f"{row.key.name} has an authorisation rule for a kind of resource name that its request schema"
+            " does not mark"
+        )
     ruled.update(ENTITIES[kind] for kind in row.entities)
     required = {rule.resource_type for rule in row.rules if isinstance(rule, Require)}
     if named - ruled and ResourceType.CLUSTER not in required:
-        raise ValueError(f"{row.key.name} names things that none of its rules is about")
+        raise ValueError(
+            f"the request {row.key.name} names resources that none of its authorisation rules covers"
+        )

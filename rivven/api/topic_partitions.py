@@ -56,7 +56,9 @@ class TopicPartitionsHandler:
         if request.cursor is not None:
             start_name, start_index = request.cursor.topic_name, request.cursor.partition_index
             if start_index < 0:
-                raise InvalidRequest("the cursor's partition is negative")
+                raise InvalidRequest(
+                    "the cursor of the DescribeTopicPartitions request has a negative partition index"
+                )
         room = max(1, min(request.response_partition_limit, PARTITIONS_PER_ANSWER_MAX))
         response, turn = m.DescribeTopicPartitionsResponse(), this_turn()
         brokers = self._topology.brokers(context.session.listener)

@@ -376,7 +376,9 @@ class TopicHandlers:
 
     def _deletable(self, names: Names, version: int, item: _Doomed) -> Topic | RivvenError:
         if (item.name is None) == (item.topic_id == NULL_UUID):
-            return InvalidRequest("give either a topic's name or its id")
+            return InvalidRequest(
+                "a DeleteTopics request must give either a topic's name or its id, and not both"
+            )
         found = names.topic(_DELETE, item)
         if found is ErrorCode.UNKNOWN_TOPIC_ID:
             return RivvenError("there is no topic with this id", found)
@@ -419,21 +421,26 @@ class TopicHandlers:
     async def _shrink(self, partition: Partition, offset: int, deadline: float) -> int:
         if self._replicas.is_internal(partition.topic_name):
             raise RivvenError(
-                "records of the broker's own topics cannot be deleted", ErrorCode.INVALID_TOPIC_EXCEPTION
+                "records of internal topics cannot be deleted", ErrorCode.INVALID_TOPIC_EXCEPTION
             )
         if self._replicas.is_mirror(partition.topic_name):
             raise TopicIsMirror
         partition.check_online()
         if partition.log.config.compacted and not partition.log.config.deletes:
             raise RivvenError(
-                "cleanup.policy of the topic does not delete records", ErrorCode.POLICY_VIOLATION
+                "records cannot be deleted from this topic, because its cleanup.policy does not include"
+                " delete",
+                ErrorCode.POLICY_VIOLATION,
             )
         await partition.confirm()
         await wait_for_high_watermark(partition, deadline)
         if offset == HIGH_WATERMARK:
             offset = partition.high_watermark
         if not 0 <= offset <= partition.high_watermark:
-            raise RivvenError("the offset is not in the log", ErrorCode.OFFSET_OUT_OF_RANGE)
+            raise RivvenError(
+                "the offset is not in the log: it must be from 0 to the high watermark",
+                ErrorCode.OFFSET_OUT_OF_RANGE,
+            )
         await self._metadata.note_trim(partition.topic_id)  # Also if retention was first: letters are copies.
         if offset <= partition.log_start_offset:
             return partition.log_start_offset
@@ -491,7 +498,7 @@ def _overcome(topic: Topic) -> str:
 
 
 def _twice() -> RivvenError:
-    return InvalidRequest("the topic is named twice")
+    return InvalidRequest("the topic is named twice in the request")
 
 
 def _failed_creation(name: str, error: RivvenError) -> _Created:

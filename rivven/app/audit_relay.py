@@ -82,7 +82,7 @@ class AuditRelay:
                 return
             await asyncio.sleep(RETRY_SECONDS)
             if self._clock.monotonic() + RETRY_SECONDS >= began + self._patience:
-                sent(SinkFailed(f"topic: {outcome}"))
+                sent(SinkFailed(f"the audit topic cannot be written: {outcome}"))
                 return
 
     def _leader(self, topic: str) -> int:

@@ -48,5 +48,5 @@ class AuditSigning:
                 made = await self._auditing.rotate_key(self._secrets)
             except (SinkFailed, OSError) as error:
                 reason = why_failed(error) if isinstance(error, OSError) else str(error)
-                raise StorageFailed(f"the audit key is not rotated: {reason}") from None
+                raise StorageFailed(f"the audit signing key was not rotated: {reason}") from None
         return PublicKey(made.key_id, made.public_pem.decode("ascii"), True)

@@ -215,11 +215,14 @@ class Auditing:
                 topic = await _audit_topic(metadata, name)
             except RivvenError as error:
                 raise StartFailed(
-                    f"the audit topic {name} cannot be made: {error}", "name another topic", ExitCode.CONFIG
+                    f"the audit topic {name} cannot be created: {error}",
+                    "name another topic",
+                    ExitCode.CONFIG,
                 ) from None
             if not topic.internal:
                 raise StartFailed(
-                    f"the topic {name} is not the broker's own, so clients can write to it",
+                    f"the topic {name} cannot be the audit topic: it is not an internal topic, so clients"
+                    " can write to it",
                     "name another topic under audit.output, or delete this one",
                     ExitCode.CONFIG,
                 )

@@ -65,7 +65,7 @@ class NodeKeys:
                     ) from None
                 if error.code not in (ErrorCode.NOT_CONTROLLER, ErrorCode.REQUEST_TIMED_OUT):
                     raise StartFailed(
-                        str(error), "mend the key store and start again", ExitCode.KEYS
+                        str(error), "repair the key store, and start the node again", ExitCode.KEYS
                     ) from None
             await asyncio.sleep(RETRY_SECONDS_MIN)
 

@@ -188,7 +188,9 @@ async def _run_alone(
         index = alone.status().last_index
         own = runner.committed.image.nodes.by_id.get(node_id)
         if own is None or own.member != member_id:
-            raise StorageFailed("this node has never received the metadata, or was replaced or removed")
+            raise StorageFailed(
+                "this node has never received the cluster's metadata, or was replaced or removed"
+            )
         if not dry_run:
             async with asyncio.timeout(60):
                 while not runner.leads:

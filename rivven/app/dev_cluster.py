@@ -40,7 +40,11 @@ def dev_cluster(directory: Path, size: int | None, port: int) -> Iterator[tuple[
     existing = max((int(path.name[-1]) for path in directory.glob("node-[1-9]")), default=0)
     size = size or len(list(directory.glob("node-[1-9].yaml"))) or 3
     if size < existing:
-        raise StartFailed(f"{directory} has {existing} nodes", "remove it to begin anew", ExitCode.USAGE)
+        raise StartFailed(
+            f"the development cluster in {directory} has {existing} nodes, and cannot shrink",
+            "remove the directory to begin anew",
+            ExitCode.USAGE,
+        )
     ports = {node: port + 10 * (node - 1) for node in range(1, size + 1)}
     with ExitStack() as held:
         try:

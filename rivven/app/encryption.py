@@ -170,11 +170,13 @@ class KnownKeys:
                 kek = await asyncio.to_thread(self._provider.current_id, name)
             except ProviderUnavailable:
                 raise ProviderUnavailable(
-                    "encryption.key: the key provider is out of reach, so it cannot be checked"
+                    "encryption.key: the key provider cannot be reached, so the key cannot be checked"
                 ) from None
             except KeyProviderError as error:
                 _log.warning("encryption.key %s is refused: %s", name, error)
-                raise InvalidConfig("encryption.key: the key provider gives no such key") from None
+                raise InvalidConfig(
+                    "encryption.key: the key provider has no such key, or refuses access to it"
+                ) from None
         if self.of_a_tenant(name, kek):
             raise InvalidConfig("encryption.key: this key belongs to a tenant")
 
@@ -235,7 +237,9 @@ def open_keys(
     with disk_failures(bootstrap):
         made = not files.exists(bootstrap)
     if made and journal_sealed:
-        raise KeyFileRefused(f"{bootstrap}: is missing, and the metadata is sealed with the key in it")
+        raise KeyFileRefused(
+            f"{bootstrap}: the key file is missing, and the metadata is encrypted with the key in it"
+        )
     if made:
         _make_keyring(files, settings)
     elif journal_sealed:
@@ -244,7 +248,9 @@ def open_keys(
     store = open_key_store(files, str(settings.key_directory), cluster_id, may_create=made)
     try:
         if made and store.read_secret(JOURNAL_MARK) is not None:
-            raise KeyFileRefused(f"{bootstrap}: is missing, and the key store {store.path} belongs to it")
+            raise KeyFileRefused(
+                f"{bootstrap}: the key file is missing, although the key store {store.path} was used with it"
+            )
         metadata_key = MetadataKey.load_or_create(files, bootstrap, provider, cluster_id, os.urandom)
     except KeyMismatch as error:
         store.close()

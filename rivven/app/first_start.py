@@ -103,7 +103,7 @@ async def _init(config: Config, name: str) -> FirstAdmin:
         admin = make_first_admin(name, os.urandom)
     except ValueError as error:
         raise StartFailed(
-            f"{name!r} cannot be a user: {error}", "choose another name", ExitCode.USAGE
+            f"{name!r} cannot be a user name: {error}", "choose another name", ExitCode.USAGE
         ) from None
     async with offline_metadata(config) as metadata:
         if metadata.image.has_credentials:

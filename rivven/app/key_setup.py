@@ -23,7 +23,7 @@ def make_keys(config: Config) -> dict[str, str]:
     if not settings.enabled:
         raise StartFailed(
             "storage.encryption.enabled is false in this configuration",
-            "set it to true: keys are made for what will be encrypted",
+            "set it to true, because keys are only created for a broker that encrypts",
             ExitCode.CONFIG,
         )
     if is_there(bootstrap):
@@ -34,8 +34,8 @@ def make_keys(config: Config) -> dict[str, str]:
         )
     if config.cluster is not None and (config.cluster.join or is_there(config.data_dir / QUORUM_JOURNAL)):
         raise StartFailed(
-            "in a cluster, a node makes its keys when it starts",
-            "nothing was changed; start it",
+            "this command cannot create the keys of a cluster's node: the node creates them when it starts",
+            "nothing was changed; start the node",
             ExitCode.CLUSTER,
         )
     asyncio.run(_start_once(config))

@@ -122,7 +122,8 @@ class MetadataJournal(LocalJournal):
             _log.error("%s does not know the partition %s", self._path, name)
         more = f" and {len(unknown) - 1} more" if unknown[1:] else ""
         raise StartFailed(
-            f"{self._path} is older than the partitions: it does not know {unknown[0]}{more}",
+            f"the metadata journal {self._path} is older than the partitions: it does not know"
+            f" {unknown[0]}{more}",
             "nothing was removed. Put back a newer journal, or restore the whole data directory. To go on"
             f" without a partition, move its folder out of {self._logs.context.partitions_path};"
             f" {OLD_JOURNAL_WARNING}",

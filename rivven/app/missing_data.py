@@ -45,7 +45,7 @@ def _require_identity(data_dir: Path) -> None:
         return  # Opening the directory says why it cannot be read.
     if identity is None:
         raise StartFailed(
-            f"{data_dir / IDENTITY_NAME}: is missing, and the directory has metadata",
+            f"{data_dir / IDENTITY_NAME}: the identity file is missing, and the directory has metadata",
             "restore it from the newest backup of this directory; nothing was changed. Without a backup, see"
             " docs/reference/restoring-files.md",
             ExitCode.DATA_DIRECTORY,
@@ -53,7 +53,8 @@ def _require_identity(data_dir: Path) -> None:
     # A founder keeps its own journal until its identity says that it is a member.
     if not identity.member and METADATA_JOURNAL not in names:
         raise StartFailed(
-            f"{data_dir / IDENTITY_NAME}: is from before this node became a member of its cluster",
+            f"{data_dir / IDENTITY_NAME}: the identity file is from before this node became a member of its"
+            " cluster",
             f'restore a newer one, or set "format" in it to {FORMAT}; nothing was changed',
             ExitCode.DATA_DIRECTORY,
         )

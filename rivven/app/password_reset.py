@@ -45,7 +45,7 @@ def reset_password(config: Config, name: str) -> FirstAdmin:
     alone = is_there(config.data_dir / METADATA_JOURNAL)
     if not alone and not is_there(config.data_dir / QUORUM_JOURNAL):
         raise StartFailed(
-            f"{config.data_dir} is no broker's data directory",
+            f"{config.data_dir} is not a broker's data directory",
             "name it with --data-dir, or the broker's configuration with --config",
             ExitCode.DATA_DIRECTORY,
         )
@@ -101,7 +101,9 @@ async def _store(metadata: MetadataService, trail: AuditTrail, name: str) -> Fir
     except RivvenError as error:
         unknown = error.code is ErrorCode.REQUEST_TIMED_OUT
         reason = str(error) if unknown else f"the password was not changed: {error}"
-        raise StartFailed(reason, "mend that and try again", ExitCode.STORAGE) from None
+        raise StartFailed(
+            reason, "remove the cause of this error, and run the command again", ExitCode.STORAGE
+        ) from None
     with contextlib.suppress(RivvenError):  # The change is made, and its intent is recorded.
         await trail.result(_event(name, SUCCESS))
     return made
@@ -114,7 +116,7 @@ def _require_user(metadata: MetadataService, name: str) -> None:
     names = ", ".join(known[:NAMES_SHOWN_MAX]) + (", ..." if len(known) > NAMES_SHOWN_MAX else "")
     hint = f"there are: {names}" if known else "make the first one with: rivven server init"
     raise StartFailed(
-        f"the data directory has no user {name!r}; those of auth.users_file are changed there",
+        f"the data directory has no user {name!r}; a user from auth.users_file must be changed in that file",
         hint,
         ExitCode.NO_CREDENTIALS,
     )
@@ -128,8 +130,8 @@ def with_audit_file(config: Config) -> Config:
     files = [output for output in audit.outputs if output.type == "file"]
     if not files:
         raise StartFailed(
-            "this change has to be recorded, and audit.output has no file",
-            "add `- type: file` there for as long as this takes",
+            "the password reset has to be recorded in the audit trail, and audit.output has no file",
+            "add `- type: file` to audit.output until the password is reset",
             ExitCode.CONFIG,
         )
     return config.model_copy(update={"audit": audit.model_copy(update={"output": files})})

@@ -117,7 +117,7 @@ def all_routes(services: AdminServices, features: Features, document: OpenApiDoc
     seen: set[tuple[str, str]] = set()
     for row in rows:
         if (row.method, row.path) in seen:
-            raise ValueError(f"{row.method} {row.path} is in the table twice")
+            raise ValueError(f"the route {row.method} {row.path} is in the route table twice")
         seen.add((row.method, row.path))
     return rows
 

@@ -186,8 +186,8 @@ class Storage:
         store = self._config.storage.encryption.key_directory_of(self._config.data_dir)
         if is_there(store / SEALED_MARK, ExitCode.KEYS):
             raise StartFailed(
-                f"{self._config.data_dir / BOOTSTRAP_NAME}: is missing, and by the key store {store} the"
-                " metadata was encrypted",
+                f"{self._config.data_dir / BOOTSTRAP_NAME}: the key file is missing, and the key store"
+                f" {store} shows that the metadata was encrypted",
                 "restore it from the newest backup, and the journal too if that is missing or was replaced;"
                 " where this is another data directory, move the key store away",
                 ExitCode.KEYS,
@@ -217,8 +217,9 @@ class Storage:
         if self.is_member:
             raise StartFailed(
                 f"{directory.path} belongs to a node of a cluster, and cannot be used or changed alone",
-                "start it with its section `cluster`, or if it ran with --processes, put back its folder"
-                " `processes`; for lost nodes, see docs/operate/cluster-runbooks.md",
+                "start the node with the `cluster` section in its configuration, or if it ran with"
+                " --processes, put back its folder `processes`; for lost nodes, see"
+                " docs/operate/cluster-runbooks.md",
                 ExitCode.CLUSTER,
             )
         path = f"{directory.path}/{METADATA_JOURNAL}"
@@ -245,7 +246,7 @@ class Storage:
         else:
             return
         raise StartFailed(
-            f"{missing_journal}: is missing, and {evidence}",
+            f"{missing_journal}: the metadata journal is missing, and {evidence}",
             f"restore it, or the whole data directory, from the newest backup; {OLD_JOURNAL_WARNING}."
             " Without a backup, keep this directory and begin with an empty one",
             ExitCode.STORAGE,

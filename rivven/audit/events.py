@@ -211,14 +211,14 @@ def operation_of(action: str, resource: str) -> tuple[Operation, ResourceType, s
     try:
         kind = ResourceType[kind_word.upper().replace("-", "_")]
     except KeyError:
-        raise ValueError(f"{resource!r} names no type of resource") from None
+        raise ValueError(f"the audit event's resource {resource!r} names no type of resource") from None
     for (of_kind, operation), word in _WORDS.items():
         if of_kind is kind and word == action:
             return operation, kind, name
     try:
         operation = Operation[action.upper().replace("-", "_")]
     except KeyError:
-        raise ValueError(f"{action!r} is no action") from None
+        raise ValueError(f"the audit event's action {action!r} is not a known operation") from None
     return operation, kind, CLUSTER_NAME if kind is ResourceType.CLUSTER and not name else name
 
 

@@ -182,7 +182,7 @@ class FileSink:
     def write(self, lines: Sequence[Line], durable: bool) -> Sequence[AuditEvent]:
         file = self._file
         if file is None:
-            raise SinkBroken(f"{self._path} is not open")
+            raise SinkBroken(f"the audit file {self._path} is not open")
         events = list(self._check_untouched())
         if self._full(sum(len(line.data) + 1 for line in lines)):
             events += self._rotate()
@@ -217,7 +217,9 @@ class FileSink:
             self._file.sync()
         except OSError as error:
             self._file = None
-            raise SinkBroken(f"{self._path} could not be synced: {error.strerror or error}") from error
+            raise SinkBroken(
+                f"the audit file {self._path} could not be synced: {error.strerror or error}"
+            ) from error
         self._synced = True
 
     def _check_untouched(self) -> Sequence[AuditEvent]:

@@ -71,9 +71,9 @@ def public_keys(content: bytes) -> list[bytes]:
     """Each public key (PEM) of a file that holds one or several, in order. Raises ValueError."""
     found = _PEM.findall(content)
     if not found or b"".join(found).split() != content.split():
-        raise ValueError("these are not public keys in PEM")
+        raise ValueError("the file must hold public keys in PEM format, and nothing else")
     if len(found) > KEYS_MAX:
-        raise ValueError(f"more than {KEYS_MAX} public keys")
+        raise ValueError(f"the file has more than {KEYS_MAX} public keys")
     return list(found)
 
 

@@ -50,7 +50,9 @@ class StreamSink:
                 }
             )
         except KafkaException as error:
-            raise SinkFailed(f"stream: {error.args[0].str()}") from None
+            raise SinkFailed(
+                f"the audit output `stream` cannot create its producer: {error.args[0].str()}"
+            ) from None
 
     def write(self, lines: Sequence[Line], durable: bool) -> Sequence[AuditEvent]:
         producer = self._producer or self._connect()
@@ -67,7 +69,10 @@ class StreamSink:
         if left or failures:
             producer.purge()
             producer.flush(1)
-            raise SinkFailed(f"stream: {failures[0] if failures else 'no acknowledgement in time'}")
+            raise SinkFailed(
+                "the audit output `stream` cannot deliver its lines:"
+                f" {failures[0] if failures else 'no acknowledgement in time'}"
+            )
         self._producer = producer
         return ()
 
@@ -76,7 +81,9 @@ class StreamSink:
             # No key is needed: only a single partition keeps the order, and the lines are numbered.
             producer.produce(self._topic, line.data, on_delivery=delivered)
         except BufferError:
-            raise SinkFailed("stream: librdkafka's queue is full") from None
+            raise SinkFailed(
+                "the audit output `stream` cannot send a line: librdkafka's queue is full"
+            ) from None
 
     def close(self) -> None:
         self._producer = None

@@ -84,11 +84,11 @@ class TopicDelivery:
             for batch in batches_of(lines, self._clock.now_ms()):
                 last_offset = store.append_internal(batch, self._clock.now_ms())
         except RivvenError as error:
-            done(SinkFailed(f"topic: {error}"))
+            done(SinkFailed(f"the audit topic cannot be written: {error}"))
             return
 
         def committed(error: RivvenError | None) -> None:
-            done(None if error is None else SinkFailed(f"topic: {error}"))
+            done(None if error is None else SinkFailed(f"the audit topic cannot be written: {error}"))
 
         store.when_committed(last_offset, committed)
 

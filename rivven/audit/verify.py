@@ -322,5 +322,5 @@ def _signed(key: Any, signed: bytes, signature: bytes) -> bool:
 def _load_key(pem: bytes) -> Any:
     key = load_pem_public_key(pem)
     if not isinstance(key, Ed25519PublicKey):
-        raise ValueError("not an Ed25519 public key")
+        raise ValueError("the audit trail's verification key is not an Ed25519 public key")
     return key

@@ -43,7 +43,7 @@ class SsoConfig(Strict):
     @classmethod
     def _is_the_console(cls, url: str) -> str:
         if url != f"https://{split_url(url).netloc}/console/":
-            raise ValueError("must have the form https://HOST:PORT/console/")
+            raise ValueError("the redirect URL must have the form https://HOST:PORT/console/")
         return url
 
 

@@ -87,17 +87,19 @@ class AuditOutput(Strict):
         given = self.model_fields_set - {"type", "required"}
         allowed = _FIELDS.get(self.type, frozenset({"options"}))
         for name in sorted(given - allowed):
-            raise ValueError(f"{name}: means nothing for type {self.type}")
+            raise ValueError(f"{name}: the setting does not apply to an audit output of type {self.type}")
         if self.type == "stream" and (not self.bootstrap_servers or not self.topic):
-            raise ValueError("type stream needs bootstrap_servers and topic")
+            raise ValueError("an audit output of type stream needs bootstrap_servers and topic")
         if self.type == "stream" and (self.username is None) is not (self.password is None):
-            raise ValueError("type stream needs username and password together")
+            raise ValueError("an audit output of type stream needs username and password together")
         if self.type == "syslog" and not self.address:
-            raise ValueError("type syslog needs an address")
+            raise ValueError("an audit output of type syslog needs an address")
         if self.type == "syslog" and self.required:
-            raise ValueError("required: a syslog server confirms nothing, so it cannot be required")
+            raise ValueError(
+                "required: a syslog server acknowledges nothing, so this audit output cannot be required"
+            )
         if self.facility is not None and self.facility not in FACILITIES:
-            raise ValueError(f"facility: {self.facility!r} is none of {', '.join(FACILITIES)}")
+            raise ValueError(f"facility: {self.facility!r} is not one of {', '.join(FACILITIES)}")
         return self
 
 
@@ -133,7 +135,9 @@ class AuditRetention(Strict):
         if size is None or size == "auto":
             return size
         if not str(size).isdecimal() or int(str(size)) < TRAIL_BYTES_MIN:
-            raise ValueError("must be a size of at least 16MiB, auto or null")
+            raise ValueError(
+                "the limit on the audit trail's size must be a size of at least 16MiB, auto or null"
+            )
         return int(str(size))
 
 
@@ -188,7 +192,7 @@ class AuditConfig(Strict):
     def _known(cls, names: list[str]) -> list[str]:
         for name in names:
             if name not in EVENT_NAMES:
-                raise ValueError(f"{name!r} is none of {', '.join(EVENT_NAMES)}")
+                raise ValueError(f"{name!r} is not an audit event; choose from {', '.join(EVENT_NAMES)}")
         return names
 
     @model_validator(mode="after")
@@ -199,7 +203,7 @@ class AuditConfig(Strict):
         if self.log_path is not None and not files:
             raise ValueError("log_path: no output has the type file")
         if self.log_path is not None and files[0].path not in (None, self.log_path):
-            raise ValueError("log_path: the file's path is said twice, differently, here and under output")
+            raise ValueError("log_path: the audit file's path differs from the path under output")
         return self
 
     def file_path(self, data_dir: Path) -> Path | None:

@@ -36,13 +36,13 @@ class AuthorizationConfig(Strict):
     @classmethod
     def _once_each(cls, names: list[str]) -> list[str]:
         if len(set(names)) != len(names):
-            raise ValueError("names an authorizer twice")
+            raise ValueError("the list names an authorizer twice")
         return names
 
     @model_validator(mode="after")
     def _roles_are_used(self) -> AuthorizationConfig:
         if self.rbac.file is not None and not {"acl", "rbac", "cedar"} & set(self.authorizers):
-            raise ValueError("rbac.file: has no effect without rbac among the authorizers")
+            raise ValueError("rbac.file: the setting has no effect without rbac among the authorizers")
         return self
 
     def warnings(self) -> list[str]:
@@ -64,13 +64,17 @@ class AuthorizationConfig(Strict):
         tried = (self.shadow.authorizers or self.authorizers) if self.shadow.given else []
         here, there = self.cedar.policy_dir is not None, self.shadow.cedar.policy_dir is not None
         if self.shadow.acl.file is not None and "acl" not in tried:
-            raise ValueError("shadow.acl.file: has no effect without acl among the authorizers")
+            raise ValueError("shadow.acl.file: the setting has no effect without acl among the authorizers")
         if "cedar" in self.authorizers and not here:
-            raise ValueError("cedar.policy_dir: is required by the authorizer cedar")
+            raise ValueError("cedar.policy_dir: the setting is required by the authorizer cedar")
         if here and "cedar" not in (*self.authorizers, *tried):
-            raise ValueError("cedar.policy_dir: has no effect without cedar among the authorizers")
+            raise ValueError(
+                "cedar.policy_dir: the setting has no effect without cedar among the authorizers"
+            )
         if "cedar" in tried and not here and not there:
-            raise ValueError("shadow.cedar.policy_dir: is required by the authorizer cedar")
+            raise ValueError("shadow.cedar.policy_dir: the setting is required by the authorizer cedar")
         if there and "cedar" not in tried:
-            raise ValueError("shadow.cedar.policy_dir: has no effect without cedar among the authorizers")
+            raise ValueError(
+                "shadow.cedar.policy_dir: the setting has no effect without cedar among the authorizers"
+            )
         return self

@@ -71,7 +71,10 @@ def _insert(data: dict[str, Any], parts: list[str], text: str) -> str:
             place = _entry(place, part)
             location.append(int(part))
             if last:
-                raise ValueError("names a whole entry; add __KEY")
+                raise ValueError(
+                    "the environment variable names a whole entry of a list; add __KEY for one of the"
+                    " entry's keys"
+                )
             continue
         kind = _kind_of(location, part)
         location.append(part)
@@ -84,24 +87,29 @@ def _insert(data: dict[str, Any], parts: list[str], text: str) -> str:
 
 def _entry(entries: list[Any], part: str) -> Any:
     if not re.fullmatch(r"[0-9]{1,3}", part):
-        raise ValueError(f"{part!r} is not the number of an entry")
+        raise ValueError(f"{part!r} in the environment variable's name is not the number of a list entry")
     index = int(part)
     if index > len(entries):
-        raise ValueError(f"there is no entry {index}; the next one is {len(entries)}")
+        raise ValueError(f"the configuration's list has no entry {index}; the next one is {len(entries)}")
     if index == len(entries):
         entries.append({})
     if not isinstance(entries[index], dict):
-        raise ValueError(f"entry {index} is not a mapping")
+        raise ValueError(f"entry {index} of the configuration's list is not a mapping")
     return entries[index]
 
 
 def _child(place: Any, part: str, empty: Any) -> Any:
     if not isinstance(place, dict):
-        raise ValueError(f"there is nothing below {part!r}")
+        raise ValueError(
+            f"the environment variable's name goes on below {part!r}, where the configuration has no keys"
+        )
     if place.get(part) is None:
         place[part] = empty
     if type(place[part]) is not type(empty):
-        raise ValueError(f"{part!r} is no {'list' if empty == [] else 'mapping'}")
+        raise ValueError(
+            f"{part!r} in the configuration is not a {'list' if empty == [] else 'mapping'}, so the"
+            " environment variable cannot set a part of it"
+        )
     return place[part]
 
 

@@ -45,7 +45,9 @@ class PiiPattern(Strict):
     def _can_run(self) -> Self:
         if self.regex is None:
             if self.name not in _BUILTIN:
-                raise ValueError(f"{self.name} needs a regex; built in are {', '.join(_BUILTIN)}")
+                raise ValueError(
+                    f"the pattern {self.name} needs a regex; the built-in patterns are {', '.join(_BUILTIN)}"
+                )
             return self
         import re2
 
@@ -76,7 +78,7 @@ def _require_one_set(regexes: list[str]) -> None:
             together.Add(regex)
         together.Compile()
     except re2.error:
-        raise ValueError("patterns: together they are too large for RE2") from None
+        raise ValueError("patterns: the regular expressions together are too large for RE2") from None
 
 
 class PiiDetectionConfig(Strict):
@@ -104,7 +106,7 @@ class PiiDetectionConfig(Strict):
             raise ValueError("actions: a severity has two actions")
         names = [pattern.name for pattern in self.patterns]
         if len(set(names)) < len(names):
-            raise ValueError("patterns: two have the same name")
+            raise ValueError("patterns: two patterns have the same name")
         for pattern in self.in_force():
             if pattern.severity not in severities:
                 raise ValueError(f"{pattern.name} has the severity {pattern.severity}, which has no action")

@@ -81,7 +81,9 @@ class ListenerConfig(Strict):
     @classmethod
     def _name_is_plain(cls, name: str) -> str:
         if not _LISTENER_NAME.fullmatch(name):
-            raise ValueError("must start with a letter and hold at most 64 letters, digits, - and _")
+            raise ValueError(
+                "a listener's name must start with a letter and hold at most 64 letters, digits, - and _"
+            )
         return name
 
     @field_validator("protocol", mode="before")
@@ -93,7 +95,7 @@ class ListenerConfig(Strict):
     @classmethod
     def _names_a_namespace(cls, name: str | None) -> str | None:
         if name is not None and not _NAMESPACE.fullmatch(name):
-            raise ValueError("must name a tenant and one of its namespaces, as acme/prod")
+            raise ValueError("the value must name a tenant and one of its namespaces, as acme/prod")
         return name
 
     @field_validator("sasl")
@@ -104,12 +106,14 @@ class ListenerConfig(Strict):
     @model_validator(mode="after")
     def _agrees_with_itself(self) -> ListenerConfig:
         if self.advertised is None and self.address.host in WILDCARD_HOSTS:
-            raise ValueError("binds to all addresses: advertised must name the one clients can reach")
+            raise ValueError(
+                "the listener binds to all addresses: advertised must name the one clients can reach"
+            )
         if parse_address(self.advertised or "x:1").host in WILDCARD_HOSTS:
             raise ValueError(f"no client can connect to the advertised address {self.advertised}")
         if "{" in self.advertised_address.host:
             raise ValueError(
-                "advertised: only the first label may be {namespace}, as {namespace}.example.com"
+                "advertised: only the host name's first label may be {namespace}, as {namespace}.example.com"
             )
         if self.by_server_name and (not self.uses_tls or is_address(self.advertised_address.host)):
             raise ValueError("advertised: {namespace} needs TLS and a host name, because SNI carries it")

@@ -278,7 +278,7 @@ class Config(Strict):
     @classmethod
     def _texts(cls, values: object) -> object:
         if not isinstance(values, Mapping):
-            raise ValueError("must be a mapping of Kafka setting names to values")
+            raise ValueError("the section must be a mapping of Kafka setting names to values")
         return {name: _setting_text(str(name), value) for name, value in values.items()}
 
     @model_validator(mode="after")
@@ -324,7 +324,10 @@ class Config(Strict):
                     f" with {listener.protocol} (RFC 7628 4): use sasl_ssl"
                 )
             if listener.by_server_name and not self.authenticates(listener):
-                raise ValueError(f"{where}.advertised: with {{namespace}}, every client has to log in")
+                raise ValueError(
+                    f"{where}.advertised: on a listener whose address has {{namespace}}, every client has to"
+                    " log in"
+                )
             # `insecure` waives only the two checks below. Passwords and tokens never travel in the clear.
             if self.insecure:
                 continue
@@ -347,7 +350,8 @@ class Config(Strict):
         by_token = any("OAUTHBEARER" in listener.sasl for listener in self.listeners)
         if self.auth.oidc.given and not by_token and not self.admin_takes_tokens:
             raise ValueError(
-                "auth.oidc: has no effect: no listener offers OAUTHBEARER and there is no Admin API over TLS"
+                "auth.oidc: the setting has no effect: no listener offers OAUTHBEARER and there is no Admin"
+                " API over TLS"
             )
 
     def _check_sso(self) -> None:
@@ -364,19 +368,25 @@ class Config(Strict):
     def _check_certificates(self) -> None:
         switched_on = self.server.tls is not None and "enabled" in self.server.tls.model_fields_set
         if switched_on and not self.takes_http_logins and not any(each.uses_tls for each in self.listeners):
-            raise ValueError("server.tls.enabled: has no effect: write `protocol: tls` for a listener")
+            raise ValueError(
+                "server.tls.enabled: the setting has no effect: write `protocol: tls` for a listener"
+            )
         default = AuthConfig()
         given = [key for key in ("mtls", "mtls_mapping") if getattr(self.auth, key) != getattr(default, key)]
         tls = [self.tls_of(listener) for listener in self.listeners]
         asked = any(section is not None and section.client_auth != "none" for section in tls)
         if given and not asked and not self.admin_asks_for_certificates:
-            raise ValueError(f"auth.{given[0]}: has no effect: no tls.client_auth asks for certificates")
+            raise ValueError(
+                f"auth.{given[0]}: the setting has no effect: no tls.client_auth asks for certificates"
+            )
 
     def _check_settings(self) -> None:
         for name in self.broker_overrides:
             setting = BROKER_SETTINGS.get(name)
             if setting is not None and setting.file_key:
-                raise ValueError(f"broker.{name}: is set by the key {setting.file_key}")
+                raise ValueError(
+                    f"broker.{name}: this Kafka setting must be given by the key {setting.file_key}"
+                )
         try:
             broker = self.broker
             topic_config({}, self.topic_defaults)

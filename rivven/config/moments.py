@@ -90,7 +90,7 @@ def _date(text: str) -> datetime:
     try:
         moment = datetime.fromisoformat(re.sub(r"\s+(?=[+Z-])", "", (zoned[1] if zoned else text).upper()))
     except ValueError:
-        raise ValueError(f"{text!r} is no time: {_FORMS}") from None
+        raise ValueError(f"{text!r} is not a valid time: {_FORMS}") from None
     if zoned:
         return _in_zone(moment, zoned[2])
     return moment if moment.tzinfo else moment.replace(tzinfo=UTC)
@@ -107,13 +107,19 @@ def _in_zone(moment: datetime, name: str) -> datetime:
             raise ValueError(f"no time zone is called {name}: write one such as Asia/Tokyo, or +09:00")
         first, second = (moment.replace(tzinfo=ZoneInfo(known), fold=fold) for fold in (0, 1))
         if re.fullmatch(r"[A-Z]{2}T", known) and first.tzname() != known:
-            raise ValueError(f"{known} is in summer time then: write a zone such as Europe/Berlin, or +02:00")
+            raise ValueError(
+                f"the time zone {known} is ambiguous, because the date is in summer time: write a zone such"
+                " as Europe/Berlin, or +02:00"
+            )
     if moment.tzinfo is not None:
         if moment.utcoffset() not in (first.utcoffset(), second.utcoffset()):
-            raise ValueError(f"{moment.isoformat()} has another offset than {name}: leave one out")
+            raise ValueError(
+                f"{moment.isoformat()} has another UTC offset than the time zone {name}: leave one out"
+            )
         return moment
     if first.utcoffset() != second.utcoffset():
         raise ValueError(
-            f"the clocks of {name} change then: write {first.isoformat()} or {second.isoformat()}"
+            f"the time is ambiguous, because the clocks of {name} change then: write {first.isoformat()} or"
+            f" {second.isoformat()}"
         )
     return first

@@ -151,7 +151,7 @@ class KubernetesLoginsConfig(Strict):
     @classmethod
     def _is_https(cls, url: str) -> str:
         if split_url(url).scheme != "https" or "?" in url:
-            raise ValueError("must be a URL that starts with https://, without a query")
+            raise ValueError("the value must be a URL that starts with https://, without a query")
         return url
 
     def as_issuer(self, issuer: str) -> OidcIssuerConfig:
@@ -206,11 +206,11 @@ def split_url(url: str) -> SplitResult:
     """The parts of an absolute http or https URL without user, query or fragment. Raises ValueError."""
     parts = urlsplit(url)
     if parts.scheme not in ("https", "http") or not parts.hostname:
-        raise ValueError("must be a URL that starts with https://")
+        raise ValueError("the value must be a URL that starts with https://")
     if parts.username is not None or parts.password is not None or parts.fragment:
-        raise ValueError("must not hold a user, a password or a fragment")
+        raise ValueError("the URL must not hold a user, a password or a fragment")
     if not url.isascii() or not url.isprintable() or " " in url:
-        raise ValueError("must hold printable ASCII characters only")
+        raise ValueError("the URL must hold printable ASCII characters only")
     parts.port  # noqa: B018 - raises ValueError for what is no port
     return parts
 

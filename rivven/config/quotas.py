@@ -67,7 +67,7 @@ class TopicNameConfig(Strict):
         try:
             re.compile(text or "")
         except re.error as error:
-            raise ValueError(f"is not a regular expression: {error}") from None
+            raise ValueError(f"the value is not a regular expression: {error}") from None
         return text
 
 

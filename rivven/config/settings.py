@@ -140,7 +140,7 @@ class Setting:
 
     def _short(self, text: str) -> str:
         if self.maximum is not None and len(text) > self.maximum:
-            raise ValueError(f"{len(text)} characters are more than {self.maximum}")
+            raise ValueError(f"the value has {len(text)} characters, which is more than {self.maximum}")
         if not text.isprintable():
             raise ValueError("the value cannot contain control characters")
         return text
@@ -152,9 +152,9 @@ class Setting:
 
     def _check_bounds(self, value: float) -> None:
         if self.minimum is not None and value < self.minimum:
-            raise ValueError(f"{value} is less than {self.minimum}")
+            raise ValueError(f"{value} is less than the minimum, {self.minimum}")
         if self.maximum is not None and value > self.maximum:
-            raise ValueError(f"{value} is more than {self.maximum}")
+            raise ValueError(f"{value} is more than the maximum, {self.maximum}")
 
 
 def table(*settings: Setting) -> dict[str, Setting]:

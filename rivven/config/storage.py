@@ -101,7 +101,7 @@ class KmsConfig(Strict):
     def _agrees_with_itself(self) -> KmsConfig:
         for name in _AWS_FIELDS if self.provider == "gcp" else ("credentials",):
             if getattr(self, name) != KmsConfig.model_fields[name].default:
-                raise ValueError(f"{name}: means nothing for provider {self.provider}")
+                raise ValueError(f"{name}: the setting does not apply to the KMS provider {self.provider}")
         if self.provider == "gcp" and self.key_id is not None:
             GcpKmsSettings(self.key_id, endpoint_url=self.endpoint_url)
         _check_credentials(self)
@@ -110,7 +110,7 @@ class KmsConfig(Strict):
 
 def _check_credentials(config: KmsConfig | RemoteConfig) -> None:
     if (config.access_key_id is None) is not (config.secret_access_key is None):
-        raise ValueError("access_key_id and secret_access_key go together")
+        raise ValueError("access_key_id and secret_access_key must be given together")
     if config.external_id is not None and config.role_arn is None:
         raise ValueError("external_id has no meaning without role_arn")
 
@@ -147,11 +147,11 @@ class VaultAuthConfig(Strict):
         for name in sorted(_GIVEN - _AUTH_FIELDS[self.method]):
             if getattr(self, name) is None:
                 continue
-            raise ValueError(f"{name}: means nothing for method {self.method}")
+            raise ValueError(f"{name}: the setting does not apply to the Vault login method {self.method}")
         if self.method == "approle" and (self.role_id is None or self.secret_id is None):
-            raise ValueError("method approle needs role_id and secret_id")
+            raise ValueError("the Vault login method approle needs role_id and secret_id")
         if self.method == "kubernetes" and self.role is None:
-            raise ValueError("method kubernetes needs role")
+            raise ValueError("the Vault login method kubernetes needs role")
         return self
 
 
@@ -257,7 +257,7 @@ class EncryptionConfig(Strict):
         own = self.key_source if self.key_source in BUILT_IN_SOURCES else "options"
         for name, default in _SOURCES.items():
             if name != own and getattr(self, name) != default:
-                raise ValueError(f"{name}: means nothing for key_source {self.key_source}")
+                raise ValueError(f"{name}: the setting does not apply to key_source {self.key_source}")
         if self.key_source == "kms" and self.kms.key_id is None:
             raise ValueError("key_source kms needs kms.key_id")
         if self.key_source == "pkcs11" and None in (self.pkcs11.module, self.pkcs11.token, self.pkcs11.pin):
@@ -266,7 +266,7 @@ class EncryptionConfig(Strict):
             if self.vault.address is None:
                 raise ValueError("key_source vault needs vault.address")
             if self.vault.auth.method == "token" and self.vault.auth.token is None:
-                raise ValueError("vault.auth: method token needs token")
+                raise ValueError("vault.auth: the login method token needs the setting `token`")
         return self
 
 
@@ -313,7 +313,7 @@ class RemoteConfig(Strict):
     @classmethod
     def _is_bucket(cls, name: str) -> str:
         if re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9._-]{1,253}[A-Za-z0-9]", name) is None:
-            raise ValueError("must be the name of a bucket, without s3:// and without a path")
+            raise ValueError("the value must be the name of a bucket, without s3:// and without a path")
         return name
 
     @field_validator("prefix")
@@ -321,7 +321,7 @@ class RemoteConfig(Strict):
     def _is_folder(cls, prefix: str) -> str:
         """Normalize the bucket prefix to end with a slash, or else `prod` would contain `prod2`."""
         if prefix and re.fullmatch(r"(?:[\w=-][\w.=-]*/)+", prefix.removesuffix("/") + "/", re.ASCII) is None:
-            raise ValueError("must be a path such as prod/, of letters, digits and . _ - =")
+            raise ValueError("the prefix must be a path such as prod/, of letters, digits and . _ - =")
         return prefix and prefix.removesuffix("/") + "/"
 
     @field_validator("backup_interval", mode="before")

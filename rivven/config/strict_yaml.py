@@ -51,7 +51,9 @@ class _TypedLoader(_SafeLoader):
         seen: set[str] = set()
         for key, _value in node.value:
             if not isinstance(key, yaml.ScalarNode):
-                raise YamlProblem(_where(key.start_mark), "a key must be a plain text")
+                raise YamlProblem(
+                    _where(key.start_mark), "a YAML key must be a plain text, not a list or a mapping"
+                )
             if key.value in seen:
                 raise YamlProblem(_where(key.start_mark), f"the key {key.value!r} is given twice")
             seen.add(key.value)
@@ -91,7 +93,7 @@ def decoded(content: bytes) -> str:
     except UnicodeDecodeError as error:
         line = content.count(b"\n", 0, error.start) + 1
         name = "UTF-8" if encoding == "utf-8" else "the UTF-16 its beginning announces"
-        raise YamlProblem(f"line {line}", f"is not {name}: save the file as UTF-8") from None
+        raise YamlProblem(f"line {line}", f"the text is not {name}: save the file as UTF-8") from None
 
 
 def parse_mapping(content: bytes, *, typed: bool = False) -> dict[str, Any]:
@@ -125,19 +127,25 @@ def _merge_keys(node: yaml.Node) -> None:
         own, sources = [], list[yaml.Node]()
         for key, value in node.value:
             if not isinstance(key, yaml.ScalarNode):
-                raise YamlProblem(_where(key.start_mark), "a key must be a plain text")
+                raise YamlProblem(
+                    _where(key.start_mark), "a YAML key must be a plain text, not a list or a mapping"
+                )
             _merge_keys(value)
             # A quoted "<<" has a style, and is an ordinary key.
             if key.value != "<<" or key.style:
                 own.append((key, value))
             elif sources:
-                raise YamlProblem(_where(key.start_mark), "<< is given twice: write <<: [*one, *other]")
+                raise YamlProblem(
+                    _where(key.start_mark), "the YAML merge key << is given twice: write <<: [*one, *other]"
+                )
             else:
                 sources += value.value if isinstance(value, yaml.SequenceNode) else [value]
         taken = {key.value for key, _ in own}
         for source in sources:
             if not isinstance(source, yaml.MappingNode):
-                raise YamlProblem(_where(node.start_mark), "<< takes a mapping, or a list of mappings")
+                raise YamlProblem(
+                    _where(node.start_mark), "the YAML merge key << takes a mapping, or a list of mappings"
+                )
             own += [pair for pair in source.value if pair[0].value not in taken]
             taken.update(key.value for key, _ in source.value)
         node.value = own
@@ -156,14 +164,14 @@ def _checked(content: bytes, *, aliases: bool = False) -> Iterator[str]:
     except YamlProblem:
         raise
     except (yaml.YAMLError, ValueError):  # ValueError: a date that does not exist
-        raise YamlProblem("", "is not a YAML text") from None
+        raise YamlProblem("", "the content is not valid YAML") from None
 
 
 def _mapping(value: Any) -> dict[str, Any]:
     if value is None:
         return {}
     if not isinstance(value, dict) or not all(isinstance(key, str) for key in value):
-        raise YamlProblem("", "must hold a mapping of keys to values")
+        raise YamlProblem("", "the YAML document must hold a mapping of keys to values")
     return value
 
 

@@ -45,7 +45,7 @@ class TenantsConfig(Strict):
         numbers = SettingKind.INT, SettingKind.LONG, SettingKind.DOUBLE
         for name, bounds in limits.items():
             if name not in TOPIC_SETTINGS or TOPIC_SETTINGS[name].type not in numbers:
-                raise ValueError(f"{name} is not a topic setting that is a number")
+                raise ValueError(f"{name} is not a numeric topic setting, so it cannot have limits")
             if bounds.max is not None and bounds.max < (bounds.min or 0):
-                raise ValueError(f"{name}: max is below min")
+                raise ValueError(f"{name}: the limit's max is below its min")
         return limits

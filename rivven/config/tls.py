@@ -91,7 +91,7 @@ class TlsConfig(CertificatePair):
     def _host_names(cls, pairs: dict[str, CertificatePair]) -> dict[str, CertificatePair]:
         for name in pairs:
             if not _NAME.fullmatch(name):
-                raise ValueError(f"{name!r} is no host name in lower case, with or without a leading *.")
+                raise ValueError(f"{name!r} is not a host name in lower case, with or without a leading *.")
         return pairs
 
     @field_validator("ciphers")
@@ -99,13 +99,15 @@ class TlsConfig(CertificatePair):
     def _sound_ciphers(cls, names: list[str]) -> list[str]:
         for name in names:
             if name not in CIPHERS_TLS_1_2:
-                raise ValueError(f"{name!r} is none of {', '.join(CIPHERS_TLS_1_2)}")
+                raise ValueError(
+                    f"{name!r} is not an allowed TLS 1.2 cipher; choose from {', '.join(CIPHERS_TLS_1_2)}"
+                )
         return names
 
     @model_validator(mode="after")
     def _agrees_with_itself(self) -> TlsConfig:
         if (self.client_auth == "none") != (self.ca_path is None):
-            raise ValueError("ca_path and client_auth optional or required go together")
+            raise ValueError("ca_path must be set if client_auth is optional or required, and only then")
         if self.crl_path is not None and self.ca_path is None:
             raise ValueError("crl_path has no meaning without ca_path and client_auth")
         if self.crl_path is None and self.crl_expired != "reject":

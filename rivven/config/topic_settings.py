@@ -360,7 +360,7 @@ def _build(items: tuple[tuple[str, str], ...]) -> TopicConfig:
         fields[name.replace(".", "_")] = frozenset(value) if isinstance(value, tuple) else value
     config = TopicConfig(**cast("dict[str, object]", fields))  # type: ignore[arg-type]
     if config.min_compaction_lag_ms > config.max_compaction_lag_ms:
-        raise SettingError("max.compaction.lag.ms", "is less than min.compaction.lag.ms")
+        raise SettingError("max.compaction.lag.ms", "the value is less than min.compaction.lag.ms")
     return config
 
 
@@ -374,9 +374,11 @@ def check_tiered(config: TopicConfig) -> None:
     totals = config.retention_ms, config.retention_bytes
     for unit, local, total in zip(("ms", "bytes"), config.local_retention, totals, strict=True):
         if total >= 0 and not 0 <= local <= total:
-            raise SettingError(f"local.retention.{unit}", f"is more than retention.{unit}, which is {total}")
+            raise SettingError(
+                f"local.retention.{unit}", f"the value is more than retention.{unit}, which is {total}"
+            )
         if config.remote_log_copy_disable and local != total:
             raise SettingError(
                 f"local.retention.{unit}",
-                f"must be -2 or equal retention.{unit} while remote.log.copy.disable is true",
+                f"the value must be -2 or equal retention.{unit} while remote.log.copy.disable is true",
             )

@@ -14,7 +14,8 @@ def _private(url: str | None) -> str | None:
         parts = split_url(url)
         if parts.scheme != "https" and not Address(parts.hostname or "", 0).loopback:
             raise ValueError(
-                "must be https unless it is on this machine, because traces contain the names of users"
+                "the endpoint must be https unless it is on this machine, because traces contain the names"
+                " of users"
             )
     return url
 

@@ -36,7 +36,7 @@ class Address(NamedTuple):
 def parse_address(text: str) -> Address:
     """``host:port`` or ``[v6]:port``; port 0 asks the system for one. Raises ValueError with the reason."""
     if "://" in text:
-        raise ValueError(f"{text!r} is not of the form host:port: leave out what stands before //")
+        raise ValueError(f"{text!r} is not of the form host:port: leave out the scheme and the //")
     host, colon, port = text.rpartition(":")
     if host == "*":  # as Kafka, nginx and others write "all addresses"
         host = "0.0.0.0"  # noqa: S104

@@ -52,7 +52,9 @@ class PeerCaller:
     async def call(self, call: Call, request: Buffers, seconds: float) -> memoryview:
         """Sends a request on this connection and waits for its answer. `Links.call` describes the errors."""
         if self.wire.unsent_bytes > UNSENT_BYTES_MAX:
-            raise Unreachable(f"node {self.peer.node_id} does not read what it is sent")
+            raise Unreachable(
+                f"node {self.peer.node_id} is not reading from its connection, so the send buffer is full"
+            )
         call_id = self._last_id = self._last_id + 1
         answer: asyncio.Future[memoryview] = self._loop.create_future()
         self._waiting[call_id] = answer
@@ -144,13 +146,16 @@ class Answerer:
             return
         if self._greeting:
             if call != Call.GREET or self._greeted:
-                raise BadFrame("the peer made a call without being a member")
+                raise BadFrame("the peer made a call without being a member of the cluster")
             self._greeted = True
         handler = self._handlers.get(call)
         if call not in _CALLS:
             self._fail(
                 call_id,
-                RivvenError(f"the call {call} is unknown to this node", ErrorCode.UNSUPPORTED_VERSION),
+                RivvenError(
+                    f"the inter-node request type {call} is unknown to this node",
+                    ErrorCode.UNSUPPORTED_VERSION,
+                ),
             )
         elif handler is None:
             self._reply(UNSERVED, 0, call_id, [b"it is still starting"])

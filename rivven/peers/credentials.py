@@ -101,7 +101,9 @@ class LiveCredentials:
         try:
             self._given = self._read_certificates()
         except ValueError as error:
-            raise StartFailed(str(error), "rivven tls inspect shows the file", ExitCode.CONFIG) from None
+            raise StartFailed(
+                str(error), "check the certificate file with `rivven tls inspect`", ExitCode.CONFIG
+            ) from None
 
     def open(
         self,

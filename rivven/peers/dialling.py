@@ -107,7 +107,7 @@ async def connect(address: str) -> tuple[socket.socket, str]:
         found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
     except socket.gaierror:
         found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-    failure: OSError = ConnectionRefusedError("nothing listens there")
+    failure: OSError = ConnectionRefusedError("nothing listens at the node's address")
     for family, _, _, _, target in found:
         try:
             with socket.socket(family) as sock:

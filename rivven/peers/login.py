@@ -123,7 +123,7 @@ class PeerLogin:
         self.greeting = node_id is None
         certificate = await self._handshake()
         if node_id is not None and node_name(node_id) not in node_names(certificate):
-            raise Unreachable(f"another node answers there: {node_names(certificate)[0]}")
+            raise Unreachable(f"another node answers at this address: {node_names(certificate)[0]}")
         transcript = Transcript(self._own.certificate, certificate, await self._receive())
         self._wire.send(LOGIN, body=[transcript.prove(b"client", self._hello(), self._own)])
         peer, theirs = self._check(transcript, b"server", await self._receive(), certificate)
@@ -132,7 +132,7 @@ class PeerLogin:
         if node_id is None:
             return peer
         if peer.node_id != node_id:
-            raise Unreachable(f"another node answers there: {node_name(peer.node_id)}")
+            raise Unreachable(f"another node answers at this address: {node_name(peer.node_id)}")
         if (refusal := self._roster.refusal(peer)) is not None:
             raise Unreachable(refusal)
         if theirs.refusal is not None:

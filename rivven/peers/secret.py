@@ -35,7 +35,9 @@ class Secret:
         except ValueError:
             self._bytes = b""
         if len(self._bytes) < SECRET_BYTES or len(set(self._bytes)) < DISTINCT_BYTES_MIN:
-            raise ValueError(f"too weak: it must be at least {SECRET_BYTES} random bytes in base64")
+            raise ValueError(
+                f"the cluster secret is too weak: it must be at least {SECRET_BYTES} random bytes in base64"
+            )
         self.id = self.key(b"rivven secret id 1")[:8].hex()
 
     def key(self, purpose: bytes) -> bytes:

@@ -80,12 +80,12 @@ def parse_request_header(frame: Buffer) -> tuple[RequestHeader, int]:
     if flexible is None:
         if api_key == _API_VERSIONS:
             return RequestHeader(api_key, version, correlation_id, None), len(frame)
-        raise UnsupportedApi(f"API key {api_key} version {version} is not offered")
+        raise UnsupportedApi(f"API key {api_key} version {version} is not offered by this broker")
     try:
         (length,) = _CLIENT_ID_LENGTH.unpack_from(frame, 8)
         pos = 10 + max(length, 0)
         if length < -1 or pos > len(frame):
-            raise ProtocolError("client id is longer than the bytes that remain")
+            raise ProtocolError("the request's client id is longer than the bytes that remain")
         client_id = str(frame[10:pos], "utf-8") if length >= 0 else None
         if flexible:
             pos = _skip_tags(frame, pos)
@@ -127,13 +127,13 @@ def _skip_tags(frame: Buffer, pos: int) -> int:
     count, pos = read_uvarint(frame, pos)
     end = len(frame)
     if count > (end - pos) // 2:
-        raise ProtocolError("tagged fields are longer than the bytes that remain")
+        raise ProtocolError("the message's tagged fields are longer than the bytes that remain")
     for _ in range(count):
         _, pos = read_uvarint(frame, pos)
         size, pos = read_uvarint(frame, pos)
         pos += size
         if pos > end:
-            raise ProtocolError("tagged field is longer than the bytes that remain")
+            raise ProtocolError("the message's tagged field is longer than the bytes that remain")
     return pos
 
 
@@ -203,7 +203,9 @@ class _Codec:
 
     def _check_end(self, key: int | str, version: int, left: int) -> None:
         if left and self._whole:
-            raise ProtocolError(f"{self._layout(key, version).name}: {left} bytes left over")
+            raise ProtocolError(
+                f"{self._layout(key, version).name}: {left} bytes left over after the message's last field"
+            )
 
     def write(
         self,
@@ -275,7 +277,7 @@ def _offered_layout(
 ) -> Layout:
     flexible = OFFERED.get((int(key), version))
     if flexible is None:
-        raise UnsupportedApi(f"API key {key} version {version} is not offered")
+        raise UnsupportedApi(f"API key {key} version {version} is not offered by this broker")
     return Layout(declared[int(key)], version, flexible, translated)
 
 

@@ -238,7 +238,9 @@ class ProtocolCore:
         self.pending += 1
         self._next_sequence += 1
         if self._max_pipelined is not None and self.pending > self._max_pipelined:
-            raise ProtocolError(f"more than {self._max_pipelined} requests at once before authentication")
+            raise ProtocolError(
+                f"the client sent more than {self._max_pipelined} requests at once before authentication"
+            )
         return frame
 
     def _checked_size(self, prefix: Buffer) -> int:

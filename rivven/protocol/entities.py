@@ -52,7 +52,9 @@ def entity_field(message: type[Struct], entity: str) -> EntityField:
                     (EntityField(field.name, True, inner.name, ids_from), {field.versions, (first, last)})
                 )
     if len(marked) != 1 or marked[0][1] != {(0, FOREVER)}:
-        raise ValueError(f"{message.__name__} does not mark exactly one {entity} in all its versions")
+        raise ValueError(
+            f"the schema of {message.__name__} must mark exactly one field as {entity}, in all its versions"
+        )
     return marked[0][0]
 
 

@@ -47,7 +47,7 @@ def compile_parse_in_pieces(layout: Layout) -> ParseInPieces:
 
 
 def _too_many() -> ProtocolError:
-    return ProtocolError(f"more than {MAX_ELEMENTS} array elements in one request")
+    return ProtocolError(f"the client sent more than {MAX_ELEMENTS} array elements in one request")
 
 
 class _ParseCompiler:

@@ -53,7 +53,7 @@ def read_uvarint(buf: Buffer, pos: int) -> tuple[int, int]:
             if value > MAX_UVARINT:
                 break
             return value, pos + 1
-    raise ProtocolError("varint does not fit 32 bits")
+    raise ProtocolError("a varint does not fit 32 bits")
 
 
 def uvarint(value: int) -> bytes:

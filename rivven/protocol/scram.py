@@ -93,7 +93,9 @@ class ScramVerifier:
             len(self.stored_key) != self.mechanism.key_bytes
             or len(self.server_key) != self.mechanism.key_bytes
         ):
-            raise ValueError(f"SCRAM keys of {self.mechanism.value} are {self.mechanism.key_bytes} bytes")
+            raise ValueError(
+                f"SCRAM keys of {self.mechanism.value} must have {self.mechanism.key_bytes} bytes"
+            )
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,7 +161,7 @@ def verifier_from_salted_password(
 ) -> ScramVerifier:
     """The verifier of what AlterUserScramCredentials carries (KIP-554: the password never travels)."""
     if len(salted) != mechanism.key_bytes:
-        raise ValueError(f"a salted password of {mechanism.value} is {mechanism.key_bytes} bytes")
+        raise ValueError(f"a salted password of {mechanism.value} must have {mechanism.key_bytes} bytes")
     client_key = _hmac(mechanism, salted, b"Client Key")
     stored_key = hashlib.new(mechanism.hash_name, client_key).digest()
     return ScramVerifier(mechanism, salt, iterations, stored_key, _hmac(mechanism, salted, b"Server Key"))
@@ -176,17 +178,17 @@ def parse_verifier(text: str) -> ScramVerifier:
     """The inverse of `format_verifier`. Raises ValueError with a reason that does not repeat the text."""
     parts = text.split("$")
     if len(parts) != 6 or parts[0]:
-        raise ValueError("a SCRAM verifier has five fields, each after a '$'")
+        raise ValueError("a SCRAM verifier must have five fields, each after a '$'")
     names = {mechanism.value.lower(): mechanism for mechanism in ScramMechanism}
     mechanism = names.get(parts[1])
     if mechanism is None:
-        raise ValueError("a SCRAM verifier starts with $scram-sha-256$ or $scram-sha-512$")
+        raise ValueError("a SCRAM verifier must start with $scram-sha-256$ or $scram-sha-512$")
     if not re.fullmatch(r"[1-9][0-9]{0,6}", parts[2]):
         raise ValueError("SCRAM iterations are not a number")
     try:
         salt, stored_key, server_key = map(_base64, parts[3:])
     except ScramError:
-        raise ValueError("salt and keys of a SCRAM verifier are base64") from None
+        raise ValueError("the salt and keys of a SCRAM verifier must be base64") from None
     return ScramVerifier(mechanism, salt, int(parts[2]), stored_key, server_key)
 
 
@@ -197,20 +199,22 @@ def parse_client_first(message: bytes) -> ClientFirst:
     """Read a client-first message; `authzid` is empty or equals `username`."""
     text = _text(message)
     if not text.startswith("n,"):
-        raise ScramError("client-first: channel binding is not offered, the message must start with 'n,'")
+        raise ScramError(
+            "SCRAM client-first: channel binding is not offered, the message must start with 'n,'"
+        )
     authzid_field, comma, bare = text[2:].partition(",")
     if not comma or (authzid_field and not authzid_field.startswith("a=")):
-        raise ScramError("client-first: malformed GS2 header")
+        raise ScramError("SCRAM client-first: malformed GS2 header")
     authzid = _name(authzid_field[2:], "authzid") if authzid_field else ""
     attributes = bare.split(",")
     if attributes[0].startswith("m="):
-        raise ScramError("client-first: mandatory extensions are not supported")
+        raise ScramError("SCRAM client-first: mandatory extensions are not supported")
     if len(attributes) < 2 or not attributes[0].startswith("n=") or not attributes[1].startswith("r="):
-        raise ScramError("client-first: user name and nonce expected, in this order")
+        raise ScramError("SCRAM client-first: user name and nonce expected, in this order")
     username = _name(attributes[0][2:], "user name")
     nonce = _nonce(attributes[1][2:])
     if authzid and authzid != username:
-        raise ScramError("client-first: acting as another user is not supported")
+        raise ScramError("SCRAM client-first: acting as another user is not supported")
     token_auth = _token_auth(attributes[2:])
     return ClientFirst(text[: len(text) - len(bare)], bare, username, authzid, nonce, token_auth)
 
@@ -219,7 +223,7 @@ def server_first(client: ClientFirst, verifier: ScramVerifier, server_nonce: str
     """The challenge for a client-first. `server_nonce`: at least 128 random bits as printable ASCII, no
     comma."""
     if not _NONCE.fullmatch(server_nonce):
-        raise ValueError("a nonce is printable ASCII without commas")
+        raise ValueError("a SCRAM nonce must be printable ASCII without commas")
     nonce = client.nonce + server_nonce
     text = f"r={nonce},s={b64encode(verifier.salt).decode()},i={verifier.iterations}"
     return ServerFirst(nonce, verifier.salt, verifier.iterations, text)
@@ -230,7 +234,7 @@ def parse_client_final(message: bytes) -> ClientFinal:
     without_proof, comma, proof = _text(message).rpartition(",")
     attributes = without_proof.split(",")
     if not comma or [item[:2] for item in (*attributes[:2], proof)] != ["c=", "r=", "p="]:
-        raise ScramError("client-final: c=, r= and p= expected, in this order")
+        raise ScramError("SCRAM client-final: c=, r= and p= expected, in this order")
     _check_extensions(attributes[2:], "client-final", "crp")
     channel_binding, nonce = (item[2:] for item in attributes[:2])
     return ClientFinal(channel_binding, _nonce(nonce), _base64(proof[2:]), without_proof)
@@ -255,11 +259,11 @@ def verify_client_final(
     stored_key = hashlib.new(verifier.mechanism.hash_name, client_key).digest()
     same_key = hmac.compare_digest(stored_key, verifier.stored_key)
     if not same_binding:
-        raise ScramError("client-final: channel binding does not match the GS2 header")
+        raise ScramError("SCRAM client-final: channel binding does not match the GS2 header")
     if not same_nonce:
-        raise ScramError("client-final: nonce is not the one of the challenge")
+        raise ScramError("SCRAM client-final: nonce is not the one of the challenge")
     if not same_key:
-        raise ScramError("client-final: wrong proof")
+        raise ScramError("SCRAM client-final: wrong proof")
     return b"v=" + b64encode(_hmac(verifier.mechanism, verifier.server_key, signed))
 
 
@@ -269,7 +273,10 @@ def verify_client_final(
 def client_first(username: str, nonce: str, *, token_auth: bool = False) -> ClientFirst:
     """The first message of a user; `token_auth` logs in with a delegation token id (KIP-48)."""
     if not username or "\0" in username or not _NONCE.fullmatch(nonce):
-        raise ValueError("a user name is not empty and has no NUL; a nonce is printable ASCII without commas")
+        raise ValueError(
+            "a SCRAM user name must not be empty or contain NUL, and a nonce must be printable ASCII"
+            " without commas"
+        )
     name = username.replace("=", "=3D").replace(",", "=2C")
     bare = f"n={name},r={nonce}" + (",tokenauth=true" if token_auth else "")
     return ClientFirst("n,,", bare, username, "", nonce, token_auth)
@@ -280,20 +287,20 @@ def parse_server_first(message: bytes, first: ClientFirst) -> ServerFirst:
     text = _text(message)
     attributes = text.split(",")
     if attributes[0].startswith("e="):
-        raise ScramError("server-first: the server refused")
+        raise ScramError("SCRAM server-first: the server refused")
     if [item[:2] for item in attributes[:3]] != ["r=", "s=", "i="]:
-        raise ScramError("server-first: r=, s= and i= expected, in this order")
+        raise ScramError("SCRAM server-first: r=, s= and i= expected, in this order")
     _check_extensions(attributes[3:], "server-first", "rsi")
     nonce, salt, iterations = (item[2:] for item in attributes[:3])
     if not _nonce(nonce).startswith(first.nonce) or len(nonce) == len(first.nonce):
-        raise ScramError("server-first: nonce does not extend the client's")
+        raise ScramError("SCRAM server-first: nonce does not extend the client's")
     if not re.fullmatch(r"[1-9][0-9]{0,6}", iterations):
-        raise ScramError("server-first: iterations are not a number")
+        raise ScramError("SCRAM server-first: iterations are not a number")
     if not ITERATIONS_MIN <= int(iterations) <= ITERATIONS_MAX:
-        raise ScramError(f"server-first: iterations are not {ITERATIONS_MIN} to {ITERATIONS_MAX}")
+        raise ScramError(f"SCRAM server-first: iterations are not {ITERATIONS_MIN} to {ITERATIONS_MAX}")
     decoded = _base64(salt)
     if not decoded:
-        raise ScramError("server-first: salt is empty")
+        raise ScramError("SCRAM server-first: salt is empty")
     return ServerFirst(nonce, decoded, int(iterations), text)
 
 
@@ -317,7 +324,7 @@ def client_final(
 def verify_server_final(message: bytes, expected: bytes) -> None:
     """Check that the server knows the password too. Raises ScramError otherwise."""
     if not hmac.compare_digest(message.partition(b",")[0], expected):
-        raise ScramError("server-final: the server refused, or does not know the password")
+        raise ScramError("SCRAM server-final: the server refused, or does not know the password")
 
 
 # -- helpers ---------------------------------------------------------------------------------------------
@@ -351,14 +358,14 @@ def _name(encoded: str, what: str) -> str:
     """Decode a saslname: comma is =2C, equals sign is =3D, and '=' stands for nothing else."""
     pieces = encoded.split("=")
     if not encoded or any(piece[:2] not in ("2C", "3D") for piece in pieces[1:]):
-        raise ScramError(f"client-first: {what} is empty or not a saslname")
+        raise ScramError(f"SCRAM client-first: {what} is empty or not a saslname")
     decoded = (("," if piece[:2] == "2C" else "=") + piece[2:] for piece in pieces[1:])
     return pieces[0] + "".join(decoded)
 
 
 def _nonce(text: str) -> str:
     if not _NONCE.fullmatch(text):
-        raise ScramError("nonce is empty or not printable ASCII")
+        raise ScramError("the SCRAM nonce is empty or not printable ASCII")
     return text
 
 
@@ -369,7 +376,7 @@ def _token_auth(extensions: list[str]) -> bool:
         extension.partition("=")[2].lower() for extension in extensions if extension.startswith("tokenauth=")
     ]
     if len(values) > 1 or not {"true", "false"}.issuperset(values):
-        raise ScramError("client-first: tokenauth is neither true nor false, or repeated")
+        raise ScramError("SCRAM client-first: tokenauth is neither true nor false, or repeated")
     return values == ["true"]
 
 
@@ -392,5 +399,5 @@ def _base64(text: str) -> bytes:
     except ValueError:
         raise ScramError("malformed base64 in a SCRAM message") from None
     if b64encode(decoded).decode() != text:
-        raise ScramError("base64 is not in canonical form")
+        raise ScramError("base64 in a SCRAM message is not in canonical form")
     return decoded

@@ -265,7 +265,7 @@ class TlsTransport:
         """Send one chunk. After WouldBlock its plain bytes stay in `buffers` until all of it has left."""
         if not self._chunk_bytes:
             if self._sent_bytes >= BYTES_PER_KEY:
-                raise _error("the connection has sent all that one key of TLS may protect")
+                raise _error("the connection has sent the most data that one TLS key may safely encrypt")
             self._chunk_bytes = self._tls.write(_next_chunk(buffers, self._chunk_bytes_max))
             self._sent_bytes += self._chunk_bytes + WRITE_OVERHEAD_BYTES
         self._push()
@@ -275,14 +275,14 @@ class TlsTransport:
 
     def _check_dataless(self) -> None:
         if self._dataless_bytes > DATALESS_BYTES_MAX:
-            raise _error("the peer sends messages without data") from None
+            raise _error("the peer sends too many TLS messages without data") from None
 
     def _answer_for_tls(self) -> None:
         """Send the replies that TLS itself owes, as after a key update. Raises ssl.SSLError."""
         if self._outgoing.pending:
             self._push_what_goes()
             if self._outgoing.pending > UNTAKEN_BYTES_MAX:
-                raise _error("the peer does not take the answers of TLS")
+                raise _error("the peer sends TLS control messages, but does not read the replies")
 
     def _pull(self) -> None:
         """Read the encrypted bytes that the socket has. Raises WouldBlock and OSError."""

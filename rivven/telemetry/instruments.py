@@ -108,9 +108,11 @@ class MetricFamily(Generic[Instrument]):
         child = self._children.get(values)
         if child is None:
             if len(values) != len(self.labels):
-                raise ValueError(f"{self.name} needs one value for each of the labels {self.labels}")
+                raise ValueError(
+                    f"the metric {self.name} needs one value for each of the labels {self.labels}"
+                )
             if len(self._children) >= LABEL_VALUES_MAX:
-                raise ValueError(f"{self.name} has more than {LABEL_VALUES_MAX} label values")
+                raise ValueError(f"the metric {self.name} has more than {LABEL_VALUES_MAX} label values")
             child = self._children[values] = self._make()
         return child
 

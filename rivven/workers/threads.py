@@ -96,7 +96,7 @@ class ThreadWorker:
 
     def submit(self, job: Job) -> None:
         if self._closed:
-            raise RuntimeError(f"worker {self._name} is closed")
+            raise RuntimeError(f"the worker thread {self._name} is closed, and accepts no more jobs")
         if self._thread is None:
             with self._starting:
                 self._thread = self._thread or _started(f"{self._name}-0", self._run)
@@ -129,7 +129,7 @@ class SharedThreads:
     def submit(self, job: Job) -> None:
         with self._changed:
             if self._closed:
-                raise RuntimeError(f"worker {self._name} is closed")
+                raise RuntimeError(f"the worker thread {self._name} is closed, and accepts no more jobs")
             self._jobs.put(whose_turn(), job)
             if len(self._threads) < min(self._jobs.demand, self._threads_max):
                 self._threads.append(_started(f"{self._name}-{len(self._threads)}", self._run))

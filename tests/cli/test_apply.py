@@ -226,7 +226,7 @@ def test_apply_command_step_is_refused_after_a_concurrent_apply_with_the_same_ow
     api, name = api_of(broker), fresh()
     step = {"set": name, "after": 0, "marks": {f"topic::{name}": "claimed"}}
     assert api.post("/v1/marks", step) == {"revision": 1}
-    with pytest.raises(ClientFailed, match="another apply"):
+    with pytest.raises(ClientFailed, match="another `rivven apply`"):
         api.post("/v1/marks", step)
     with admin_of(broker) as admin:
         admin.create_topic(name)

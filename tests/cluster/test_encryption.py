@@ -213,7 +213,9 @@ def test_encryption_is_switched_on_node_by_node_and_never_off(tmp_path):
         written(cluster, "orders", [1, 2])
         assert len(found_in(tmp_path)) == len(found_in(tmp_path, b"shared-secret")) == 2
         cluster[2].change(**encrypted())
-        assert "in a cluster" in keys("init", "--config", cluster[2].config_path, code=ExitCode.CLUSTER)
+        assert "of a cluster's node" in keys(
+            "init", "--config", cluster[2].config_path, code=ExitCode.CLUSTER
+        )
         cluster[2].restart()
         assert "node 1 has no keys" in keys.web.post("/v1/keys/reencrypt", {"topic": "orders"}).json["detail"]
         with cluster.client(2) as client:
@@ -245,7 +247,7 @@ def test_encryption_is_switched_on_node_by_node_and_never_off(tmp_path):
 @pytest.mark.nightly
 def test_two_nodes_cannot_share_a_keyring(tmp_path):
     with ShippedCluster(tmp_path, 1, extra=encrypted(file={"path": str(tmp_path / "keyring")})) as cluster:
-        with pytest.raises(BrokerDidNotStart, match="nodes 1 and 2 name the same KEK"):
+        with pytest.raises(BrokerDidNotStart, match="nodes 1 and 2 name the same key-encryption key"):
             cluster.add(2).start()
         written(cluster, "orders", [1])
         assert KeysCommand(cluster[1]).json("shred", "--topic", "orders", "--yes")["state"] == "complete"
@@ -264,7 +266,10 @@ def test_cluster_shredding_with_named_vault_keys_is_pending_until_vault_allows_e
         keys = KeysCommand(cluster[1])
         with cluster.client() as client:
             refused = client.try_create_topic("orders", encryption_key="shared")
-        assert (refused.error_code, "same KEK" in refused.error_message) == (ErrorCode.INVALID_CONFIG, True)
+        assert (refused.error_code, "same key-encryption key" in refused.error_message) == (
+            ErrorCode.INVALID_CONFIG,
+            True,
+        )
         for name in ("orders", "kept"):
             written(cluster, name, [1, 2], encryption_key="tenant-{node}")
         assert keys.topic("orders")["keks"] == ["tenant-1:v1", "tenant-2:v1"]

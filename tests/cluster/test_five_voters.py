@@ -59,7 +59,10 @@ def test_internal_topics_get_five_replicas_with_five_voters_unless_the_operator_
         table = typed(cluster, "cluster", "status", "--wait").stdout
         assert re.search(rf"bears_losses: +2\ntopics_that_bear_fewer: +2 .*{OFFSETS}", table), table
         assert internal_replicas(cluster)[OFFSETS] == {3}
-        assert "own topics" in typed(cluster, "topic", "alter", "orders", "-r", "auto", check=False).stderr
+        assert (
+            "only an internal topic"
+            in typed(cluster, "topic", "alter", "orders", "-r", "auto", check=False).stderr
+        )
         typed(cluster, "topic", "alter", OFFSETS, "--replication-factor", "auto")
         assert status(cluster, "--wait")["bear_fewer"]["names"] == ["orders"]
 

@@ -94,7 +94,7 @@ def test_kafka_features_tool_shows_the_cluster_level_and_refuses_an_unknown_one(
         rf"rivven\.cluster\.version.*FinalizedVersionLevel: {LEVELS[1]}\b", run("FeatureCommand", "describe")
     )
     refusal = run("FeatureCommand", "upgrade --feature rivven.cluster.version=99", fails=True)
-    assert "not all nodes know level 99" in refusal
+    assert "not all nodes support cluster level 99" in refusal
 
 
 def test_kafka_consumer_groups_tool_shows_offsets_and_lag(cluster, run):

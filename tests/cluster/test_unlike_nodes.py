@@ -228,7 +228,8 @@ def test_rolling_upgrade_under_load_loses_nothing_and_then_keeps_the_old_version
     with three_racks(tmp_path) as cluster, Workload(cluster, java) as load:
         for node in cluster.nodes:
             cluster.until(
-                lambda: f"not all nodes know level {LATER_LEVEL}" in raise_level(cluster), "a refusal"
+                lambda: f"not all nodes support cluster level {LATER_LEVEL}" in raise_level(cluster),
+                "a refusal",
             )
             load.burst()
             cluster.patch(node, LATER_VERSION.format(oldest=1))
@@ -251,7 +252,9 @@ def test_encrypted_cluster_of_an_earlier_version_is_upgraded_under_load(tmp_path
     cluster = encrypted_nodes_of(LAST_OF_LEVEL_1, tmp_path, FOR_EARLIER_COMMITS)
     with cluster, Workload(cluster) as load:
         for node in cluster.nodes:
-            cluster.until(lambda: "not all nodes know level 2" in raise_level(cluster, 2), "a refusal")
+            cluster.until(
+                lambda: "not all nodes support cluster level 2" in raise_level(cluster, 2), "a refusal"
+            )
             load.burst()
             cluster[node].program = RIVVEN
             cluster[node].restart()

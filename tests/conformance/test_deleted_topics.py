@@ -291,7 +291,7 @@ def test_schemas_used_by_the_masking_rule_of_a_soft_deleted_topic_cannot_be_dele
     rule = {"name": "tagged", "topics": [f"{name}*"], "type": "MaskField", "config": {"tags": ["PII"]}}
     admin.api.put("/v1/rules", {"rules": [rule]})
     assert client.delete_topic(name) == 0
-    with pytest.raises(ClientFailed, match="rests on the schemas"):
+    with pytest.raises(ClientFailed, match="depends on the schemas"):
         admin.restore_topic(name, new_name=f"{name}-old")
     admin.api.put("/v1/rules", {"rules": [], "lift": ["tagged"]})
     admin.delete_schema(f"{name}-value")

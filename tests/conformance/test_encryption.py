@@ -190,7 +190,7 @@ def test_topic_can_override_the_brokers_encryption_setting(broker: ShippedBroker
     use.produce("later", 5, "marker-sealed")
     for topic, count in (("plain", 5), ("sealed", 5), ("own", 5), ("later", 10)):
         assert len(use.consume(topic, count)) == count
-    with pytest.raises(KafkaException, match="gives no such key"):
+    with pytest.raises(KafkaException, match="has no such key"):
         use.create("strange", encryption_key="nobodys")
     keys = set((key_directory(broker) / "topics").iterdir())
     use.delete("own")

@@ -180,10 +180,12 @@ def test_disabling_encryption_does_not_let_a_forged_plaintext_journal_replace_th
     for present in (True, False):
         if not present:
             (broker.data / "metadata.journal").unlink()
-        with pytest.raises(BrokerDidNotStart, match=r"encryption\.key: is missing, and by the key store"):
+        with pytest.raises(
+            BrokerDidNotStart, match=r"encryption\.key: the key file is missing, and the key store"
+        ):
             broker.start()
     (tmp_path / "aside").rename(broker.data / "encryption.key")
-    with pytest.raises(BrokerDidNotStart, match=r"metadata\.journal: is missing"):
+    with pytest.raises(BrokerDidNotStart, match=r"metadata\.journal: the metadata journal is missing"):
         broker.start()
     (broker.data / "metadata.journal").write_bytes(journal)
     broker.start()

@@ -82,7 +82,7 @@ def test_reset_password_names_the_missing_user_directory_or_audit_output(
     assert unknown.returncode == 6
     assert "has no user 'nobody'" in unknown.stderr and f"there are: {broker.admin.user}" in unknown.stderr
     elsewhere = reset(broker, "admin", "--data-dir", tmp_path / "typo")
-    assert elsewhere.returncode == 5 and "is no broker's data directory" in elsewhere.stderr
+    assert elsewhere.returncode == 5 and "is not a broker's data directory" in elsewhere.stderr
     assert not (tmp_path / "typo").exists()
     broker.change(audit={"output": [{"type": "topic"}]})
     unrecorded = reset(broker, broker.admin.user)

@@ -358,7 +358,7 @@ def test_oidc_issuer_needs_a_name_prefix_when_client_certificates_are_also_used(
         (
             {"auth": {"oidc": {"issuers": [GOOD_ISSUER]}}, "listeners": [LISTENER | {"sasl": ["PLAIN"]}]}
             | {"admin": {"enabled": False}},
-            "auth.oidc: has no effect: no listener offers OAUTHBEARER",
+            "auth.oidc: the setting has no effect: no listener offers OAUTHBEARER",
         ),
     ],
 )

@@ -298,7 +298,7 @@ def test_quota_command_and_kafka_api_show_the_same_quotas(
     assert described(admin, ("user", 0, name)) == {}
 
     for arguments, reason in (
-        (("set", "--user", name, "nonsense=1"), "nonsense is no quota of user"),
+        (("set", "--user", name, "nonsense=1"), "nonsense is not a quota for the entity type user"),
         (("set", "--user", name, "producer_byte_rate=fast"), "NAME=NUMBER"),
         (("set", "producer_byte_rate=1"), "--user, --client-id, --ip or --topic"),
         (("set", "--ip", "nowhere", "connection_creation_rate=1"), "is not an IP address"),

@@ -135,4 +135,4 @@ def test_requests_are_not_traced_without_a_tracing_endpoint():
 def test_trace_spans_are_not_exported_to_a_remote_host_without_tls(tmp_path):
     broker = ShippedBroker(tmp_path, extra={"tracing": {"endpoint": "http://collector.invalid/v1/traces"}})
     done = execute([RIVVEN, "config", "check", broker.config_path])
-    assert done.returncode == 3 and "tracing.endpoint: must be https" in done.stderr
+    assert done.returncode == 3 and "tracing.endpoint: the endpoint must be https" in done.stderr

@@ -127,7 +127,7 @@ def test_lost_metadata_journal_is_not_recreated_even_when_no_partition_is_visibl
     (broker.data / "partitions").mkdir()
     for name in ("metadata.journal", "metadata.journal.end"):
         (broker.data / name).unlink()
-    assert "metadata.journal: is missing" in refusal(broker)
+    assert "metadata.journal: the metadata journal is missing" in refusal(broker)
     assert not (broker.data / "metadata.journal").exists()
 
 
@@ -167,7 +167,7 @@ def test_lost_identity_file_is_not_recreated_and_can_be_rewritten_as_documented(
     write_topic(broker, "orders")
     identity = broker.data / "identity.json"
     identity.unlink()
-    assert "identity.json: is missing" in refusal(broker)
+    assert "identity.json: the identity file is missing" in refusal(broker)
     assert not identity.exists()
 
     fields = {"format": 1, "cluster_id": "unknown", "node_id": 1, "directory_id": "1" * 32}

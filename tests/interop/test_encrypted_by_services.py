@@ -306,7 +306,7 @@ def test_topic_can_use_its_own_key_in_the_key_service(broker: ShippedBroker, ser
     use.produce("own", 3)
     assert len(use.read("own")) == 3
     for strange in ("../../sys/health", "nobodys"):
-        with pytest.raises(KafkaException, match="the key provider gives no such key"):
+        with pytest.raises(KafkaException, match="the key provider has no such key"):
             use.create("strange", encryption_key=strange)
 
 

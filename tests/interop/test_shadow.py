@@ -185,7 +185,7 @@ def test_shadow_policy_evaluates_acls_in_the_format_that_the_cli_lists(tmp_path:
         assert "on topic 'orders-1'" not in broker.logged()
         rules.write_text(json.dumps([{**listed[0], "host": "nowhere"}]))
         assert_logs(broker, "the candidate's ACLs are not used")
-        assert_logs(broker, "ACL 1: the host of an ACL is")
+        assert_logs(broker, "ACL 1: the host of an ACL must be")
         before = compared(broker)
         assert produce(broker, "orders-1") is None
         assert produce(broker, "orders-2") is None

@@ -49,7 +49,7 @@ class MetricsSink:
     def __init__(self, config: ClientMetricsConfig, metrics: Metrics) -> None:
         authorization = config.authorization.reveal() if config.authorization else ""
         if not (authorization.isascii() and authorization.isprintable()):
-            raise ValueError("must be one line of ASCII")
+            raise ValueError("the Authorization header must be one line of ASCII")
         self._collector = config.endpoint, config.ca_path and str(config.ca_path), authorization
         self._count = metrics.client_pushes
         self._workers = WorkerPool(start_failed=metrics.worker_start_failed)

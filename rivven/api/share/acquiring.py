@@ -96,7 +96,9 @@ class Acquisition:
         try:
             this_turn().again()
             if not answer.may_still_read(self._group_id):
-                raise RivvenError("not authorised for this group", ErrorCode.GROUP_AUTHORIZATION_FAILED)
+                raise RivvenError(
+                    "the client is not authorised for this group", ErrorCode.GROUP_AUTHORIZATION_FAILED
+                )
             if session.epoch != self._epoch:  # The member has abandoned this request.
                 answer.due = True
                 return
@@ -169,7 +171,9 @@ class Acquisition:
     async def _led(self, place: Place) -> Partition | None:
         try:
             if self._answer.refused and (code := self._answer.refused.get(place[0])):
-                raise RivvenError("the topic cannot be read", code)
+                raise RivvenError(
+                    "the share group cannot read this topic; the error code gives the reason", code
+                )
             partition = await self._relay.led(place)
         except RivvenError as error:
             self._answer.fail(place, error.code)

@@ -108,7 +108,7 @@ class ShareFetchHandler:
         if isinstance(request, ShareFetchRequest):
             _check_size(request.forgotten_topics_data)
             if request.share_acquire_mode not in (0, RECORD_LIMIT):
-                raise InvalidRequest("the acquire mode is not known")
+                raise InvalidRequest("the ShareFetch request has an unknown acquire mode")
         key = subject.principal, request.group_id or "", request.member_id or ""
         session = self._sessions.advance(key, epoch, connection.id)
         if isinstance(request, ShareFetchRequest) and epoch != CLOSE:
@@ -167,7 +167,7 @@ class ShareFetchHandler:
 
 def _check_size(topics: Sequence[_Topic | ShareFetchRequest.ForgottenTopic]) -> None:
     if len(topics) > PARTITIONS_MAX or sum(len(topic.partitions) for topic in topics) > PARTITIONS_MAX:
-        raise InvalidRequest(f"a request names at most {PARTITIONS_MAX} partitions")
+        raise InvalidRequest(f"a share group's request may name at most {PARTITIONS_MAX} partitions")
 
 
 async def _named(request: _Request) -> dict[Place, list[_Batch]]:

@@ -29,7 +29,7 @@ def check_ids(group_id: str | None, member_id: str | None) -> None:
     if not group_id or not group_id_fits(group_id):
         raise InvalidRequest("the group id is empty or too long")
     if not member_id or len(member_id.encode()) > MEMBER_ID_BYTES_MAX:
-        raise InvalidRequest(f"a member id has 1 to {MEMBER_ID_BYTES_MAX} bytes")
+        raise InvalidRequest(f"a member id must have 1 to {MEMBER_ID_BYTES_MAX} bytes")
 
 
 async def heartbeat(relay: Relay, context: RequestContext, request: m.ShareGroupHeartbeatRequest) -> _Beat:

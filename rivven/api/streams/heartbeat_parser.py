@@ -42,9 +42,12 @@ _Beat = m.StreamsGroupHeartbeatRequest
 def read_heartbeat(context: RequestContext, request: _Beat) -> Steps[StreamsHeartbeat]:
     joins, endpoint = request.member_epoch == JOIN, request.user_endpoint
     if joins != (request.topology is not None) or (joins and not request.process_id):
-        raise InvalidRequest("a join needs a process id and a topology, and only a join has a topology")
+        raise InvalidRequest(
+            "a Streams heartbeat that joins the group needs a process id and a topology, and no other"
+            " heartbeat may have a topology"
+        )
     if len(request.client_tags or ()) > TAGS_MAX:
-        raise InvalidRequest(f"a member has at most {TAGS_MAX} tags")
+        raise InvalidRequest(f"a Streams group member may have at most {TAGS_MAX} tags")
     topology = (yield from _topology(request.topology)) if request.topology else None
     reached = yield from _offsets(request.task_offsets)
     ends = yield from _offsets(request.task_end_offsets)
@@ -71,11 +74,14 @@ def read_heartbeat(context: RequestContext, request: _Beat) -> Steps[StreamsHear
 def _topology(sent: _Beat.Topology) -> Steps[StreamsTopology]:
     """Validates and converts a topology. All parts are sorted, so equal topologies compare equal."""
     if len(sent.subtopologies) > SUBTOPOLOGIES_MAX:
-        raise invalid(f"it has more than {SUBTOPOLOGIES_MAX} subtopologies")
+        raise invalid(f"the topology has more than {SUBTOPOLOGIES_MAX} subtopologies")
     parts, entries = {}, 0
     for part in sorted(sent.subtopologies, key=lambda part: part.subtopology_id):
         if part.source_topic_regex:
-            raise InvalidRequest("source topics by pattern need group.protocol=classic")
+            raise InvalidRequest(
+                "the Streams group protocol cannot subscribe by regular expression: source topics by"
+                " pattern need group.protocol=classic"
+            )
         entries += len(part.source_topics) + len(part.repartition_sink_topics)
         for topic in part.state_changelog_topics + part.repartition_source_topics:
             entries += 1 + len(topic.topic_configs)
@@ -84,7 +90,7 @@ def _topology(sent: _Beat.Topology) -> Steps[StreamsTopology]:
             entries += 1 + len(group.source_topics) + len(group.repartition_source_topics)
             yield
         if entries > ENTRIES_MAX:
-            raise invalid(f"it has more than {ENTRIES_MAX} topics and settings")
+            raise invalid(f"the topology has more than {ENTRIES_MAX} topics and settings")
         if part.subtopology_id in parts:
             raise invalid("two subtopologies have the same id")
         parts[_text(part.subtopology_id)] = Subtopology(
@@ -133,7 +139,7 @@ def _owned(request: _Beat) -> Steps[Partitions | None]:
     for active, entries in zip((True, False, False), lists, strict=True):
         for entry in entries or ():
             if (count := count + max(1, len(entry.partitions))) > TASKS_MAX:
-                raise InvalidRequest(f"a member has at most {TASKS_MAX} tasks")
+                raise InvalidRequest(f"a Streams group member may report at most {TASKS_MAX} tasks")
             owned.setdefault(TaskRole(entry.subtopology_id, active), []).extend(entry.partitions)
             yield
     return {role: frozenset(indexes) for role, indexes in owned.items()}
@@ -143,7 +149,7 @@ def _offsets(entries: list[_Beat.TaskOffset] | None) -> Steps[dict[Task, int] | 
     if entries is None:
         return None
     if len(entries) > TASKS_MAX:
-        raise InvalidRequest(f"a member has offsets of at most {TASKS_MAX} tasks")
+        raise InvalidRequest(f"a Streams group member may report the offsets of at most {TASKS_MAX} tasks")
     offsets = {}
     for entry in entries:
         offsets[_text(entry.subtopology_id), entry.partition] = entry.offset
@@ -157,5 +163,7 @@ def _pairs(entries: list[_Beat.KeyValue]) -> tuple[tuple[str, str], ...]:
 
 def _text(text: str) -> str:
     if len(text.encode()) > TEXT_BYTES_MAX:
-        raise InvalidRequest(f"an id, host, tag or setting has at most {TEXT_BYTES_MAX} bytes")
+        raise InvalidRequest(
+            f"an id, host, tag or setting in a Streams heartbeat may have at most {TEXT_BYTES_MAX} bytes"
+        )
     return text

@@ -136,7 +136,7 @@ def _with_current_secrets(config: Config, path: Path | None, role: ProcessRole) 
         now = read_section(path)
     except (ValueError, ConfigError) as error:
         raise StartFailed(
-            str(error), "mend it, then send SIGHUP to the supervisor", ExitCode.CONFIG
+            str(error), "correct the configuration, then send SIGHUP to the supervisor", ExitCode.CONFIG
         ) from None
     secrets = {"secret": now.secret, "accepted_secret": now.accepted_secret}
     return config.model_copy(update={"cluster": config.cluster.model_copy(update=secrets)})

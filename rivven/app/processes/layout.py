@@ -82,7 +82,7 @@ def set_aside(config: Config, node_id: int, now_ms: int) -> list[str]:
     """
     encryption, data = config.storage.encryption, _below(config.data_dir, node_id)
     if has_partitions(config, node_id):
-        raise OSError(f"{data} has partitions, but node {node_id} is no member of the cluster")
+        raise OSError(f"{data} has partitions, but node {node_id} is not a member of the cluster")
     files = (encryption.file.path, config.audit.file_path(config.data_dir))
     places = [encryption.key_directory_of(config.data_dir), *(file.parent for file in files if file)]
     kept = []
@@ -114,7 +114,9 @@ def config_of(config: Config, node_id: int) -> Config:
         port = config.processes.peer_port or ((clients and clients + 1) if config.dev else PEER_PORT)
         settings["cluster"] = (settings.get("cluster") or {}) | {"listener": {"bind": f"127.0.0.1:{port}"}}
     elif config.processes.peer_port is not None:
-        raise _refused("processes.peer_port: has no effect beside cluster.listener", "remove it")
+        raise _refused(
+            "processes.peer_port: the setting has no effect when cluster.listener is set", "remove it"
+        )
     peers = settings["cluster"]["listener"]
     host, port = parse_address(peers.get("advertised") or peers["bind"])
     if not (port := port or parse_address(peers["bind"]).port):
@@ -135,7 +137,8 @@ def _shift_ports(config: Config, settings: dict[str, Any], steps: int) -> None:
     step = config.processes.port_step or (DEV_PORT_STEP if config.dev else 0)
     if not step:
         raise _refused(
-            "processes.port_step: is needed, because clients connect to each process at ports of its own",
+            "processes.port_step: the setting is needed, because clients connect to each process at ports"
+            " of its own",
             "with `processes: {port_step: 10}`, port 9093 is 9103 for the second process, and so on",
         )
     places = [*settings["listeners"], settings["cluster"]["listener"]]
@@ -175,4 +178,4 @@ def _give_own_keys(config: Config, settings: dict[str, Any], node_id: int) -> No
     elif source != "file":
         raise _refused(f"processes: several processes cannot share the key provider {source}")
     elif keys:
-        raise _refused("processes.keys: means nothing for key_source file", "remove it")
+        raise _refused("processes.keys: the setting does not apply to key_source file", "remove it")

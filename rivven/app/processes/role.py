@@ -34,7 +34,7 @@ class ProcessRole(NamedTuple):
         if self.alone and len({node.machine for node in nodes.by_id.values() if node.software}) > 1:
             raise StartFailed(
                 "this data directory belongs to a cluster of several machines",
-                "start it with its section `cluster`",
+                "start the node with the `cluster` section in its configuration",
                 ExitCode.CLUSTER,
             )
 

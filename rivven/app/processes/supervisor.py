@@ -169,7 +169,9 @@ class ProcessSupervisor:
             self._failure = failure
         except (OSError, KeyProviderError) as error:
             self._failure = StartFailed(
-                str(error), "mend that, or move it away and keep it", ExitCode.DATA_DIRECTORY
+                str(error),
+                "repair the file or directory that the error names, or move it away and keep it",
+                ExitCode.DATA_DIRECTORY,
             )
         if self._failure is not None:
             self._stop.set()

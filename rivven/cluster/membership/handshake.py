@@ -189,7 +189,9 @@ class Handshaker:
         said: set[str] = set()  # Each reason for waiting is logged once.
         if not addresses and not may_found:
             raise StartFailed(
-                "this node is no member, and knows no other node", "name one in cluster.join", ExitCode.CONFIG
+                "this node is not a member of a cluster, and knows no other node",
+                "name one in cluster.join",
+                ExitCode.CONFIG,
             )
         while True:
             empty = set()  # Node ids, because a stale host name may resolve to the same node as another name.

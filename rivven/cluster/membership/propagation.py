@@ -73,6 +73,6 @@ class ChangePropagation:
                 await self._log.runner.reached(decoded(request, int))
         except TimeoutError:
             raise RivvenError(
-                "this node has not applied that metadata change in time", ErrorCode.REQUEST_TIMED_OUT
+                "this node has not applied the requested metadata change in time", ErrorCode.REQUEST_TIMED_OUT
             ) from None
         return []

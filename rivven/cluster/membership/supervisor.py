@@ -152,7 +152,7 @@ class Supervisor:
         state.
         """
         if not self._log.runner.leads:
-            raise NotLeading("the metadata has no leader now")
+            raise NotLeading("the metadata quorum has no leader at the moment")
         status = self._log.member.status()
         now = self._clock.monotonic()
         members = []

@@ -253,7 +253,7 @@ def check_binding(binding: AclBinding) -> None:
     if binding.resource_type in (ResourceType.UNKNOWN, ResourceType.ANY, ResourceType.RULE):
         raise InvalidRequest("an ACL needs one known resource type")
     if binding.pattern_type not in (PatternType.LITERAL, PatternType.PREFIXED):
-        raise InvalidRequest("the pattern type of an ACL is literal or prefixed")
+        raise InvalidRequest("the pattern type of an ACL must be literal or prefixed")
     if binding.operation not in (Operation.ALL, *KAFKA_OPERATIONS):
         raise InvalidRequest("an ACL needs one known operation")
     if binding.permission not in (Permission.ALLOW, Permission.DENY):
@@ -275,7 +275,7 @@ def doubt_about(binding: AclBinding) -> str:
 def _check_resource(binding: AclBinding) -> None:
     name = binding.resource_name
     if not 0 < len(name) <= NAME_CHARACTERS_MAX:
-        raise InvalidRequest(f"the resource name must have 1 to {NAME_CHARACTERS_MAX} characters")
+        raise InvalidRequest(f"an ACL's resource name must have 1 to {NAME_CHARACTERS_MAX} characters")
     if binding.resource_type is not ResourceType.CLUSTER:
         return
     if binding.pattern_type is PatternType.PREFIXED:
@@ -288,15 +288,15 @@ def _check_principal(principal: str) -> None:
     try:
         kind = Principal.parse(principal).kind
     except ValueError:
-        raise InvalidRequest("a principal is written Type:name") from None
+        raise InvalidRequest("an ACL's principal must be written Type:name") from None
     if kind not in PRINCIPAL_TYPES:
-        raise InvalidRequest("principals are of type User, Group or Role (capital letter)")
+        raise InvalidRequest("an ACL's principal must be of type User, Group or Role (with a capital letter)")
     if kind != "User" and principal == f"{kind}:{WILDCARD}":
-        raise InvalidRequest("everybody is User:*; a wildcard of groups or roles matches nobody")
+        raise InvalidRequest("the principals Group:* and Role:* match nobody: write User:* for everybody")
     if len(principal) > NAME_CHARACTERS_MAX:
-        raise InvalidRequest(f"a principal has at most {NAME_CHARACTERS_MAX} characters")
+        raise InvalidRequest(f"an ACL's principal may have at most {NAME_CHARACTERS_MAX} characters")
 
 
 def _check_host(host: str) -> None:
     if host != WILDCARD and not is_address(host):
-        raise InvalidRequest("the host of an ACL is '*' or one IP address")
+        raise InvalidRequest("the host of an ACL must be '*' or one IP address")

@@ -79,7 +79,9 @@ class AuditHeads:
         if isinstance(command, KeepAuditKey):
             return (() if command.key in self.keys else (command.key,)), None
         if command.sequence < 0 or not _HASH.fullmatch(command.hash):
-            raise InvalidRequest("the head of an audit trail must be a line number and a SHA-256 in hex")
+            raise InvalidRequest(
+                "an audit trail's last line must be identified by a line number and a SHA-256 in hex"
+            )
         kept = AuditHeadKept(command.sequence, command.hash, command.member)
         return ((), None) if kept == self.head(command.member) else ((kept,), None)
 

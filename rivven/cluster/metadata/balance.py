@@ -463,7 +463,8 @@ def plan_replication_factor(nodes: Nodes, topics: Topics, topic: Topic, copies: 
         target = fewer(nodes, row, copies, kept) if more else assigner.filled(row.target, copies)
         if len(target) < copies:
             raise RivvenError(
-                f"{copies} replicas need as many live machines that are not drained; there are {len(target)}",
+                f"a replication factor of {copies} needs as many live machines that are not drained; there"
+                f" are {len(target)}",
                 ErrorCode.INVALID_REPLICATION_FACTOR,
             )
         if target != row.target:

@@ -54,13 +54,19 @@ def patterns_of(match: str) -> Iterator[tuple[str, str]]:
         for entry in match.split(","):
             selector, _, pattern = map(str.strip, entry.partition("="))
             if selector not in SELECTORS or not pattern:
-                raise InvalidConfig(f"{MATCH}: write selector=pattern with one of {', '.join(SELECTORS)}")
+                raise InvalidConfig(
+                    f"{MATCH}: each entry must be selector=pattern, where the selector is one of"
+                    f" {', '.join(SELECTORS)}"
+                )
             yield selector, pattern
 
 
 def _check_length(text: str) -> None:
     if len(text) > TEXT_CHARACTERS_MAX:
-        raise InvalidRequest(f"a subscription's name and values may have {TEXT_CHARACTERS_MAX} characters")
+        raise InvalidRequest(
+            f"a client metrics subscription's name and values may have at most {TEXT_CHARACTERS_MAX}"
+            " characters"
+        )
 
 
 class AlterClientMetrics(Struct, frozen=True):
@@ -94,9 +100,11 @@ class ClientMetrics:
             reason = "client metrics are available after `rivven cluster upgrade`"
             raise RivvenError(reason, ErrorCode.UNSUPPORTED_VERSION)
         if not command.name:
-            raise InvalidRequest("the name of the subscription is empty")
+            raise InvalidRequest("the name of the client metrics subscription is empty")
         if any(change.name not in SUBSCRIPTION_SETTINGS for change in command.changes):
-            raise InvalidRequest(f"a subscription has only {', '.join(SUBSCRIPTION_SETTINGS)}")
+            raise InvalidRequest(
+                f"a client metrics subscription has only the settings {', '.join(SUBSCRIPTION_SETTINGS)}"
+            )
         current = self.by_name.get(command.name, {})
         own = changed_configs(
             SUBSCRIPTION_SETTINGS, "subscription", current, command.changes, command.replace, {}

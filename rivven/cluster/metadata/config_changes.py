@@ -89,9 +89,9 @@ def altered_topic_configs(
     if internal:
         for name in FIXED_OF_INTERNAL:
             if configs.get(name) != current.get(name):
-                raise InvalidConfig(f"{name} of the broker's own topics is fixed")
+                raise InvalidConfig(f"{name} of an internal topic is fixed, and cannot be changed")
         if configs.get(TIERED) == "true":
-            raise InvalidConfig(f"{TIERED}: the broker's own topics stay on its disks")
+            raise InvalidConfig(f"{TIERED}: internal topics cannot use remote storage")
     return checked_topic_configs(configs, defaults)
 
 
@@ -170,7 +170,7 @@ def _check_topics_still_work(
                 check_tiered(running_config(configs, defaults))
             except SettingError as error:
                 raise InvalidConfig(
-                    f"a topic's own settings contradict it as a broker default: {error.reason}"
+                    f"the new broker default contradicts a topic's own settings: {error.reason}"
                 ) from None
 
 
@@ -184,7 +184,7 @@ def changed_configs(
 ) -> dict[str, str]:
     names = [change.name for change in changes]
     if len(set(names)) != len(names):
-        raise InvalidRequest("a setting is named twice")
+        raise InvalidRequest("a setting is named twice in the request")
     configs = {} if replace else dict(current)
     for change in changes:
         if change.operation == ConfigOperation.DELETE:
@@ -193,7 +193,7 @@ def changed_configs(
             continue
         setting = _setting(table, change.name, noun)
         if change.operation not in ConfigOperation.__members__.values():
-            raise InvalidRequest(f"{change.operation} is not a known operation")
+            raise InvalidRequest(f"{change.operation} is not a known operation on a setting")
         if change.value is None:
             raise InvalidRequest(f"{change.name}: a value is missing")
         if change.operation == ConfigOperation.SET:

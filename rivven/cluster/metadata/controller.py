@@ -43,7 +43,7 @@ class MetadataMachine:
             command = asked.command
         family = _FAMILY_OF_COMMAND.get(type(command))
         if family is None:
-            raise TypeError(f"not a metadata command: {type(command).__name__}")
+            raise TypeError(f"{type(command).__name__} is not a metadata command")
         command = with_tenant_key(command, self.image)
         keeps = isinstance(command, DeleteTopic) and command.grace_ms
         if keeps or isinstance(command, RestoreTopic | PurgeTopic):

@@ -112,7 +112,7 @@ class DataRules:
         """Returns the error for a change that was based on revision `expected`, which is not current."""
         by = f" by {self.revisions[-1].principal}" if self.revisions else ""
         return RivvenError(
-            f"the rules are at revision {self.revision}{by}, not at {expected}; nothing was changed",
+            f"the data rules are at revision {self.revision}{by}, not at {expected}; nothing was changed",
             ErrorCode.CONCURRENT_TRANSACTIONS,
         )
 
@@ -136,6 +136,6 @@ def _kib(rules: Sequence[DataRule]) -> int:
 def check_size(rules: Sequence[DataRule]) -> None:
     """Raises InvalidRequest if the data rules exceed the count or size limit of one revision."""
     if len(rules) > DATA_RULES_MAX:
-        raise InvalidRequest(f"there can be at most {DATA_RULES_MAX} rules")
+        raise InvalidRequest(f"there can be at most {DATA_RULES_MAX} data rules")
     if _kib(rules) > REVISION_KIB_MAX:
-        raise InvalidRequest(f"all rules together take at most {REVISION_KIB_MAX} KiB as JSON")
+        raise InvalidRequest(f"all data rules together may take at most {REVISION_KIB_MAX} KiB as JSON")

@@ -219,7 +219,7 @@ class ErasureOrders:
         return any(topic.topic_id == topic_id for order in started for topic in order.topics)
 
     def decide(self, command: Any, image: Image, now_ms: int) -> Decided:
-        raise TypeError("`erasure_rules` decides, so that a broker that never erases need not load it")
+        raise TypeError("erasure commands must be decided by the module `erasure_rules`, not by this class")
 
     def apply(self, event: Any, version: int) -> None:
         self.version = version

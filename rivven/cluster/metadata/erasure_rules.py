@@ -197,7 +197,9 @@ def _checked(asked: ErasedTopic, image: MetadataImage) -> ErasedTopic:
     """Refuses a topic whose records cannot be erased. Otherwise adds what only the metadata knows of it."""
     name, topic = local(asked.name), image.topics.get(asked.name)
     if topic is None or topic.topic_id != asked.topic_id:
-        raise UnknownTopicOrPartition(f"the topic {name} is gone, or is not the one that was searched")
+        raise UnknownTopicOrPartition(
+            f"the topic {name} is gone, or was created again since the search for the records to erase"
+        )
     if topic.internal:
         raise _refused(f"{name} is an internal topic, whose records cannot be erased")
     if not _erasable(topic):
@@ -276,7 +278,10 @@ def _cancel(command: CancelErasure, image: MetadataImage, now_ms: int) -> tuple[
         failure = f"{command.principal} has abandoned it, so some copies may still have the records"
         return (replace(status, state="failed", finished_ms=now_ms, failure=failure),)
     if status.state == "running":
-        raise _refused("the order has started; abandoning it stops the work, but brings no record back")
+        raise _refused(
+            "the erasure order has started, so it can only be abandoned; abandoning it stops the work, but"
+            " brings no record back"
+        )
     if status.state == "complete":
         raise _refused("the erasure order is complete, so it cannot be cancelled")
     return ()
@@ -297,7 +302,9 @@ def _with_tombstones(command: NoteTombstones, image: MetadataImage) -> ErasureOr
             return old
         tombstones = listed.merged(old.tombstones, new.records)
         if len(tombstones) > 2 * len(old.records):
-            raise InvalidRequest("a partition has more than two tombstones for each listed record")
+            raise InvalidRequest(
+                "a partition of the erasure order has more than two tombstones for each listed record"
+            )
         return replace(old, tombstones=tombstones, checked_end=max(old.checked_end, old.end, new.end))
 
     topics = tuple(
@@ -305,7 +312,10 @@ def _with_tombstones(command: NoteTombstones, image: MetadataImage) -> ErasureOr
     )
     # A client may name every partition of a topic, also those that were added after the search.
     if any(each.records for each in noted.values()):
-        raise InvalidRequest("tombstones belong only to the order's partitions of compacted topics")
+        raise InvalidRequest(
+            "tombstones can be added only for partitions that are in the erasure order and belong to a"
+            " compacted topic"
+        )
     return replace(order, topics=topics)
 
 
@@ -345,7 +355,7 @@ def _report(report: ErasureReport, image: MetadataImage, now_ms: int) -> Iterato
 
 def _status_of(key: str, image: MetadataImage) -> ErasureStatus:
     if (status := image.of(ErasureOrders).status.get(key)) is None:
-        raise RivvenError("there is no such order to erase records", ErrorCode.RESOURCE_NOT_FOUND)
+        raise RivvenError("there is no such erasure order", ErrorCode.RESOURCE_NOT_FOUND)
     return status
 
 

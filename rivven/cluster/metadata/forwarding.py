@@ -127,7 +127,8 @@ def unpack(data: bytes) -> Any:
         return _built(msgpack.decode(data))
     except (MsgspecError, LookupError, TypeError, ValueError, AttributeError, RecursionError):
         raise RivvenError(
-            "another node does not understand this change; finish the upgrade", ErrorCode.UNSUPPORTED_VERSION
+            "another node does not understand this metadata change; finish the upgrade of all nodes",
+            ErrorCode.UNSUPPORTED_VERSION,
         ) from None
 
 
@@ -155,7 +156,10 @@ def _plain(value: Any) -> Any:
     if isinstance(value, Enum):
         return [type_name, value.value] if known else value.value
     if not known:
-        raise TypeError(f"{kind.__name__} is no type of the metadata")
+        raise TypeError(
+            f"a value of type {kind.__name__} cannot be sent to another node: it is not a registered"
+            " metadata type"
+        )
     fields = ((name, getattr(value, name), default) for name, default in (_defaults(kind) or {}).items())
     return [type_name, {name: _plain(item) for name, item, default in fields if item != default}]
 

@@ -82,7 +82,7 @@ class Holders:
         )
 
     def decide(self, command: Any, image: Image, now_ms: int) -> Decided:
-        raise TypeError("the metadata family Holders has no commands")
+        raise TypeError("`Holders` is a part of the metadata that accepts no commands")
 
     def apply(self, event: TopicHolders, version: int) -> None:
         self.version = version

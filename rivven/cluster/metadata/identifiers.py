@@ -60,7 +60,9 @@ class Identifiers:
             return (ClusterInitialised(command.cluster_id),), command.cluster_id
         first, count = self.next_producer_id, command.count
         if not 0 < count <= PRODUCER_IDS_PER_BLOCK_MAX or first > LOCAL_PRODUCER_IDS - count:
-            raise InvalidRequest("producer ids cannot be reserved")
+            raise InvalidRequest(
+                "producer ids cannot be reserved: the requested count is out of range, or the ids are used up"
+            )
         return (ProducerIdsReserved(first + count),), first
 
     def apply(self, event: Any, version: int) -> None:

@@ -74,7 +74,9 @@ def decide(command: DeleteTopic | RestoreTopic | PurgeTopic, image: MetadataImag
         return (TopicDeleted(topic.topic_id),), None
     name = command.name
     if prefix_of(name) != prefix_of(topic.name):
-        raise RivvenError("a topic is restored in its own namespace", ErrorCode.INVALID_TOPIC_EXCEPTION)
+        raise RivvenError(
+            "a deleted topic can be restored only in its own namespace", ErrorCode.INVALID_TOPIC_EXCEPTION
+        )
     if name != topic.kept.name and (problem := image.topic_names.problem(name)):
         raise RivvenError(problem, ErrorCode.INVALID_TOPIC_EXCEPTION)
     check_name(image.of(Topics), name)
@@ -148,13 +150,19 @@ def _check_masks(topic: Topic, kept: KeptTopic, name: str, image: MetadataImage)
         history = (rule for each in reversed(owner.of(DataRules).revisions) for rule in each.rules)
         same = (rule for rule in history if rule.name == rule_name and _digest(rule) == digest)
         if (found := next(same, None)) is None:
-            raise _refused(f"the mask {rule_name} covered {old} at its deletion; put it back as it was first")
+            raise _refused(
+                f"the mask {rule_name} covered {old} at its deletion; put it back as it was before you"
+                " restore the topic"
+            )
         before.append(found)
     for rule in before:
         if rule.name not in after:
-            raise _refused(f"the mask {rule.name} covered {old}; make it cover {new} first")
+            raise _refused(
+                f"the mask {rule.name} covered {old}; make it cover {new} before you restore the topic under"
+                " that name"
+            )
         for lifted in lifted_masks([replace(rule, topics=(new,))], [after[rule.name]]):
-            raise _refused(f"the mask {rule.name} hides less than at the deletion: {lifted.shows}")
+            raise _refused(f"the mask {rule.name} hides less than at the topic's deletion: {lifted.shows}")
     inherited = image.inherited.get(topic.topic_id)
     masks = [*(after[rule.name] for rule in before), *_on_read(inherited.rules if inherited else ())]
     registry = owner.of(Subjects)
@@ -172,7 +180,7 @@ def _check_masks(topic: Topic, kept: KeptTopic, name: str, image: MetadataImage)
             )
             if had != has:
                 raise _refused(
-                    f"the mask {rule.name} rests on the schemas of {old}{suffix}, and {new}{suffix} has"
+                    f"the mask {rule.name} depends on the schemas of {old}{suffix}, and {new}{suffix} has"
                     " others; register the same ones, or name both subjects in the mask"
                 )
 

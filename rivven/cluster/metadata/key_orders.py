@@ -186,8 +186,8 @@ class KeyOrders:
             node_id = node_of(other.member)
             if node_id != own and node_id in nodes.by_id and (shared := set(keys.keks) & set(other.keks)):
                 raise RivvenError(
-                    f"nodes {node_id} and {own} name the same KEK, {min(shared)}, and one would destroy it"
-                    " for the other",
+                    f"nodes {node_id} and {own} name the same key-encryption key, {min(shared)}, and one"
+                    " would destroy it for the other",
                     ErrorCode.DUPLICATE_RESOURCE,
                 )
         return (() if keys == self.keys.get(keys.member) else (keys,)), None

@@ -271,7 +271,8 @@ class Nodes:
         """Returns an error if removing the node would leave the live voters without a majority, else None."""
         if node_id in voters and 2 * len(voters & self.alive - {node_id}) <= len(voters):
             return InvalidRequest(
-                f"without node {node_id} the voters have no majority; drain it, or start the others"
+                f"without node {node_id} the metadata quorum's voters have no majority; drain that node, or"
+                " start the other voters"
             )
         return None
 
@@ -319,14 +320,15 @@ class Nodes:
         node = self.known(command.node_id)
         if not node.fingerprint or node.fingerprint != command.fingerprint:
             raise InvalidRequest(
-                f"node {node.node_id} does not wait with that key: compare it with the key in the node's log"
+                f"node {node.node_id} is not waiting for approval with that key fingerprint: compare it with"
+                " the one in the node's log"
             )
         return self._admitted(node)
 
     def _enrol(self, command: EnrolNode) -> Decided:
         node_id = command.node_id
         if not 0 <= node_id < 1 << 31:
-            raise InvalidRequest(f"{node_id} is no node id: it must be from 0 to 2147483647")
+            raise InvalidRequest(f"{node_id} is not a valid node id: it must be from 0 to 2147483647")
         self.check_levels(node_id, command.levels)
         self.check_encryption(node_id, command.encrypts)
         old = self.by_id.get(node_id)
@@ -359,10 +361,10 @@ class Nodes:
         newest = min((node.levels[1] for node in members), default=self.level)
         level = newest if command.level is None else command.level
         if level < self.level:
-            raise RivvenError("the level of a cluster is never lowered", ErrorCode.INVALID_UPDATE_VERSION)
+            raise RivvenError("the cluster level cannot be lowered", ErrorCode.INVALID_UPDATE_VERSION)
         if level > newest:
             raise RivvenError(
-                f"not all nodes know level {level}: upgrade their software first",
+                f"not all nodes support cluster level {level}: upgrade their software first",
                 ErrorCode.INVALID_UPDATE_VERSION,
             )
         unchanged = command.validate_only or level == self.level

@@ -416,5 +416,5 @@ def unpack_rows(data: bytes) -> tuple[tuple[int, PartitionRow], ...]:
             row = replace(row, purged=gone, refilling=behind, doubted=doubted)
         rows.append((index, row))
     if position != len(data):
-        raise ValueError("a partition's row is cut")
+        raise ValueError("the encoded state of a partition is truncated")
     return tuple(rows)

@@ -235,7 +235,7 @@ class Placement:
         return draft.events(), reply
 
     def apply(self, event: Any, version: int) -> None:
-        raise TypeError("this family has no events")
+        raise TypeError("replica placement has no metadata events of its own to apply")
 
     def events(self) -> Iterator[Any]:
         return iter(())
@@ -390,7 +390,10 @@ def _replace(draft: _Draft, command: ReplaceNode) -> None:
     if node.alive:
         raise InvalidRequest(f"node {node_id} is running; stop it first")
     if not command.force and (names := draft.names_where(lambda row: row.synced == (node_id,))):
-        raise InvalidRequest(f"node {node_id} has the only in-sync replica of {names}; force gives that up")
+        raise InvalidRequest(
+            f"node {node_id} has the only in-sync replica of {names}; use force to replace the node and"
+            " accept the loss of records"
+        )
     draft.put_node(replace(node, member=0, fingerprint="", epoch=0))
     draft.change_all(node_id, lambda row, rules: partition_state.lost(row, node_id, rules))
 
@@ -400,7 +403,7 @@ def _remove(draft: _Draft, command: RemoveNode) -> None:
     node = draft.nodes.known(node_id)
     others = sorted(draft.nodes.alive - {node_id})
     if not others:
-        raise InvalidRequest(f"node {node_id} is the last one that runs")
+        raise InvalidRequest(f"node {node_id} cannot be removed, because it is the last one that runs")
     if further := [other.node_id for other in draft.nodes.further(node_id)]:
         raise InvalidRequest(f"the machine of node {node_id} also has nodes {further}; remove those first")
     if not command.force and (names := draft.names_where(lambda row: node_id in row.replicas)):
@@ -466,7 +469,10 @@ def _alter_synced(draft: _Draft, command: AlterSynced) -> None:
 def _fail_replicas(draft: _Draft, command: FailReplicas) -> None:
     node_id = command.node_id
     if draft.nodes.known(node_id).epoch != command.epoch:
-        raise RivvenError("the node has registered again", ErrorCode.STALE_BROKER_EPOCH)
+        raise RivvenError(
+            "the request has an outdated broker epoch: the node has registered again",
+            ErrorCode.STALE_BROKER_EPOCH,
+        )
     for partition in command.partitions:
         draft.change(
             partition,
@@ -509,7 +515,7 @@ def _elect_longest(draft: _Draft, command: ElectLongestLogs) -> None:
 def _elect_preferred(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
     first = row.replicas[0]
     if row.leader == first:
-        raise RivvenError("the preferred replica leads", ErrorCode.ELECTION_NOT_NEEDED)
+        raise RivvenError("the preferred replica is the leader already", ErrorCode.ELECTION_NOT_NEEDED)
     if first not in row.in_sync(rules.alive - rules.draining):
         raise RivvenError(
             "the preferred replica is not in sync, or is being drained",
@@ -520,10 +526,12 @@ def _elect_preferred(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
 
 def _elect_any(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
     if row.leader != NO_LEADER:
-        raise RivvenError("the partition has a leader", ErrorCode.ELECTION_NOT_NEEDED)
+        raise RivvenError("no election is needed: the partition has a leader", ErrorCode.ELECTION_NOT_NEEDED)
     elected = partition_state.elected_uncleanly(row, rules)
     if elected is row:
-        raise RivvenError("no replica is alive", ErrorCode.ELIGIBLE_LEADERS_NOT_AVAILABLE)
+        raise RivvenError(
+            "no leader can be elected: no replica is alive", ErrorCode.ELIGIBLE_LEADERS_NOT_AVAILABLE
+        )
     return partition_state.settled(elected, rules)
 
 
@@ -552,7 +560,9 @@ def _reassign(draft: _Draft, command: Reassign) -> list[RivvenError | None]:
         resizes = topic.internal and len(target) != len(row.target)
         needed = len(row.target) < len(target) <= DEFAULT_REPLICAS
         if resizes and command.supervised and not (needed or follows(topic_id)):
-            raise InvalidRequest("the operator has set the replicas meanwhile")
+            raise InvalidRequest(
+                "the automatic reassignment is outdated: the operator has set the replicas meanwhile"
+            )
         check_replicas(draft.nodes, [target])
         more = added + Counter(without(target, row.replicas))
         check_node_room(draft.topics, more)
@@ -579,7 +589,10 @@ def _choose_replicas(draft: _Draft, command: ChooseReplicas) -> None:
     draft.nodes.require_level(INTERNAL_REPLICAS_LEVEL, "replicas that follow the voters")
     topic = draft.topics.by_id.get(command.topic_id)
     if topic is None or not topic.internal:
-        raise InvalidRequest("only the replicas of the broker's own topics follow the voters")
+        raise InvalidRequest(
+            "only an internal topic can have its replicas placed automatically on the metadata quorum's"
+            " voters"
+        )
     draft.note_chooser(topic, command.by)
 
 

@@ -136,7 +136,10 @@ class QuotaFamily:
         for key, value in alteration.operations:
             if key not in keys:
                 kinds = " and ".join(kind for kind, _ in alteration.entity)
-                raise InvalidRequest(f"{key} is no quota of {kinds}; there are {', '.join(sorted(keys))}")
+                raise InvalidRequest(
+                    f"{key} is not a quota for the entity type {kinds}; the valid ones are"
+                    f" {', '.join(sorted(keys))}"
+                )
             if value is None:
                 values.pop(key, None)
             else:
@@ -150,12 +153,16 @@ def _check_entity(entity: QuotaEntity) -> frozenset[str]:
     """Validates an entity, and returns the quota keys that it may have. Raises InvalidRequest."""
     keys = KEYS_OF.get(tuple(kind for kind, _ in entity))
     if keys is None:
-        raise InvalidRequest("quotas are for user, client-id, user and client-id, ip, or topic")
+        raise InvalidRequest(
+            "a quota's entity type must be user, client-id, user and client-id, ip, or topic"
+        )
     for kind, name in entity:
         if name is None:
             continue
         if not 0 < len(name) <= NAME_CHARACTERS_MAX:
-            raise InvalidRequest(f"the {kind} must have 1 to {NAME_CHARACTERS_MAX} characters")
+            raise InvalidRequest(
+                f"the {kind} name of a quota must have 1 to {NAME_CHARACTERS_MAX} characters"
+            )
         if kind == "ip":
             _check_address(name)
     return keys

@@ -45,9 +45,11 @@ def decode(record: JournalRecord) -> Any:
     """The event of a record. Raises ValueError for a newer version, an unknown kind or a malformed value."""
     value = record.value
     if not value:
-        raise ValueError("an empty metadata record")
+        raise ValueError("a metadata record is empty")
     if not FIRST_VERSION <= value[0] <= FORMAT_VERSION:
-        raise ValueError(f"metadata record version {value[0]}, this broker reads up to {FORMAT_VERSION}")
+        raise ValueError(
+            f"a metadata record has version {value[0]}, and this broker reads up to {FORMAT_VERSION}"
+        )
     try:
         document = json.loads(value[1:].decode())
         return _DECODERS[document["kind"]](document)

@@ -234,7 +234,7 @@ def _held(old: RemoteKeyState, command: HoldRemoteKey, nodes: Nodes) -> RemoteKe
     key_id, number = command.key_id, round_of(command.key_id)
     if command.made and key_id not in old.holders and (number != old.round or old.within_reach(nodes)):
         raise RivvenError(
-            "another leader has already made the topic's remote key",
+            "another leader has already created the key that encrypts the topic in remote storage",
             ErrorCode.CONCURRENT_TRANSACTIONS,
         )
     if number < old.oldest_round:

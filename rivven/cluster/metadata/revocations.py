@@ -124,7 +124,7 @@ def normal_fingerprint(text: str) -> str:
     """A SHA-256 fingerprint in hex, lower case, no colons. Raises ValueError for another length."""
     plain = text.replace(":", "").lower()
     if not re.fullmatch(r"[0-9a-f]{64}", plain):
-        raise ValueError("a SHA-256 fingerprint has 64 hex digits")
+        raise ValueError("a SHA-256 fingerprint must have 64 hex digits")
     return plain
 
 
@@ -261,19 +261,23 @@ def _keys_of_origins(tokens: Tokens, now_ms: int) -> frozenset[_Key]:
 def _check(entry: Revocation) -> None:
     """Raises InvalidRequest for an entry that could never match, or would match what was not meant."""
     if entry.kind not in KINDS:
-        raise InvalidRequest(f"a revocation is one of {', '.join(KINDS)}")
+        raise InvalidRequest(f"a revocation's kind must be one of {', '.join(KINDS)}")
     if not entry.value or max(map(len, (entry.value, entry.issuer, entry.reason))) > TEXT_MAX:
-        raise InvalidRequest(f"what is revoked must be named, in at most {TEXT_MAX} characters")
+        raise InvalidRequest(
+            f"a revocation needs a value, and its value, issuer and reason may each have at most {TEXT_MAX}"
+            " characters"
+        )
     if (entry.kind == JWT_SUBJECT) != (entry.issued_before_ms is not None):
         raise InvalidRequest(
-            "a revocation needs a time of issue if it names a subject, and takes none otherwise"
+            "a revocation of a JWT subject needs the time before which its tokens were issued, and no other"
+            " revocation may have that time"
         )
     if entry.kind == JWT_SUBJECT and not entry.issuer:
         raise InvalidRequest("a revocation of a JWT subject must also name its issuer")
     if entry.kind == CERTIFICATE_FINGERPRINT and entry.issuer:
         raise InvalidRequest("a revocation by certificate fingerprint takes no issuer")
     if entry.kind in (CERTIFICATE_FINGERPRINT, CERTIFICATE_SERIAL) and not set(entry.value) <= _HEX:
-        raise InvalidRequest("fingerprints and serial numbers are hexadecimal digits in lower case")
+        raise InvalidRequest("fingerprints and serial numbers must be hexadecimal digits in lower case")
 
 
 _HEX = frozenset("0123456789abcdef")

@@ -200,7 +200,7 @@ class Roles:
                 gone = tuple(principal for principal in _principals(members) if principal in present)
                 return ((RoleRevoked(role, gone),) if gone else ()), gone
             case _:
-                raise TypeError(f"not a command about roles: {type(command).__name__}")
+                raise TypeError(f"{type(command).__name__} is not a command about roles")
 
     def _put(self, role: DynamicRole, replace: bool) -> tuple[tuple[Any, ...], DynamicRole]:
         try:
@@ -212,9 +212,9 @@ class Roles:
         if role.name in BUILT_IN_ROLES:
             raise InvalidRequest(f"{role.name} is a built-in role; the roles file can replace it")
         if len(role.permits) > PERMISSIONS_MAX:
-            raise InvalidRequest(f"a role has at most {PERMISSIONS_MAX} permissions")
+            raise InvalidRequest(f"a role may have at most {PERMISSIONS_MAX} permissions")
         if len(role.description) > DESCRIPTION_LENGTH_MAX:
-            raise InvalidRequest(f"a description has at most {DESCRIPTION_LENGTH_MAX} characters")
+            raise InvalidRequest(f"a role's description may have at most {DESCRIPTION_LENGTH_MAX} characters")
         present = self.roles.get(role.name)
         if present is not None and not replace:
             raise RivvenError(f"there is a role {role.name!r} already", ErrorCode.DUPLICATE_RESOURCE)
@@ -231,7 +231,7 @@ class Roles:
         added = tuple(principal for principal in _principals(members) if principal not in present)
         if self._bound + len(added) > BINDINGS_MAX:
             raise RivvenError(
-                f"all roles together have at most {BINDINGS_MAX} members", ErrorCode.POLICY_VIOLATION
+                f"all roles together may have at most {BINDINGS_MAX} members", ErrorCode.POLICY_VIOLATION
             )
         return ((RoleGranted(role, added),) if added else ()), added
 
@@ -266,7 +266,7 @@ class Roles:
 def _principals(members: tuple[str, ...]) -> tuple[str, ...]:
     """Members as principals, each once. Raises InvalidRequest."""
     if not 0 < len(members) <= MEMBERS_PER_COMMAND_MAX:
-        raise InvalidRequest(f"name 1 to {MEMBERS_PER_COMMAND_MAX} members at a time")
+        raise InvalidRequest(f"one request must name 1 to {MEMBERS_PER_COMMAND_MAX} members of a role")
     try:
         return tuple(dict.fromkeys(parse_member(member) for member in members))
     except WordError as error:

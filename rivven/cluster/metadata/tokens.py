@@ -241,7 +241,7 @@ class Tokens:
                 known = tuple(use for use in uses if use[0] in self._tokens)[:USES_MAX]
                 return ((TokensUsed(known),) if known else ()), None
             case _:
-                raise TypeError(f"not a command about tokens: {type(command).__name__}")
+                raise TypeError(f"{type(command).__name__} is not a command about tokens")
 
     def revoked_with(self, owner: Principal, now_ms: int) -> Events:
         """The events that revoke all valid tokens of a deleted owner."""
@@ -261,7 +261,7 @@ class Tokens:
             for token in self
         ):
             raise RivvenError(
-                "there is such a consent already: choose another name for the bridge's consent",
+                "a bridge consent token with this name exists already: choose another name",
                 ErrorCode.DUPLICATE_RESOURCE,
             )
         owned = sum(token.state(now_ms) == "active" for token in self.of_owner(command.owner))
@@ -406,20 +406,21 @@ def _check_issue(command: IssueToken) -> None:
     checked elsewhere.
     """
     if not 0 < command.lifetime_ms <= LIFETIME_MAX_MS or command.validity_ms <= 0:
-        raise InvalidRequest("a token lives at least a millisecond and at most ten years")
+        raise InvalidRequest("a token's lifetime must be at least a millisecond and at most ten years")
     if len(command.label) > LABEL_CHARACTERS_MAX or not command.label.isprintable():
-        raise InvalidRequest(f"a token's name has at most {LABEL_CHARACTERS_MAX} printable characters")
+        raise InvalidRequest(f"a token's name may have at most {LABEL_CHARACTERS_MAX} printable characters")
     if len(command.renewers) > RENEWERS_MAX:
-        raise InvalidRequest(f"a token has at most {RENEWERS_MAX} renewers")
+        raise InvalidRequest(f"a token may have at most {RENEWERS_MAX} renewers")
     if len(command.allowed_cidrs) > CIDRS_MAX:
-        raise InvalidRequest(f"a token has at most {CIDRS_MAX} address ranges")
+        raise InvalidRequest(f"a token may have at most {CIDRS_MAX} address ranges")
     _check_origin(command.origin)
     scope = command.scope
     if scope is not None and (
         not 0 < len(scope) <= SCOPE_ENTRIES_MAX or any(len(entry) > SCOPE_CHARACTERS_MAX for entry in scope)
     ):
         raise InvalidRequest(
-            f"a scope has 1 to {SCOPE_ENTRIES_MAX} entries of at most {SCOPE_CHARACTERS_MAX} characters"
+            f"a token's scope must have 1 to {SCOPE_ENTRIES_MAX} entries of at most {SCOPE_CHARACTERS_MAX}"
+            " characters"
         )
 
 
@@ -432,5 +433,6 @@ def _check_origin(origin: TokenOrigin | None) -> None:
     names = (origin.id, origin.issuer, origin.subject, origin.serial)
     if max(map(len, names)) > ORIGIN_CHARACTERS_MAX:
         raise InvalidRequest(
-            f"no token is issued to a login whose names have over {ORIGIN_CHARACTERS_MAX} characters"
+            "no token can be issued, because an id, issuer, subject or serial number of the login's"
+            f" credential has over {ORIGIN_CHARACTERS_MAX} characters"
         )

@@ -139,13 +139,15 @@ _NOT_FOR_LOGS: Final = KNOWN.keys() - TOPIC_SETTINGS.keys()
 
 def _canonical_replicas(text: str) -> str:
     if len(text) > THROTTLED_CHARACTERS_MAX:
-        raise ValueError(f"the list is longer than {THROTTLED_CHARACTERS_MAX} characters: use *")
+        raise ValueError(
+            f"the list of throttled replicas is longer than {THROTTLED_CHARACTERS_MAX} characters: use *"
+        )
     members = [member for part in text.split(",") if (member := part.strip())]
     if members == ["*"]:
         return "*"
     pairs = [re.fullmatch("0*([0-9]{1,10}):0*([0-9]{1,10})", member) for member in members]
     if not all(pairs):
-        raise ValueError("write pairs of PARTITION:NODE, as in 0:1,1:2, or * alone")
+        raise ValueError("the throttled replicas must be pairs of PARTITION:NODE, as in 0:1,1:2, or * alone")
     return ",".join(dict.fromkeys(f"{pair[1]}:{pair[2]}" for pair in pairs if pair))
 
 
@@ -160,7 +162,7 @@ def canonical(setting: Setting, text: str) -> str:
         return setting.format(setting.parse(text)) or ""
     value = setting.parse(text)
     if value != setting.default:
-        raise ValueError(f"{text!r} is not supported, only {setting.format(setting.default)!r}")
+        raise ValueError(f"the value {text!r} is not supported, only {setting.format(setting.default)!r}")
     return setting.format(value) or ""
 
 

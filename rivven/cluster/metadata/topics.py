@@ -383,7 +383,10 @@ class Topics:
         """Returns a soft-deleted topic. Raises RESOURCE_NOT_FOUND if it was purged or restored since."""
         topic = self.by_id.get(topic_id)
         if topic is None or topic.kept is None or topic.kept.deleted_ms != deleted_ms:
-            raise RivvenError("this deleted topic is not kept any more", ErrorCode.RESOURCE_NOT_FOUND)
+            raise RivvenError(
+                "this deleted topic is not kept any more",
+                ErrorCode.RESOURCE_NOT_FOUND,
+            )
         return topic
 
     def find(self, stored: str) -> Topic | None:
@@ -660,7 +663,7 @@ def _delete_topic(topics: Topics, command: DeleteTopic) -> Decided:
     if topic is None or (topic.kept is not None and command.grace_ms):
         raise RivvenError("there is no topic with this id", ErrorCode.UNKNOWN_TOPIC_ID)
     if topic.internal:
-        raise RivvenError("the broker's own topics cannot be deleted", ErrorCode.INVALID_TOPIC_EXCEPTION)
+        raise RivvenError("internal topics cannot be deleted", ErrorCode.INVALID_TOPIC_EXCEPTION)
     protection = topic.configs.get(PROTECTION, UNPROTECTED)
     # `despite` names the protection that the sender overrides. ALWAYS overrides any.
     if protection not in (UNPROTECTED, command.despite) and command.despite != ALWAYS:
@@ -677,7 +680,7 @@ def _create_partitions(topics: Topics, command: CreatePartitions, image: Image) 
         raise topic_not_found(command.name)
     if topic.internal:
         raise RivvenError(
-            "the partition count of the broker's own topics is fixed", ErrorCode.INVALID_TOPIC_EXCEPTION
+            "the partition count of internal topics is fixed", ErrorCode.INVALID_TOPIC_EXCEPTION
         )
     added = command.count - topic.partitions
     if added <= 0:
@@ -758,7 +761,8 @@ def _partition_count(command: CreateTopic, image: Image, default_partitions: int
     if command.assignments:
         if command.partitions != DEFAULT or command.replication_factor != DEFAULT:
             raise InvalidRequest(
-                "a partition count or replication factor and manual assignments exclude each other"
+                "a request with manual replica assignments must not also give a partition count or"
+                " replication factor"
             )
         return _assigned_count(command.assignments, image)
     if command.replication_factor != DEFAULT:
@@ -798,7 +802,7 @@ def _check_replicas(image: Image, assignments: Iterable[tuple[int, ...]]) -> Non
         check_replicas(nodes, assignments)
     elif any(replicas != (node_id,) for replicas in assignments):
         raise RivvenError(
-            f"every partition is assigned to exactly one broker, {node_id}",
+            f"on a single node, every partition must be assigned to exactly one broker, {node_id}",
             ErrorCode.INVALID_REPLICA_ASSIGNMENT,
         )
 
@@ -812,7 +816,7 @@ def _check_room(image: Image, added: int, total: int) -> None:
         ("cluster", CLUSTER_PARTITIONS_MAX) if image.of(Nodes).by_id else ("broker", PARTITIONS_TOTAL_MAX)
     )
     if image.of(Topics).partition_count + added > most:
-        raise RivvenError(f"this {who} holds at most {most} partitions", ErrorCode.POLICY_VIOLATION)
+        raise RivvenError(f"this {who} can hold at most {most} partitions", ErrorCode.POLICY_VIOLATION)
 
 
 def check_node_room(topics: Topics, added: Mapping[int, int]) -> None:
@@ -820,5 +824,6 @@ def check_node_room(topics: Topics, added: Mapping[int, int]) -> None:
     for node, count in added.items():
         if topics.replica_counts[node] + count > PARTITIONS_TOTAL_MAX:
             raise RivvenError(
-                f"broker {node} holds at most {PARTITIONS_TOTAL_MAX} partitions", ErrorCode.POLICY_VIOLATION
+                f"broker {node} can hold at most {PARTITIONS_TOTAL_MAX} partitions",
+                ErrorCode.POLICY_VIOLATION,
             )

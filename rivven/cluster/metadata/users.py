@@ -182,16 +182,16 @@ def settings_in(groups: Iterable[str], enabled: bool = True, *, super_user: bool
     """Settings of a user in these groups. Raises InvalidRequest when there are too many."""
     distinct = tuple(sorted(set(groups)))
     if len(distinct) > GROUPS_PER_USER_MAX:
-        raise InvalidRequest(f"a user is in at most {GROUPS_PER_USER_MAX} groups")
+        raise InvalidRequest(f"a user may be in at most {GROUPS_PER_USER_MAX} groups")
     return UserSettings(enabled, distinct, super_user)
 
 
 def check_group(name: str) -> None:
     """Raises InvalidRequest for a text that cannot name a group."""
     if not 0 < len(name) <= GROUP_CHARACTERS_MAX:
-        raise InvalidRequest(f"a group's name has 1 to {GROUP_CHARACTERS_MAX} characters")
+        raise InvalidRequest(f"a user group's name must have 1 to {GROUP_CHARACTERS_MAX} characters")
     if not name.isprintable() or name != name.strip() or name == "*":
-        raise InvalidRequest("a group's name is printable, has no space at its ends and is not *")
+        raise InvalidRequest("a user group's name must be printable, have no space at its ends, and not be *")
 
 
 class ScramUpserted(Struct, frozen=True):
@@ -370,7 +370,7 @@ def store_scram(image: Image, command: StoreScram) -> tuple[Any, ...]:
     _check_user(user)
     known = bool(image.of(ScramCredentials).verifiers(user))
     if known and command.new:
-        raise RivvenError("there is a user of this name", ErrorCode.DUPLICATE_RESOURCE)
+        raise RivvenError("a user with this name exists already", ErrorCode.DUPLICATE_RESOURCE)
     check_room(image, 0 if known else 1)
     events: list[Any] = [ScramUpserted(user, verifier) for verifier in command.verifiers]
     if command.new and (command.groups or command.super_user):
@@ -383,7 +383,7 @@ def _deletion(image: Image, change: ScramDeletion) -> Any:
     mechanism = _mechanism(change.mechanism)
     _check_user(change.user)
     if image.of(ScramCredentials).verifier(change.user, mechanism) is None:
-        raise RivvenError("there is no such credential", ErrorCode.RESOURCE_NOT_FOUND)
+        raise RivvenError("the user has no SCRAM credential for this mechanism", ErrorCode.RESOURCE_NOT_FOUND)
     return ScramDeleted(change.user, mechanism)
 
 
@@ -392,11 +392,11 @@ def _upsertion(change: ScramUpsertion) -> Any:
     _check_user(change.user)
     # Kafka allows at most 16,384 iterations. Clients accept a million, and human-chosen passwords need more.
     if not ITERATIONS_MIN <= change.iterations <= ITERATIONS_MAX:
-        raise _unacceptable(f"iterations must be {ITERATIONS_MIN} to {ITERATIONS_MAX}")
+        raise _unacceptable(f"SCRAM iterations must be {ITERATIONS_MIN} to {ITERATIONS_MAX}")
     if not 0 < len(change.salt) <= SALT_BYTES_MAX:
-        raise _unacceptable(f"the salt must have 1 to {SALT_BYTES_MAX} bytes")
+        raise _unacceptable(f"the SCRAM salt must have 1 to {SALT_BYTES_MAX} bytes")
     if len(change.salted_password) != mechanism.key_bytes:
-        raise _unacceptable(f"the salted password of {mechanism.value} has {mechanism.key_bytes} bytes")
+        raise _unacceptable(f"the salted password of {mechanism.value} must have {mechanism.key_bytes} bytes")
     verifier = verifier_from_salted_password(
         mechanism, change.salted_password, change.salt, change.iterations
     )

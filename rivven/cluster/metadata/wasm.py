@@ -140,8 +140,8 @@ class WasmModules:
             wanted = f"{name}/{version}" if version else name
             revoked = chain.from_iterable(each.modules for each in self.revoked.values())
             if any(wanted in (each, each.partition("/")[0]) for each in revoked):
-                raise _refused(f"the module {wanted} is revoked")
-            raise RivvenError(f"there is no module {wanted}", ErrorCode.RESOURCE_NOT_FOUND)
+                raise _refused(f"the WebAssembly module {wanted} is revoked")
+            raise RivvenError(f"there is no WebAssembly module {wanted}", ErrorCode.RESOURCE_NOT_FOUND)
         found = max(named, key=lambda each: each.version)
         if reason := self.refusal(name, found.version, found.sha256):
             raise _refused(reason)
@@ -155,7 +155,9 @@ class WasmModules:
         events = self._events_of(command.change, command.sha256)
         entries, size = (sum(self.growth(event)[place] for event in events) for place in (0, 1))
         if entries > 0 and len(self.vendors) + len(self.modules) + len(self.revoked) >= WASM_ENTRIES_MAX:
-            raise _refused(f"there can be at most {WASM_ENTRIES_MAX} vendors, modules and revocations")
+            raise _refused(
+                f"there can be at most {WASM_ENTRIES_MAX} WebAssembly vendors, modules and revocations"
+            )
         if size > 0 and image.realms.root() is image:  # For a namespace, `Realms` checks the limit.
             image.realms.check_code_room("", size)
         return events, None
@@ -168,7 +170,9 @@ class WasmModules:
             case WasmPiece(module, number):
                 found = self.modules.get(module)
                 if found is None or found.sha256 != sha256 or number > len(self.pieces[module]):
-                    raise _refused(f"the module {module} was revoked or removed during its import")
+                    raise _refused(
+                        f"the WebAssembly module {module} was revoked or removed during its import"
+                    )
                 # Chunks must come in order. One that is stored already is ignored.
                 return (change,) if number == len(self.pieces[module]) else ()
             case WasmRevocation(digest, _, reason, at_ms):
@@ -178,14 +182,14 @@ class WasmModules:
                     () if digest in self.revoked else (*(WasmDropped("module", i) for i in ids), revocation)
                 )
             case WasmDropped(what, key) if key not in (self.vendors if what == "vendor" else self.modules):
-                raise RivvenError(f"there is no such {what}", ErrorCode.RESOURCE_NOT_FOUND)
+                raise RivvenError(f"there is no such WebAssembly {what}", ErrorCode.RESOURCE_NOT_FOUND)
         return (change,)
 
     def _is_new(self, module: WasmModule) -> bool:
         """Whether importing this module changes anything. A repeated import is no error, so that an
         interrupted import can finish."""
         if module.sha256 in self.revoked:
-            raise _refused(f"the module is revoked: its code has the SHA-256 {module.sha256}")
+            raise _refused(f"the WebAssembly module is revoked: its code has the SHA-256 {module.sha256}")
         if module.vendor not in self.vendors:
             raise _refused(f"the vendor's key {module.vendor} is not trusted")
         old = self.modules.get(module.id)

@@ -190,7 +190,7 @@ class Replica(Partition):
         count, floor = len(self.leadership.row.in_sync(self.manager.alive)), self.leadership.floor
         if count < floor:
             raise RivvenError(
-                f"{count} of the {floor} replicas that min.insync.replicas asks for are in sync",
+                f"only {count} of the {floor} replicas that min.insync.replicas asks for are in sync",
                 ErrorCode.NOT_ENOUGH_REPLICAS,
             )
 

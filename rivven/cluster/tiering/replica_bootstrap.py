@@ -22,7 +22,7 @@ async def producers_at(log: PartitionLog, boundary: int) -> bytes:
     try:
         return await on_worker(context.threads, context.readers, job)
     except OSError as error:
-        raise StorageFailed(f"the producers at offset {boundary} cannot be read: {error}") from error
+        raise StorageFailed(f"the producer state at offset {boundary} cannot be read: {error}") from error
 
 
 def prepared(start: RemoteStart, boundary: int, producers: bytes | None) -> Callable[[Files, str], None]:

@@ -133,7 +133,7 @@ def test_bridge_token_allows_reading_only_the_consented_topics_and_their_offsets
         source.sdk.allow_bridge("nowhere", topics=[topic], region="ap-south-1")
     refusal(source, "bridge-consent:nowhere", "ap-south-1")
     consent = source.sdk.allow_bridge("reads", topics=[topic, "__*"], groups=["sho*"], region=WEST)
-    with pytest.raises(ClientFailed, match="such a consent already"):
+    with pytest.raises(ClientFailed, match="a bridge consent token with this name exists already"):
         source.sdk.allow_bridge("reads", topics=["*"])
     given = source.connection(account=login(consent))
 

@@ -103,7 +103,7 @@ def test_erasure_order_needs_the_erase_right_and_a_topic_that_enables_erasure(cl
     name = body["topics"][0]["topic"]
     assert client.delete_topic(name) == 0
     client.create_topic(name, **ERASABLE)
-    assert "not the one that was searched" in http.post(ORDERS, json=body).text
+    assert "created again since the search" in http.post(ORDERS, json=body).text
 
 
 @pytest.mark.parametrize(

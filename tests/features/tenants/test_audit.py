@@ -133,7 +133,7 @@ def test_tenant_audit_topic_can_be_consumed_but_not_modified(acme):
         topic = m.DeleteRecordsRequest.DeleteRecordsTopic(name=TRAIL, partitions=[partition])
         answer = client.call(ApiKey.DELETE_RECORDS, 2, m.DeleteRecordsRequest(topics=[topic]))
         assert answer.topics[0].partitions[0].error_code
-    with pytest.raises(ClientFailed, match="ends only with its tenant"):
+    with pytest.raises(ClientFailed, match="only together with its tenant"):
         acme.api().delete("/v1/tenants/acme/namespaces/default")
 
 

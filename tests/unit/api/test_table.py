@@ -28,10 +28,10 @@ REQUIRE = Require(Operation.READ, ResourceType.GROUP, denied=_denied)
     ("row", "reason"),
     [
         (Row(m.HeartbeatRequest, Reach.DATA, (), _handler), "states no authorisation rule"),
-        (Row(m.HeartbeatRequest, Reach.DATA, (REQUIRE,)), "exactly one of handler and start"),
+        (Row(m.HeartbeatRequest, Reach.DATA, (REQUIRE,)), "exactly one of `handler` and `start`"),
         (Row(m.HeartbeatRequest, Reach.DATA, (REQUIRE,), _handler, start=lambda *a: None), "exactly one of"),
-        (Row(m.MetadataRequest, Reach.DATA, (Filter(),), _handler), "does not say how it fails"),
-        (Row(m.ApiVersionsRequest, Reach.OPEN, (Open(),), _handler), "does not say how it fails"),
+        (Row(m.MetadataRequest, Reach.DATA, (Filter(),), _handler), "needs `failed`"),
+        (Row(m.ApiVersionsRequest, Reach.OPEN, (Open(),), _handler), "needs `failed`"),
     ],
 )
 def test_api_handler_registration_is_refused_if_its_declaration_is_incomplete(row: Row, reason: str) -> None:
@@ -82,12 +82,12 @@ def test_api_handler_registration_is_refused_if_its_permission_rule_could_miss_a
 @pytest.mark.parametrize(
     ("request_type", "reach", "rules", "reason"),
     [
-        (m.HeartbeatRequest, Reach.OPEN, (REQUIRE,), "go together"),
-        (m.ApiVersionsRequest, Reach.DATA, (Open(),), "go together"),
-        (m.MetadataRequest, Reach.DATA, (Filter(),), "none of its rules"),
-        (m.DescribeConfigsRequest, Reach.DATA, (Filter(),), "none of its rules"),
-        (m.ShareFetchRequest, Reach.DATA, (REQUIRE,), "none of its rules"),
-        (m.StreamsGroupHeartbeatRequest, Reach.DATA, (REQUIRE,), "none of its rules"),
+        (m.HeartbeatRequest, Reach.OPEN, (REQUIRE,), "`Open`, or neither"),
+        (m.ApiVersionsRequest, Reach.DATA, (Open(),), "`Open`, or neither"),
+        (m.MetadataRequest, Reach.DATA, (Filter(),), "none of its authorisation rules"),
+        (m.DescribeConfigsRequest, Reach.DATA, (Filter(),), "none of its authorisation rules"),
+        (m.ShareFetchRequest, Reach.DATA, (REQUIRE,), "none of its authorisation rules"),
+        (m.StreamsGroupHeartbeatRequest, Reach.DATA, (REQUIRE,), "none of its authorisation rules"),
         (m.HeartbeatRequest, Reach.DATA, (REQUIRE, DESCRIBE_TOPIC), "does not mark"),
         (m.MetadataRequest, Reach.DATA, (DESCRIBE_TOPIC, Each(Operation.DESCRIBE)), "does not mark"),
     ],

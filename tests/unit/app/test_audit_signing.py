@@ -63,6 +63,6 @@ async def test_failed_write_of_a_new_audit_signing_key_keeps_the_old_one(tmp_pat
     signing = AuditSigning(trail, secrets)
     [before] = await signing.public_keys()
     (tmp_path / "audit" / "signing.pub").mkdir()
-    with pytest.raises(StorageFailed, match="the audit key is not rotated"):
+    with pytest.raises(StorageFailed, match="the audit signing key was not rotated"):
         await signing.rotate()
     assert (await signing.public_keys())[0] == before

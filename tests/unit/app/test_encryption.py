@@ -162,7 +162,7 @@ async def test_substituted_plaintext_journal_is_still_refused_with_encryption_sw
         (home.data / name).unlink()
     failure = await home.refused(enabled=False)
     assert failure.exit_code is ExitCode.KEYS
-    assert "encryption.key: is missing, and by the key store" in failure.reason
+    assert "encryption.key: the key file is missing, and the key store" in failure.reason
 
 
 async def test_plaintext_journal_is_accepted_if_the_key_store_never_encrypted_a_journal(
@@ -181,14 +181,19 @@ async def test_missing_metadata_journal_is_not_recreated_when_partitions_exist(h
     (home.data / METADATA_JOURNAL).unlink()
     (home.data / "partitions" / "somebodys").mkdir()
     storage = await home.open()
-    with pytest.raises(StartFailed, match=r"metadata\.journal: is missing, and there are partitions"):
+    with pytest.raises(
+        StartFailed, match=r"metadata\.journal: the metadata journal is missing, and there are partitions"
+    ):
         storage.metadata_journal()
 
 
 @pytest.mark.parametrize(
     ("lost", "reason"),
     [
-        ("data/encryption.key", r"data/encryption\.key: is missing, and the metadata is sealed"),
+        (
+            "data/encryption.key",
+            r"data/encryption\.key: the key file is missing, and the metadata is encrypted",
+        ),
         ("data-keys", r"data-keys: there is no key store|data-keys/keyring: there is no keyring"),
         ("data-keys/keyring", r"data-keys/keyring: there is no keyring"),
         ("data-keys/state", r"data-keys: there is no key store"),
@@ -386,7 +391,7 @@ async def test_keys_of_removed_topics_are_destroyed_and_those_of_unknown_topics_
 
 async def test_topic_specific_key_is_looked_up_at_the_key_provider(home: Home) -> None:
     keys = await home.encrypted()
-    with pytest.raises(InvalidConfig, match="gives no such key"):
+    with pytest.raises(InvalidConfig, match="has no such key"):
         await keys.key_names.check("theirs")
     keys.provider.rotate("theirs")
     await keys.key_names.check("theirs")

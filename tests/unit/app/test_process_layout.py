@@ -58,7 +58,7 @@ def test_additional_broker_process_has_its_own_ports_files_and_key():
         ({"port_step": 60_000}, {}, "is not a port"),
         ({"keys": ["two"]}, {"storage": KMS}, "node 2001 needs a key"),
         ({"keys": ["alias/one", "b"]}, {"storage": KMS}, "node 1001 needs a key"),
-        ({"keys": ["two"]}, {}, "means nothing"),
+        ({"keys": ["two"]}, {}, "does not apply"),
         ({}, {"storage": {"encryption": {"key_source": "other"}}}, "cannot share"),
         ({}, {"cluster": {"listener": {"bind": "127.0.0.1:0"}}}, "port 0"),
         ({"peer_port": 1}, {"cluster": {"listener": {"bind": "127.0.0.1:2"}}}, "has no effect"),

@@ -46,7 +46,7 @@ def test_unrecognised_file_in_place_of_the_audit_public_keys_is_not_overwritten(
     files = CrashFiles()
     files.make_directory("/audit")
     files.put(PATH, b"somebody's notes")
-    with pytest.raises(SinkFailed, match="not public keys"):
+    with pytest.raises(SinkFailed, match="must hold public keys"):
         publish(files, "/audit", signer_of(new_secret()))
     assert files.content(PATH) == b"somebody's notes"
 

@@ -222,7 +222,7 @@ def test_audit_verify_rejects_signatures_by_a_key_after_its_replacement() -> Non
 
 @pytest.mark.parametrize("content", [b"", b"garbage", pem() + b"garbage", b"x" + pem()])
 def test_audit_verify_refuses_an_invalid_public_key(content: bytes) -> None:
-    with pytest.raises(ValueError, match="not public keys"):
+    with pytest.raises(ValueError, match="must hold public keys"):
         verify(lines(1), key=content)
 
 

@@ -105,7 +105,7 @@ def failure(arguments: list[str], capsys: pytest.CaptureFixture[str]) -> tuple[i
         (["consume", "t", "--offset", "1", "--from-beginning"], "exclude each other", ""),
         (["consume", "t", "--follow", "--exit-at-end"], "exclude each other", ""),
         (["consume", "t", "--group", "g", "--offset", "1"], "committed offsets", ""),
-        (["consume", "t", "--since", "yesterday"], "is no time", ""),
+        (["consume", "t", "--since", "yesterday"], "is not a valid time", ""),
         (["group", "reset-offsets", "g"], "exactly one of", ""),
         (["group", "reset-offsets", "g", "--to-latest", "--shift-by", "3"], "exactly one of", ""),
         (["acl", "add"], "are needed", ""),

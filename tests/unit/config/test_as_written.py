@@ -80,7 +80,7 @@ def test_tilde_in_a_config_path_means_the_home_directory(
         ("100,", "100x,", "max_connections: must be a whole number"),
         ("100,", "1m,", "max_connections"),
         ("100,", "true,", "max_connections"),
-        ("127.0.0.1:9093", "sasl_ssl://127.0.0.1:9093", "leave out what stands before //"),
+        ("127.0.0.1:9093", "sasl_ssl://127.0.0.1:9093", "leave out the scheme and the //"),
         ("[User:ann]", "User:ann", "super_users: must be a list"),
         ("104857600", "7d", "log.segment.bytes: '7d' is not a whole number"),
     ],
@@ -93,7 +93,7 @@ def test_config_values_with_ambiguous_or_invalid_spelling_are_refused(
 
 
 def test_config_file_in_an_unsupported_encoding_is_refused_with_its_line(tmp_path: Path) -> None:
-    with pytest.raises(ConfigError, match="line 9: is not UTF-8"):
+    with pytest.raises(ConfigError, match="line 9: the text is not UTF-8"):
         loaded(tmp_path, CLEAN.encode() + "# für alle\n".encode("latin-1"))
     with pytest.raises(YamlProblem, match="UTF-16"):
         parse_mapping(b"\xff\xfe\x00\xd8")

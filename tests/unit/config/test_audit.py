@@ -70,16 +70,16 @@ def test_audit_config_without_a_file_output_has_no_log_file() -> None:
 @pytest.mark.parametrize(
     ("text", "key", "reason"),
     [
-        (b"{events: [everything]}", "audit.events", "is none of authentication"),
+        (b"{events: [everything]}", "audit.events", "is not an audit event; choose from authentication"),
         (b"{format: xml}", "audit.format", "'json'"),
-        (b"{output: [{type: file, topic: x}]}", "audit", "means nothing for type file"),
+        (b"{output: [{type: file, topic: x}]}", "audit", "does not apply to an audit output of type file"),
         (b"{output: [{type: file}, {type: file}]}", "audit", "one file is enough"),
         (b"{log_path: a, output: [{type: topic}]}", "audit", "no output has the type file"),
-        (b"{log_path: a, output: [{type: file, path: b}]}", "audit", "said twice"),
+        (b"{log_path: a, output: [{type: file, path: b}]}", "audit", "differs from the path under output"),
         (b"{output: [{type: stream, topic: x}]}", "", "needs bootstrap_servers"),
         (b"{output: [{type: syslog}]}", "", "needs an address"),
         (b"{output: [{type: syslog, address: 'h:1', required: true}]}", "", "cannot be required"),
-        (b"{output: [{type: syslog, address: 'h:1', facility: moon}]}", "", "'moon' is none of"),
+        (b"{output: [{type: syslog, address: 'h:1', facility: moon}]}", "", "'moon' is not one of"),
         (b"{output: [{type: stream, bootstrap_servers: 'h:1', topic: x, username: u}]}", "", "together"),
         (
             b"{output: [{type: stream, bootstrap_servers: 'h:1', topic: x, username: u, password: pw}]}",

@@ -47,5 +47,5 @@ def test_config_section_that_omits_a_key_does_not_mark_its_broker_setting_as_exp
 
 
 def test_broker_setting_that_has_its_own_config_file_key_is_refused_under_its_kafka_name() -> None:
-    with pytest.raises(ValueError, match=r"is set by the key storage\.encryption\.enabled"):
+    with pytest.raises(ValueError, match=r"must be given by the key storage\.encryption\.enabled"):
         config(broker={"log.encryption.enabled": "true"})

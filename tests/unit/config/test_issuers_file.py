@@ -36,7 +36,7 @@ def test_issuers_file_may_be_empty(tmp_path: Path, text: str) -> None:
         ("issuers: [{issuer: https://a.example}]\n", "issuers[0].audiences: is required"),
         (GOOD + "    audience: x\n", "issuers[0].audience: unknown key; known here: issuer, "),
         (GOOD + "    clock_skew_secs: 999\n", "issuers[0].clock_skew_secs: "),
-        (GOOD.replace("https", "gopher"), "issuers[0].issuer: must be a URL"),
+        (GOOD.replace("https", "gopher"), "issuers[0].issuer: the value must be a URL"),
         (GOOD + "    issuer: https://b.example\n", "is given twice"),
         ("issuers: [", "line "),
     ],

@@ -48,7 +48,7 @@ def test_minimal_config_file_gets_defaults(tmp_path: Path) -> None:
 def test_enabled_tls_must_be_used_by_a_listener(tmp_path: Path) -> None:
     text = GOOD.replace("cert_path", "enabled: true, cert_path")
     assert loaded(tmp_path, text.replace("sasl_ssl", "tls")).listeners[0].protocol == "sasl_ssl"
-    assert "server.tls.enabled: has no effect" in refusal(
+    assert "server.tls.enabled: the setting has no effect" in refusal(
         tmp_path, text.replace("sasl_ssl", "sasl_plaintext")
     )
 
@@ -98,8 +98,8 @@ def test_required_client_certificates_count_as_authentication(tmp_path: Path) ->
         ),
         (GOOD + "auth: {user_file: x}\n", "auth.user_file", "users_file"),
         (LISTENER, "listeners[0].protocol", "needs server.tls"),
-        (CLIENTS.replace(", ca_path: ca.crt", ""), "server.tls", "go together"),
-        (CLIENTS.replace(", client_auth: required", ""), "server.tls", "go together"),
+        (CLIENTS.replace(", ca_path: ca.crt", ""), "server.tls", "and only then"),
+        (CLIENTS.replace(", client_auth: required", ""), "server.tls", "and only then"),
         (
             CLIENTS.replace("required", "optional").replace("sasl_ssl", "ssl"),
             "listeners[0].protocol",
@@ -165,9 +165,9 @@ def test_config_error_names_file_key_and_reason(tmp_path: Path, text: str, key: 
         ("a: 1\na: 2\n", "line 2 column 1: the key 'a' is given twice"),
         ("- 1\n", "must hold a mapping"),
         ("# für\n".encode("latin-1").decode("latin-1"), "listeners: is required"),
-        ("? [a]\n: 1\n", "a key must be a plain text"),
+        ("? [a]\n: 1\n", "a YAML key must be a plain text"),
         ("a: !!python/object/apply:os.system [id]\n", "tags are not accepted"),
-        ("\x00", "is not a YAML text"),
+        ("\x00", "is not valid YAML"),
         ("[" * 100_000, "nested deeper than 20"),
         ("a: &x [1]\nb: *x\n", "aliases are not accepted"),
     ],
@@ -301,7 +301,7 @@ def test_changed_development_port_applies_to_every_listener() -> None:
         ("protocol: sasl_plaintext, namespace: acme/a--b", "as acme/prod"),
         ("protocol: sasl_plaintext, advertised: '{namespace}.b1.test:1'", "needs TLS"),
         ("protocol: sasl_ssl, advertised: '{namespace}.10.0.0.1:1'", "a host name"),
-        ("protocol: sasl_ssl, advertised: 'b1-{namespace}.test:1'", "only the first label"),
+        ("protocol: sasl_ssl, advertised: 'b1-{namespace}.test:1'", "only the host name's first label"),
         ("protocol: ssl, advertised: '{namespace}.b1.test:1'", "every client has to log in"),
     ],
 )

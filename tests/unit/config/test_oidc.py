@@ -162,10 +162,10 @@ def test_oidc_issuer_config_is_refused_if_no_listener_or_admin_api_accepts_beare
     scram = {"listeners": [LISTENER | {"sasl": ["SCRAM-SHA-256"]}]}
     for oidc in ({"issuers": [ISSUER]}, {"issuers_file": "issuers.yaml"}):
         config = BASE | scram | {"auth": {"oidc": oidc}}
-        with pytest.raises(ConfigError, match=r"auth\.oidc: has no effect"):
+        with pytest.raises(ConfigError, match=r"auth\.oidc: the setting has no effect"):
             validate(config, "test")
         validate(config | {"admin": {}}, "test")
-        with pytest.raises(ConfigError, match=r"auth\.oidc: has no effect"):
+        with pytest.raises(ConfigError, match=r"auth\.oidc: the setting has no effect"):
             validate(
                 config
                 | {"admin": {}, "insecure": True, "server": {}}
@@ -176,6 +176,6 @@ def test_oidc_issuer_config_is_refused_if_no_listener_or_admin_api_accepts_beare
 
 @pytest.mark.parametrize("auth", [{"mtls": {"denied": ["serial:1"]}}, {"mtls_mapping": {"type": "san_uri"}}])
 def test_mtls_settings_are_refused_if_no_listener_asks_for_certificates(auth: dict[str, Any]) -> None:
-    with pytest.raises(ConfigError, match=rf"auth\.{next(iter(auth))}: has no effect"):
+    with pytest.raises(ConfigError, match=rf"auth\.{next(iter(auth))}: the setting has no effect"):
         validate(BASE | {"auth": auth}, "test")
     validate(BASE | {"auth": auth, "server": {"tls": ASKING}}, "test")

@@ -20,11 +20,14 @@ def authorization(**section: Any) -> Any:
 @pytest.mark.parametrize(
     ("section", "reason"),
     [
-        ({"authorizers": ["cedar"]}, "cedar.policy_dir: is required"),
-        ({"cedar": DIRECTORY}, "cedar.policy_dir: has no effect"),
-        ({"shadow": {"authorizers": ["cedar"]}}, "shadow.cedar.policy_dir: is required"),
-        ({"shadow": {"cedar": DIRECTORY}}, "shadow.cedar.policy_dir: has no effect"),
-        ({"authorizers": ["rbac"], "shadow": {"acl": {"file": "x"}}}, "shadow.acl.file: has no effect"),
+        ({"authorizers": ["cedar"]}, "cedar.policy_dir: the setting is required"),
+        ({"cedar": DIRECTORY}, "cedar.policy_dir: the setting has no effect"),
+        ({"shadow": {"authorizers": ["cedar"]}}, "shadow.cedar.policy_dir: the setting is required"),
+        ({"shadow": {"cedar": DIRECTORY}}, "shadow.cedar.policy_dir: the setting has no effect"),
+        (
+            {"authorizers": ["rbac"], "shadow": {"acl": {"file": "x"}}},
+            "shadow.acl.file: the setting has no effect",
+        ),
         ({"shadow": {"super_users": ["alice"]}}, "'alice' is not of the form User:name"),
         ({"shadow": {"authorizers": []}}, "shadow.authorizers"),
         ({"authorizers": ["cedar"], "cedar": {**DIRECTORY, "policydir": "x"}}, "did you mean policy_dir?"),

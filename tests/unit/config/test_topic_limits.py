@@ -9,9 +9,9 @@ from rivven.config.tenants import TenantsConfig
 @pytest.mark.parametrize(
     ("limits", "reason"),
     [
-        ({"retention": {"max": 1}}, "not a topic setting"),
-        ({"cleanup.policy": {"max": 1}}, "is a number"),
-        ({"retention.ms": {"min": 2, "max": 1}}, "max is below min"),
+        ({"retention": {"max": 1}}, "not a numeric topic setting"),
+        ({"cleanup.policy": {"max": 1}}, "not a numeric topic setting"),
+        ({"retention.ms": {"min": 2, "max": 1}}, "max is below its min"),
     ],
 )
 def test_tenant_topic_limit_that_cannot_apply_is_refused(limits, reason):

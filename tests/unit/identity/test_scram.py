@@ -89,13 +89,13 @@ def test_scram_with_the_right_password_authenticates_both_sides(mechanism: Scram
 
 def test_scram_rejects_a_wrong_password_and_gives_the_reason_only_to_the_operator() -> None:
     step = log_in(conversation(Directory(("alice", verifier()))), "alice", "wrong")
-    assert step == Rejected("client-final: wrong proof (user 'alice')")
+    assert step == Rejected("SCRAM client-final: wrong proof (user 'alice')")
 
 
 def test_scram_rejects_an_unknown_user_at_the_same_step_as_a_wrong_password() -> None:
     step = log_in(conversation(Directory(("alice", verifier()))), "mallory", PASSWORD)
     digest = services(Directory()).name_digest("mallory")
-    assert step == Rejected(f"client-final: wrong proof (unknown user {digest})")
+    assert step == Rejected(f"SCRAM client-final: wrong proof (unknown user {digest})")
 
 
 def test_scram_does_not_accept_a_credential_of_the_other_mechanism() -> None:
@@ -107,7 +107,7 @@ def test_scram_rejects_a_disabled_user_like_an_unknown_one() -> None:
     directory = Directory(("alice", verifier()))
     directory.change("alice", enabled=False)
     step = log_in(conversation(directory), "alice", PASSWORD)
-    assert step == Rejected("client-final: wrong proof (unknown user 'alice')")
+    assert step == Rejected("SCRAM client-final: wrong proof (unknown user 'alice')")
     directory.change("alice", enabled=True)
     assert isinstance(log_in(conversation(directory), "alice", PASSWORD), Authenticated)
 

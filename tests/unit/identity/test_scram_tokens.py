@@ -98,8 +98,8 @@ def test_reason_for_a_failed_scram_token_login_goes_only_to_the_operator(store: 
         assert isinstance(result, Rejected)
         assert (result.token, result.text) == (b"", "")
         reasons.append(result.reason)
-    assert reasons[0] == f"client-final: wrong proof (API token '{new.token_id}')"
-    assert reasons[1] == f"client-final: wrong proof (unknown API token '{ended.token_id}')"
+    assert reasons[0] == f"SCRAM client-final: wrong proof (API token '{new.token_id}')"
+    assert reasons[1] == f"SCRAM client-final: wrong proof (unknown API token '{ended.token_id}')"
     assert store.uses == []
 
 

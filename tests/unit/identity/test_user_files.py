@@ -63,12 +63,12 @@ def test_users_file_may_be_empty(text: bytes) -> None:
             "u: line 3: users.ann.password_hash: one hash of each kind",
         ),
         ("users:\n  ann: {password_hash: {a: 7}}\n", "u: line 2: users.ann.password_hash: must be a hash"),
-        ("users:\n  ann: {password_hash: secret}\n", "password_hash: a SCRAM verifier has five fields"),
+        ("users:\n  ann: {password_hash: secret}\n", "password_hash: a SCRAM verifier must have five fields"),
         (
             "users:\n  ann: {password_hash: $argon2i$v=19$x}\n",
             "password_hash: the password hash is not an Argon2id hash",
         ),
-        (f"users:\n  ann: {{password_hash: '{HASH[:-6]}'}}\n", "password_hash: salt and keys of a SCRAM"),
+        (f"users:\n  ann: {{password_hash: '{HASH[:-6]}'}}\n", "password_hash: the salt and keys of a SCRAM"),
         (
             f"users:\n  ann: {{password_hash: '{HASH.replace('$4096$', '$400$')}'}}\n",
             "iterations must be 4096",

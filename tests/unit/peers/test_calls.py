@@ -182,5 +182,5 @@ async def test_peer_calls_in_progress_and_unsent_bytes_are_bounded(
     await first
     message = bytes(15 << 20)
     assert [one.links.cast(2, Call.SUBMIT, message) for _ in range(6)] == [True] * 5 + [False]
-    with pytest.raises(Unreachable, match="does not read"):
+    with pytest.raises(Unreachable, match="is not reading"):
         await one.ask(2)

@@ -74,7 +74,7 @@ async def test_peer_of_another_cluster_is_refused_but_a_node_that_wants_to_join_
 
 async def test_peer_call_fails_when_another_node_answers_at_the_address(nodes: Nodes) -> None:
     one, nodes.addresses[2] = nodes.start(1), nodes.start(3).links.address
-    with pytest.raises(Unreachable, match="another node answers there: node-3"):
+    with pytest.raises(Unreachable, match="another node answers at this address: node-3"):
         await one.ask(2)
 
 

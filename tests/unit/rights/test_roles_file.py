@@ -127,10 +127,10 @@ def test_roles_file_may_be_empty(text: bytes) -> None:
             b"bindings:\n  admin:\n    users: ['Group:a']",
             "r.yaml:3: the member 'Group:a' does not belong under users",
         ),
-        (b"- a", "r.yaml: the file: must hold a mapping"),
+        (b"- a", "r.yaml: the file: the YAML document must hold a mapping"),
         (b"roles: [", "r.yaml: line "),
         (b"a: &a 1\nb: *a", "aliases are not accepted"),
-        (b"roles: \xff", "line 1: is not UTF-8"),
+        (b"roles: \xff", "line 1: the text is not UTF-8"),
         (b" " * (FILE_BYTES_MAX + 1), "larger than"),
     ],
 )

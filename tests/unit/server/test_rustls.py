@@ -162,7 +162,7 @@ def test_rustls_limits_tls_messages_without_data(server, link, record):
         made = record(client)
         link.sendall(made)
         sent += len(made)
-    assert link.error.reason == "the peer sends messages without data"
+    assert link.error.reason == "the peer sends too many TLS messages without data"
 
 
 def test_rustls_does_not_pile_up_replies_to_key_updates(server, link):
@@ -261,7 +261,7 @@ def test_python_ssl_connection_closes_before_exceeding_the_byte_limit_of_its_tls
     monkeypatch.setattr("rivven.server.transport.BYTES_PER_KEY", 3000)
     with Link(server, "ssl") as link:
         talk = link.connect(server.client_context())
-        with pytest.raises(ssl.SSLError, match="all that one key"):
+        with pytest.raises(ssl.SSLError, match="the most data that one TLS key"):
             for _ in range(4):
                 link.transport.send(deque([memoryview(bytes(990))]))
         assert len(talk.read()) == 3 * 990

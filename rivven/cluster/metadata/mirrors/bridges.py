@@ -400,7 +400,9 @@ class Bridges:
         if patterns:
             image.of(Nodes).require_level(GAPS_LEVEL, "accepted gaps")
             if not stops:
-                raise InvalidRequest("no topic that matches has a stopped partition, so there is no gap")
+                raise InvalidRequest(
+                    "no matching mirror topic has a stopped partition, so there is no gap to accept"
+                )
         for mirror in self.mirrors_of(bridge.name):
             accepted = mirror.accepted | {
                 partition: gap_kind(reason)
@@ -414,10 +416,10 @@ class Bridges:
     def _new(self, asked: Bridge, image: Image, now_ms: int) -> Bridge:
         image.of(Nodes).require_level(BRIDGES_LEVEL, "bridges")
         if not _NAME.fullmatch(asked.name):
-            raise InvalidRequest("the name of a bridge has 1 to 63 letters, digits, '.', '_' and '-'")
+            raise InvalidRequest("the name of a bridge must have 1 to 63 letters, digits, '.', '_' and '-'")
         _check_patterns(asked)
         if asked.name in self.by_name:
-            raise RivvenError("there is such a bridge already", ErrorCode.DUPLICATE_RESOURCE)
+            raise RivvenError("a bridge with this name exists already", ErrorCode.DUPLICATE_RESOURCE)
         if len(self.by_name) >= BRIDGES_MAX:
             raise RivvenError(f"there can be at most {BRIDGES_MAX} bridges", ErrorCode.POLICY_VIOLATION)
         prefix = ""
@@ -429,7 +431,7 @@ class Bridges:
     def _move(self, bridge: Bridge, command: MoveBridge, image: Image, now_ms: int) -> Decided:
         if command.step not in (None, bridge.step):
             raise RivvenError(
-                "the bridge has changed meanwhile, so this step of it is outdated",
+                "the bridge's state has changed meanwhile, so this request to change it is outdated",
                 ErrorCode.CONCURRENT_TRANSACTIONS,
             )
         state, mirrors = command.state, self.mirrors_of(bridge.name)
@@ -465,7 +467,7 @@ class Bridges:
             mirror = self.mirrors.get(topic.topic_id)
             if isinstance(asked, ForMirror):
                 if mirror is None or (mirror.bridge, mirror.source_id) != (asked.name, asked.source_id):
-                    raise RivvenError("the topic is no mirror of this bridge", ErrorCode.POLICY_VIOLATION)
+                    raise RivvenError("the topic is not a mirror of this bridge", ErrorCode.POLICY_VIOLATION)
             elif mirror is not None and (what := _followed_in(command, events, topic.configs)):
                 reason = f"the topic is a mirror, and has the {what} of its source"
                 raise RivvenError(reason, ErrorCode.POLICY_VIOLATION)
@@ -551,6 +553,6 @@ def _check_patterns(bridge: Bridge) -> None:
     if not bridge.topics:
         raise InvalidRequest("a bridge needs at least one topic or pattern of topics")
     if len(patterns) > BRIDGE_PATTERNS_MAX:
-        raise InvalidRequest(f"a bridge has at most {BRIDGE_PATTERNS_MAX} patterns")
+        raise InvalidRequest(f"a bridge may have at most {BRIDGE_PATTERNS_MAX} patterns")
     if not all(0 < len(pattern) < 256 and pattern.isprintable() for pattern in patterns):
-        raise InvalidRequest("a pattern has 1 to 255 printable characters")
+        raise InvalidRequest("a bridge's pattern must have 1 to 255 printable characters")

@@ -63,7 +63,7 @@ class Inheritances:
     def decide(self, command: Inherited, image: Any, now_ms: int) -> Decided:
         if command.topic_id not in image.mirrors:
             raise RivvenError(
-                "the topic is no mirror, so it cannot inherit a source's rules", ErrorCode.POLICY_VIOLATION
+                "the topic is not a mirror, so it cannot inherit a source's rules", ErrorCode.POLICY_VIOLATION
             )
         check_size(command.rules)
         checked_regions(command.regions, image, "its source")

@@ -73,14 +73,16 @@ class Marks:
         image.of(Nodes).require_level(MARKS_LEVEL, "named sets")
         own, revision = command.set, self.revisions.get(command.set, command.after)
         if revision != command.after:
-            raise _overtaken(f"another apply of the set {own} is running, or has run meanwhile")
+            raise _overtaken(f"another `rivven apply` of the set {own} is running, or has run meanwhile")
         if any(self.by_name.get(name) != (own, "made") for name in command.held):
             raise _overtaken("a resource that `rivven apply` was to prune has been deleted meanwhile")
         changed: dict[str, MarkState] = {}
         for name, state in command.marks.items():
             holder, before = self.by_name.get(name, ("", "dropped"))
             if state == "claimed" and holder not in ("", own) and before == "made":
-                raise _overtaken(f"an apply of the set {holder} has created the same resource meanwhile")
+                raise _overtaken(
+                    f"a `rivven apply` of the set {holder} has created the same resource meanwhile"
+                )
             if state == "claimed" or holder == own:
                 changed[name] = state
         event = SetMarked(own, revision + 1, changed)

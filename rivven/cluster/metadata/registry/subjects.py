@@ -128,7 +128,9 @@ class Subjects(SubjectIndex):
         if number != following and not importing:
             raise RegistryRefusal(42201, "Version is not one more than previous version")
         if number > NUMBER_MAX or len(versions) >= SUBJECT_VERSIONS_MAX:
-            raise RegistryRefusal(42202, f"A subject has at most {SUBJECT_VERSIONS_MAX} versions, below 2^31")
+            raise RegistryRefusal(
+                42202, f"A subject may have at most {SUBJECT_VERSIONS_MAX} versions, with numbers below 2^31"
+            )
         removed: list[Any] = []
         if (there := self.subjects.get(subject, {}).get(number)) and there.id != schema.id:
             raise RegistryRefusal(42205, f"Version {number} of {subject} has another schema")
@@ -193,7 +195,7 @@ class Subjects(SubjectIndex):
 
     def _holds(self, context: str, schema_id: int, digest: str) -> bool:
         if not 0 <= schema_id <= NUMBER_MAX or len(digest) != _DIGEST_LENGTH:
-            raise InvalidRequest("the source names an impossible schema id or digest")
+            raise InvalidRequest("the bridge's source has sent an invalid schema id or digest")
         holder = self.by_id(schema_id, context) or self.retired.get((context, schema_id))
         if holder is not None and holder.digest != digest:
             raise _taken(f"the schema id {schema_id}")

@@ -103,7 +103,9 @@ class IdpIssuers:
             rotated = SigningGenerations(current, current if command.now else current - 1)
             return (rotated,), rotated
         if command.issuer not in self.by_name:
-            raise RivvenError("there is no such issuer", ErrorCode.RESOURCE_NOT_FOUND)
+            raise RivvenError(
+                "there is no such issuer among the tenants' identity providers", ErrorCode.RESOURCE_NOT_FOUND
+            )
         return (IdpIssuerDeleted(command.issuer),), self.by_name[command.issuer]
 
     def _put(self, issuer: IdpIssuer, now_ms: int) -> Decided:
@@ -111,7 +113,7 @@ class IdpIssuers:
         if before is not None and before == structs.replace(issuer, revision=before.revision):
             return (), before  # Reapplying the same settings must not end sessions.
         if len(json.encode(issuer)) > ISSUER_BYTES_MAX:
-            raise InvalidRequest(f"the settings of an issuer take at most {ISSUER_BYTES_MAX} bytes")
+            raise InvalidRequest(f"the settings of an OIDC issuer may take at most {ISSUER_BYTES_MAX} bytes")
         together = (self.by_name | {issuer.issuer: issuer}).values()
         if len(together) > TENANT_ISSUERS_MAX:
             reason = f"a tenant has at most {TENANT_ISSUERS_MAX} issuers"

@@ -42,7 +42,9 @@ def with_tenant_key(command: Any, image: MetadataImage) -> Any:
     forced = {ENCRYPTED: "true", KEY_SETTING: tenant.key} if tenant.key else {}
     for name in asked.keys() & {ENCRYPTED, KEY_SETTING}:
         if name not in forced or asked[name] != forced[name]:
-            raise InvalidConfig(f"{name}: the operator sets the encryption of a tenant's topics")
+            raise InvalidConfig(
+                f"{name}: only the cluster's operator can set the encryption of a tenant's topics"
+            )
     if isinstance(command, CreateTopic):
         if command.internal:  # Only the controller is sure to know the tenant's present limits.
             forced |= tenant.trail_limits

@@ -21,5 +21,5 @@ def quota_changes(given: Mapping[str, float | str | None]) -> QuotaChanges:
             plain = plain_amount("bytes", value) if isinstance(value, str) and name in _IN_BYTES else value
             changes.append(("rules" if name == "acls" else name, None if plain is None else float(plain)))
         except (ValueError, OverflowError):
-            raise InvalidRequest(f"the value of the quota {name} is no amount") from None
+            raise InvalidRequest(f"the value of the quota {name} is not a valid number or size") from None
     return tuple(changes)

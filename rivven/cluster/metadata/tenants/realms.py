@@ -524,7 +524,8 @@ class Realms:
         held, parties = self._held[tenant, SCHEMA_BYTES], len(self.tenants) + 1
         if tenant and added > tenant_room(0, held, parties, used, REGISTRY_BYTES_MAX):
             raise RivvenError(
-                "the tenant has used up its share of the room for schemas", ErrorCode.POLICY_VIOLATION
+                "the tenant has used up its share of the schema registry's storage",
+                ErrorCode.POLICY_VIOLATION,
             )
 
     def check_code_room(self, tenant: str, added: int) -> None:
@@ -618,7 +619,9 @@ class Realms:
             if count == CODE_BYTES:
                 self.check_code_room(tenant_of(name), step)
             if wanted > BOUNDS[count]:
-                raise RivvenError(f"a tenant has at most {BOUNDS[count]} {count}", ErrorCode.POLICY_VIOLATION)
+                raise RivvenError(
+                    f"a tenant may have at most {BOUNDS[count]} {count}", ErrorCode.POLICY_VIOLATION
+                )
         return tuple(decided), reply
 
     def _members_left(self, deleted_in: str, role: str) -> Iterator[RealmEvent]:
@@ -643,14 +646,17 @@ class Realms:
         check_name("tenant", asked.name)
         check_level(image.of(Nodes))
         if asked.name in self.tenants:
-            raise RivvenError("there is such a tenant already", ErrorCode.DUPLICATE_RESOURCE)
+            raise RivvenError("a tenant with this name exists already", ErrorCode.DUPLICATE_RESOURCE)
         if len(self.tenants) >= TENANTS_MAX:
             raise RivvenError(f"there can be at most {TENANTS_MAX} tenants", ErrorCode.POLICY_VIOLATION)
         if asked.key is not None:
             if not 0 < len(asked.key) <= KEY_CHARACTERS_MAX or not asked.key.isprintable():
-                raise InvalidRequest(f"a key's name has 1 to {KEY_CHARACTERS_MAX} printable characters")
+                raise InvalidRequest(
+                    f"the name of a tenant's encryption key must have 1 to {KEY_CHARACTERS_MAX} printable"
+                    " characters"
+                )
             if any(other.key == asked.key for other in self.tenants.values()):
-                raise RivvenError("another tenant has this key", ErrorCode.DUPLICATE_RESOURCE)
+                raise RivvenError("another tenant has this encryption key", ErrorCode.DUPLICATE_RESOURCE)
         tenant = replace(
             asked,
             number=self.last_number + 1,
@@ -670,7 +676,7 @@ class Realms:
     def _set_up(self, command: SetUpTenant, image: Image, now_ms: int) -> Decided:
         tenant = self.tenant(command.name, command.number)
         if command.invitation is not None and not is_invited(tenant, command.invitation, now_ms):
-            raise RivvenError("the invitation is not valid", ErrorCode.SASL_AUTHENTICATION_FAILED)
+            raise RivvenError("the tenant's invitation is not valid", ErrorCode.SASL_AUTHENTICATION_FAILED)
         self.check_open(tenant.name)
         # `decide` must change nothing, so the commands run on a copy of the tenant's image.
         trial = RealmImage(image)
@@ -733,14 +739,15 @@ class Realms:
         check_name("namespace", name)
         self.check_open(tenant)
         if command.name in self.namespaces:
-            raise RivvenError("there is such a namespace already", ErrorCode.DUPLICATE_RESOURCE)
+            raise RivvenError("a namespace with this name exists already", ErrorCode.DUPLICATE_RESOURCE)
         quotas = changed_quotas({}, command.quotas, of_tenant=False)
         self.check_room(tenant, "namespaces", 1)
         self._check_namespaces()
         # A tenant that took all namespaces would keep the operator from creating another tenant.
         if not room(self.held(tenant, "namespaces"), len(self.namespaces), NAMESPACES_MAX):
             raise RivvenError(
-                "the tenant has used up its share of all namespaces", ErrorCode.POLICY_VIOLATION
+                "the tenant has used up its share of the cluster's limit on namespaces",
+                ErrorCode.POLICY_VIOLATION,
             )
         made = Namespace(command.name, self.last_number + 1, quotas, display_name=command.display_name)
         return (made,), made
@@ -856,8 +863,8 @@ def check_name(what: str, name: str) -> None:
     """Raises InvalidRequest for a text that cannot name a tenant, or a namespace within its tenant."""
     if len(name) > NAME_CHARACTERS_MAX or not _NAME.fullmatch(name):
         raise InvalidRequest(
-            f"a {what}'s name has 1 to {NAME_CHARACTERS_MAX} lower-case letters and digits,"
-            " with single hyphens between them"
+            f"a {what}'s name must have 1 to {NAME_CHARACTERS_MAX} lower-case letters and digits, with"
+            " single hyphens between them"
         )
 
 
@@ -875,7 +882,7 @@ def check_level(nodes: Nodes) -> None:
 def _check_not_default(namespace: Namespace) -> None:
     if namespace.name.endswith(f"/{DEFAULT_NAMESPACE}"):
         raise InvalidRequest(
-            f"the namespace {DEFAULT_NAMESPACE} ends only with its tenant: it cannot be deleted alone"
+            f"the namespace {DEFAULT_NAMESPACE} cannot be deleted alone, only together with its tenant"
         )
 
 
@@ -893,42 +900,44 @@ def changed_quotas(
     for name, value in changes:
         if name not in QUOTAS:
             known = ", ".join(_SHOWN.get(each, each) for each in QUOTAS)
-            raise InvalidRequest(f"{cut_short(name, 40)!r} is no quota; there are {known}")
+            raise InvalidRequest(
+                f"{cut_short(name, 40)!r} is not a tenant or namespace quota; the valid ones are {known}"
+            )
         if name in TENANT_QUOTAS and not of_tenant:
             raise InvalidRequest(f"only a tenant has the quota {name}")
         if value is None:
             quotas.pop(name, None)
             continue
         if QUOTAS[name] == "rate" and not _SLOWEST_RATE <= value < 2**63:
-            raise InvalidRequest(f"the quota {name} is a number from {_SLOWEST_RATE:f} and below 2^63")
+            raise InvalidRequest(f"the quota {name} must be a number from {_SLOWEST_RATE:f} and below 2^63")
         if QUOTAS[name] != "rate" and not (0 <= value < 2**63 and value == int(value)):
-            raise InvalidRequest(f"the quota {name} is a whole number from 0 and below 2^63")
+            raise InvalidRequest(f"the quota {name} must be a whole number from 0 and below 2^63")
         quotas[name] = float(value)
     return dict(sorted(quotas.items()))
 
 
 def _check_trail(tenant: Tenant, nodes: Nodes) -> None:
     if not 0 < tenant.audit_days <= TRAIL_DAYS_MAX:
-        raise InvalidRequest(f"audit_days is 1 to {TRAIL_DAYS_MAX}")
+        raise InvalidRequest(f"audit_days must be 1 to {TRAIL_DAYS_MAX}")
     if not TRAIL_BYTES_MIN <= tenant.audit_bytes <= TRAIL_BYTES_MAX:
-        raise InvalidRequest(f"audit_bytes is {TRAIL_BYTES_MIN >> 20}MiB to {TRAIL_BYTES_MAX >> 30}GiB")
+        raise InvalidRequest(f"audit_bytes must be {TRAIL_BYTES_MIN >> 20}MiB to {TRAIL_BYTES_MAX >> 30}GiB")
     if tenant.trail_limits != Tenant("").trail_limits:
         nodes.require_level(TRAIL_LIMITS_LEVEL, "a tenant's own audit_days and audit_bytes")
 
 
 def _checked_days(days: int | None) -> int | None:
     if days is not None and not 0 < days <= 36_500:
-        raise InvalidRequest("key_rotation_days is 1 to 36500")
+        raise InvalidRequest("key_rotation_days must be 1 to 36500")
     return days
 
 
 def _checked_networks(networks: tuple[str, ...]) -> tuple[str, ...]:
     if len(networks) > NETWORKS_MAX:
-        raise InvalidRequest(f"a tenant has at most {NETWORKS_MAX} networks")
+        raise InvalidRequest(f"a tenant may have at most {NETWORKS_MAX} networks")
     checked: dict[str, None] = {}
     for text in networks:
         try:
             checked[str(ip_network(text))] = None
         except ValueError:
-            raise InvalidRequest(f"{cut_short(text, 60)!r} is no network, such as 10.0.0.0/8") from None
+            raise InvalidRequest(f"{cut_short(text, 60)!r} is not a network such as 10.0.0.0/8") from None
     return tuple(checked)

@@ -139,11 +139,15 @@ class Sharing:
             return self._import(command, image, now_ms)
         if isinstance(command, WithdrawImport):
             if command.alias not in self.imports:
-                raise RivvenError("there is no such import", ErrorCode.RESOURCE_NOT_FOUND)
+                raise RivvenError(
+                    "there is no such import of a topic in this namespace", ErrorCode.RESOURCE_NOT_FOUND
+                )
             return (ImportDropped(command.alias),), None
         topic = image.topics.get(command.topic)
         if topic is None or (topic.topic_id, command.to) not in self.exports:
-            raise RivvenError("there is no such export", ErrorCode.RESOURCE_NOT_FOUND)
+            raise RivvenError(
+                "there is no such export of a topic to that namespace", ErrorCode.RESOURCE_NOT_FOUND
+            )
         return (ExportDropped(topic.topic_id, command.to),), None
 
     def _export(self, command: ExportTopic, image: Any, now_ms: int) -> Decided:
@@ -151,12 +155,14 @@ class Sharing:
         if topic is None:
             raise UnknownTopicOrPartition("there is no such topic")
         if topic.internal:
-            raise InvalidRequest("the broker's own topics cannot be exported")
+            raise InvalidRequest("internal topics cannot be exported")
         if command.to == realm_of(topic.name):
             raise InvalidRequest("a namespace cannot export to itself")
         stale = [ExportDropped(*key) for key in self.exports if key[0] not in image.topics_by_id]
         if (topic.topic_id, command.to) not in self.exports and len(self.exports) - len(stale) >= EXPORTS_MAX:
-            raise RivvenError(f"a namespace has at most {EXPORTS_MAX} exports", ErrorCode.POLICY_VIOLATION)
+            raise RivvenError(
+                f"a namespace may have at most {EXPORTS_MAX} exports", ErrorCode.POLICY_VIOLATION
+            )
         target = image.realms.namespaces.get(command.to)
         export = TopicExport(
             topic.topic_id, command.to, target.number if target else 0, now_ms, command.unmask
@@ -177,12 +183,19 @@ class Sharing:
             if other.source == source:
                 if other.alias == alias:
                     return (), other
-                raise RivvenError(f"the topic is imported as {other.alias}", ErrorCode.DUPLICATE_RESOURCE)
+                raise RivvenError(
+                    f"the topic is already imported as {other.alias}", ErrorCode.DUPLICATE_RESOURCE
+                )
         taken = collision_key(alias) in map(collision_key, self.imports)
         if taken or image.of(Topics).name_in_the_way(own) is not None:
-            raise RivvenError("a topic or an import has this name", ErrorCode.DUPLICATE_RESOURCE)
+            raise RivvenError(
+                "a topic or an import has this name already; choose another alias",
+                ErrorCode.DUPLICATE_RESOURCE,
+            )
         if len(self.imports) >= IMPORTS_MAX:
-            raise RivvenError(f"a namespace has at most {IMPORTS_MAX} imports", ErrorCode.POLICY_VIOLATION)
+            raise RivvenError(
+                f"a namespace may have at most {IMPORTS_MAX} imports", ErrorCode.POLICY_VIOLATION
+            )
         made = TopicImport(alias, source, now_ms)
         return (made,), made
 

@@ -53,7 +53,10 @@ def _check_share_of_partitions(tenant: str, added: int, image: MetadataImage) ->
         bound = min(CLUSTER_PARTITIONS_MAX, fitting)
     held = image.realms.held(tenant, "partitions") + image.realms.held(tenant, KEPT_PARTITIONS)
     if added > room(held, topics.partition_count, bound):
-        raise RivvenError("the tenant has used up its share of all partitions", ErrorCode.POLICY_VIOLATION)
+        raise RivvenError(
+            "the tenant has used up its share of the cluster's limit on partitions",
+            ErrorCode.POLICY_VIOLATION,
+        )
 
 
 def _check_share_of_settings(realm: str, group: str, image: MetadataImage) -> None:
@@ -63,7 +66,9 @@ def _check_share_of_settings(realm: str, group: str, image: MetadataImage) -> No
         held = sum(name.startswith(f"@{tenant_of(realm)}/") for name in groups)
         if not room(held, len(groups), GROUPS_MAX):
             raise RivvenError(
-                "the tenant has used up its share of all groups with settings", ErrorCode.POLICY_VIOLATION
+                "the tenant has used up its share of the cluster's limit on groups with settings of their"
+                " own",
+                ErrorCode.POLICY_VIOLATION,
             )
 
 

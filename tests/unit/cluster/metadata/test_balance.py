@@ -99,7 +99,7 @@ def test_replication_factor_change_keeps_in_sync_replicas_and_adds_only_running_
 
     assert [after(copies) for copies in (1, 2, 3, 4)] == [[(2,)], [(2, 3)], [], [(1, 2, 3, 4)]]
     controller.fence(4)
-    with pytest.raises(RivvenError, match="4 replicas need"):
+    with pytest.raises(RivvenError, match="factor of 4 needs"):
         after(4)
 
 

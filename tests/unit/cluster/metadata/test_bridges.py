@@ -72,7 +72,7 @@ def test_late_bridge_command_does_not_affect_an_ordinary_topic_recreated_under_t
     run(machine, DeleteTopic(mirrored))
     run(machine, CreateTopic("orders", uuid4(), 1))
     assert not image.mirrors
-    with pytest.raises(RivvenError, match="no mirror"):
+    with pytest.raises(RivvenError, match="not a mirror"):
         run(machine, late)
     assert follow(machine, **grown).problems == {"orders": NAME_TAKEN}
 

@@ -98,7 +98,7 @@ def test_automatic_replica_count_is_refused_for_user_topics_and_before_the_clust
     with pytest.raises(RivvenError, match="cluster upgrade"):
         cluster.do(ChooseReplicas(cluster.own[0], "voters"))
     cluster.do(UpgradeCluster())
-    with pytest.raises(RivvenError, match="own topics"):
+    with pytest.raises(RivvenError, match="internal topic"):
         cluster.do(ChooseReplicas(cluster.topic().topic_id, "voters"))
 
 

@@ -69,7 +69,7 @@ def test_shredding_knows_of_a_plaintext_replica_even_after_it_has_moved_to_anoth
 def test_two_nodes_cannot_register_the_same_kek_until_one_is_removed():
     world, claim = World(), ClaimKeys(MemberKeys(ONE, ("kek-2",)))
     world.ask(ClaimKeys(MemberKeys(member_of(2, 9), ("kek-2",))))
-    with pytest.raises(RivvenError, match="nodes 2 and 1 name the same KEK"):
+    with pytest.raises(RivvenError, match="nodes 2 and 1 name the same key-encryption key"):
         world.ask(claim)
     world.apply(NodeRemoved(2))
     world.ask(claim)

@@ -72,14 +72,14 @@ def test_controller_enforces_the_limits_of_nodes_replicas_and_partitions(smaller
         Controller().topic(factor=4)
     small = Controller()
     small.topic(10_000 // smaller), small.topic(10_000 // smaller)
-    with pytest.raises(RivvenError, match=f"holds at most {20_000 // smaller}"):
+    with pytest.raises(RivvenError, match=f"can hold at most {20_000 // smaller}"):
         small.topic()
     large = Controller(NODES_MAX)
     with pytest.raises(RivvenError, match="at most 100 nodes"):
         large.enrol(NODES_MAX + 1)
     for _ in range(10):
         large.topic(10_000 // smaller, 1)
-    with pytest.raises(RivvenError, match=f"cluster holds at most {100_000 // smaller}"):
+    with pytest.raises(RivvenError, match=f"cluster can hold at most {100_000 // smaller}"):
         large.topic()
 
 

@@ -44,7 +44,7 @@ def test_cluster_region_can_be_set_and_corrected_node_by_node(regions, node_id, 
     [
         ({"data_residency": {}}, "cluster: data_residency needs cluster.region"),
         ({"region": "a", "data_residency": {"allowed_regions": ["b"]}}, "must include the region a"),
-        ({"region": "EU West"}, "cluster.region: a region is named by"),
+        ({"region": "EU West"}, "cluster.region: a region's name must have"),
         ({"region": "a", "data_residence": {}}, "did you mean data_residency"),
         ({"region": "a", "voters": 3}, "cluster.listener: is required"),
     ],

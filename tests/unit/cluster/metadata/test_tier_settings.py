@@ -76,7 +76,7 @@ def test_disabling_tiered_storage_needs_remote_log_delete_on_disable(cluster, va
 
 def test_internal_topics_refuse_tiered_storage(cluster):
     cluster.do(CreateTopic("__rivven_audit", UUID(int=9), internal=True))
-    with pytest.raises(InvalidConfig, match="own topics"):
+    with pytest.raises(InvalidConfig, match="internal topics"):
         alter(cluster, (UUID(int=9), 0), **ON)
 
 
