@@ -60,13 +60,18 @@ class EventFilter(Struct, frozen=True):
     def matches(self, event: Event) -> bool:
         if self.notable and not is_notable(event):
             return False
+        # An operator's event about a tenant's resource may name the tenant only in the resource's prefix.
         if self.root_only and (event.get("tenant") or realm_of(str(event.get("resource")).partition(":")[2])):
             return False
         number = event.get("sequence")
         if isinstance(number, int) and number <= self.after:
             return False
+        # A line that counts events covers the time from its first event until it was written. It matches
+        # if any of that time lies in the range.
         at = str(event.get("timestamp") or "")
-        if (self.since and at < self.since) or (self.until and _began(event, at) >= self.until):
+        if self.since and at < self.since:
+            return False
+        if self.until and _began(event, at) >= self.until:
             return False
         for name in _PATTERN_FIELDS:
             pattern = getattr(self, name)
@@ -76,18 +81,21 @@ class EventFilter(Struct, frozen=True):
 
 
 def _began(event: Event, at: str) -> str:
-    """When the first event of a line took place. A count by the hour is written up to an hour later."""
+    """Returns when the first of the events that an audit line counts took place.
+
+    An hourly count is written up to an hour after that.
+    """
     details = event.get("details")
     return str(details.get(COUNTED_SINCE) or at) if isinstance(details, dict) else at
 
 
 def is_notable(event: Event) -> bool:
-    kind, result = event.get("event_type"), event.get("result")
-    return (
-        result != INTENT
-        if kind in CHANGES or event.get("action") == VIEW_AS
-        else result == DENIED or (kind, result) == (AUTHENTICATION, FAILURE)
-    )
+    """Whether an audit event is the result of a change or of a `VIEW_AS`, a denial, or a failed login."""
+    kind = event.get("event_type")
+    result = event.get("result")
+    if kind in CHANGES or event.get("action") == VIEW_AS:
+        return result != INTENT
+    return result == DENIED or (kind, result) == (AUTHENTICATION, FAILURE)
 
 
 class PlacedLine(NamedTuple):
@@ -166,9 +174,10 @@ def events_backwards(files: Files, paths: Sequence[str], wanted: EventFilter) ->
 
 
 def lines_before(files: Files, log: str, cursor: str, since: str = "") -> Iterator[PlacedLine]:
-    """The lines of a running broker's trail before `cursor`, the newest first. Raises OSError.
+    """Yields a running broker's audit lines before `cursor`, the newest first.
 
-    An empty cursor is the trail's end. Most lines before `since` are left out.
+    An empty cursor means the end of the audit trail. Most lines older than `since` are left out. Raises
+    OSError.
     """
     newest, end = map(int, cursor.split("-")) if cursor else (1 << 63, 0)
     for first, file in _files_backwards(files, log, newest):
@@ -179,7 +188,7 @@ def lines_before(files: Files, log: str, cursor: str, since: str = "") -> Iterat
 
 
 def _files_backwards(files: Files, log: str, newest: int) -> Iterator[tuple[int, Readable]]:
-    """The files that begin at or before the line `newest`, each with its first sequence number."""
+    """Yields the audit files whose first sequence number is at most `newest`, each with that number."""
     # The current file is opened before the others are listed, so that a rotation hides none of them.
     with suppress(FileNotFoundError):
         current = files.open(log, "read")
@@ -202,9 +211,10 @@ def search_page(
     text: str = "",
     work: int = PAGE_BYTES,
 ) -> SearchPage:
-    """The newest wanted events before `cursor` that have `text` anywhere in their line. Raises OSError.
+    """Returns one page of the newest matching audit events before `cursor` that have `text` anywhere in their
+    line.
 
-    The page ends with `limit` events, or after about as much `work` as it takes to parse so many bytes.
+    The page ends at `limit` events, or after about the time that parsing `work` bytes takes. Raises OSError.
     """
     sieve, needle = _Sieve(wanted), text.encode().lower()
     items: list[dict[str, Any]] = []

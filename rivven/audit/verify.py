@@ -91,7 +91,10 @@ class AuditReport:
     recovered: int = 0
     dropped_events: int = 0
     removed: str = ""
-    """What a signed line says about the removal of the lines before the first; empty if none does."""
+    """What a signed audit line says about the removal of the lines before the first verified one.
+
+    It is empty if no line records such a removal.
+    """
     findings: list[AuditFinding] = field(default_factory=list)
     hashes: dict[str, int] = field(default_factory=dict, repr=False)
     """The sequence number of each line whose hash was passed to the `Verifier` as one to look for, by that
@@ -186,7 +189,10 @@ class Verifier:
             self._find(path, 1, f"the file was renamed: it begins with the line {line.sequence}, not {named}")
 
     def check_line(self, path: str, number: int, data: bytes) -> None:
-        """Check the next line. For lines that are in no file, `verify` without paths gives the report."""
+        """Verifies the next audit line of the chain.
+
+        After passing lines that come from no file, call `verify` without paths to get the report.
+        """
         report = self._report
         line = numbered(data)
         if line is None:
@@ -214,13 +220,17 @@ class Verifier:
         self._check_own(path, number, line, data)
 
     def _check_own(self, path: str, number: int, line: Numbered, data: bytes) -> None:
-        """Check the trail's own events: signatures, removals, gaps, recoveries and noticed losses."""
+        """Checks a line's signature, and evaluates the line if it is an event about the audit trail itself.
+
+        Those events are checkpoints, removals of old lines, gaps, recoveries and losses that were noticed.
+        """
         sequence = line.sequence
         signed, signature = split_signature(data)
         if signature is not None:
             self._check_signature(path, number, sequence, signed, signature)
         elif self._keys:
             self._check_unsigned(path, number, line, data)
+        # Most lines are about something else, and are spared the parsing of their JSON.
         if _OF_THE_TRAIL not in data:
             return
         fields = json.loads(data)
@@ -233,6 +243,8 @@ class Verifier:
             if signature is None:
                 self._find(path, number, "the checkpoint is not signed")
         elif action == RETENTION and self._keys and self._report.signed_below != sequence + 1:
+            # A removal excuses missing lines, so it counts only with a valid signature on this very line.
+            # Otherwise anybody who can write the files could delete lines and add an excuse.
             self._find(path, number, "the record of a removal is not signed")
         elif action == RETENTION:
             last_hash, rule = str(details.get("last_hash", "")), str(details.get("rule", "retention"))
