@@ -23,7 +23,9 @@ _UNUSUAL: Final = re.compile(r"[^\n -~]+")
 _NOT_ONLY_TEXT: Final = re.compile(
     r"[-+]?(?:\.[0-9]+|[0-9]+(?:\.[0-9]*)?)(?:[eE][-+]?[0-9]+)?|0o[0-7]+|[yYnN]"
 )
-"""Plain texts that PyYAML leaves unquoted and other readers of YAML take for numbers and truth values."""
+"""Matches the plain strings that PyYAML leaves unquoted, but that other YAML readers take for numbers or
+booleans.
+"""
 
 _FORMULA: Final = ("=", "+", "-", "@", "'", "\uff1d", "\uff0b", "\uff0d", "\uff20")
 """First characters that make a spreadsheet cell a formula, and the apostrophe that escapes them."""
@@ -48,7 +50,7 @@ If a word runs into its header, the match begins at the claims and includes the 
 BASE64_SECRET: Final = r"[A-Za-z0-9+/]{42}[AEIMQUYcgkosw048]="  # noqa: S105 - a pattern
 """Matches a 32-byte secret in base64: a delegation token's HMAC, a SCRAM password or a cluster secret."""
 _GENERATED: Final = r"(?=.{0,46}[A-Z])(?:[A-HJ-NP-Za-km-z2-9]{11}-){3}[A-HJ-NP-Za-km-z2-9]{11}"
-"""A password that Rivven has made."""
+"""Matches a password that Rivven has generated."""
 
 _TOKENS: Final = (
     ("rvn_", API_TOKEN, rf"\1{HIDDEN}"),
@@ -71,7 +73,9 @@ _SECRETS: Final = (
 _SECRET_CHARACTERS_MIN: Final = 12
 _PASSWORD_CHARACTERS: Final = 47
 _LOOK_AHEAD: Final = 64
-"""Enough characters to recognise any secret that begins before a cut."""
+"""How many characters beyond a truncation point are examined, which is enough to recognise any secret that
+begins before that point.
+"""
 
 
 def hide_secrets(text: str) -> str:

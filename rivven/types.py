@@ -63,8 +63,11 @@ class Operation(IntEnum):
 
 
 KAFKA_OPERATIONS = tuple(each for each in Operation if Operation.ALL < each < Operation.UNMASK)
-"""What ``ALL`` stands for. The later operations are reading without masks, rights over a tenant's rules, and
-erasing records. No ACL holds those, and no message of Kafka carries them."""
+"""The operations that ``ALL`` stands for in an ACL.
+
+Rivven's own operations (reading without masks, rights over a tenant's rules, and erasing records) are not
+included: no ACL holds those, and no Kafka message carries them.
+"""
 
 
 class Permission(IntEnum):
@@ -184,7 +187,8 @@ AUDITED_CHANGES = (
 
 @dataclass(frozen=True, slots=True)
 class Consent:
-    """The limits of an API token that a bridge to another cluster uses: what it may copy, and to where.
+    """The limits of an API token with which another cluster's bridge reads from this one: what it may copy,
+    and to which region.
 
     Without a `region`, the target cluster may lie anywhere.
     """

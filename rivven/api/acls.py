@@ -1,6 +1,7 @@
-"""DescribeAcls (29), CreateAcls (30), DeleteAcls (31).
+"""Handles DescribeAcls (29), CreateAcls (30) and DeleteAcls (31).
 
-Wire codes become the vocabulary of `types`; codes unknown here become UNKNOWN, which `metadata` refuses.
+The protocol's numeric codes become the enums of `rivven.types`. An unknown code becomes UNKNOWN, which the
+metadata refuses.
 """
 
 from __future__ import annotations

@@ -34,7 +34,10 @@ from rivven.protocol.pieces import abreast
 from rivven.types import Operation, PatternType, Permission, ResourceType
 
 CHANGES_MAX = 1000
-"""Changes listed per request; the rest are only counted. Kafka's tools batch by the hundred."""
+"""The most changes that the audit trail lists for one request.
+
+The rest are only counted. Kafka's tools batch changes by the hundred.
+"""
 
 
 _Request_contra = TypeVar("_Request_contra", bound=m.Request, contravariant=True)
@@ -73,7 +76,10 @@ class Audited(Generic[_Request_contra, _Response]):
     def intents(
         self, context: RequestContext, request: _Request_contra
     ) -> Generator[None, None, list[AuditEvent]]:
-        """Returns the intent events of a request that changes something. Yields where it can pause."""
+        """Returns the audit events that announce a request's changes before they are made.
+
+        It is a generator that yields where the caller may pause.
+        """
         if getattr(request, "validate_only", False):
             return []
         changes: list[Change] = []
@@ -92,7 +98,10 @@ class Audited(Generic[_Request_contra, _Response]):
     def results(
         self, context: RequestContext, request: _Request_contra, response: _Response
     ) -> Generator[None, None, list[AuditEvent]]:
-        """Returns the result events, recorded after the handler. Yields where it can pause."""
+        """Returns the audit events that record the outcome of a request's changes, after its handler has run.
+
+        It is a generator that yields where the caller may pause.
+        """
         outcomes: list[ChangeOutcome] = []
         count = 0
         for asked, answered in abreast(request, response):
@@ -107,7 +116,7 @@ class Audited(Generic[_Request_contra, _Response]):
         return [*events, *self._rest(context, count, "unknown")]
 
     def abandoned(self, context: RequestContext, request: _Request_contra) -> list[AuditEvent]:
-        """The events for a cancelled request, whose result is unknown."""
+        """Returns the audit events for a cancelled request, whose result is unknown."""
         (part,) = next(abreast(request, size=CHANGES_MAX))
         changes = self.changes(part, context.api_version)[:CHANGES_MAX]
         reason = "the connection closed before the answer"
@@ -559,8 +568,11 @@ def token_by_secret(
     m.RenewDelegationTokenRequest | m.ExpireDelegationTokenRequest,
     m.RenewDelegationTokenResponse | m.ExpireDelegationTokenResponse,
 ]:
-    """RenewDelegationToken and ExpireDelegationToken name a token by its secret, which must not be recorded.
-    `id_of` returns the token's id, or None for an unknown secret."""
+    """Returns how to audit RenewDelegationToken or ExpireDelegationToken, which name a token by its secret.
+
+    The audit trail gets the token's id instead. `id_of` returns the token's id, or None for an unknown
+    secret.
+    """
 
     def named(secret: bytes) -> str:
         return f"delegation-token:{id_of(secret) or 'unknown'}"

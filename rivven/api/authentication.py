@@ -57,7 +57,7 @@ def authenticate_failure(
 
 
 class VersionsHandler:
-    """Handles ApiVersions 0-5; versions above are answered by dispatch."""
+    """Handles ApiVersions 0-5. `Dispatch` itself answers requests of newer versions."""
 
     def __init__(self, answers: Callable[[], ApiVersionsAnswers], cluster_id: str, node_id: int) -> None:
         self._cluster_id, self._node_id = cluster_id, node_id
@@ -95,7 +95,10 @@ class AuthenticationHandlers:
     async def sasl_handshake(
         self, context: RequestContext, request: m.SaslHandshakeRequest
     ) -> m.SaslHandshakeResponse:
-        """Choose a mechanism; an unknown one is answered with the list, then the connection closes."""
+        """Handles SaslHandshake, in which the client chooses a mechanism.
+
+        An unknown mechanism is answered with the list of offered ones, and then the connection closes.
+        """
         session = context.session
         exchange = session.exchange
         if exchange is None:

@@ -65,7 +65,11 @@ from rivven.protocol.namespaces import local
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 
 BRIDGE_RESOURCE = "rivven:bridge"
-"""A resource name that no topic can have. A bridge describes it to learn whether it is admitted."""
+"""A resource name that no topic can have.
+
+Another cluster's bridge (which mirrors topics) sends DescribeConfigs for it, to learn whether it may read
+from this cluster.
+"""
 
 _Described = m.DescribeConfigsResponse.DescribeConfigsResult
 _Entry = m.DescribeConfigsResponse.DescribeConfigsResourceResult
@@ -154,7 +158,7 @@ class ConfigHandlers:
 
     bridges: Callable[[], BridgeAdmission]
     with_writer: Callable[[RequestContext, AlterGroupConfigs], AlterGroupConfigs]
-    """Makes the caller the login whose rights a group's dead letters are written with.
+    """Records the caller as the login with whose permissions a group's dead letters are written.
 
     Raises RivvenError if the caller may not write to the dead-letter topic.
     """
@@ -247,7 +251,11 @@ class ConfigHandlers:
     async def _terms(
         self, context: RequestContext, asked: m.DescribeConfigsRequest.DescribeConfigsResource
     ) -> list[tuple[str, str]] | None:
-        """Returns the bridge policy if a DescribeConfigs entry asks for a `rivven.bridge.` key, else None."""
+        """Returns the policy settings that another cluster's bridge asks for, by a DescribeConfigs key that
+        begins with `rivven.bridge.`.
+
+        Returns None for an ordinary DescribeConfigs entry.
+        """
         key = next(iter(asked.configuration_keys or ()), "")
         if asked.resource_type != ConfigResource.TOPIC or not key.startswith("rivven.bridge."):
             return None
@@ -421,7 +429,10 @@ class ConfigHandlers:
         check_topic_settings(settings, present, self._limits)
 
     async def _alter_group(self, context: RequestContext, command: AlterGroupConfigs) -> None:
-        """Alter a group's settings. A principal's share counts every group whose settings it may alter."""
+        """Alters a group's settings, within the principal's share of the limit on groups with settings.
+
+        Every group whose settings the principal may alter counts against that share.
+        """
         who, altering = context.principal, self._altering_groups
         groups = self._metadata.image.of(GroupConfigs).by_group
         used, own = len(groups) + altering.used, altering.held(who)
@@ -462,7 +473,10 @@ def _refuse_tenants(context: RequestContext) -> None:
 
 
 async def _check_patterns(change: ConfigChange | None) -> None:
-    """Compile a subscription's patterns here, because a metadata command cannot pause for slow ones."""
+    """Checks that the regular expressions of a client metrics subscription compile.
+
+    That is done here because a metadata command cannot pause for slow ones.
+    """
     if change is not None and change.operation != ConfigOperation.DELETE:
         for selector, pattern in patterns_of(change.value or ""):
             try:

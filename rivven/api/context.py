@@ -20,7 +20,11 @@ BRIDGE_CLIENT = "rivven-bridge/"
 
 @dataclass(slots=True)
 class RequestContext:
-    """A request's header and caller, with its rights on named things (`names`) and others (`access`)."""
+    """The header and the caller of one Kafka request.
+
+    `names` authorises the topics, groups and transactional ids that the request names, and `access`
+    everything else.
+    """
 
     api_key: int
     api_version: int
@@ -31,13 +35,19 @@ class RequestContext:
     names: Names
     now_ms: int
     translation: Translation | None = None
-    """Maps the caller's names to the stored names and back. None while there is no tenant."""
+    """Adds and removes the namespace prefix of the caller's topic and group names.
+
+    None while the cluster has no tenant.
+    """
     lease: Lease | None = None
-    """Response memory held by the answer; the connection releases it once the bytes have left."""
+    """The part of the response memory budget that this request's response holds.
+
+    The connection releases it once the bytes are sent.
+    """
     fetched: dict[str, int] | None = None
     """The bytes of each topic in a ShareFetch response, for the quotas. The response has only topic ids."""
     idle: PreparedFetch | None = None
-    """Set by a Fetch that timed out without records, so that an identical one can skip decoding."""
+    """Set by a Fetch that timed out without records, so that the next identical Fetch need not be decoded."""
     masks: dict[object, tuple[DataRule, ...]] | None = None
     """The masks that were applied to the records of each partition read from a masked topic."""
     masking_s: float = 0.0

@@ -23,7 +23,7 @@ _Altered = m.AlterUserScramCredentialsResponse.AlterUserScramCredentialsResult
 
 
 USERS_AT_ONCE = 100
-"""Users whose credentials are changed by one command, which blocks the event loop."""
+"""The most users whose credentials one metadata command changes, because a command blocks the event loop."""
 
 
 def _describe_failed(
@@ -132,7 +132,9 @@ class CredentialHandlers:
         return user.mechanisms if user is not None else ()
 
     def _refusal(self, change: _Deletion | _Upsertion) -> RivvenError | None:
-        """The reason to refuse a change, or None to leave the decision to the metadata."""
+        """Returns the error for a credential change that this handler refuses, or None to let the metadata
+        decide.
+        """
         if self._users.in_file(change.name):
             return RivvenError(
                 "the user is in the users file and can only be changed there",

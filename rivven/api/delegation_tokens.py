@@ -75,7 +75,7 @@ class DelegationTokenHandlers:
         self._expiry_ms = expiry_ms
 
     def of(self, tokens: TokenService) -> DelegationTokenHandlers:
-        """Handlers with the same settings for the tokens of a tenant."""
+        """Returns a copy of these handlers that manages a tenant's tokens, through its service `tokens`."""
         return DelegationTokenHandlers(tokens, self._max_lifetime_ms, self._expiry_ms)
 
     def id_of_secret(self, secret: bytes) -> str | None:
@@ -175,7 +175,10 @@ class DelegationTokenHandlers:
         return m.DescribeDelegationTokenResponse(tokens=shown)
 
     def _requester(self, context: RequestContext) -> Principal:
-        """The caller's own principal. Raises RivvenError (64) if the session may not manage tokens."""
+        """Returns the caller's principal.
+
+        Raises DELEGATION_TOKEN_REQUEST_NOT_ALLOWED if the session may not manage tokens.
+        """
         context.access.about_oneself()
         subject = context.session.subject
         if subject is None or not may_manage_tokens(subject, context.session.credential):

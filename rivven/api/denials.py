@@ -50,7 +50,7 @@ others are only counted.
 """
 
 _ENTRY_BYTES: Final = 1_200
-"""The memory of a kept denial without its texts."""
+"""The estimated memory that one remembered access denial takes, without its texts."""
 
 _TEXT_CHARACTERS: Final = 300
 _PREFIXED: Final = frozenset((ResourceType.TOPIC, ResourceType.GROUP, ResourceType.TRANSACTIONAL_ID))

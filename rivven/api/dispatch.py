@@ -74,7 +74,7 @@ SHORT_BYTES = 1024
 """A request up to this size has too few entries to need decoding in chunks."""
 
 PRODUCE_PIECE = 100
-"""Partitions and topics of a long Produce that are appended without a pause: 2 ms of work."""
+"""How many partitions and topics of a long Produce are appended between two pauses: about 2 ms of work."""
 
 PIECES_WAITING = 20
 """How many chunks of a long Produce may wait for the disk together, so that one fsync covers them all."""
@@ -88,7 +88,10 @@ _OWN_HANDLERS = (Reach.NAMESPACE, Reach.TENANT)
 _AUTHENTICATED = SaslState.AUTHENTICATED
 
 PendingAnswer = Callable[[], Awaitable[tuple[Buffers | None, Lease | None]]]
-"""Produces a response and its memory lease. The lease must be released once the response is sent."""
+"""An async function that produces a response, together with the memory that is reserved for it (a `Lease`).
+
+The lease must be released once the response is sent.
+"""
 
 RawToken = Callable[[Session, bytes], Awaitable[Buffers]]
 
@@ -118,11 +121,13 @@ class KafkaRequest(GatedRequest[Answer]):
         self.request = request
         self._metrics = metrics
         self.denied: list[tuple[Split, list[Struct | str]]] = []
-        """The denied items that each `Split` rule removed from the request."""
+        """The items, such as topics, that were removed from the request for lack of permission, by the
+        `Split` rule that denied them.
+        """
         self.refused: Require | None = None
-        """The rule that refused the whole request."""
+        """The authorisation rule that refused the whole request, if any."""
         self.usage: Usage | None = None
-        """What is charged to quotas, or None while nothing is limited."""
+        """The resources that this request has used, to be charged to quotas. None while no quota applies."""
 
     def __str__(self) -> str:
         return self.row.key.name
@@ -146,7 +151,9 @@ class KafkaRequest(GatedRequest[Answer]):
         return item.name, item
 
     def denial(self, rule: Split, item: Any) -> ErrorCode:
-        """The error code for an item that a `Split` rule has denied."""
+        """Returns the error code for an item of the request, such as a topic, that was removed for lack of
+        permission.
+        """
         if self.context.api_version >= self.row.entities[rule.resource_type].ids_from:
             return self.context.names.denial(item.topic_id)
         return DENIED_CODES[rule.resource_type]
@@ -267,7 +274,10 @@ class Dispatch:
         *,
         known: bool,
     ) -> PendingAnswer | None:
-        """Decode and serve a frame. `known` says that a prepared request matched it but declined it."""
+        """Decodes and serves a request frame that the connection's cache of repeated requests has not served.
+
+        `known` says that a cached request matched the frame, but declined to serve it.
+        """
         if frame[0:2] != PRODUCE_KEY or session.expects_raw_token:
             return partial(self._answer, session, frame, mute)
         try:
@@ -337,7 +347,10 @@ class Dispatch:
         return answer, context.lease
 
     def _prepared(self, call: KafkaRequest) -> Prepared | None:
-        """Returns the session's cache of prepared requests, or None if this call must not be cached."""
+        """Returns the connection's cache of decoded requests, by which a repeated request skips decoding.
+
+        Returns None if this request must not be cached.
+        """
         if not self.prepares or call.denied:
             return None
         session, subject = call.context.session, call.access.subject
@@ -382,7 +395,9 @@ class Dispatch:
         return call
 
     async def _accept_long(self, session: Session, frame: memoryview) -> KafkaRequest | Buffers:
-        """As `accept`, for a request of any length, with pauses for others."""
+        """Decodes and authorises a long request like `accept`, but pauses in between so that other clients
+        are served.
+        """
         call, position = self._opened(session, frame)
         if call is None:
             return [unsupported_version_frame(frame)]
@@ -457,7 +472,10 @@ class Dispatch:
                 usage.busy_s = busy_s
 
     def line_up(self, who: Hashable, turn: Callable[[float], None]) -> None:
-        """Queue a tenant's short requests for a time slice. `turn` is called with its length in seconds."""
+        """Queues a tenant's short requests for a time slice on the event loop.
+
+        `turn` is called when the slice begins, with its length in seconds.
+        """
         self.pacing.line_up(self._turns, who, turn)
 
     def holds_back(self, resume: Callable[[], None], subject: Subject | None = None) -> bool:
@@ -541,7 +559,7 @@ class Dispatch:
         return throttle_ms
 
     def encode(self, call: KafkaRequest, response: Answer) -> Buffers:
-        """The answer's buffers, size prefix and header included."""
+        """Encodes a response into buffers for sending, including the size prefix and the header."""
         context = call.context
         if call.denied:
             for _ in self._denying(call, response):

@@ -61,11 +61,16 @@ class GatedRequest(ABC, Generic[_Answer]):
 
     @abstractmethod
     def resources(self, rule: Permission | Split) -> Iterable[tuple[str, object]]:
-        """The name of each resource that the rule is about, with the item of the request that names it."""
+        """Returns the name of each resource that an authorisation rule is about, with the item of the request
+        that names it.
+        """
 
     @abstractmethod
     def deny(self, rule: Permission | Split, denied: list[Any], allowed: list[Any]) -> None:
-        """Keep the denied items from the handler. A denied `Permission` refuses the whole request."""
+        """Removes the denied items from the request, so that the handler never sees them.
+
+        A denied `Permission` refuses the whole request.
+        """
 
     def coverable(self, name: str) -> bool:
         """Whether a permission on the cluster can replace the permission on the resource `name`."""
@@ -80,11 +85,13 @@ class GatedRequest(ABC, Generic[_Answer]):
         """The answer for a failed handler. Only a RivvenError may be shown to the caller."""
 
     async def unrecorded(self, error: RivvenError) -> _Answer:
-        """The answer for a change that was not made because its intent could not be stored."""
+        """Returns the response for a change that was not made, because the audit trail could not record it
+        beforehand.
+        """
         return await self.failure(error)
 
     def discloses(self, answer: _Answer) -> bool:
-        """Whether the answer could hold something that needs a permission."""
+        """Whether the response could hold information that the caller needs a permission to see."""
         return True
 
     @abstractmethod

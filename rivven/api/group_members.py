@@ -37,7 +37,10 @@ OTHER_PATTERNS_MAX = 8
 
 
 def payer(context: RequestContext) -> str:
-    """Returns the caller's principal as the interned string by which coordinators charge its share."""
+    """Returns the caller's principal as an interned string.
+
+    Group coordinators charge the state that they keep for the caller to this name.
+    """
     return sys.intern(f"{context.names.prefix}{context.principal or ''}")
 
 
@@ -47,7 +50,11 @@ class MemberRequests:
         self._matches: dict[tuple[object, str], frozenset[str]] = {}
 
     async def ask(self, context: RequestContext, command: Any) -> Any:
-        """The reply to a JoinGroup, SyncGroup, Heartbeat or ConsumerHeartbeat. Raises RivvenError."""
+        """Passes a JoinGroup, SyncGroup, Heartbeat or ConsumerHeartbeat to the group's coordinator, and
+        returns its reply.
+
+        Raises RivvenError.
+        """
         access, coordinator = context.access, self._coordinator
         period = coordinator.steady_ms() // RIGHTS_MS
         rights = access.subject, access.version, context.names.topics_version, period

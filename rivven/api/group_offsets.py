@@ -41,7 +41,10 @@ NO_OFFSET = CommittedOffset(offset=-1, leader_epoch=-1, metadata="", commit_ms=-
 """What OffsetFetch reports for a partition without a committed offset, which is not an error."""
 
 OFFSETS_AT_ONCE = 500
-"""Offsets committed or removed by one command. Each is a record to write, which blocks the event loop."""
+"""The most offsets that one command commits or removes.
+
+Each is a record to write, which blocks the event loop.
+"""
 
 IDS_FROM = 10
 """From this version on, OffsetCommit and OffsetFetch name topics by id."""

@@ -55,13 +55,13 @@ KEY_GROUP = 0
 KEY_TRANSACTION = 1
 
 PROTOCOLS_MAX = 1_000
-"""Assignment strategies one member may offer; clients offer two or three.
+"""The most assignment strategies that one member may offer in JoinGroup. Clients offer two or three.
 
 Limit (Consumer groups): assignors of a member. Refusal: `INVALID_REQUEST` (42).
 """
 
 MEMBERS_MAX = 10_000
-"""Members one request may name: more than any group has.
+"""The most group members that one request may name, which is more than any group has.
 
 Limit (Consumer groups): members named in one request. Refusal: `INVALID_REQUEST` (42).
 """
@@ -135,7 +135,10 @@ DELETE_GROUPS_RULES: tuple[Rule, ...] = (Split(Operation.DELETE, ResourceType.GR
 
 
 class FindCoordinatorHandler:
-    """Handles FindCoordinator 0-6. A key's coordinator leads its partition of an internal topic."""
+    """Handles FindCoordinator 0-6.
+
+    The coordinator of a group or transactional id is the leader of its partition of an internal topic.
+    """
 
     def __init__(self, topology: Topology, transactions: Transactions) -> None:
         self._transactions = transactions

@@ -35,13 +35,18 @@ T = TypeVar("T")
 async def visible_names(
     access: Access, operation: Operation, resource_type: ResourceType, names: Iterable[str]
 ) -> set[str]:
-    """`Names.visible` for callers without a Kafka request, such as the routes of the Admin API."""
+    """Returns the names that the caller has permission to see, like `Names.visible`.
+
+    It serves callers without a Kafka request, such as the routes of the Admin API.
+    """
     return set(await this_turn().through(filtered(access, operation, resource_type, names, str)))
 
 
 async def matching_names(pattern: str, names: Iterable[T], shown: Callable[[T], str] = str) -> list[T]:
-    """The names that a pattern in RE2's syntax matches as a whole, in the form in which they are `shown` to
-    its author. Raises INVALID_REGULAR_EXPRESSION."""
+    """Returns the names that a regular expression in RE2's syntax matches in full.
+
+    Each name is matched as `shown` presents it to the caller. Raises INVALID_REGULAR_EXPRESSION.
+    """
     turn, left, found = this_turn(), list(names), []
     compiled = _compile(pattern)
     bytes_max = MATCH_STEPS_MAX // compiled.programsize

@@ -19,7 +19,10 @@ fetches of 50 MiB converge to the budget plus their floors).
 
 
 class Lease:
-    """Bytes held by one request or response; releasing twice is harmless."""
+    """The bytes of a memory budget that are reserved for one request or response.
+
+    Releasing them twice is harmless.
+    """
 
     __slots__ = ("_budget", "_shared", "_who", "granted")
 
@@ -32,7 +35,10 @@ class Lease:
         budget._count(who, granted, shared)
 
     def settle(self, used: int) -> None:
-        """Resize the lease to `used` bytes, which may be more than granted after a large first batch."""
+        """Resizes the reservation to the `used` bytes.
+
+        That may be more than was granted, if the first record batch was large.
+        """
         granted, shared = self.granted, self._shared
         if used != granted:
             self.granted, self._shared = used, min(used, shared)
@@ -44,7 +50,10 @@ class Lease:
 
 
 class MemoryBudget:
-    """A number of bytes that principals share (`core.shares`); belongs to the event loop."""
+    """A memory limit in bytes, of which each principal may reserve a fair share (`core.shares`).
+
+    Use it only on the event loop.
+    """
 
     def __init__(self, total_bytes: int) -> None:
         self.total_bytes = total_bytes
@@ -89,7 +98,10 @@ class MemoryBudget:
         self._serve_waiting()
 
     def _fits(self, who: Hashable, size: int) -> bool:
-        """Whether a whole frame fits. A principal or tenant that holds nothing may use all free bytes."""
+        """Whether the memory budget has room for a whole request frame.
+
+        A principal or tenant that holds nothing may use all free bytes.
+        """
         shares = self._shares
         if shares.held_with_tenant(who):
             return shares.fits(who, size, self.total_bytes)

@@ -68,7 +68,11 @@ class MetadataHandler:
         self._entries: dict[str, tuple[object, SharedTopic]] = {}
 
     async def metadata(self, context: RequestContext, request: m.MetadataRequest) -> m.MetadataResponse:
-        """All topics (null, or empty in v0), or the named ones, created first where that is allowed."""
+        """Handles Metadata: describes the brokers and the requested topics, and auto-creates missing ones
+        where that is allowed.
+
+        A null list, or an empty one in v0, asks for all topics.
+        """
         brokers = self._topology.brokers(context.session.listener)
         response = m.MetadataResponse(
             cluster_id=shown_cluster_id(self._cluster_id, context.translation),

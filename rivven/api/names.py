@@ -75,7 +75,10 @@ class Names:
 
     @property
     def prefix(self) -> str:
-        """The prefix of the stored names in the caller's namespace. It is empty in the root."""
+        """The prefix that the caller's namespace puts before its topic and group names in storage.
+
+        It is empty outside tenants.
+        """
         return "" if self._translation is None else self._translation.prefix
 
     def owns(self, stored: str) -> bool:
@@ -90,13 +93,17 @@ class Names:
         return not (prefix_of(stored) and self._image().realms.last_number)
 
     def coverable(self, name: str) -> bool:
-        """Whether a permission on the cluster can cover `name`: it is in the caller's namespace, or it is
-        empty, which the handler rejects itself.
+        """Whether a permission on the cluster can replace the permission on the resource `name`.
+
+        That holds if the name is in the caller's namespace, or is empty, which the handler rejects itself.
         """
         return not name or self.owns(name)
 
     def topics(self) -> Mapping[str, Topic]:
-        """The topics that a listing may consider, as they are now. Later changes do not affect them."""
+        """Returns a snapshot of the topics that a listing for this caller may consider.
+
+        Later changes do not affect it.
+        """
         image, translation = self._image(), self._translation
         if translation is None:
             return image.view().topics
@@ -151,7 +158,10 @@ class Names:
     # -- names in the request --------------------------------------------------------------------------------
 
     def each(self, rule: Each, part: Struct) -> Iterator[tuple[str, ErrorCode | None]]:
-        """Authorise the names in one struct of a request. Gives each name, with its error if it is denied."""
+        """Authorises the resource names in one struct of a request.
+
+        Yields each name with its error code, which is None if the name is allowed.
+        """
         for entity, name in own_names(part, rule.entity, self._version):
             kind = RESOURCE_TYPES.get(entity, ResourceType.CLUSTER)
             asked = CLUSTER_NAME if kind is ResourceType.CLUSTER else name
@@ -224,7 +234,9 @@ class Names:
         return not (self._access.sees(operation, kind, name) or self._access.allowed(operation, kind, name))
 
     def require_stored(self, operation: Operation, topics: Iterable[str]) -> Generator[None, None, None]:
-        """Raises unless the caller has the right on every one of the topics that a group has stored."""
+        """Raises RivvenError unless the caller has the permission on each of these topics, whose names come
+        from a group's state and not from the request.
+        """
         for name in topics:
             if not self._access.allowed(operation, _TOPIC, name):
                 raise RivvenError("the client is not authorised for one of the topics", DENIED_CODES[_TOPIC])
@@ -268,7 +280,9 @@ class Names:
         return self.owns(name)
 
     def _spared(self, rule: Each, kind: ResourceType, name: str) -> bool:
-        """Whether a permission on the cluster, if the caller has it, replaces the check of this name."""
+        """Whether a permission on the cluster, if the caller has it, makes the authorisation of this one
+        resource name unnecessary.
+        """
         return self.coverable(name) and not self._access.vetoed(rule.operation, kind, name)
 
     def _may(self, rule: Each, kind: ResourceType, name: str, form: type[Action] = SentAction) -> bool:

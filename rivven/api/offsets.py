@@ -25,7 +25,7 @@ LATEST_TIERED = -5
 EARLIEST_PENDING_UPLOAD = -6
 
 _SPECIAL_SINCE = {MAX_TIMESTAMP: 7, EARLIEST_LOCAL: 8, LATEST_TIERED: 9, EARLIEST_PENDING_UPLOAD: 11}
-"""Special timestamps and the version that introduced each."""
+"""The special (negative) timestamps of ListOffsets, each with the API version that introduced it."""
 
 NOT_AVAILABLE_SINCE = 5
 """The first version that knows OFFSET_NOT_AVAILABLE (KIP-207)."""
@@ -85,7 +85,10 @@ class OffsetHandlers:
     async def list_offsets(
         self, context: RequestContext, request: m.ListOffsetsRequest
     ) -> m.ListOffsetsResponse:
-        """One entry per partition; a time beyond the last record answers offset -1 without an error."""
+        """Handles ListOffsets: returns the offset for a timestamp in each partition.
+
+        A time after the last record gives offset -1, without an error.
+        """
         response, turn = m.ListOffsetsResponse(), this_turn()
         deadline = asyncio.get_running_loop().time() + NEW_LEADER_SECONDS
         committed_only = request.isolation_level == READ_COMMITTED
@@ -198,7 +201,9 @@ class OffsetHandlers:
 
 
 async def _until(deadline: float, look: _Look, entry: _Offset) -> None:
-    """Run a lookup in the bucket until the request's deadline, and put any error into the entry."""
+    """Runs a ListOffsets lookup in remote storage until the request's deadline, and puts any error into the
+    partition's response entry.
+    """
     try:
         async with asyncio.timeout_at(deadline):
             await look()

@@ -18,7 +18,11 @@ SHARED_TURN_S = 0.000_1
 """The length of a tenant's time slice, unless the tenant is the node's only active one."""
 
 PAUSED_PART = 0.5
-"""Time slices pause for at most this share of the time, because some Produce may always be waiting."""
+"""The largest fraction of the time for which tenants' queued requests are paused in favour of a waiting
+Produce.
+
+The limit is needed because some Produce may always be waiting.
+"""
 
 PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX = 0.001, 0.01
 """The shortest pause, which is the event loop's timer resolution, and the longest single pause."""
@@ -27,14 +31,17 @@ Turn = Callable[[float], None]
 
 
 class Pacing:
-    """Paces tenants' time slices. Connections call it only while `watching` or `waiting` is set."""
+    """Decides when tenants' queued requests get their time slices on the event loop.
+
+    Connections call it only while `watching` or `waiting` is set.
+    """
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self.watching = False
         """Whether any requests have queued for a time slice in this period or the one before."""
         self.waiting: set[Hashable] = set()
-        """The unpaced connections that are waiting for a Produce response."""
+        """The connections that are not limited to time slices, and are waiting for a Produce response."""
         self.lined_up_s = self._lined_up_until = 0.0
         """The total time that requests have waited for or used time slices. The loop is busy meanwhile."""
         self._period_began = 0.0
@@ -44,9 +51,9 @@ class Pacing:
         self._pause: tuple[float, asyncio.TimerHandle] | None = None
 
     def begin_period(self, alone: str | None) -> None:
-        """Begin a measuring period.
+        """Begins a new period of measuring the tenants' activity.
 
-        `alone` is the tenant, if any, that was the only active one in the last.
+        `alone` is the tenant, if any, that was the only active one in the period before.
         """
         self.watching = self._lined_up_until > self._period_began
         self._alone, self._period_began = alone, self._clock.monotonic()
@@ -68,7 +75,10 @@ class Pacing:
         turns.line_up(who).add_done_callback(run)
 
     def produced(self, connection: Hashable, who: Hashable, *, waits: bool) -> None:
-        """Note that an unpaced connection has started a Produce. If it `waits`, time slices pause."""
+        """Records that a connection which is not limited to time slices has started a Produce.
+
+        If that request `waits`, the time slices of queued tenants pause.
+        """
         if tenant_of_holder(who) != self._alone:
             self._alone = None
             if waits:

@@ -39,7 +39,10 @@ class PartitionShares:
         """Serialises each principal's requests, so that each counts the partitions of the earlier ones."""
 
     async def submit_all(self, access: Access, commands: Sequence[Growth]) -> list[Topic | BaseException]:
-        """As `MetadataService.submit_all`. A command beyond the caller's share gets POLICY_VIOLATION."""
+        """Submits topic commands like `MetadataService.submit_all`.
+
+        A command that would exceed the caller's share of the cluster's partitions gets POLICY_VIOLATION.
+        """
         async with self._refusals(access, commands) as refusals:
             allowed = [command for command, refusal in zip(commands, refusals, strict=True) if not refusal]
             replies = iter(await self._metadata.submit_all(allowed))
@@ -48,7 +51,10 @@ class PartitionShares:
     async def auto_create(
         self, access: Access, name: str, create: Callable[[str], Awaitable[Topic]]
     ) -> Topic:
-        """Have `create` make a topic with the broker's defaults. Raises POLICY_VIOLATION."""
+        """Auto-creates a topic with the broker's defaults by calling `create`.
+
+        Raises POLICY_VIOLATION if that would exceed the caller's share of the cluster's partitions.
+        """
         async with self._refusals(access, [CreateTopic(name, self._metadata.new_topic_id())]) as [refusal]:
             if refusal:
                 raise refusal
@@ -69,7 +75,11 @@ class PartitionShares:
             yield await self._decide(access, commands)
 
     async def _decide(self, access: Access, commands: Sequence[Growth]) -> list[RivvenError | None]:
-        """Returns each command's refusal or None. A dry run first finds its defaults and placement."""
+        """Returns, for each topic command, the error if it would exceed the caller's share of partitions, or
+        else None.
+
+        A dry run first finds the command's defaults and replica placement.
+        """
         metadata, turn = self._metadata, this_turn()
         plans = await metadata.submit_all([replace(command, validate_only=True) for command in commands])
         topics = metadata.image.of(Topics)

@@ -56,16 +56,19 @@ class ReadersNote(Struct, frozen=True, omit_defaults=True):
     """A record of who may read a topic name at one moment, for comparison when the topic is restored."""
 
     rights: dict[str, dict[str, tuple[str, ...]]] = {}
-    """By address and principal: `_DENIED`, or `_READ` and the masks that it may lift. A user or group that is
-    missing has the rights of `EVERYBODY`, and a token that is missing has none."""
+    """Each principal's rights on the topic, by client address: `_DENIED`, or `_READ` and the masks that it
+    may bypass.
+
+    A user or group that is missing has the rights of `EVERYBODY`, and a token that is missing has none.
+    """
     masks: tuple[str, ...] = ()
     rules: tuple[str, ...] = ()
     """The names of the topic's data rules, without inherited ones."""
     permits: tuple[str, ...] = ()
     forbids: tuple[str, ...] = ()
-    """The digests of the policies that depend on the request context."""
+    """The digests of the authorisation policies that depend on the request's context."""
     digest: str = ""
-    """The hash of the other fields, which replaces them if the note would be too large to store."""
+    """The hash of the other fields, which replaces them if the whole record would be too large to store."""
 
     def of(self, member: str, host: str) -> tuple[str, ...]:
         there = self.rights.get(host) or self.rights[_ELSEWHERE]
@@ -115,8 +118,10 @@ class ReaderSurvey:
         self._policies = [each for engine in engines for each in engine.policies if each.mentions.context]
 
     def note(self, stored: str, like: ReadersNote | None = None) -> Generator[None, None, ReadersNote]:
-        """Record who may read a topic name now, including the principals, addresses and
-        masks of the record `like`.
+        """Returns a record of who may read the topic name `stored` now.
+
+        It also covers the principals, addresses and masks of the earlier record `like`, so that the two can
+        be compared.
         """
         name, rules = self._names.local(stored), self._image.rules_covering(stored)
         masks = tuple(sorted(rule.name for rule in rules if _masks_on_read(rule.config)))
@@ -175,7 +180,7 @@ class ReaderSurvey:
         return found
 
     def _is_local(self, member: str) -> bool:
-        """Whether all groups of a principal are known here."""
+        """Whether a principal is a user of this broker, so that all its groups are known here."""
         return member.startswith("user:") and self._users.find(member.removeprefix("user:")) is not None
 
     def _subject(self, member: str, host: str) -> Subject | None:

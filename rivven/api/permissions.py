@@ -35,14 +35,18 @@ RESOURCE_TYPES = {entity: kind for kind, entity in ENTITIES.items()}
 
 
 class Reach(Enum):
-    """The scope that an API or route reads or changes. Each declares one; its rules say who may use it."""
+    """The scope that a Kafka API or an Admin API route reads or changes: data, a namespace, a tenant or the
+    whole installation.
+
+    Each API or route declares one, beside the rules that say who may use it.
+    """
 
     OPEN = auto()
     """No scope: the API or route needs no login."""
     DATA = auto()
     """The scope of topics, groups and transactions, and of what every client needs in order to use them."""
     NAMESPACE = auto()
-    """A namespace's access control: ACLs, roles and quotas."""
+    """The scope of a namespace's access control: ACLs, roles and quotas."""
     TENANT = auto()
     """The scope of a tenant's logins: users, their credentials and their tokens."""
     OPERATOR = auto()
@@ -88,7 +92,8 @@ class Filter:
 
 @dataclass(frozen=True, slots=True)
 class Each:
-    """Every name of this type needs `operation`. `Names` checks each one when the handler reaches it.
+    """An authorisation rule: every resource of this type that the request names needs `operation`. `Names`
+    checks each one when the handler reaches it.
 
     Use it where `Split` does not fit: the names are nested, or the response must keep the request's order.
     Without a `resource_type`, the rule is for a field marked `ByType`, and other resources in that field need
@@ -114,7 +119,10 @@ class Each:
 
 @dataclass(frozen=True, slots=True)
 class Permission:
-    """The whole request needs `operation` on one resource. A `name` in braces is a parameter of the path."""
+    """An authorisation rule: the whole request needs `operation` on one resource.
+
+    A `name` in braces is a parameter of the route's path.
+    """
 
     operation: Operation
     resource_type: ResourceType = ResourceType.CLUSTER
@@ -131,7 +139,10 @@ Failure = Callable[[Any, int, ErrorCode], Response]
 
 @dataclass(frozen=True, slots=True)
 class Require(Permission):
-    """The `Permission` of a Kafka API. `denied(request, version, code)` builds the answer that refuses."""
+    """An authorisation rule of a Kafka API: the whole request needs a `Permission` on one resource.
+
+    `denied(request, version, code)` builds the response that refuses it.
+    """
 
     denied: Failure = field(kw_only=True)
     if_transactional: bool = field(default=False, kw_only=True)
@@ -140,7 +151,8 @@ class Require(Permission):
 
 @dataclass(frozen=True, slots=True)
 class Split:
-    """Every item needs `operation` on the resource it names, and the handler sees only the allowed items.
+    """An authorisation rule: each item of a request needs `operation` on the resource that it names, and the
+    handler sees only the allowed items.
 
     `deny(response, item, version, code)` adds the entry of a denied item to the answer. `unless` is a
     permission on the cluster that covers every item.

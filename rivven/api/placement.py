@@ -189,7 +189,11 @@ class PlacementHandlers:
         command: Callable[[tuple[_Item, ...]], ElectLeaders | Reassign],
         changes: Sequence[tuple[_Elected | _Reassigned, _Item]],
     ) -> None:
-        """Submit the items of (entry, item) pairs, and put each refusal into its entry."""
+        """Submits elections or reassignments to the controller in batches.
+
+        `changes` pairs each partition's response entry with its change, and a refusal is written into that
+        entry.
+        """
         turn = this_turn()
         failure: RivvenError | None = None
         async for some in turn.slices(changes, ROWS_AT_ONCE):

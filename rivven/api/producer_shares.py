@@ -44,10 +44,16 @@ class ProducerShares:
         """The number of producer state entries added, by topic and partition, then by principal."""
         self._recounted_ms = -math.inf
         self._cleared_ms: dict[Hashable, float] = {}
-        """When the idle producers of each principal with a full share were last all evicted."""
+        """When each principal that has reached its limit on producer state last had all its idle producers
+        evicted.
+        """
 
     def admit(self, who: Hashable, partition: Partition) -> None:
-        """Count a producer that the partition does not know. Raises POLICY_VIOLATION beyond the share."""
+        """Counts a producer that is new to a partition against its principal's share of the node's producer
+        state.
+
+        Raises POLICY_VIOLATION if that share is used up.
+        """
         producers = partition.log.usable().producers
         if len(producers) >= producers.maximum:  # The new producer evicts the oldest.
             return
@@ -60,7 +66,10 @@ class ProducerShares:
         self._added.setdefault((partition.topic_name, partition.index), Counter())[who] += 1
 
     def _make_room(self, who: Hashable, clock: Clock) -> None:
-        """Forget the idle producers of a full share. Raises POLICY_VIOLATION if it stays full."""
+        """Evicts the idle producers of a principal that has used up its share of the node's producer state.
+
+        Raises POLICY_VIOLATION if that frees no room.
+        """
         steady_ms = 1000 * clock.monotonic()
         self._cleared_ms = {
             each: at_ms for each, at_ms in self._cleared_ms.items() if steady_ms - at_ms < RECOUNT_AT_BOUND_MS

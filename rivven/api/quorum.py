@@ -89,7 +89,10 @@ class QuorumHandlers:
         return 0 if self._membership is None else self._metadata.image.nodes.level
 
     async def describe_quorum(self, context: RequestContext, request: m.DescribeQuorumRequest) -> _Described:
-        """The metadata log as its leader sees it. Learners are what Kafka calls observers."""
+        """Handles DescribeQuorum: reports the metadata log as its leader sees it.
+
+        Raft's learners are reported as observers, which is Kafka's term.
+        """
         if len(request.topics) != 1 or len(request.topics[0].partitions) != 1:
             raise InvalidRequest("a DescribeQuorum request must name exactly one partition")
         (asked,) = request.topics

@@ -18,7 +18,7 @@ _Altered = m.AlterClientQuotasResponse
 
 
 ENTITIES_AT_ONCE = 100
-"""Entities whose quotas are changed by one command, which blocks the event loop."""
+"""The most entities whose quotas one metadata command changes, because a command blocks the event loop."""
 
 
 def _describe_failed(_request: m.DescribeClientQuotasRequest, _version: int, code: ErrorCode) -> _Described:

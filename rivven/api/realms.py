@@ -1,4 +1,5 @@
-"""The security of each tenant and namespace, built at first use and dropped with its realm (ADR 0024).
+"""Holds the logins and authorizers of each tenant and namespace (a *realm*), from their first use until its
+deletion (ADR 0024).
 
 A broker without tenants has only an empty `LiveRealms`. It imports the code that builds a realm when the
 first tenant appears.
@@ -38,7 +39,9 @@ if TYPE_CHECKING:
 _TENANT, _OPERATOR = Reach.TENANT, Reach.OPERATOR  # Looking up the member of an Enum is slow.
 
 BOUND_KINDS = frozenset({"token", "exchanged"})
-"""The kinds of credentials that are made for one namespace, and count nowhere else in their tenant."""
+"""The kinds of credentials that are issued for one namespace, and are not valid in the tenant's other
+namespaces.
+"""
 
 JwtCheck = Callable[[str, str, str, int, Finish], Step | Deferred | None]
 """Checks a bearer token against a tenant's identity providers.
@@ -50,13 +53,19 @@ of None leaves the token to the root's issuers.
 
 @dataclass(eq=False, kw_only=True)
 class Realm:
-    """The live state of one tenant or namespace. `number` tells it from an earlier one of that name."""
+    """The live state of one tenant or namespace.
+
+    `number` distinguishes it from an earlier one of the same name.
+    """
 
     name: str
     number: int
     metadata: RealmMetadata
     prefix: str
-    """The prefix of this namespace's stored names. No stored name has the prefix of a bare tenant."""
+    """The prefix that this namespace puts before its topic and group names in storage.
+
+    No stored name has the prefix of a tenant alone.
+    """
     roles: RoleDirectory
     tasks: Tasks
     """The background tasks of this tenant or namespace, which are cancelled when it is dropped."""
@@ -70,13 +79,16 @@ class Realm:
     """The session validators, which are asked only about this tenant's sessions."""
 
     tenant: Realm = field(init=False)
-    """The realm of the owning tenant. For a tenant, that is the realm itself."""
+    """The live state of the tenant that owns this namespace. For a tenant, it is this object itself."""
     chain: AuthorizerChain = field(init=False)
-    """Authorises local names without tenant isolation, so use it for explanations, never for a request."""
+    """The authorizers of this tenant or namespace, without the tenant isolation check.
+
+    Use them to explain decisions, never to authorise a request.
+    """
     gate: Gate = field(init=False)
     """The gate that authorises this tenant's or namespace's requests, after the tenant isolation check."""
     closed_gate: Gate = field(init=False)
-    """A gate that refuses every principal of a tenant."""
+    """An authoriser (`Gate`) that refuses every principal of a tenant."""
     rows: dict[int, Row] = field(default_factory=dict)
     """The Kafka APIs that this tenant or namespace serves with handlers of its own."""
     active: bool = False
@@ -117,7 +129,7 @@ class RealmSource(Protocol):
     """
 
     def begin(self) -> None:
-        """Turn on tenant isolation for the root."""
+        """Turns on tenant isolation for the clients that belong to no tenant."""
         ...
 
     def build(self, name: str) -> Realm: ...
@@ -138,13 +150,20 @@ class LiveRealms:
         self.root = root
         self._make_source = source
         self.exist = False
-        """Whether there has been a tenant. Only from then on are names translated."""
+        """Whether the cluster has ever had a tenant.
+
+        Only from then on do topic and group names get namespace prefixes.
+        """
         self.built: dict[str, Realm] = {}
         self.translations: dict[Realm, Translation] = {}
         """The name translation of each tenant or namespace that has had a request since the last commit."""
         self.on_built: list[Callable[[Realm], None]] = []
         self.root_changes = 0
-        """The root realm's counterpart of `Realm.changes`. It is 0 until there is a tenant."""
+        """Counts the changes that empty the authorisation cache of clients outside tenants, as
+        `Realm.changes` does within one.
+
+        It is 0 until there is a tenant.
+        """
         self.verify_jwt: JwtCheck | None = None
 
     @cached_property
@@ -152,14 +171,17 @@ class LiveRealms:
         return self._make_source()
 
     def start(self) -> None:
-        """Follow the metadata. Call it before the first request."""
+        """Starts following the changes of tenants and namespaces in the metadata.
+
+        Call it before the first request.
+        """
         self._metadata.on_commit(self._committed)
         self._committed(())
 
     def of(self, name: str) -> Realm | None:
-        """Returns the tenant or namespace of this name, even if suspended.
+        """Returns the tenant or namespace of this name, even if it is suspended.
 
-        None for the root or an unknown name.
+        Returns None for an empty or unknown name.
         """
         realm = self.built.get(name)
         if realm is None and self._metadata.image.realms.find(name) is not None:

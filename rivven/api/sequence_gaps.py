@@ -42,7 +42,10 @@ class SequenceGaps:
     def refused(
         self, topic: str, index: int, batch: memoryview | BatchHeader | None, error: RivvenError
     ) -> None:
-        """Note a batch that its producer will send again. Those behind it may arrive first."""
+        """Remembers a batch that was refused with a retriable error.
+
+        Its producer will send it again, and the producer's later batches may arrive first.
+        """
         if batch is None or error.code not in _RETRIED:
             return
         with suppress(RivvenError):

@@ -49,7 +49,8 @@ class ListenerFacts:
 
 @dataclass(slots=True, eq=False)
 class Session:
-    """One connection's identity. `subject` is None until authentication has succeeded.
+    """The state of one client connection, above all its identity. `subject` is None until authentication has
+    succeeded.
 
     From then on it is among the live `sessions`, which may end it. `connected_at_ms` is wall-clock time.
     """
@@ -74,9 +75,15 @@ class Session:
     """Returns why the client certificate is no longer trusted, or None if it is trusted or absent."""
     client_software: str = ""
     closing: str = ""
-    """Why the connection must close once pending answers have left; empty while it may go on."""
+    """The reason why the connection must close once its pending responses are sent.
+
+    It is empty while the connection may stay open.
+    """
     over_quota: bool = False
-    """Whether `closing` names a tenant's quota, which the client is told at its login."""
+    """Whether the connection is closing because of a tenant's quota.
+
+    The client is told that reason at its login.
+    """
     ended: bool = False
     """Whether the session's identity was revoked.
 
@@ -87,7 +94,10 @@ class Session:
     overlap: Callable[[], None] = lambda: None
     """A callback by which a long Produce says that its appends have begun, so the next request may start."""
     take_place: Callable[[Session, Principal], str | None] | None = None
-    """Counts the connection for its principal, or returns why the principal may have no further one."""
+    """A callback that counts the connection against its principal's limit on connections.
+
+    It returns the reason if that limit is reached, or else None.
+    """
     port: int = 0
     spans_from_bytes: int = sys.maxsize
     """The response size from which records may be sent straight from log files (`log.file_spans`).
@@ -99,15 +109,23 @@ class Session:
     named_realm: str = ""
     """The namespace that the client has selected by its TLS server name (SNI)."""
     asked_in_vain: tuple[int, int] = (0, 0)
-    """Since when, and how often, the client has asked this cut-off node for leaders (see `topology`)."""
+    """Since when, and how often, the client has asked for partition leaders while this node is cut off from
+    the cluster (see `topology`).
+    """
     client_instance: ClientInstance | None = None
     prepared: Prepared | None = None
     buckets: tuple[object, Sequence[RateBucket]] = (None, ())
-    """What the last request was charged for, and the token buckets that `Throttling` found for that."""
+    """A cache of the quota token buckets that the connection's last request was charged to, with the key that
+    `Throttling` found them by.
+    """
     topics: dict[str, Any] = field(default_factory=dict)
     """The session's `TopicHandle`s by name. The type is Any, because that module imports this one."""
     last_fetch: Any = None
-    """The `FetchSession` of the connection's fetches without a session. It closes with the connection."""
+    """The `FetchSession` that the broker keeps for this connection's Fetch requests that use no fetch
+    session.
+
+    It closes with the connection.
+    """
     id: str = field(init=False)
 
     def __post_init__(self) -> None:
@@ -119,7 +137,7 @@ class Session:
 
     @property
     def expects_raw_token(self) -> bool:
-        """After SaslHandshake v0 the next frames are bare SASL tokens."""
+        """Whether the next frame is a bare SASL token without a Kafka header, as after SaslHandshake v0."""
         return self.exchange is not None and self.exchange.raw_tokens
 
     def subject_of(self, client_id: str) -> Subject | None:
@@ -132,7 +150,11 @@ class Session:
         return subject
 
     def take_server_name(self, name: str) -> None:
-        """Let a host such as ``prod--acme.example.com`` select `acme/prod`. Any other selects nothing."""
+        """Selects the session's namespace by the TLS server name (SNI): ``prod--acme.example.com`` selects
+        `acme/prod`.
+
+        A host name of any other form selects nothing.
+        """
         name, listener = name.lower(), self.listener
         found = _LABEL.match(name)
         if found is None or name == listener.advertised_host.lower():
@@ -156,7 +178,7 @@ class Session:
 
     @property
     def over(self) -> bool:
-        """Whether the identity has expired."""
+        """Whether the session's login has expired."""
         return self.expires_at_ms is not None and self.expired(self.now_ms())
 
     def expired(self, now_ms: int) -> bool:
@@ -220,5 +242,7 @@ class Session:
             self.closing = self.closing or refusal  # Clients retry after this, but not after a failed login.
 
     def become_anonymous(self) -> None:
-        """On a listener without SASL every peer is ``User:ANONYMOUS``, in the listener's namespace."""
+        """Gives the session the identity ``User:ANONYMOUS`` in the listener's namespace, as on a listener
+        without SASL.
+        """
         self.become(Authenticated(replace(ANONYMOUS, realm=self.listener.namespace)), "none")

@@ -122,9 +122,11 @@ class Row:
     plain_rules: tuple[Rule, ...] = dataclasses.field(init=False)
     """The permission rules for a request without a transactional id, if fewer apply to it."""
     gated: bool = dataclasses.field(init=False)
-    """Whether the gate has a rule to apply before the handler."""
+    """Whether this API has an authorisation rule that is applied before its handler runs."""
     entities: dict[ResourceType, EntityField] = dataclasses.field(init=False)
-    """Where the request names the resources that its `Require` and `Split` rules are about."""
+    """The request's fields that name the resources which are authorised before the handler runs (by `Require`
+    and `Split` rules).
+    """
 
     def __init__(
         self,
@@ -157,7 +159,9 @@ class Row:
                 self.entities[rule.resource_type] = marked
 
     def failure(self, request: Request, version: int, code: ErrorCode, reason: str = "") -> Response:
-        """A response that reports `code` for every requested item, with the reason where a text is due."""
+        """Builds a response that reports `code` for every requested item, with the reason in its error
+        messages where one belongs.
+        """
         answer = self._refusal(request, version, code)
         _explain(answer, RivvenError(reason, code).message, everywhere=self.audited is not None)
         return answer
@@ -189,7 +193,10 @@ def _explain(part: Struct, reason: str, *, everywhere: bool) -> None:
 
 
 class Table:
-    """All rows by API key. Raises ValueError for a row that is incomplete or could miss a name."""
+    """The API table: the `Row` of each Kafka API, by API key.
+
+    Raises ValueError for a row that is incomplete, or that could leave a resource name unauthorised.
+    """
 
     def __init__(self, rows: Iterable[Row]) -> None:
         self.rows: dict[int, Row] = {}

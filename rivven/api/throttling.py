@@ -66,7 +66,7 @@ PREFIX_CHARACTERS_KEPT = 90
 """More than the prefix of any namespace, which does not count towards a name's length."""
 
 TOPICS_KEPT = 8
-"""A connection keeps the buckets of a request with at most this many topics."""
+"""A connection caches the quota token buckets of a request that has at most this many topics."""
 
 _MUTATING = (m.CreateTopicsRequest, m.CreatePartitionsRequest, m.DeleteTopicsRequest)
 
@@ -93,7 +93,7 @@ class Usage:
         self.busy_s = 0.0
         """The seconds that the event loop spent on the request, not counting waits."""
         self.mutations = 0
-        """Partitions created or deleted."""
+        """The number of partitions that the request has created or deleted."""
         self.throttle_ms = 0
         """The throttle time from the charges made before the request was handled."""
 
@@ -132,7 +132,7 @@ class Throttling:
         self.refresh()
 
     def meter_of(self, subject: Subject) -> Meter | None:
-        """Returns the usage meter of the caller's namespace, or None in the root."""
+        """Returns the usage meter of the caller's namespace, or None outside tenants."""
         if not (realm := subject.principal.realm):
             return None
         limits = self._realms.get(realm) or self._look_up(realm)
@@ -194,7 +194,9 @@ class Throttling:
         return min(throttle_ms, GROUP_THROTTLE_MS_MAX) if context.api_key in GROUP_APIS else throttle_ms
 
     def charge_idle(self, subject: Subject, topics: Iterable[str], busy_s: float) -> int:
-        """As `charge`, for a Fetch whose answer names these topics and has no records."""
+        """Charges a Fetch to its quotas like `charge`, when its response names these topics and has no
+        records.
+        """
         sizes, meter = dict.fromkeys(topics, 0), self.meter_of(subject)
         throttle_ms = self.take(self._on_answer(subject, sizes, fetches=True), sizes, busy_s)
         return throttle_ms if meter is None else max(throttle_ms, meter.answered(busy_s))
@@ -207,7 +209,7 @@ class Throttling:
         return quotas if meter is None else MeteredProduce(meter, quotas)
 
     def _quotas_of(self, realm: str) -> Quotas:
-        """The client quotas of a namespace. They hold for its users, and for nobody else."""
+        """Returns the client quotas of a namespace, which apply to its own users only."""
         limits = self._realms.get(realm) or self._look_up(realm)
         return Quotas(lambda: (0, {}), RequestRates()) if limits is None else limits.quotas
 
@@ -357,7 +359,7 @@ def _shortened(name: str) -> str:
 
 @types.coroutine
 def timed(awaited: Awaitable[_Result], usage: Usage) -> Generator[object, None, _Result]:
-    """Awaits something and adds the time between its suspensions to a usage."""
+    """Awaits `awaited`, and adds the time for which it runs on the event loop to a request's `Usage`."""
     inner, error = awaited.__await__(), None
     while True:
         started = time.perf_counter()

@@ -51,16 +51,16 @@ _Named = TypeVar(
 )
 
 HIGH_WATERMARK = -1
-"""As the offset of DeleteRecords, this means all records."""
+"""The offset that means "up to the high watermark" in DeleteRecords, and so deletes all records."""
 
 NO_LOW_WATERMARK = -1
 
 
 CHANGES_AT_ONCE = 100
-"""Topics changed by one commit of the metadata. Each blocks the event loop for about 50 µs."""
+"""The most topics that one metadata commit changes. Each blocks the event loop for about 50 µs."""
 
 EntriesOf = Callable[[Topic], list[ConfigEntry]]
-"""All settings of a topic, for the answer of CreateTopics v5+."""
+"""A function that returns all settings of a topic, for the response of CreateTopics v5 and later."""
 
 RefusalsOfReaders = Callable[[list[Topic]], Awaitable[dict[UUID, RivvenError]]]
 """A function that says which topics cannot be deleted for their readers (`TopicReaders.refusals`)."""
@@ -108,7 +108,10 @@ def delete_topics_failed(
 
 
 _SEE_SETTINGS = Each(Operation.DESCRIBE_CONFIGS, ResourceType.TOPIC, audited="grants")
-"""A topic's creator has not asked for its settings, so omitting them is not audited as a denial."""
+"""The authorisation rule for showing a new topic's settings in the CreateTopics response.
+
+The creator has not asked for them, so omitting them is not audited as a denial.
+"""
 
 _DELETE = Each(Operation.DELETE, ResourceType.TOPIC, unless=Operation.DELETE, describe_first=True)
 
@@ -122,7 +125,9 @@ DELETE_RECORDS_RULES = (Split(Operation.DELETE, ResourceType.TOPIC, deny=_deny_s
 
 
 def _named_for_deletion(request: m.DeleteTopicsRequest, version: int) -> Iterable[_Doomed]:
-    """The topics as asked: by name before v6, by name or id since."""
+    """Returns the topics that a DeleteTopics request names: by name before v6, and by name or id from then
+    on.
+    """
     return (_Doomed(name=name) for name in request.topic_names) if version < 6 else request.topics
 
 
@@ -263,7 +268,7 @@ class TopicHandlers:
     async def create_partitions(
         self, context: RequestContext, request: m.CreatePartitionsRequest
     ) -> m.CreatePartitionsResponse:
-        """Grow topics; one result per name."""
+        """Handles CreatePartitions: adds partitions to topics, and returns one result for each topic name."""
         response, turn = m.CreatePartitionsResponse(), this_turn()
         unique, repeated = await _by_name(turn, request.topics)
         async for names in turn.slices(repeated):
@@ -493,7 +498,11 @@ def _mention(name: str | None, topic_id: UUID) -> str | UUID | bytes:
 
 
 def _overcome(topic: Topic) -> str:
-    """Returns the deletion protection that this handler checks. The controller refuses any other."""
+    """Returns the value of `deletion.protection` that a deletion may override, because this handler has
+    checked it.
+
+    The controller refuses to delete a topic with any other protection.
+    """
     return WHILE_READ if topic.configs.get(PROTECTION) == WHILE_READ else UNPROTECTED
 
 

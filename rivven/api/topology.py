@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from rivven.cluster.links import Membership
 
 LEADER_MOVED = frozenset({ErrorCode.NOT_LEADER_OR_FOLLOWER, ErrorCode.FENCED_LEADER_EPOCH})
-"""The errors that come with the name of the leader (KIP-951)."""
+"""The error codes for which a response also names the partition's current leader (KIP-951)."""
 
 NO_QUORUM = frozenset({ErrorCode.NOT_CONTROLLER, ErrorCode.REQUEST_TIMED_OUT})
 """The errors of a metadata change while there is no controller. Only admin clients expect these."""
@@ -124,7 +124,11 @@ class Topology:
         self._replicas = replicas
 
     def brokers(self, listener: ListenerFacts) -> Brokers:
-        """Returns the live brokers. If no controller is listed, this node is named, as any takes changes."""
+        """Returns the live brokers.
+
+        If the controller is not among them, this node is reported as the controller, because any node accepts
+        changes.
+        """
         nodes = self._image().nodes
         endpoints = {node: found for node in sorted(nodes.alive) if (found := self.endpoint(node, listener))}
         controller = NO_LEADER if self.membership is None else self.membership.controller
@@ -194,7 +198,11 @@ class Topology:
         return self._replicas is not None and self._replicas.cut_off
 
     def others_may_know_better(self, topic: str, index: int | None = None) -> bool:
-        """Whether a partition, by default any of the topic, may have moved unnoticed by this node."""
+        """Whether a partition's leader may have changed without this node's knowledge, so that the client
+        should ask another node.
+
+        Without an `index`, any partition of the topic counts.
+        """
         rows = self.rows(topic)
         return not rows or any(
             len(rows[each].replicas) > 1 and not ((copy := self._copy(topic, each)) and copy.leads)
@@ -208,7 +216,10 @@ class Topology:
         *,
         close: bool = True,
     ) -> None:
-        """Count a request that other nodes could answer better. Throttle and drop a client that persists."""
+        """Counts a client's leader lookup while this node is cut off from the cluster.
+
+        A client that keeps asking is throttled and disconnected, so that it tries another node.
+        """
         session, steady_ms = context.session, round(1000 * self._monotonic())
         since_ms, count = session.asked_in_vain
         if not count or steady_ms - since_ms >= FORGET_MS:
@@ -256,8 +267,12 @@ def _endpoint(node_id: int, host: str, port: int, rack: str | None, listener: Li
 
 
 def _let_go(row: PartitionRow, node_id: int, copy: Partition | None) -> bool:
-    """Whether a leader on this cut-off machine counts as stepped down. Another process does if it has other
-    in-sync replicas. If this node named it, clients would cycle among the machine's processes."""
+    """Whether this node, while cut off from the cluster, reports a partition as having no leader although the
+    metadata names one on this machine.
+
+    For another process of the machine it does so if there are other in-sync replicas, or clients would cycle
+    among the machine's processes.
+    """
     if row.leader != node_id:
         return len(row.synced) > 1
     return copy is None or not copy.leads

@@ -1,4 +1,7 @@
-"""Spans of Produce and Fetch. Their rows are wrapped, so that a broker without tracing runs none of this."""
+"""Records trace spans of Produce and Fetch.
+
+It wraps their entries in the API table, so that a broker without tracing runs none of this.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +41,11 @@ it spares the loop a walk over the records."""
 
 
 class _Batches:
-    """The size of a request's batches, and the trace that each begins with. It keeps no buffer."""
+    """What a trace span records about a request's record batches: their size, and the trace context of each
+    one's first record.
+
+    It keeps no buffer.
+    """
 
     def __init__(self, of_partitions: Iterable[Records]) -> None:
         buffers: list[bytes | memoryview | FileSpan] = []

@@ -29,7 +29,10 @@ _Described = m.DescribeTransactionsResponse.TransactionState
 _Listed = m.ListTransactionsResponse.TransactionState
 
 _STATE_NAMES = frozenset({*State, "Dead", "PrepareEpochFence"})
-"""Filters may name the two states that Kafka passes through without storing them."""
+"""The transaction states that a ListTransactions filter may name.
+
+They include the two that Kafka passes through without storing them.
+"""
 
 
 def _markers_failed(

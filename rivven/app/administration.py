@@ -215,7 +215,7 @@ class Administration:
         return feed
 
     def _tell_clients(self) -> None:
-        """Write the Admin API's current address to the development profile."""
+        """Write the Admin API's current address to the client profile of a development server."""
         try:
             write_admin_file(self._config.data_dir / DEV_DIRECTORY, self.url)
         except (OSError, PrivateFileError) as error:

@@ -34,7 +34,10 @@ _READ_BYTES = 128 << 10
 
 
 class AuditLines(Struct, frozen=True, array_like=True):
-    """Audit lines for the leader. If `first`, the reply is the sender's previous sequence number, if any."""
+    """A request that carries one node's audit lines to the leader of the audit topic.
+
+    If `first`, the reply is the sequence number of the sender's last line in the topic, if any.
+    """
 
     topic: str
     lines: Sequence[bytes]

@@ -18,7 +18,10 @@ from rivven_shared.owners import why_failed
 
 
 class AuditSigning:
-    """Implements `keys.operations.Signing`. Calls are serialised, because each may create the first key."""
+    """Lists and rotates the audit trail's signing key, as `keys.operations.Signing`.
+
+    Calls are serialised, because each may create the first key.
+    """
 
     def __init__(self, auditing: Auditing, kept: Secrets) -> None:
         self._auditing = auditing
@@ -42,7 +45,7 @@ class AuditSigning:
         ]
 
     async def rotate(self) -> PublicKey:
-        """Sign with another key from now on. Raises StorageFailed."""
+        """Replaces the key that signs the audit trail. Raises StorageFailed."""
         async with self._alone:
             try:
                 made = await self._auditing.rotate_key(self._secrets)

@@ -169,7 +169,10 @@ class AuditUpkeep:
             _log.warning("%s: %s", space.warning, CURE)
 
     def _failed(self, what: str, error: OSError) -> None:
-        """Logs a failure unless it is the same as the last. The next minute tries again."""
+        """Logs a failure to compress or remove audit files, unless it is the same as the last.
+
+        The work is retried a minute later.
+        """
         failure = f"{what}: {why_failed(error)}"
         if failure != self._failure:
             self._failure = failure

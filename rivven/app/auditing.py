@@ -72,7 +72,10 @@ _BUILT_IN = {
     "syslog": "rivven.app.audit_outputs:syslog_sink",
 }
 _SINKS = Extensions("rivven.audit_sinks", _BUILT_IN)
-"""An installed sink is a callable of its options (texts) that returns a `rivven.audit.sinks.AuditSink`."""
+"""The audit sinks that extensions provide.
+
+Each is a callable that takes its options (texts) and returns a `rivven.audit.sinks.AuditSink`.
+"""
 
 AUDIT_TOPIC_CONFIGS = {"cleanup.policy": "delete", "retention.ms": str(30 * 86_400_000)}
 """The settings of the audit topic. It needs no special durability, because the file is authoritative."""
@@ -166,7 +169,7 @@ class Auditing:
         return sink
 
     async def start(self) -> None:
-        """Open the outputs and record the start. Raises StartFailed."""
+        """Opens the audit outputs, and records the broker's start. Raises StartFailed."""
         if not (self._config.audit.enabled and self._has_file):
             self._mark_pause()
         if not self._config.audit.enabled:
@@ -391,7 +394,7 @@ class Auditing:
         return signer
 
     async def close(self) -> None:
-        """Record the stop and deliver what is queued."""
+        """Records the broker's stop in the audit trail, and delivers the queued audit lines."""
         if self._started:
             self._started = False
             await self.trail.close(AuditEvent(LIFECYCLE, "stop", "broker"))
@@ -409,7 +412,7 @@ class Auditing:
 
 
 async def _audit_topic(metadata: MetadataService, name: str) -> Topic:
-    """Find or create the topic, and wait out elections. Raises RivvenError."""
+    """Finds or creates the audit topic, retrying during elections. Raises RivvenError."""
     while True:
         try:
             return await metadata.create_internal_topic(name, 1, AUDIT_TOPIC_CONFIGS)
@@ -436,7 +439,7 @@ async def _last_number(partition: Partition) -> int | None:
 
 
 def _named(outputs: list[AuditOutput]) -> list[tuple[str, AuditOutput]]:
-    """Each output with a name: its type, numbered when there are several."""
+    """Returns each audit output with a name, which is its type, numbered if there are several."""
     names: list[tuple[str, AuditOutput]] = []
     for output in outputs:
         same = sum(1 for _, other in names if other.type == output.type)

@@ -184,7 +184,7 @@ class Broker:
         s.auditing.compare_head(s.metadata)
 
     async def _open_partitions(self) -> NodeKeys | None:
-        """Open the partitions, once it is certain that somebody can log in."""
+        """Opens the partitions' logs. This step comes after the check that at least one user can log in."""
         s = self.services
         metadata, cluster, directory = s.metadata, s.cluster, s.storage.directory
         assert directory is not None
@@ -264,5 +264,5 @@ class Broker:
         await self.close()
 
     async def close(self) -> None:
-        """Flush and release everything."""
+        """Flushes the broker's data to disk, and releases all its resources."""
         await self.services.stop()

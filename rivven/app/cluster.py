@@ -65,7 +65,7 @@ if TYPE_CHECKING:
 _log = logging.getLogger("rivven.cluster")
 
 SYNC_CHECK_SECONDS = 0.5
-"""Anybody may ask /syncedz, so the partitions are not examined more often than this."""
+"""The shortest interval between two checks of the replicas for /syncedz, which anybody may request."""
 
 _ROUTINE = (
     AdvanceFence,
@@ -83,7 +83,10 @@ _SUBJECTS = ("operation", "name", "user", "token_id", "topic_id", "node_id", "fi
 
 
 class Cluster:
-    """This node's cluster parts. Start steps raise StartFailed; later fatal errors go to `failed`."""
+    """The parts of a broker that make it a node of a cluster.
+
+    The steps of its start raise StartFailed, and later fatal errors go to `failed`.
+    """
 
     def __init__(
         self,
@@ -168,7 +171,11 @@ class Cluster:
             require_founder(self._config, self._config_path, has_user=False)
 
     def _listen(self) -> None:
-        """Accept peers. Called late: until a member has read its log, it and its peers refuse each other."""
+        """Starts accepting connections from other nodes.
+
+        It is called late, because until a member has read its metadata log, it and its peers refuse each
+        other.
+        """
         if not self._listening:
             self.links.open(self._roster, self._tasks, self._trail)
             self._listening = True
@@ -311,7 +318,11 @@ class Cluster:
         return storage_failure(reason, self._config.node.id)
 
     async def claim_keys(self, metadata: MetadataService, replicas: Replicas) -> NodeKeys | None:
-        """Check this node's encryption against the cluster's and claim its KEKs, before it stores data."""
+        """Checks this node's encryption settings against the cluster's, and registers its key-encryption keys
+        as its own in the metadata.
+
+        This happens before the node stores data.
+        """
         node_id, encryption = self._config.node.id, self._storage.encryption
         try:
             metadata.image.nodes.check_encryption(node_id, self._config.storage.encryption.enabled)
@@ -391,7 +402,10 @@ class Cluster:
         signing: SigningSecret,
         agreed: tuple[AgreedSecret, ...],
     ) -> SecretSharing:
-        """Share token and decoy secrets with the other nodes. Call this before the first login."""
+        """Shares the keys for API tokens and for fake SCRAM challenges with the other nodes.
+
+        Call this before the first login.
+        """
         owners = MissingOwners(authentication.users, metadata, self.links)
         tokens.owner_gone = owners.add
         self._tasks.spawn(owners.follow(), "owners of tokens")

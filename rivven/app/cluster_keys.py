@@ -49,7 +49,10 @@ class NodeKeys:
         replicas.before_deletion = self.plans.before_deletion
 
     async def claim(self) -> None:
-        """Claim this node's KEKs in the metadata, retrying during elections. Raises StartFailed."""
+        """Registers this node's key-encryption keys in the metadata, so that no other node uses them.
+
+        It retries during elections. Raises StartFailed.
+        """
         while True:
             try:
                 return await self._claims.renew()

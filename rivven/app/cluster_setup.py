@@ -139,7 +139,10 @@ class Recovery(NamedTuple):
     last_index: int
     other_nodes: list[int]
     without_synced_copy: list[str]
-    """Partitions that stay offline until another of their nodes returns, or until an unclean election."""
+    """The partitions without an in-sync replica on the recovered node.
+
+    They stay offline until another of their nodes returns, or until an unclean election.
+    """
 
 
 def recover(config: Config, *, dry_run: bool) -> Recovery:

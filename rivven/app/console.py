@@ -35,7 +35,10 @@ class ConsoleParts:
             s.links.serve(Call.CONSOLE, lambda _peer, request: self._serve(request))
 
     def _serve(self, request: memoryview) -> Awaitable[Buffers]:
-        """Answers another node. A node that has lost the voters refuses, because its ACLs may be stale."""
+        """Answers a request from another node's console.
+
+        A node that is cut off from the metadata quorum refuses, because its ACLs may be stale.
+        """
         if self._s.cluster is not None and not self._s.cluster.serving:
             reason = f"node {self._s.config.node.id} is cut off from the cluster"
             raise RivvenError(reason, ErrorCode.BROKER_NOT_AVAILABLE)

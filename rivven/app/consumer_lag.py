@@ -85,7 +85,10 @@ class ConsumerLag:
                         await turn.next()
 
     async def _bounds(self, ids: list[UUID]) -> _Bounds:
-        """Returns start offsets and high watermarks. A local in-sync replica covers for a silent leader."""
+        """Returns the partitions' start offsets and high watermarks.
+
+        If a leader does not answer, the values of a local in-sync replica are used.
+        """
         s, asked = self._s, defaultdict[int, list[UUID]](list)
         async for (topic_id,) in this_turn().slices(ids, 1):
             if topic := s.metadata.image.topics_by_id.get(topic_id):

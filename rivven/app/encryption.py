@@ -56,7 +56,9 @@ RETRY_SECONDS_MIN, RETRY_SECONDS_MAX = 0.2, 5.0
 """The delay before retrying an unreachable provider. It doubles each time, minus up to half as jitter."""
 
 GONE_SECONDS = 5.0
-"""How long a start retries a key that the service does not find, since it may have just been changed."""
+"""How long a start keeps asking for a key that the key provider does not find, since that key may have just
+been changed.
+"""
 
 OLD_KEYS_WARNING = "Take the newest backup, keep what it replaces, and repeat later rotations and shreddings"
 
@@ -74,7 +76,7 @@ class OpenedKeys(NamedTuple):
     store: KeyStore
     metadata_key: MetadataKey
     made: bool
-    """Whether the keys were just created."""
+    """Whether the encryption keys were created by this start, and not loaded."""
 
 
 class Encryption:
@@ -161,7 +163,7 @@ class KnownKeys:
         self._turn = asyncio.Lock()
         """Serialises the checks at the key provider, because anyone who may create topics can cause one."""
         self.of_a_tenant: Callable[[str, str], bool] = lambda _name, _kek: False
-        """Whether a key name resolves to a KEK that a tenant uses under another name."""
+        """Whether a key name resolves to a key-encryption key that a tenant uses under another name."""
 
     async def check(self, name: str) -> None:
         """Raises InvalidConfig for an unknown or tenant's key, ProviderUnavailable without an answer."""
@@ -229,9 +231,9 @@ def open_keys(
     cluster_id: str,
     journal_sealed: bool,
 ) -> OpenedKeys:
-    """Open keyring, key store and metadata key, or make all of them where there is none of them yet.
+    """Opens the keyring, the key store and the metadata key, or creates all of them if none exists yet.
 
-    Blocks. Raises KeyProviderError and leaves nothing half open.
+    It blocks. Raises KeyProviderError, and then leaves nothing half open.
     """
     bootstrap = f"{data_dir}/{BOOTSTRAP_NAME}"
     with disk_failures(bootstrap):
@@ -306,7 +308,9 @@ def _take_over(store: KeyStore, secrets: Secrets) -> bool:
 
 
 async def _insist(attempt: Callable[[], OpenedKeys], settings: EncryptionConfig, clock: Clock) -> OpenedKeys:
-    """Retry on a thread until the call succeeds or is refused, or the configured deadline passes."""
+    """Calls the key provider on a thread, and retries until the call succeeds or is refused, or the
+    configured deadline passes.
+    """
     began = clock.monotonic()
     deadline = began + settings.provider_timeout_secs
     gone_until = began if settings.key_source == "file" else began + GONE_SECONDS

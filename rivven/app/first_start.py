@@ -75,8 +75,11 @@ def require_user(config: Config, config_path: Path | None, *, has_user: bool) ->
 
 
 def require_founder(config: Config, config_path: Path | None, *, has_user: bool, alone: bool = False) -> None:
-    """Raises StartFailed if a node would found a cluster in which nobody could log in. It has more likely
-    lost its disk, unless it is `alone`: a machine with several processes and no section `cluster`."""
+    """Raises StartFailed if a node would found a cluster in which nobody could log in.
+
+    Such a node has more likely lost its disk, so the hint says how to join. That hint is left out with
+    `alone`: a machine with several processes and no section `cluster`.
+    """
     if config.auth.users_file is not None or config.dev:
         return
     try:
@@ -117,7 +120,7 @@ async def _init(config: Config, name: str) -> FirstAdmin:
 
 
 async def _store(metadata: MetadataService, admin: FirstAdmin) -> None:
-    """Commit the verifiers of a first user, who is a super user."""
+    """Stores the SCRAM credentials of the first user, who is a super user, in the metadata."""
     await metadata.submit(StoreScram(admin.name, admin.verifiers, new=True, super_user=True))
 
 

@@ -24,7 +24,9 @@ if TYPE_CHECKING:
     from rivven.app.consumer_lag import ConsumerLag
 
 GROUP_TOPIC_CONFIGS = {"cleanup.policy": "compact", "segment.bytes": "104857600"}
-"""Kafka's own settings for the topic: compacted, in segments small enough to be compacted soon."""
+"""The settings of `__consumer_offsets`, which are Kafka's: compacted, in segments small enough to be
+compacted soon.
+"""
 
 
 async def start_groups(s: Services) -> None:

@@ -1,4 +1,5 @@
-"""Purges kept topics: after their grace period, or earlier if partitions or a disk run short (ADR 0031).
+"""Purges deleted topics that can still be restored (*kept* topics): after their grace period, or earlier if
+partitions or disk space run short (ADR 0031).
 
 The controller watches the time and the partitions, and each node its own disk, for which it purges only its
 own replicas. All that they need is in the metadata, so a restart or a fail-over loses nothing.
@@ -127,7 +128,9 @@ class GracePeriods:
             )
 
     async def _bytes_that_matter(self) -> float | None:
-        """Returns the least that a purge must free to be worth it, or None if the disk has room."""
+        """Returns the fewest bytes that an early purge of deleted topics must free to be worthwhile, or None
+        if the disk has enough room.
+        """
         s = self._s
         total, usable = await s.storage.space()
         reserve = s.metadata.broker_values["log.dir.reserve.bytes"]

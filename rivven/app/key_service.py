@@ -21,7 +21,11 @@ if TYPE_CHECKING:
 
 
 async def start_key_operations(s: Services, encryption: Encryption, node_keys: NodeKeys | None) -> None:
-    """Start the service, and resume re-encryption and interrupted operations. Raises StartFailed."""
+    """Starts the service for operations on encryption keys, and resumes re-encryption and interrupted
+    operations.
+
+    Raises StartFailed.
+    """
     settings = s.config.storage.encryption
     encryption.watched_by(s.metrics)
     files = encryption.files

@@ -49,6 +49,9 @@ def make_keys(config: Config) -> dict[str, str]:
 
 
 async def _start_once(config: Config) -> None:
-    """Run a start until the metadata is read. This creates the keys and seals the journal."""
+    """Runs the first steps of a broker's start, until the metadata is read.
+
+    This creates the encryption keys and encrypts the metadata journal.
+    """
     async with offline_metadata(config):
         pass

@@ -69,7 +69,9 @@ def build_admission(config: Config) -> Admission:
 
 
 def follow_connection_limits(config: Config, metadata: MetadataService, admission: Admission) -> None:
-    """Keep `admission` at the dynamic values of max.connections and max.connections.per.ip."""
+    """Keeps the connection limits in `admission` equal to the dynamic settings max.connections and
+    max.connections.per.ip.
+    """
     applied = config.limits.max_connections, config.limits.max_connections_per_ip
 
     def follow(_events: object = ()) -> None:
@@ -84,7 +86,7 @@ def follow_connection_limits(config: Config, metadata: MetadataService, admissio
 
 
 class Limiting:
-    """One broker's limits; the quotas follow the metadata."""
+    """One broker's limits on clients. The quotas are updated whenever the metadata changes."""
 
     def __init__(self, config: Config, metadata: MetadataService, clock: Clock, metrics: Metrics) -> None:
         def quotas() -> tuple[int, Mapping[QuotaEntity, Mapping[str, float]]]:

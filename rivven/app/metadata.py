@@ -37,7 +37,9 @@ def new_machine(config: Config) -> MetadataMachine:
 def make_metadata(
     config: Config, storage: Storage, clock: Clock, tasks: Tasks, runner: MetadataRunner | None = None
 ) -> MetadataService:
-    """The service over a cluster's runner, or else over the local journal, which `open_metadata` reads."""
+    """Builds the metadata service: on a cluster's replicated log, or else on the single node's journal, which
+    `open_metadata` then reads.
+    """
     metadata = MetadataService(
         runner or storage.metadata_journal(),
         clock,

@@ -42,7 +42,10 @@ def _has_partitions(files: Files, directory: str) -> bool:
 
 
 def _journal_damage(files: Files, path: str) -> LogFinding | None:
-    """Judges the file as `LocalJournal.load` does. A torn end is no damage, because a start cuts it off."""
+    """Checks the metadata journal for damage as `LocalJournal.load` does.
+
+    An incomplete last write is no damage, because a start cuts it off.
+    """
     file = files.open(path, "read")
     data = file.read(file.size(), 0)
     if not data.startswith(MAGIC) or len(data) < len(FILE_HEADER):

@@ -58,7 +58,10 @@ class MetadataJournal(LocalJournal):
         )
         self._logs = directory
         self.deleted_ids: set[UUID] = set()
-        """Topics whose deletion is in the journal. Those without partitions are dropped for a compaction."""
+        """The ids of the topics whose deletion is recorded in the journal.
+
+        A compaction of the journal drops those that have no partitions left on disk.
+        """
 
     async def load(self) -> AsyncIterator[JournalRecord]:
         async for record in super().load():
@@ -85,7 +88,9 @@ class MetadataJournal(LocalJournal):
         return not self.deleted_ids
 
     def check_partitions(self, topics: Mapping[UUID, Topic]) -> None:
-        """Raises StartFailed unless the folder of partitions fits `topics`, which this journal has loaded."""
+        """Raises StartFailed unless the partitions on disk match `topics`, which were loaded from this
+        journal.
+        """
         self._refuse_newer_partitions(topics)
         self._refuse_empty_folder(topics)
 

@@ -123,7 +123,9 @@ def _require_user(metadata: MetadataService, name: str) -> None:
 
 
 def with_audit_file(config: Config) -> Config:
-    """The configuration with only the audit file as output, because topics cannot be written offline."""
+    """Returns the configuration with the audit file as its only audit output, because topics cannot be
+    written while the broker is stopped.
+    """
     audit = config.audit
     if not audit.enabled:
         return config

@@ -19,7 +19,7 @@ MAPPED_BLOCK_BYTES = 4 << 20
 page faults."""
 
 OBJECTS_TO_SETTLE = 10_000
-"""The number of new long-lived objects that triggers a freeze. The collector scans as many in about 5 ms."""
+"""How many new long-lived objects cause a `gc.freeze`. The garbage collector scans as many in about 5 ms."""
 
 _M_TRIM_THRESHOLD = -1
 _M_MMAP_THRESHOLD = -3
@@ -76,7 +76,10 @@ def settle() -> None:
 
 
 def settle_late_imports() -> None:
-    """Like `settle`, for the HTTP listener's late imports. Collecting now would stall clients."""
+    """Excludes the objects of the HTTP listener's late imports from garbage collection, like `settle`.
+
+    It does not collect first, which would stall clients.
+    """
     gc.freeze()
 
 

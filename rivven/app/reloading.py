@@ -26,11 +26,18 @@ _LINES, _LINE_CHARACTERS = 10, 900
 class ReloadAnswer(Struct, frozen=True):
     refused: list[str]
     further: int = 0
-    """The number of processes to which a supervisor passes the signal on. Each of them answers too."""
+    """The number of broker processes to which a supervisor passes on the reload signal.
+
+    Each of them answers too.
+    """
 
 
 def answer(pid: int, refused: Sequence[str], further: int = 0) -> None:
-    """Answers the command that has signalled the process `pid`, if there is one. It never blocks."""
+    """Sends a reload's result to the `rivven server reload` command that has signalled the process `pid`, if
+    one is waiting.
+
+    It never blocks.
+    """
     lines = [line[:_LINE_CHARACTERS].encode(errors="replace").decode() for line in refused[:_LINES]]
     with suppress(OSError, AttributeError), socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as link:
         link.setblocking(False)

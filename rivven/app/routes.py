@@ -1,4 +1,4 @@
-"""Every route of the Admin API on one page. A part of the broker adds its rows here, one line each.
+"""The list of all routes of the Admin API. A part of the broker adds its rows here, one line each.
 
 A route that is not in this list is not served; a test asks each row for its permission.
 """

@@ -34,13 +34,19 @@ _IF_UNREADABLE: Final = {
 
 
 def decoy_key(secrets: Secrets) -> bytes:
-    """Returns the key for SCRAM decoys, which keeps them stable across restarts. Raises StartFailed."""
+    """Returns the key from which fake SCRAM challenges for unknown users are derived, so that they stay the
+    same across restarts.
+
+    Raises StartFailed.
+    """
     return _key(secrets, SCRAM_DECOY, "restore the file, or remove it: unknown users then get other answers")
 
 
 def token_key(secrets: Secrets) -> bytes:
-    """The keys under which API tokens are hashed, the newest first; tokens hashed with a lost one are refused
-    as passwords and bearer texts. Raises StartFailed."""
+    """Returns the keys under which API tokens are hashed, the newest first.
+
+    A token whose key is lost is refused as a password and as a bearer token. Raises StartFailed.
+    """
     hint = "restore the file, or remove it: tokens made before are then refused"
     return _key(secrets, TOKEN_HASH, hint, HASH_KEYS_MAX)
 

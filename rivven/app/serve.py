@@ -41,7 +41,7 @@ _Broker = TypeVar("_Broker", bound=Broker)
 
 
 def run(config: Config, *, config_path: Path | None = None, ready_file: Path | None = None) -> int:
-    """Serve until a signal; returns the exit code."""
+    """Runs a broker until a signal stops it, and returns the process's exit code."""
     return run_broker(
         config, lambda: Broker(config, config_path=config_path), lambda _, facts: announce(facts, ready_file)
     )
@@ -50,7 +50,10 @@ def run(config: Config, *, config_path: Path | None = None, ready_file: Path | N
 def run_broker(
     config: Config, make: Callable[[], _Broker], ready: Callable[[_Broker, dict[str, object]], None]
 ) -> int:
-    """Like `run`, for a broker that the caller makes. `ready` gets the facts of the ready line."""
+    """Runs a broker that the caller has built, like `run`.
+
+    Once the broker serves, `ready` gets its identity and bound addresses.
+    """
     try:
         with asyncio.Runner(loop_factory=loop_factory(os.environ)) as runner:
             return runner.run(_serve(config, make, ready))
@@ -137,8 +140,11 @@ def _exit_code(broker: Broker) -> int:
 
 
 def _give_up_after(seconds: float) -> None:
-    """Exit after a deadline, because a disk or a provider may never answer. This needs its own thread: the
-    loop may hang, and so may the threads that the interpreter waits for at exit."""
+    """Ends the process after a deadline, because a disk or a key provider may never answer.
+
+    This needs its own thread: the event loop may hang, and so may the threads that the interpreter waits for
+    at exit.
+    """
 
     def give_up() -> None:
         _log.error("not closed in %s s, given up; the next start recovers", seconds)

@@ -61,13 +61,18 @@ class Stage(Enum):
     """The stages of a stop, in their order. Within a stage, what was registered last stops first."""
 
     NOTICE = auto()
-    """Tells parts that the broker is stopping, so that they shorten their waits."""
+    """The first stage of a shutdown, which tells the broker's parts that it is stopping, so that they shorten
+    their waits.
+    """
     CONNECTIONS = auto()
     REQUESTS = auto()
     WORK = auto()
     """The stage that stops the coordinators and background work."""
     UPLOADS = auto()
-    """The backup uploads what was written. The last stop of this stage cancels `Services.tasks`."""
+    """The stage of a shutdown in which the backup uploads what was written.
+
+    Its last callback cancels `Services.tasks`.
+    """
     DATA = auto()
     """The stage that closes the metadata, the audit trail and the logs, after their last writes."""
 
@@ -133,7 +138,7 @@ class Services:
         self.meters: Mapping[int, Meter] = {}
         """The usage meters of the tenants and namespaces on this node, by their numeric ids."""
         self.accepting = False
-        """True from the end of the start until the stop begins."""
+        """Whether the broker is serving: true from the end of its start until its shutdown begins."""
         self._stops: dict[Stage, list[Stop]] = {stage: [] for stage in Stage}
         self.on_stop(Stage.UPLOADS, self.tasks.cancel_all)
         workers = self.quick_cleaners, self.cleaners, self.client_workers
@@ -193,7 +198,7 @@ class Services:
         self._stops[stage].append(stop)
 
     async def stop(self) -> None:
-        """Run each registered stop once."""
+        """Runs each registered shutdown callback once."""
         for stops in self._stops.values():
             while stops:
                 if (stopping := stops.pop()()) is not None:

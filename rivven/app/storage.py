@@ -195,12 +195,12 @@ class Storage:
 
     @property
     def topic_keys(self) -> TopicKeys | None:
-        """The keys of topics, None without encryption."""
+        """The encryption keys of the topics, or None without encryption."""
         return None if self.encryption is None else self.encryption.topic_keys
 
     @property
     def key_names(self) -> KeyNames | None:
-        """The provider's keys by name, None without encryption."""
+        """The object that checks key names with the key provider, or None without encryption."""
         return None if self.encryption is None else self.encryption.key_names
 
     @property
@@ -262,7 +262,7 @@ class Storage:
         return self._opened().identity.member
 
     def become_member(self) -> None:
-        """Mark the directory as a cluster member's, for good. Raises OSError."""
+        """Permanently marks the data directory as that of a cluster member. Raises OSError."""
         if not self.is_member:
             directory = self._opened()
             directory.identity = become_member(self.files, directory.path, directory.identity)
@@ -346,7 +346,9 @@ class Storage:
         return self.reserve.full
 
     def serve(self, topic_id: UUID) -> None:
-        """Let the records of a topic's only partition use the disk reserve."""
+        """Allows the only partition of a topic to write into the disk space that is reserved for when the
+        disk is full.
+        """
         self.reserve.served.add(f"{self._opened().path}/{PARTITIONS_NAME}/{topic_id}-0")
 
     async def space(self) -> tuple[int, int]:
@@ -355,7 +357,10 @@ class Storage:
         return found.f_blocks * found.f_frsize, found.f_bavail * found.f_frsize
 
     async def usage(self) -> tuple[int, int]:
-        """(used bytes, usable bytes) of the volume. Blocks that only root may take are in neither."""
+        """Returns the used and the usable bytes of the data directory's volume.
+
+        Blocks that only root may take are in neither.
+        """
         found = await asyncio.to_thread(os.statvfs, self._config.data_dir)
         return (found.f_blocks - found.f_bfree) * found.f_frsize, found.f_bavail * found.f_frsize
 
@@ -438,8 +443,9 @@ def _limits(config: Config) -> LogLimits:
 
 
 def open_files(limit: int) -> int:
-    """How many files the log keeps open: an eighth of the descriptor limit (0 = unknown).
+    """Returns how many files the logs keep open: an eighth of the descriptor limit, where a limit of 0 means
+    unknown.
 
-    The log may hold three times that for a moment; the rest is for connections.
+    The logs may hold three times that for a moment, and the rest is for connections.
     """
     return OPEN_FILES_MAX if limit == 0 else min(OPEN_FILES_MAX, max(OPEN_FILES_MIN, limit // 8))

@@ -39,7 +39,7 @@ def start_retention(s: Services) -> None:
 
 
 def start_compaction(s: Services) -> Compactor:
-    """Compact in the background."""
+    """Starts log compaction in the background."""
     setting = s.metadata.broker_number
     directory = s.storage.directory
     assert directory is not None

@@ -79,7 +79,10 @@ further kinds are counted by the minute. Share: nine tenths. Kept in: audit.aggr
 """
 
 SEEN_MAX: Final = 100_000
-"""The most permissions tracked as already used. Evicting one only repeats its first-use event."""
+"""The most permissions that are remembered as already used.
+
+Forgetting one only repeats the audit event for its first use.
+"""
 
 DENIED_BYTES_MAX: Final = 256 << 10
 """The audit bytes allowed per minute for one principal's denials, about 400 distinct denials."""
@@ -91,7 +94,7 @@ LINE_BYTES: Final = 600
 """The estimated size of an audit line, excluding the names that clients choose."""
 
 ESCAPED_BYTES: Final = 6
-"""The size of a character that JSON must escape."""
+"""The most bytes that one character takes in an audit line when JSON must escape it."""
 
 EARLY_LINE_MS: Final = 2
 """The milliseconds to wait, for each count that an access report had written ahead of schedule, before counts
@@ -102,7 +105,9 @@ Key = tuple[object, ...]
 
 
 class _Shortened(NamedTuple):
-    """An action whose resource name is truncated or replaced by the wildcard."""
+    """A requested action as it is counted for the audit trail, with its resource name truncated or replaced
+    by the wildcard.
+    """
 
     operation: Operation
     resource_type: ResourceType
@@ -119,7 +124,11 @@ class _Together(NamedTuple):
 
 
 class _Kind(Struct, frozen=True, gc=False):
-    """The key that decisions are counted by. There are many, so they are exempt from garbage collection."""
+    """The attributes by which authorisation decisions are grouped for counting, such as principal, host and
+    operation.
+
+    There are many instances, so they are exempt from garbage collection.
+    """
 
     principal: object
     host: str
@@ -140,7 +149,7 @@ class _Kind(Struct, frozen=True, gc=False):
 
 
 class _Count(Struct, gc=False):
-    """How often one kind of decision was taken in this period."""
+    """How often one kind of authorisation decision was made in the current counting period."""
 
     subject: Asking
     action: Asked
@@ -166,10 +175,15 @@ class Decisions:
     def __init__(self, *, each: bool, now_ms: Callable[[], int] = lambda: 0) -> None:
         self._now_ms = now_ms
         self._minute = 0
-        """The number of calls of `renew`, which is the age of this object whatever the clock says."""
+        """The age of this object in minutes, counted by the calls of `renew`, so that it does not depend on
+        the clock.
+        """
         self._each = each
         self._by_subject: dict[int, tuple[Asking, dict[object, _Count]]] = {}
-        """The key is `id(subject)`. The subject is kept alive, so that its id is not reused."""
+        """The counts of each authenticated caller (subject), by `id(subject)`.
+
+        The subject is kept alive, so that its id is not reused.
+        """
         self._counts: dict[_Kind, _Count] = {}
         self._hourly: dict[_Kind, _Count] = {}
         self._hourly_shares = Ledger()
@@ -179,14 +193,19 @@ class Decisions:
         """The older generation of used permissions, which is dropped when `_seen` is full."""
         self._together: dict[Key, _Count] = {}
         self._spent: dict[Key, int] = {}
-        """The audit bytes spent since the last `renew`, by principal and outcome."""
+        """The bytes of audit lines that were written in this minute (since the last `renew`), by principal
+        and outcome.
+        """
         self._early: dict[str, tuple[int, int]] = {}
         """By tenant: when an access report last had its counts written ahead of schedule, and when that may
         happen again.
         """
 
     def renew(self) -> None:
-        """Reset every principal's allowance of individual lines. This is called once a minute."""
+        """Resets the bytes of individual audit lines that each principal may cause.
+
+        It is called once a minute.
+        """
         self._spent = {}
         self._minute += 1
 
@@ -204,7 +223,10 @@ class Decisions:
         decision: Decided,
         request_id: Callable[[], str] = str,
     ) -> AuditEvent | None:
-        """Count a decision. Returns an event if it must be recorded at once, else None."""
+        """Counts an authorisation decision.
+
+        Returns an audit event if the decision must be recorded at once, or else None.
+        """
         mine = self._by_subject.get(id(subject))
         if mine is not None:
             found = mine[1].get(action)

@@ -24,11 +24,11 @@ SIGNED_PREFIX: Final = b"rivven-audit-line-1\n"
 """A domain separation prefix for signed bytes, so that audit signatures are invalid elsewhere."""
 
 Sign = Callable[[bytes], bytes]
-"""An Ed25519 signature (64 bytes) of some bytes."""
+"""A function that returns the Ed25519 signature (64 bytes) of some bytes."""
 
 
 class Line(NamedTuple):
-    """A finished line: its number in the chain and its bytes without the newline."""
+    """A finished audit line: its sequence number in the hash chain, and its bytes without the newline."""
 
     sequence: int
     data: bytes
@@ -48,7 +48,7 @@ def line_hash(data: bytes) -> str:
 
 
 def with_signature(body: bytes, sign: Sign) -> bytes:
-    """The line with a signature over everything else in it, put in as its last field."""
+    """Returns an audit line with a signature over all its content added as its last field."""
     signature = base64.b64encode(sign(SIGNED_PREFIX + body))
     return body[:-1] + b',"signature":"' + signature + b'"}'
 
@@ -74,7 +74,11 @@ class Chain:
         self.head = head
 
     def append(self, event: AuditEvent, at_ms: int, sign: Sign | None = None) -> Line:
-        """The event's line, numbered, chained and, if asked for and possible, signed."""
+        """Turns an audit event into the chain's next line, with its sequence number and the previous line's
+        hash.
+
+        The line is signed if that is asked for and there is a key.
+        """
         head = self.head
         data = encode(event, at_ms, head.next_sequence, head.hash)
         if event.signed and sign is not None:

@@ -26,7 +26,10 @@ from rivven.audit.tail import Readable
 from rivven.log.files import File, Files
 
 DIGITS: Final = 20
-"""The digits in a closed file's name. They cover 64 bits, so that names sort in chain order."""
+"""The number of digits in a rotated audit file's name.
+
+They cover 64 bits, so that the names sort in the order of the lines.
+"""
 
 COMPRESSED: Final = ".indexed.gz"
 """The suffix of an audit file that the broker has compressed. It differs from plain `.gz`, which an
@@ -37,13 +40,18 @@ CLOSED_SUFFIX: Final = re.compile(rf"\.([0-9]{{{DIGITS}}})(?:{re.escape(COMPRESS
 
 
 def first_sequence(path: str) -> int | None:
-    """The sequence number in a closed file's name, or None for any other file."""
+    """Returns the sequence number of the first line, from a rotated audit file's name, or None for any other
+    file.
+    """
     found = CLOSED_SUFFIX.search(path)
     return None if found is None else int(found[1])
 
 
 def closed_files(files: Files, log: str) -> list[str]:
-    """The closed files of the trail whose current file is `log`, oldest first. Raises OSError."""
+    """Returns the rotated files of the audit trail whose current file is `log`, oldest first.
+
+    Raises OSError.
+    """
     directory, name = posixpath.split(log)
     directory = directory or "."
     names = {
@@ -56,12 +64,15 @@ def closed_files(files: Files, log: str) -> list[str]:
 
 
 def chain_files(files: Files, log: str) -> list[str]:
-    """The files of a trail, oldest first: the closed ones, then `log` itself. Raises OSError."""
+    """Returns the files of an audit trail, oldest first: the rotated ones, then `log` itself.
+
+    Raises OSError.
+    """
     return [*closed_files(files, log), log]
 
 
 def open_lines(files: Files, path: str) -> Readable:
-    """Opens a file of a trail, even if it has been compressed since it was listed. Raises OSError."""
+    """Opens an audit file, even if it has been compressed since it was listed. Raises OSError."""
     if path.endswith(COMPRESSED):
         return CompressedFile(files.open(path, "read"), path)
     try:
@@ -73,13 +84,16 @@ def open_lines(files: Files, path: str) -> Readable:
 
 
 def temporary_file(log: str) -> str:
-    """Where a compressed file is written. The name does not match `audit.log*`."""
+    """Returns the temporary path to which an audit file is compressed.
+
+    The name does not match `audit.log*`.
+    """
     directory, name = posixpath.split(log)
     return posixpath.join(directory, f"compressing-{name}")
 
 
 class Compression:
-    """Replaces one plain closed file by a compressed one, in steps of one block. Raises OSError."""
+    """Replaces one rotated audit file by a compressed one, a block at a time. Raises OSError."""
 
     def __init__(self, files: Files, path: str, temporary: str) -> None:
         self.path = path

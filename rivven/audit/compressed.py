@@ -26,7 +26,10 @@ from rivven.audit.tail import timestamp_of
 from rivven.log.files import File
 
 BLOCK_BYTES: Final = 256 << 10
-"""The most plain bytes in a block. It holds the longest line, and takes about 3 ms to compress."""
+"""The most uncompressed bytes in one block of a compressed audit file.
+
+It holds the longest line, and takes about 3 ms to compress.
+"""
 
 NO_TIME: Final = "9999-12-31T23:59:59.999Z"
 """The timestamp that the index uses for a damaged audit line, so that no search by time skips the line."""
@@ -41,14 +44,17 @@ _RAW_DEFLATE: Final = -15
 
 
 class DamagedFile(OSError):
-    """A compressed file is not as it was written."""
+    """Raised when a compressed audit file is damaged, or was changed after it was written."""
 
     def __init__(self, path: str, position: int) -> None:
         super().__init__(errno.EIO, f"the compressed file is damaged or changed at byte {position}", path)
 
 
 class GzipMember(NamedTuple):
-    """A member of the file. `start` and `end` are positions in the plain content."""
+    """One gzip member (a separately compressed block) of an audit file.
+
+    `start` and `end` are positions in the uncompressed content.
+    """
 
     position: int
     stored_bytes: int
@@ -80,7 +86,10 @@ def _member(content: bytes, plain_bytes: int, latest: str) -> bytes:
 
 
 class CompressedFile:
-    """The plain content of a compressed file. Implements `tail.Readable`, and raises DamagedFile."""
+    """Reads the uncompressed content of a compressed audit file.
+
+    Implements `tail.Readable`, and raises DamagedFile.
+    """
 
     def __init__(self, file: File, path: str) -> None:
         self._file = file

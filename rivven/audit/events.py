@@ -45,7 +45,10 @@ RESIDENCY = "residency"
 """The event type for data residency: refused nodes, buckets and bridges, and what bridges read."""
 CHANGES: Final = AUDITED_CHANGES
 EVENT_TYPES: Final = (AUTHENTICATION, AUTHORIZATION, SESSION, LIFECYCLE, DATA_RULE, RESIDENCY, *CHANGES)
-"""What `audit.events` can name. The trail's own events (`audit`) cannot be turned off."""
+"""The audit event types that the setting `audit.events` can name.
+
+The audit trail's events about itself (`audit`) cannot be turned off.
+"""
 AUDIT = "audit"
 USAGE = "usage"
 """The event type for a namespace's usage. Billing depends on it, so it cannot be turned off."""
@@ -94,8 +97,9 @@ class AuditEvent:
     part of the audit line.
     """
     coarse: bool = False
-    """Whether `FloodGuard` made this event to summarize many others. It must not summarize such an event
-    again.
+    """Whether this event summarizes many others, because their user was flooding the audit trail.
+
+    `FloodGuard` must not summarize it again.
     """
 
 
@@ -234,7 +238,7 @@ def subject_details(subject: Asking) -> dict[str, Fact]:
 
 
 def timestamp(at_ms: int) -> str:
-    """RFC 3339 in UTC with milliseconds."""
+    """Formats a time for an audit line: RFC 3339 in UTC, with milliseconds."""
     moment = datetime.fromtimestamp(at_ms // 1000, UTC)
     return f"{moment:%Y-%m-%dT%H:%M:%S}.{at_ms % 1000:03d}Z"
 

@@ -100,7 +100,10 @@ _ACTIVITIES: Final[Mapping[int, Mapping[str, tuple[int, str]]]] = {
         "delete": (4, "Delete"),
     },
 }
-"""OCSF's activities with their names; the rest is 99 (Other), with our word as its name."""
+"""The OCSF activities that audit actions map to, with their names.
+
+Any other action becomes activity 99 (Other), named by the action itself.
+"""
 _OTHER: Final = 99
 _PROTOCOLS: Final = {"OAUTHBEARER": (6, "OAUTH 2.0"), "BASIC": (11, "Basic Authentication")}
 _NOBODY: Final = {"name": "unknown", "type_id": 0}
@@ -116,7 +119,9 @@ _UNMAPPED: Final = (
     "details",
     "listener",
 )
-"""These fields are kept unchanged, even if a class also maps a part of them."""
+"""The fields of an audit event that the OCSF export keeps unchanged, even if an OCSF class also maps a part
+of them.
+"""
 
 
 def to_ocsf(event: Event) -> dict[str, Any]:
@@ -161,7 +166,7 @@ def to_ocsf(event: Event) -> dict[str, Any]:
 
 
 def _members(event: Event) -> list[str]:
-    """The principals that gain or lose a role."""
+    """Returns the principals that gain or lose a role in an audit event."""
     details = _details(event)
     members = details.get("given_to") or details.get("taken_from") or []
     return [members] if isinstance(members, str) else list(members)

@@ -43,7 +43,8 @@ REMOVED_AT_ONCE_MAX: Final = 1000
 """The most files that one rotation removes. Later rotations remove the rest."""
 
 SPARE_BYTES: Final = 4 << 20
-"""The free space that compressing a file must leave, even if the file does not shrink."""
+"""The free disk space that must remain while an audit file is compressed, even if the file does not shrink.
+"""
 
 AGE_RULE: Final = "audit.retention.max_age_days"
 FILES_RULE: Final = "audit.retention.max_files"
@@ -65,7 +66,7 @@ class FileRules(Struct, frozen=True):
 
 
 class StoredFile(NamedTuple):
-    """A file of the trail: its size on the disk, and the time of its first line."""
+    """An audit file's size on the disk, and the time of its first line."""
 
     size: int
     began_ms: int
@@ -73,7 +74,10 @@ class StoredFile(NamedTuple):
 
 
 class FileSink:
-    """Implements `AuditSink`. All its methods run on one thread. Any thread may replace `rules`."""
+    """The audit sink that writes to local files.
+
+    All its methods run on one thread, but any thread may replace `rules`.
+    """
 
     def __init__(self, files: Files, path: str, clock: Clock, rules: FileRules) -> None:
         self._files = files
@@ -92,7 +96,9 @@ class FileSink:
         self._first_sequence: int | None = None
         self._began_ms = 0
         self._doomed: list[str] = []
-        """The paths of the files that go once the record of their removal is written."""
+        """The paths of the audit files that are deleted once the audit line that announces their removal is
+        written.
+        """
         self._firsts: dict[str, Numbered | None] = {}
         self._compression: Compression | None = None
 
@@ -276,7 +282,10 @@ class FileSink:
         return self._plan_removals()
 
     def _plan_removals(self, *, by_size: bool = False) -> Sequence[AuditEvent]:
-        """The event that announces which files will be removed once it is on stable storage."""
+        """Returns the audit event that announces the removal of old audit files.
+
+        They are deleted once that event is on stable storage.
+        """
         if self._doomed:
             return ()  # The event that records their removal is not written yet.
         paths = closed_files(self._files, self._path)
@@ -305,7 +314,7 @@ class FileSink:
         return (AuditEvent(AUDIT, RETENTION, f"file:{self._name}", details=details, signed=True),)
 
     def _beyond_size(self, paths: Sequence[str]) -> int:
-        """How many of the oldest files exceed the bound on the trail's size."""
+        """Returns how many of the oldest audit files must be removed to meet the audit trail's size limit."""
         if self.rules.keep_bytes_max is None:
             return 0
         # Room stays for the current file, and for the one before it while that is being compressed.
@@ -358,9 +367,10 @@ class FileSink:
     # -- tidying, between writes -----------------------------------------------------------------------------
 
     def compress_step(self) -> bool:
-        """Compress one block of a plain closed file. Returns False if none is left. Raises OSError.
+        """Compresses one block of a rotated audit file, and returns False if nothing is left to compress.
 
-        A step is short, so that a change, which waits for this thread, does not wait for a whole file.
+        A step is short, so that an administrative change, which waits for this thread, does not wait for a
+        whole file. Raises OSError.
         """
         try:
             self._compression = self._compression or self._next_compression()
@@ -391,10 +401,10 @@ class FileSink:
             self._files.remove(temporary_file(self._path))
 
     def apply_retention(self) -> Sequence[AuditEvent]:
-        """Returns the event that removes files, if any must go. Raises OSError.
+        """Returns the audit event that announces the removal of old files, if any must be removed.
 
-        Only this applies the bound on the size. Call it once `compress_step` has nothing left to do, lest
-        files go that would fit when compressed.
+        Only this method applies the size limit. Call it once `compress_step` has nothing left to do, or files
+        that would fit when compressed are removed. Raises OSError.
         """
         return self._plan_removals(by_size=True)
 

@@ -226,10 +226,13 @@ class FloodGuard:
         """Called for each event that is counted instead of written."""
         self._budget: TrailBudget | None = None
         self._charged = 0
-        """The bytes charged since the trail was last measured."""
+        """The bytes of audit lines that were charged to users since the audit trail's size was last measured.
+        """
         self._groups: dict[tuple[str, _Sort], _Group] = {}
         self._intended: dict[tuple[str, str], int] = {}
-        """The bytes of the intents that have no result yet, by request and resource."""
+        """The bytes of the audit lines that announced a change whose result is not recorded yet, by request
+        and resource.
+        """
         self._repaid_hour = now_ms() // HOUR_MS
 
     def holdings(self) -> list[HeldShare]:
@@ -263,7 +266,11 @@ class FloodGuard:
         self._charged = 0
 
     def admit(self, event: AuditEvent) -> AuditEvent | None:
-        """The event to write now, which may be a coarser one, or None if it has only been counted."""
+        """Decides how an audit event is recorded.
+
+        Returns the event to write now, which may be a less detailed one, or None if the event was only
+        counted.
+        """
         if self._budget is None or event.coarse or event.event_type in _OWN_TYPES:
             return event
         if not (event.principal or event.client_ip):
@@ -492,7 +499,9 @@ def _user_of(event: AuditEvent) -> str:
 
 
 def _chosen_bytes(event: AuditEvent) -> int:
-    """The bytes of the texts that a client may have chosen, perhaps so that they do not compress."""
+    """Returns the bytes of an audit event's texts that a client may have chosen, and so may have made
+    incompressible.
+    """
     if event.event_type in CHANGES:
         facts = list(event.details.values())
     else:

@@ -49,7 +49,10 @@ def find_tokens(path: str, cursor: str) -> dict[str, Any]:
 
 
 def read_trail(path: str, since: str, cursor: str, root_only: bool) -> dict[str, Any]:
-    """The lines from `cursor` on, or from the file that holds the time `since`. `next` is None at the end."""
+    """Returns the audit lines from `cursor` on, or from the file that holds the time `since`.
+
+    The result's `next` is None at the end.
+    """
     files = OsFiles()
     while True:
         paths = chain_files(files, path)
@@ -87,7 +90,9 @@ def _first_file(files: Files, paths: list[str], since: str) -> int:
 
 
 def _without_tenants(lines: list[bytes]) -> Iterator[bytes]:
-    """Replaces each unbroken run of tenants' lines by one that says how it continues the chain."""
+    """Replaces each unbroken run of tenants' audit lines by one placeholder line, which says how the hash
+    chain continues after the run.
+    """
     of_root, run = EventFilter(root_only=True), dict[str, Any]()
     for line in lines:
         event = parse(line) or {}

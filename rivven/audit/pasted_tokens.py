@@ -1,4 +1,7 @@
-"""Finds the tokens in lines that were written before the trail hid them. Pure."""
+"""Finds access tokens in old audit lines, which were written before the audit trail began to hide tokens.
+
+Pure.
+"""
 
 from __future__ import annotations
 

@@ -12,7 +12,7 @@ from rivven.audit.events import Asking
 
 
 class AuditedRequest(Protocol):
-    """A request, whose id is built only when it is needed."""
+    """A request as the audit trail sees it. Its id is built only when an audit event needs it."""
 
     @property
     def request_id(self) -> str: ...

@@ -35,7 +35,10 @@ _PEM: Final = re.compile(rb"-----BEGIN PUBLIC KEY-----[^-]{1,400}-----END PUBLIC
 
 @dataclass(frozen=True, slots=True)
 class Signer:
-    """`sign` gives Ed25519 signatures; `key_id` names the key in checkpoints."""
+    """The key that signs the audit trail.
+
+    `sign` makes Ed25519 signatures, and `key_id` names the key in signed lines.
+    """
 
     key_id: str
     sign: Sign = field(repr=False)
@@ -78,7 +81,11 @@ def public_keys(content: bytes) -> list[bytes]:
 
 
 def publish(files: Files, directory: str, signer: Signer) -> None:
-    """Make the signer's public key the last one beside the log. Raises SinkFailed and OSError; blocks."""
+    """Appends the signer's public key to the file of public keys beside the audit log, unless it is the last
+    one there already.
+
+    It blocks. Raises SinkFailed and OSError.
+    """
     if not files.exists(directory):
         files.make_directory(directory)
     path = f"{directory}/{PUBLIC_NAME}"

@@ -30,7 +30,9 @@ T = TypeVar("T")
 
 BATCH_LINES_MAX: Final = 500
 BATCH_BYTES_MAX: Final = 1 << 20
-"""The limits of one batch: large enough to share an fsync, small enough to take milliseconds."""
+"""The limits of one batch of audit lines for a sink: large enough to share an fsync, and small enough to take
+milliseconds.
+"""
 
 RETRY_SECONDS: Final = 1.0
 """Pause between attempts at a failed sink. After a repair, lines flow again within this time."""
@@ -46,15 +48,21 @@ class AuditUnavailable(RivvenError):
 
 
 class ShareUsedUp(AuditUnavailable):
-    """The user's changes take too much of the trail. The trail has counted and logged the refusal."""
+    """Raised when a change is refused because its user has used up its share of the audit trail's size.
+
+    The audit trail has already counted and logged the refusal.
+    """
 
 
 class SinkFailed(Exception):
-    """A sink did not accept lines; it may accept them later. One line for the operator, without secrets."""
+    """Raised when an audit sink did not accept lines, but may accept them later.
+
+    The message is one line for the operator, without secrets.
+    """
 
 
 class SinkBroken(SinkFailed):
-    """A sink that must not be tried again before a restart: a failed fsync."""
+    """Raised when an audit sink must not be tried again before a restart, because an fsync has failed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,7 +107,7 @@ class Delivery(Protocol):
 
 
 class ThreadDelivery:
-    """An `AuditSink` on a thread."""
+    """Delivers audit lines to an `AuditSink` on a thread of its own, because the sink may block."""
 
     def __init__(self, name: str, sink: AuditSink, threads: Threads) -> None:
         self._sink = sink
@@ -150,16 +158,20 @@ class ThreadDelivery:
 
 @dataclass(frozen=True, slots=True)
 class QueueLimits:
-    """An optional sink queues at most `lines_max`. Written lines are synced after `sync_seconds`."""
+    """The limits of an audit sink's queue.
+
+    An optional sink queues at most `lines_max` lines. Written lines are synced after `sync_seconds`.
+    """
 
     lines_max: int = 10_000
     sync_seconds: float = 1.0
 
 
 class SinkQueue:
-    """One sink's queue; belongs to the event loop.
+    """The queue of audit lines in front of one sink, used only on the event loop.
 
-    `progressed` is called whenever lines were accepted, `record` with what the sink wants recorded.
+    `progressed` is called whenever the sink has accepted lines, and `record` with the audit events that the
+    sink itself reports.
     """
 
     def __init__(
@@ -171,7 +183,7 @@ class SinkQueue:
         """The reason of the last failed attempt, or empty once an attempt has succeeded."""
         self.failures = 0
         self.missed = 0
-        """Lines this sink never got, since start."""
+        """The number of audit lines that this sink has never received, since the broker's start."""
         self.progressed: Callable[[], None] = lambda: None
         self.record: Callable[[AuditEvent], None] = lambda _event: None
         self._delivery = delivery
@@ -252,7 +264,7 @@ class SinkQueue:
     # -- lines -----------------------------------------------------------------------------------------------
 
     def offer(self, lines: Sequence[Line], *, durable: bool) -> None:
-        """Queue lines; `durable` asks for stable storage at once."""
+        """Queues audit lines for the sink. With `durable`, they are synced to stable storage at once."""
         if self.required:
             self._waiting.extend(lines)
         else:

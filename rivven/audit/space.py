@@ -12,7 +12,7 @@ from rivven.config.audit import TRAIL_BYTES_MIN
 DAY_MS: Final = 86_400_000
 
 WARNING_DAYS: Final = 90
-"""How long before the volume would be full the broker warns."""
+"""How many days before the audit trail would fill its volume the broker begins to warn."""
 
 COMPRESSION_RATIO: Final = 8
 """A cautious estimate of the factor by which compression shrinks audit files. Ordinary lines shrink to a

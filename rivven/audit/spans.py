@@ -39,7 +39,7 @@ _USUAL_LINE_BYTES: Final = 2048
 
 
 class LineSpan(NamedTuple):
-    """Positions in a file's plain content. `start` is the beginning of a line."""
+    """A range of positions in an audit file's uncompressed content. `start` is the beginning of a line."""
 
     start: int
     end: int
@@ -51,7 +51,10 @@ class _Probe(NamedTuple):
 
 
 def spans_since(file: Readable, since: str) -> list[LineSpan]:
-    """The parts that may hold lines with a timestamp from `since` on, in order. Raises OSError."""
+    """Returns the ranges of an audit file that may hold lines with a timestamp from `since` on, in order.
+
+    Raises OSError.
+    """
     if not since:
         return [LineSpan(0, file.size())]
     if not isinstance(file, CompressedFile):
@@ -114,7 +117,10 @@ def _dated(position: int, line: bytes) -> _Probe | None:
 
 
 def seconds_of(timestamp: str) -> float | None:
-    """A timestamp, or the beginning of a year or month such as `2026-01`. None if it is invalid."""
+    """Converts a timestamp, or a year or month such as `2026-01`, to the time in seconds at which it begins.
+
+    Returns None for an invalid text.
+    """
     whole = timestamp + "0000-01-01"[len(timestamp) :]
     try:
         return datetime.fromisoformat(whole).replace(tzinfo=UTC).timestamp()
@@ -133,7 +139,11 @@ def _joined(spans: list[LineSpan]) -> list[LineSpan]:
 
 
 def lines_of(file: Readable, span: LineSpan | None = None) -> Iterator[tuple[bytes, bool]]:
-    """(line without newline, whether it had one) for every line of a file or a span. Raises OSError."""
+    """Yields each line of an audit file, or of a range of it, as (line without its newline, whether it had
+    one).
+
+    Raises OSError.
+    """
     position, end = span or LineSpan(0, file.size())
     rest = b""
     while position < end and (chunk := file.read(min(BLOCK_BYTES, end - position), position)):

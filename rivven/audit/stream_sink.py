@@ -21,7 +21,10 @@ DELIVERY_SECONDS_MAX: Final = 10.0
 
 
 class StreamSink:
-    """Implements `AuditSink`. `settings` are librdkafka's and may hold a password."""
+    """The audit sink that produces to a topic of another Kafka cluster.
+
+    `settings` are librdkafka's, and may hold a password.
+    """
 
     def __init__(self, topic: str, settings: Mapping[str, str]) -> None:
         self._topic = topic

@@ -49,8 +49,11 @@ class SyslogServer(Struct, frozen=True):
 
 
 class SyslogSink:
-    """Implements `AuditSink`. Every message includes `hostname` and `process_id`. `tls_context` builds a
-    connection's context from the CA file, which is read again each time."""
+    """The audit sink that sends to a syslog server.
+
+    Every message includes `hostname` and `process_id`. `tls_context` builds a connection's context from the
+    CA file, which is read again each time.
+    """
 
     def __init__(
         self,
@@ -93,7 +96,10 @@ class SyslogSink:
             sock.close()
 
     def _closed_by_peer(self) -> bool:
-        """A server never sends data, so a readable socket means it has closed. Later writes would be lost."""
+        """Whether the syslog server has closed the connection, so that later writes would be lost.
+
+        A server never sends data, so a readable socket means that it has closed.
+        """
         sock = self._socket
         if self._server.transport == "udp" or sock is None:
             return False
@@ -129,7 +135,9 @@ class SyslogSink:
         return f"syslog {self._server.transport} {self._server.host}:{self._server.port}"
 
     def _messages(self, data: bytes) -> list[bytes]:
-        """RFC 5424 section 6: version 1, the event's own time, its type as message id, no structured data."""
+        """Formats an audit line as syslog messages (RFC 5424 section 6): version 1, the event's own time, its
+        type as the message id, and no structured data.
+        """
         fields = json.loads(data)
         severity = _WARNING if fields.get("result") in (DENIED, FAILURE) else _NOTICE
         priority = FACILITIES.index(self._server.facility) * 8 + severity
@@ -173,5 +181,7 @@ def _parts(fields: Mapping[str, object], data: bytes, room: int) -> list[bytes]:
 
 
 def _token(text: str, length: int) -> str:
-    """A field of the header: printable ASCII without spaces, ``-`` when nothing is left."""
+    """Formats a field of the syslog header as printable ASCII without spaces, or as ``-`` if
+    nothing is left.
+    """
     return "".join(character for character in text if "!" <= character <= "~")[:length] or "-"

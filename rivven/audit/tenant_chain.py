@@ -1,4 +1,4 @@
-"""One node's chain in one tenant's trail: the events that wait, and the lines that they become. Pure.
+"""Builds the hash chain of the audit lines that one node writes to one tenant's audit trail. Pure.
 
 Every batch ends with a signed line, so an idle tenant needs no timer. The chain has no file: after a start it
 continues from its last line in the tenant's topic.
@@ -23,7 +23,10 @@ BATCH_BYTES_MAX: Final = 256 << 10
 """The limits of a batch of lines, so that it fits one record batch, which is stored atomically."""
 
 UNSIGNED_MS_MAX: Final = 60_000
-"""Lines this much later than their batch's start, as after an outage, are signed, as `verify` demands."""
+"""An audit line is signed if it is this much later than the first line of its batch, as after an outage.
+
+Verification demands a signature after such a time.
+"""
 
 STOP: Final = AuditEvent(LIFECYCLE, "stop", "broker")
 """The event for a clean shutdown. Without it, the next start records a possible loss."""
@@ -37,16 +40,21 @@ class TenantChain:
         self._key_id = ""
         self._notes: list[AuditEvent] = []
         self.waiting: deque[tuple[AuditEvent, int]] = deque()
-        """The events that wait to be chained, each with its time in milliseconds."""
+        """The audit events that wait to be added to the hash chain, each with its time in milliseconds."""
         self.lost = 0
-        """The number of events dropped for lack of room that no gap line reports yet."""
+        """The number of audit events that were dropped for lack of room, and whose loss is not yet recorded
+        in the audit trail.
+        """
 
     @property
     def resumed(self) -> bool:
         return self._chain is not None
 
     def resume(self, last: bytes) -> None:
-        """Continue after this node's last line in the topic, which is empty if there is none."""
+        """Continues the hash chain after this node's last line in the tenant's audit topic.
+
+        That line is empty if the topic has none.
+        """
         line = numbered(last)
         self._chain = Chain(Head() if line is None else Head(line.sequence + 1, line_hash(last)))
         event = parse(last)
@@ -69,7 +77,10 @@ class TenantChain:
             self._notes.append(AuditEvent(AUDIT, RETENTION, details=details))
 
     def next_lines(self, signer: Signer, now_ms: int) -> list[bytes]:
-        """Chain the next batch. The caller must store it before it asks for another."""
+        """Turns the next batch of waiting audit events into lines of the hash chain.
+
+        The caller must store the batch before it asks for another.
+        """
         notes, self._notes = self._notes, []
         if signer.key_id != self._key_id:
             self._key_id = signer.key_id

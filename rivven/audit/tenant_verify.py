@@ -1,4 +1,6 @@
-"""Checks a tenant's trail as its topic has it: one chain for each node, with their lines interleaved."""
+"""Verifies a tenant's audit trail as read from its topic, which has one hash chain for each node, with their
+lines interleaved.
+"""
 
 from __future__ import annotations
 

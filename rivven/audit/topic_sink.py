@@ -54,7 +54,9 @@ class TopicDelivery:
         self.send_with(partial(self._append, store))
 
     def send_with(self, send: Send) -> None:
-        """Start writing to a partition that another node may lead."""
+        """Starts sending audit lines to the audit topic in a cluster, where another node may lead its
+        partition.
+        """
         self._send = send
         held, self._held = self._held, None
         if held is not None:
@@ -96,7 +98,11 @@ class TopicDelivery:
         self._send = None
 
     def _missed(self, first: int) -> tuple[AuditEvent, ...]:
-        """Report once, with the first lines, that the topic missed earlier lines because of a crash."""
+        """Returns an audit event about the lines that the audit topic missed because of a crash, if it missed
+        any.
+
+        Only the first write after a start can report one.
+        """
         last, self._last_there = self._last_there, None
         if last is None or first <= last + 1:
             return ()

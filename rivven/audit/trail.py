@@ -48,21 +48,30 @@ PERIOD_SECONDS: Final = 60.0
 """The period over which authorization decisions are counted. Steady use is counted by the hour."""
 
 CHECKPOINT_LINES: Final = 1000
-"""Lines after which a signature is due even within a minute."""
+"""The number of audit lines after which a signature is written, even if the minute is not over."""
 
 INTENT_SECONDS_MAX: Final = 10.0
-"""A change waits this long for the required sinks; clients give an administrative request 30 s or more."""
+"""How long an administrative change waits for the required audit sinks to store its event.
+
+Clients give such a request 30 s or more.
+"""
 
 SCARCE_EVENTS_MAX: Final = 500
-"""Events recorded while the disk is full (300 KB). The rest of the reserve is for changes that free space.
-Later events are only counted, unless the policy is to block requests."""
+"""How many audit events (about 300 KB) are still recorded while the disk is full.
+
+The rest of the disk reserve is for changes that free space. Later events are only counted, unless the policy
+is to block requests.
+"""
 
 GROWING: Final = frozenset({"topic_create", "topic_alter"})
 """The event types of changes that are refused while the disk is full."""
 
 BEYOND_LIMIT: Final = 2
-"""With the `block` policy, running requests still add to a full backlog. Beyond this multiple of the limit,
-their events are only counted."""
+"""The multiple of the audit backlog's limit beyond which events are only counted, even with the policy
+`block`.
+
+That policy stops new requests, but running ones still add events.
+"""
 
 TRAIL_SECONDS_TO_CLOSE: Final = 5.0
 """How long a shutdown waits for queued lines. A sink that does not answer must not hold up the broker."""
@@ -73,7 +82,10 @@ the stored name of its topic as its key.
 """
 
 LINES_AT_ONCE: Final = 50
-"""Lines chained before yielding to the event loop. A line takes about 30 µs."""
+"""How many audit lines are added to the hash chain before yielding to the event loop.
+
+A line takes about 30 µs.
+"""
 
 
 class TrailSettings(Struct, frozen=True):
@@ -88,7 +100,9 @@ class TrailSettings(Struct, frozen=True):
 
 
 class OwnTrails(Protocol):
-    """The trails of tenants, which get their events whatever the operator's trail records."""
+    """The interface to the tenants' own audit trails, which get their events whatever the operator's audit
+    trail is configured to record.
+    """
 
     def event(self, event: AuditEvent) -> None: ...
     def decided(self, subject: Asking, action: Asked, decision: Decided) -> None: ...
@@ -132,7 +146,7 @@ class AuditTrail:
         self.queues = tuple(queues)
         self.lines = 0
         self.dropped = 0
-        """Events counted instead of recorded, since start."""
+        """The number of audit events since the start that were dropped, and only counted."""
         self.coarse = 0
         """The number of events since the start that were only counted because their user flooded this audit
         trail or a tenant's.
@@ -163,7 +177,7 @@ class AuditTrail:
         """
         self._hour = clock.now_ms() // HOUR_MS
         self._complete_ms = clock.now_ms()
-        """When all counts were last recorded."""
+        """When the counts of authorisation decisions were last all written to the audit trail."""
         self._wants_decisions = "authorization" in settings.types
         self._chain: Chain | None = None
         self._settled = Head()
@@ -179,7 +193,9 @@ class AuditTrail:
         self._passed = 0
         """The number of pending events that have been chained since the start."""
         self._counted: deque[Iterator[AuditEvent]] = deque()
-        """The counts of periods that ended, made into events when there is room for them."""
+        """The counts of authorisation decisions from ended periods, which become audit events when the queues
+        have room.
+        """
         self._scheduled = False
         self._gap: Counter[str] = Counter()
         self._room_waiters: dict[Callable[[], None], None] = {}
@@ -251,13 +267,18 @@ class AuditTrail:
     # -- data plane ------------------------------------------------------------------------------------------
 
     def event(self, event: AuditEvent) -> None:
-        """Queue an event; never waits. Beyond the backlog it is counted and a gap record will say so."""
+        """Queues an audit event without waiting.
+
+        If the backlog is full, the event is dropped and counted, and a later audit line reports the loss.
+        """
         if event.tenant and self.tenants is not None:
             self.tenants.event(event)
         self.record(event)
 
     def record(self, event: AuditEvent) -> None:
-        """Like `event`, but only for the operator's trail."""
+        """Queues an audit event like `event`, but only for the operator's audit trail, and not for a
+        tenant's.
+        """
         if event.event_type not in self._types:
             return
         if (admitted := self.guard.admit(event)) is None:
@@ -276,7 +297,10 @@ class AuditTrail:
         return room(self._shares.held(who) if who else 0, backlog, bound) > 0
 
     def _trimmed_backlog(self) -> int:
-        """The backlog, after forgetting who caused the events that have left it. They leave in order."""
+        """Returns the number of events in the audit backlog.
+
+        Events that have left the backlog, which they do in order, stop counting against their users' shares.
+        """
         backlog = self.backlog
         while len(self._causers) > backlog:
             self._shares.add(self._causers.popleft(), -1)
@@ -299,9 +323,10 @@ class AuditTrail:
         self.dropped += 1
 
     def decided(self, subject: Asking, action: Asked, decision: Decided, realm: str = "") -> None:
-        """Count an authorisation decision; denials and first uses become events at once.
+        """Counts an authorisation decision.
 
-        `realm` is given if the rules of the subject's own realm did not decide.
+        Denials and first uses of a permission become audit events at once. `realm` names the tenant or
+        namespace whose rules decided, if it is not the subject's own.
         """
         if not decision.allowed:
             self.denied(subject, action, decision, realm)
@@ -318,7 +343,7 @@ class AuditTrail:
 
     @property
     def backlog(self) -> int:
-        """Events that a required sink has not accepted yet."""
+        """The number of audit events that a required sink has not accepted yet."""
         return len(self._pending) + max((len(queue) for queue in self._required), default=0)
 
     @property
@@ -346,9 +371,10 @@ class AuditTrail:
     # -- administration --------------------------------------------------------------------------------------
 
     async def intent(self, *events: AuditEvent) -> None:
-        """Return once the events are on stable storage in every required sink; raises AuditUnavailable.
+        """Records the audit events that announce a change, and waits until every required sink has stored
+        them durably.
 
-        What they announce must happen after this returns, and not at all when it raises.
+        Raises AuditUnavailable. The change must be made only after this returns, and not at all if it raises.
         """
         if self.scarce() and any(event.event_type in GROWING for event in events):
             raise AuditUnavailable("the broker's disk is full", ErrorCode.KAFKA_STORAGE_ERROR)
@@ -476,7 +502,10 @@ class AuditTrail:
         self._drain()
 
     async def _chain_pending(self) -> int:
-        """Chain what is pending now and ask for it on stable storage; returns the number of its last line."""
+        """Adds the pending audit events to the hash chain, and asks the sinks to store them durably.
+
+        Returns the sequence number of the last line.
+        """
         below = self._passed + len(self._pending)
         while self._passed + LINES_AT_ONCE < below:
             self._drain()
@@ -485,7 +514,9 @@ class AuditTrail:
         return self.head.next_sequence - 1
 
     async def _chain_all(self) -> None:
-        """Like `_chain_pending`, but includes all counts, even if the queues are full."""
+        """Adds the pending audit events to the hash chain like `_chain_pending`, together with all counts of
+        decisions, even if the queues are full.
+        """
         while self._pending or self._counted:
             self._pending.extend((event, self._clock.now_ms()) for event in self._next_counts())
             self._drain()
@@ -588,7 +619,9 @@ class AuditTrail:
 
 
 def _causer(event: AuditEvent) -> str:
-    """Returns whose backlog share an event uses: its tenant's, its principal's, or else its address's."""
+    """Returns whose share of the audit backlog an event uses: its tenant's, its principal's, or else its
+    client address's.
+    """
     if event.tenant and "operator" not in event.details:
         return f"tenant:{event.tenant}"
     return event.principal or event.client_ip

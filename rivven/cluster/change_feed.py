@@ -17,8 +17,8 @@ from rivven.cluster.metadata.topics import TopicCreated, TopicDeleted, TopicEven
 from rivven.core.tasks import wait_for_event
 
 KEPT_ITEMS_MAX = 10_000
-"""The feed's size limit, in events plus the partition states, ACLs and members in them. The newest change is
-kept whatever its size.
+"""The size limit of the feed of metadata changes, counted in events plus the partition states, ACLs and
+members in them. The newest change is kept whatever its size.
 
 Pool (Metadata): metadata changes kept for Admin API watches. Refusal: 410. Share: every watch reads the same
 items. Kept in: cluster.change_feed.

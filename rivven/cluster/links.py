@@ -192,8 +192,9 @@ class Membership(Protocol):
 
     node_id: int
     epoch: int
-    """The node epoch of this node's newest registration, set once the metadata image has that registration.
-    It is 0 before the first.
+    """The node epoch (Kafka's broker epoch) of this node's newest registration.
+
+    It is set once the local metadata has that registration, and is 0 before the first.
     """
     on_registered: list[Callable[[], None]]
     isolated: bool

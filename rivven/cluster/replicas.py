@@ -152,7 +152,9 @@ class Replicas:
         self.on_role: list[Callable[[Partition], None]] = []
         """Called in a cluster after a partition began or ceased to lead, or leads in another epoch."""
         self.review: Callable[[Partition], None] | None = None
-        """Gives a replica the role that it has in the newest image, or ends the role of a removed replica."""
+        """A callback that makes a replica a leader or a follower, as the newest metadata says, or ends the
+        role of a removed replica.
+        """
         self.before_deletion: Callable[[UUID], Awaitable[None]] | None = None
         """Called with the id of a deleted topic, before its files and keys are removed."""
         self.has_bucket = self.backs_up = False
@@ -162,7 +164,7 @@ class Replicas:
         data there is deleted.
         """
         self.with_remote: dict[Partition, None] = {}
-        """The partitions whose `remote` is set."""
+        """The partitions that use remote storage, which are those whose `remote` is set."""
         self._kind = Partition
         if node_id is not None:
             from rivven.cluster.replication.replica import Replica  # only a cluster needs it
@@ -177,8 +179,10 @@ class Replicas:
         return None if hosted is None else hosted.by_index.get(index)
 
     async def wait_to_open(self, topic: str, index: int) -> None:
-        """Waits until it is this partition's turn to have its log opened (`log/first_use`). It seldom has to
-        wait.
+        """Waits until a partition's log may be opened, because logs are opened in turn at their first use
+        (`log/first_use`).
+
+        It seldom has to wait.
         """
         if (partition := self.partition(topic, index)) is not None:
             await partition.log.wait_to_open()
@@ -269,7 +273,11 @@ class Replicas:
                 self._name(hosted, topic.name)
 
     def _name(self, hosted: _HostedTopic, name: str) -> None:
-        """Renames a hosted topic. Another topic with that name moves to its `kept_name` until its update."""
+        """Renames a topic that has partitions on this node.
+
+        If another topic still has that name here, it gets its name for the time after a deletion
+        (`kept_name`) until it is updated too.
+        """
         if (other := self._topics.get(name, hosted)) is not hosted:
             self._name(other, kept_name(name, other.topic_id))
         if self._topics.get(hosted.name) is hosted:
@@ -350,14 +358,19 @@ class Replicas:
         return known is not None and (known.topic_id, known.version) == (topic.topic_id, topic.version)
 
     def _hosts_as_it_is(self, topic: TopicView) -> bool:
-        """Whether the topic's configs and local partitions are unchanged, so no keys or I/O are needed."""
+        """Whether a topic's configs and local partitions already match its metadata, so that applying it
+        needs no keys and no I/O.
+        """
         known = self._topics.get(topic.name)
         if known is None or (known.topic_id, known.configs) != (topic.topic_id, topic.configs):
             return False
         return known.by_index.keys() == set(self._wanted(topic))
 
     async def _host_newest(self, prepared: TopicView) -> bool:
-        """Hosts the topic's newest version. Returns False if that may need keys that are not loaded yet."""
+        """Makes a topic's local partitions match its newest metadata.
+
+        Returns False if that may need encryption keys that are not loaded yet.
+        """
         topic = self._newest(prepared)
         if topic is None:
             return True
@@ -379,7 +392,7 @@ class Replicas:
             await self._keys.prepare(wanted)
 
     async def reconfigure_all(self, defaults: Mapping[str, str], image: ImageView) -> None:
-        """Broker-wide topic defaults changed: every log takes its new configuration."""
+        """Applies the current configuration to every log, after the broker's topic defaults have changed."""
         self._defaults = defaults
         async for hosted in pausing(list(self._topics.values())):
             if hosted.topic_id in image.topics_by_id:

@@ -16,13 +16,13 @@ SCARCE_SECONDS = 2.0
 """The interval of retention passes while the disk is full, in case an operator has shortened retention."""
 
 WORK_PER_PAUSE = 4_000
-"""A pass leaves the loop to others after it has looked at this many producers and segments."""
+"""How many producers and segments a retention pass examines before it yields the event loop."""
 
 WORK_OF_A_PARTITION = 60
 
 
 async def run_retention(replicas: Replicas, directory: LogDirectory, clock: Clock, seconds: float) -> None:
-    """Make a pass every `seconds`, until cancelled."""
+    """Applies retention to all partitions every `seconds`, until cancelled."""
     while True:
         end = clock.monotonic() + seconds
         while (left := end - clock.monotonic()) > 0:

@@ -26,7 +26,10 @@ EVENT_NAMES = (
     "residency",
     *AUDITED_CHANGES,
 )
-"""Everything `audit.events` can name; the same words as in the events (a test compares them)."""
+"""The event types that the setting `audit.events` can name.
+
+A test checks that they equal those of the audit events.
+"""
 
 FACILITIES = (
     *("kern", "user", "mail", "daemon", "auth", "syslog", "lpr", "news", "uucp", "cron", "authpriv"),

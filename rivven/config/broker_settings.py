@@ -35,7 +35,9 @@ DYNAMIC_SINCE_DEAD_LETTERS = frozenset(
         "producer.id.expiration.ms",
     }
 )
-"""The settings whose dynamic values a node below `DEAD_LETTERS_LEVEL` would ignore, or fail to parse."""
+"""The broker settings whose dynamic values a node below the cluster level `DEAD_LETTERS_LEVEL` would ignore,
+or fail to parse.
+"""
 
 
 def _fixed(
@@ -48,7 +50,9 @@ def _fixed(
     maximum: float | None = None,
     file_key: str | None = None,
 ) -> Setting:
-    """A setting that needs a restart to change, unless `DYNAMIC_SINCE_DEAD_LETTERS` lists it."""
+    """Defines a broker setting that needs a restart to change, unless `DYNAMIC_SINCE_DEAD_LETTERS`
+    lists it.
+    """
     return Setting(
         name=name,
         type=kind,
@@ -62,7 +66,9 @@ def _fixed(
 
 
 def _sessions(kind: str, whose: str) -> list[Setting]:
-    """Returns the session, heartbeat and assignment settings of one type of broker-assigned group."""
+    """Defines the session timeout, heartbeat and assignment settings for one type of group whose partitions
+    the broker assigns.
+    """
     times = (
         (
             "session.timeout.ms",

@@ -58,7 +58,10 @@ def _concerns_configuration(parts: list[str]) -> bool:
 
 
 def _insert(data: dict[str, Any], parts: list[str], text: str) -> str:
-    """Set one key; returns its path. Lists may be extended by one entry at a time."""
+    """Sets one configuration key from an environment variable, and returns the key's path.
+
+    A list may be extended by one entry at a time.
+    """
     location: list[int | str] = []
     place: Any = data
     if parts[0] == "broker" and len(parts) == 2:

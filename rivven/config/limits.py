@@ -10,7 +10,7 @@ from rivven.config.values import Seconds, Strict
 
 
 def _kafka_default(name: str) -> int:
-    """The default of a whole-number Kafka setting, so that it is written once."""
+    """Returns the default of a Kafka setting that is a whole number, so that it need not be repeated here."""
     value = BROKER_SETTINGS[name].default
     assert isinstance(value, int)
     return value

@@ -258,7 +258,11 @@ class Config(Strict):
 
     @property
     def other_name_sources(self) -> dict[str, str]:
-        """The name prefixes of external identity sources other than issuers, keyed by their labels."""
+        """Returns the prefix of user names from client certificates, by the key `auth.mtls_mapping`, if
+        certificates give identities.
+
+        It must not collide with the prefixes of OIDC issuers.
+        """
         if self.admin_asks_for_certificates or any(map(self.names_by_certificate, self.listeners)):
             return {"auth.mtls_mapping": self.auth.mtls_mapping.prefix}
         return {}

@@ -44,7 +44,7 @@ class OidcIssuerConfig(Strict):
     """One identity provider."""
 
     prefix_in_claim: ClassVar[bool] = False
-    """Whether the provider's names of users begin with `prefix` already."""
+    """Whether the user names in this identity provider's tokens already begin with `prefix`."""
 
     issuer: Text = Field(description="The exact value of the claim iss.")
     discovery_url: Text | None = Field(

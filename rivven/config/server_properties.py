@@ -134,7 +134,10 @@ _INSTEAD = {
 """Maps each piece of advice to the names it applies to. The first match is used."""
 
 _SLIP = 0.95
-"""The similarity to a Rivven setting from which a name counts as a typo, and gets no advice."""
+"""How similar an unknown setting's name must be to one of Rivven's to count as a typo.
+
+A typo gets no advice on replacing a Kafka setting.
+"""
 
 
 def instead_of(name: str) -> str:

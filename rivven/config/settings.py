@@ -158,5 +158,5 @@ class Setting:
 
 
 def table(*settings: Setting) -> dict[str, Setting]:
-    """The settings by name, in the order given."""
+    """Builds a table of settings by name, in the order given."""
     return {setting.name: setting for setting in settings}

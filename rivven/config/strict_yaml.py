@@ -198,7 +198,7 @@ def _collect_lines(node: yaml.Node | None, path: KeyPath, found: dict[KeyPath, i
 
 @dataclass
 class _Unfolded:
-    """The size of a value with its aliases written out."""
+    """The size and nesting depth that a YAML value has once its aliases are expanded."""
 
     anchor: str | None
     values: int = 1
@@ -206,7 +206,9 @@ class _Unfolded:
 
 
 def _check_shape(text: str, aliases: bool) -> None:
-    """Refuse deep nesting, and aliases that unfold a small file to a huge one, before anything is built."""
+    """Refuses YAML that is nested too deeply, or whose aliases would expand a small file to a huge one,
+    before any value is built.
+    """
     # `begun` is the stack of open lists and mappings, `anchors` has the sizes of finished values, and
     # `aliased` counts the values that aliases stand for. `ended` is the value that an event completes.
     begun, anchors, aliased = list[_Unfolded](), dict[str | None, _Unfolded](), 0

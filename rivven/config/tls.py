@@ -14,7 +14,8 @@ from rivven.config.secrets import SecretReference
 from rivven.config.values import FilePath, Strict
 
 PAIRS_MAX = 4
-"""A listener needs one certificate for each kind of key its clients know: ECDSA and RSA, seldom Ed25519.
+"""The most certificates of one listener. It needs one for each kind of key that its clients support: ECDSA
+and RSA, and seldom Ed25519.
 
 Limit (Configuration): certificates of a listener. Refusal: exit code 3; the error names file and key.
 Setting: server.tls.certificates.

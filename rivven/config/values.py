@@ -34,7 +34,10 @@ class Address(NamedTuple):
 
 
 def parse_address(text: str) -> Address:
-    """``host:port`` or ``[v6]:port``; port 0 asks the system for one. Raises ValueError with the reason."""
+    """Parses ``host:port`` or ``[v6]:port``, where port 0 asks the system for a free one.
+
+    Raises ValueError with the reason.
+    """
     if "://" in text:
         raise ValueError(f"{text!r} is not of the form host:port: leave out the scheme and the //")
     host, colon, port = text.rpartition(":")
@@ -96,7 +99,9 @@ _OTHER_WORDS = {"warn": "warning", "tlsv1.2": "1.2", "tlsv1.3": "1.3"}
 
 @functools.cache
 def _words_of(section: type[BaseModel]) -> dict[str, dict[str, str]]:
-    """The allowed words in lower case, by the key of each field that has fixed choices."""
+    """Returns the allowed values in lower case, for each field of a configuration section that has fixed
+    choices.
+    """
     found = {}
     for name, info in section.model_fields.items():
         words = _literals_in(info.annotation)

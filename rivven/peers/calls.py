@@ -19,13 +19,15 @@ Limit (Between nodes): calls in progress on a connection. Refusal: `BROKER_NOT_A
 """
 
 UNSENT_BYTES_MAX: Final = 64 << 20
-"""A connection with more than this to send takes no new calls.
+"""The most unsent bytes of a peer connection. Beyond that it accepts no new calls.
 
 Limit (Between nodes): unsent data on a peer connection, in bytes. Refusal: `BROKER_NOT_AVAILABLE` (8).
 """
 
 RETIRE_SECONDS: Final = 10.0
-"""The time for the last calls of a connection whose secret is no longer accepted."""
+"""How long the running calls of a peer connection may take to finish, once the cluster secret of its login is
+no longer accepted.
+"""
 
 CAST: Final = 0
 """The call id of a request that gets no answer."""

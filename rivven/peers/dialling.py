@@ -23,7 +23,10 @@ QUEUED_BYTES_MAX: Final = 4 << 20
 
 
 class Lane:
-    """One connection to one node. `connect` makes it, or raises Unreachable."""
+    """One outgoing connection to another node, which is opened when needed.
+
+    `connect` opens it, or raises Unreachable.
+    """
 
     def __init__(self, node_id: int, connect: Callable[[int], Awaitable[PeerCaller]], tasks: Tasks) -> None:
         self._node_id = node_id

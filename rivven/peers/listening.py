@@ -34,7 +34,11 @@ _log = logging.getLogger("rivven.peers")
 
 
 class Stranger:
-    """A peer connection that counts against the limit for non-members. It is a `PendingConnection`."""
+    """A connection at the peers' port that has not logged in as a cluster member, and so counts against the
+    limit on such connections.
+
+    It is a `PendingConnection`.
+    """
 
     def __init__(self, wire: Wire, admission: Admission) -> None:
         self.wire = wire

@@ -28,7 +28,8 @@ VERSIONS = (1, 1)
 """The oldest and the newest version of the protocol that this node speaks."""
 
 CLOCK_OFFSET_SECONDS_MAX = 300
-"""A node judges credentials by its own clock until it hears a majority, so it must be roughly right.
+"""The largest clock difference at which two nodes accept each other's login. A node judges credentials by its
+own clock until it hears from a majority, so that clock must be roughly right.
 
 Limit (Between nodes): clock skew between two nodes, in seconds. Refusal: the login fails.
 """
@@ -50,8 +51,9 @@ class LoginHello(Struct, array_like=True):
     incompatible: str | None = None
     refusal: str | None = None
     other_times: tuple[int, ...] = ()
-    """The times that may be right if `now_ms` is wrong (`AgreedClock.other_times`). An older node sends none,
-    and sends its own clock as `now_ms`.
+    """Other times that the sender considers possible, in case `now_ms` is wrong (`AgreedClock.other_times`).
+
+    An older node sends none, and sends its own clock as `now_ms`.
     """
 
     @property
@@ -112,7 +114,10 @@ class PeerLogin:
         self.greeting = False
         """Whether the connection is only for the cluster handshake (GREET), which needs no membership."""
         self.relies_on: set[str | bytes] = {own.secret.id, *own.given_authorities}
-        """The secret ids and CAs used. The connection ends if one leaves `PeerCredentials.trusted`."""
+        """The ids of the cluster secrets and the certificate authorities that this login used.
+
+        The connection ends if one of them is no longer in `PeerCredentials.trusted`.
+        """
         self._wire = wire
         self._own = own
         self._roster = roster
@@ -227,7 +232,7 @@ def fingerprint_of(public_key: bytes) -> str:
 
 
 def _difference(one: LoginHello, other: LoginHello) -> str | None:
-    """Why two nodes cannot work together, in words that are true at both ends."""
+    """Returns why two nodes are incompatible, worded so that it is true at both ends of the connection."""
     if max(one.versions[0], other.versions[0]) > min(one.versions[1], other.versions[1]):
         return ", but ".join(
             f"node {hello.node_id} speaks protocol versions {hello.versions[0]} to {hello.versions[1]}"

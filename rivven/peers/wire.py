@@ -127,7 +127,7 @@ class Wire:
         return messages[0]
 
     def listen(self, receiver: Receiver) -> None:
-        """The login is over: hand every further frame to `receiver`."""
+        """Ends the login phase of the connection, and passes every further frame to `receiver`."""
         self._logged_in = True
         self._read_for(receiver)
 
@@ -190,8 +190,10 @@ class Wire:
             self._reading_on = self._loop.call_soon(self._read)
 
     def _read(self) -> None:
-        """Reads up to TURN_BYTES. `_arriving` is the buffer being filled: the header, or else a frame's
-        body."""
+        """Reads frames from the peer's socket, up to TURN_BYTES.
+
+        `_arriving` is the buffer being filled: a frame's header or its body.
+        """
         transport, budget = self._transport, TURN_BYTES
         if self._reading_on is not None:  # An event may have come first, and one budget is enough.
             self._reading_on.cancel()

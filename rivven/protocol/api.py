@@ -177,7 +177,7 @@ APIS: Final[dict[ApiKey, Api]] = {
 """Every API that this broker can decode, with its range of versions."""
 
 TELEMETRY_APIS: Final = frozenset({ApiKey.GET_TELEMETRY_SUBSCRIPTIONS, ApiKey.PUSH_TELEMETRY})
-"""These are offered only by a broker that has a collector for the metrics of clients."""
+"""The client metrics APIs (KIP-714), which a broker offers only if it has a collector for those metrics."""
 
 API_RANGES: Final[dict[ApiKey, tuple[int, int]]] = {key: (api.min, api.max) for key, api in APIS.items()}
 """What ApiVersions may list: key -> (lowest, highest version)."""

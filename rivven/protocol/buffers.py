@@ -20,7 +20,10 @@ KEPT_BYTES_MAX: Final = 32 * 1024 * 1024
 """Most bytes that a pool keeps between requests for all its connections: two dozen usual Produce requests."""
 
 LOOKED_AT_MAX: Final = 8
-"""The most pooled buffers that are checked for reuse per request. The oldest are likeliest to be free."""
+"""The most pooled buffers that are checked for reuse for one request.
+
+The oldest are the likeliest to be free.
+"""
 
 
 class BufferPool:

@@ -95,7 +95,9 @@ def parse_request_header(frame: Buffer) -> tuple[RequestHeader, int]:
 
 
 def peek_request_header(frame: Buffer) -> tuple[int, int, int]:
-    """(api key, version, correlation id): the eight bytes that have never changed."""
+    """Reads (API key, version, correlation id) from a request's first eight bytes, whose layout is the same
+    in all versions.
+    """
     if len(frame) < 8:
         raise ProtocolError("frame is shorter than a request header")
     api_key, version, correlation_id = _PREFIX.unpack_from(frame)
@@ -111,7 +113,10 @@ def request_header_bytes(header: RequestHeader) -> bytes:
 
 
 def parse_response_header(api_key: int, version: int, frame: Buffer) -> tuple[int, int]:
-    """(correlation id, position of the body) of a response frame without its size prefix."""
+    """Parses the header of a response frame without its size prefix.
+
+    Returns the correlation id and the position of the body.
+    """
     try:
         (correlation_id,) = _CORRELATION.unpack_from(frame)
         pos = _skip_tags(frame, 4) if response_header_version(api_key, version) else 4
@@ -150,7 +155,10 @@ class _Codec:
         *,
         whole: bool = True,
     ) -> None:
-        """With `whole`, bytes after a message's last field are refused instead of ignored."""
+        """Creates the codec.
+
+        With `whole`, bytes after a message's last field are refused instead of ignored.
+        """
         self._layout = layout
         self._whole = whole
         self._compile_write = compile_write
@@ -181,7 +189,9 @@ class _Codec:
     def parse_in_pieces(
         self, key: int | str, version: int, buf: Buffer, pos: int, translation: Translation | None = None
     ) -> Generator[None, None, Message]:
-        """As `parse`, as a generator that yields wherever there may be a pause."""
+        """Parses a message like `parse`, but as a generator that yields between chunks, so that the caller
+        can pause.
+        """
         found = self._parsers_in_pieces.get((key, version))
         if found is None:
             layout = self._layout(key, version)
@@ -232,7 +242,11 @@ class _Codec:
         out: bytearray,
         translation: Translation | None = None,
     ) -> list[Buffer]:
-        """As `write`, with record batches as buffers of their own; the first buffer is `out`."""
+        """Encodes a message like `write`, but returns a list of buffers in which record batches are not
+        copied.
+
+        The first buffer is `out`.
+        """
         try:
             gatherer = self._gatherers[key, version]
         except KeyError:
@@ -256,7 +270,9 @@ class _Codec:
         out: bytearray,
         translation: Translation | None = None,
     ) -> Generator[None, None, list[Buffer]]:
-        """As `gather`, as a generator that yields wherever there may be a pause."""
+        """Encodes a message into a list of buffers like `gather`, but as a generator that yields between
+        chunks, so that the caller can pause.
+        """
         gatherer = self._gatherers_in_pieces.get((key, version))
         if gatherer is None:
             gatherer = self._compile_gather_in_pieces(self._layout(key, version))
@@ -321,7 +337,10 @@ def _response_body(
     out: bytearray,
     translation: Translation | None = None,
 ) -> list[Buffer]:
-    """Append a body to `out`, the first of the buffers returned."""
+    """Appends an encoded response body to `out`.
+
+    Returns the response's buffers, of which `out` is the first.
+    """
     if type(response) is EncodedBody:
         out += response.body
         return [out]
@@ -341,7 +360,9 @@ def parse_request(
 def parse_request_in_pieces(
     api_key: int, version: int, buf: Buffer, pos: int = 0, translation: Translation | None = None
 ) -> Generator[None, None, Any]:
-    """As `parse_request`, as a generator that yields wherever there may be a pause."""
+    """Parses a request's body like `parse_request`, but as a generator that yields between chunks, so that
+    the caller can pause.
+    """
     _check_size(api_key, len(buf) - pos)
     codec = _requests if translation is None else _translated_requests
     return (yield from codec.parse_in_pieces(api_key, version, buf, pos, translation))
@@ -360,7 +381,9 @@ def parse_response(api_key: int, version: int, buf: Buffer, pos: int = 0) -> Any
 def parse_response_in_pieces(
     api_key: int, version: int, buf: Buffer, pos: int = 0
 ) -> Generator[None, None, Any]:
-    """As `parse_response`, as a generator that yields wherever there may be a pause."""
+    """Parses a response's body like `parse_response`, but as a generator that yields between chunks, so that
+    the caller can pause.
+    """
     return _responses.parse_in_pieces(api_key, version, buf, pos)
 
 
@@ -370,7 +393,10 @@ def parse_data(name: str, version: int, buf: Buffer, pos: int = 0) -> Any:
 
 
 def parse_embedded(name: str, version: int, buf: Buffer, pos: int) -> Any:
-    """As `parse_data`, for a struct from a client, which may have appended newer fields."""
+    """Parses a struct that a client has embedded in a request.
+
+    It works like `parse_data`, but allows newer fields at the end.
+    """
     return _embedded.parse(name, version, buf, pos)
 
 
@@ -425,7 +451,9 @@ def write_response_buffers(
 def write_response_in_pieces(
     api_key: int, version: int, response: Message, correlation_id: int, translation: Translation | None = None
 ) -> Generator[None, None, list[Buffer]]:
-    """As `write_response_buffers`, as a generator that yields wherever there may be a pause."""
+    """Encodes a whole response frame like `write_response_buffers`, but as a generator that yields between
+    chunks, so that the caller can pause.
+    """
     out = bytearray(9 if response_header_version(api_key, version) else 8)
     codec = _responses if translation is None else _translated_responses
     buffers = yield from codec.gather_in_pieces(api_key, version, response, out, translation)

@@ -49,7 +49,9 @@ _HTTP: Final = frozenset({b"GET ", b"POST", b"HEAD", b"PUT ", b"OPTI", b"DELE", 
 
 
 class Frame(NamedTuple):
-    """One request: its place in the order of the connection, and its writable bytes without the size."""
+    """One received request: its sequence number on the connection, and its writable bytes without the size
+    prefix.
+    """
 
     sequence: int
     data: memoryview
@@ -86,9 +88,12 @@ class ProtocolCore:
         scratch: bytearray | None = None,
         pool: BufferPool | None = None,
     ) -> None:
-        """`pool` lends the buffers of large frames; they go back when the frame is answered. `scratch` may
-        be shared by connections whose driver calls `get_buffer`, reads, and calls
-        `bytes_received` without another connection in between; without it each connection has its own."""
+        """Creates the framing state of one connection.
+
+        `pool` lends the buffers of large frames; they go back when the frame is answered. `scratch` may be
+        shared by connections whose driver calls `get_buffer`, reads, and calls `bytes_received` without
+        another connection in between; without it each connection has its own.
+        """
         self._limit = max_frame_bytes_unauthenticated
         self._max_frame_bytes = max_frame_bytes
         self._max_pipelined: int | None = MAX_PIPELINED_UNAUTHENTICATED
@@ -104,13 +109,16 @@ class ProtocolCore:
         self.expected_bytes = 0
         """The announced size of the incoming frame, or 0 between frames. The driver reserves memory by it."""
         self.pending = 0
-        """Requests handed out whose answers have not left yet."""
+        """The number of received requests whose responses have not been released for sending yet."""
         self._next_sequence = 0
         self._next_answer = 0
         self._held: dict[int, Sequence[Buffer] | None] = {}
         self._held_bytes = 0
         self.failure: ProtocolError | None = None
-        """An error after the complete frames of the last read. The driver starts those, then closes."""
+        """A protocol error that followed the complete frames of the last read.
+
+        The connection starts those requests, and then closes.
+        """
 
     @property
     def missing_bytes(self) -> int:
@@ -119,7 +127,9 @@ class ProtocolCore:
 
     @property
     def held_bytes(self) -> int:
-        """Bytes of answers that wait for an earlier one."""
+        """The bytes of finished responses that wait for an earlier response, because responses are sent in
+        request order.
+        """
         return self._held_bytes
 
     def authenticated(self) -> None:
@@ -208,7 +218,9 @@ class ProtocolCore:
             self._prefix = bytes(data[pos:])
 
     def _start(self, size: int, data: memoryview, pos: int, frames: list[Frame]) -> int:
-        """A frame of `size` starts at `pos`: cut it out whole, or begin a buffer of its own."""
+        """Handles a frame of `size` bytes that starts at `pos` of the scratch buffer: copies it out if it is
+        complete, or else begins a buffer for it.
+        """
         end = len(data)
         if end - pos >= size:
             frames.append(self._hand_out(memoryview(bytearray(data[pos : pos + size]))))

@@ -1,4 +1,4 @@
-"""What a (message, version) looks like on the wire, computed from its declaration.
+"""Describes the wire layout of one version of a Kafka message, computed from its declaration.
 
 Knows byte sizes and nesting, writes no code and reads no bytes; `parse_compiler` and `write_compiler` ask it.
 """
@@ -25,7 +25,9 @@ FIXED_FORMAT: Final = {
 FIXED_SIZE: Final = {"i8": 1, "i16": 2, "u16": 2, "i32": 4, "i64": 8, "f64": 8, "boolean": 1, "uuid": 16}
 
 _METHOD_ENDINGS: Final = {"topicName": "_topic", "groupId": "", "transactionalId": ""}
-"""For each entity whose names belong to a namespace: the suffix of its `Translation` methods."""
+"""For each kind of name that gets a namespace prefix, such as topic names: the suffix of the `Translation`
+methods that add and remove the prefix.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,12 +42,15 @@ class Layout:
 
     @property
     def name(self) -> str:
-        """For error texts: 'FetchRequest v12'."""
+        """The message's name and version for error texts, such as 'FetchRequest v12'."""
         return f"{self.message.__name__} v{self.version}"
 
     @property
     def carries_records(self) -> bool:
-        """Whether record batches are somewhere inside: such messages are handled by views, not copies."""
+        """Whether the message contains record batches at any depth.
+
+        Such messages are handled through memory views, without copies.
+        """
         return self._has_records(self.message)
 
     def _has_records(self, struct: type[Struct]) -> bool:

@@ -30,14 +30,20 @@ from rivven.protocol.write_compiler import (
 Topic = MetadataResponse.MetadataResponseTopic
 
 VERSIONS_KEPT: Final = 4
-"""Encodings kept per entry: a cluster's clients are of a few kinds, and there may be 10,000 entries."""
+"""How many versions of a topic's encoded Metadata entry are cached.
+
+A cluster's clients use only a few versions, and there may be 10,000 topics.
+"""
 
 _OPERATIONS_SINCE: Final = 8
 _pack_operations: Final = Struct(">i").pack
 
 
 class SharedTopic:
-    """A topic entry used in many answers. `topic.topic_authorized_operations` keeps its default."""
+    """A topic's Metadata entry that is encoded once and reused in many responses.
+
+    `topic.topic_authorized_operations` keeps its default.
+    """
 
     __slots__ = ("_encoded", "topic")
 
@@ -63,7 +69,7 @@ class SharedTopic:
 
 
 class TopicWithOperations:
-    """A shared entry whose authorized operations belong to one principal."""
+    """A cached Metadata entry of a topic, together with the authorized operations of one principal."""
 
     __slots__ = ("_operations", "_shared")
 
@@ -72,7 +78,9 @@ class TopicWithOperations:
         self._operations = operations
 
     def encoded(self, version: int, translation: Translation | None = None) -> bytes:
-        """The shared bytes with the operations, the entry's last field, put in."""
+        """Returns the cached bytes of the topic's Metadata entry, with the authorized operations (its last
+        field) filled in.
+        """
         entry = self._shared.encoded(version, translation)
         if version < _OPERATIONS_SINCE:
             return entry

@@ -18,7 +18,9 @@ from rivven.protocol.exceptions import ProtocolError
 
 _PREFIX: Final = re.compile(r"@(?:([a-z0-9-]+/[a-z0-9-]+)\.[0-9]+)?/")
 _ESCAPE: Final = "@/"
-"""The prefix that escapes a name of the root namespace that would look like a stored name."""
+"""The prefix that is added to a topic or group name outside tenants if that name would otherwise look like
+one with a namespace prefix.
+"""
 
 _NONE: Final[Mapping[str, str]] = MappingProxyType({})
 
@@ -54,7 +56,9 @@ def local(stored: str) -> str:
 
 
 def looks_stored(name: str) -> bool:
-    """Whether a name of the root has to be escaped once there is a tenant."""
+    """Whether a topic or group name outside tenants looks like one with a namespace prefix, and so must be
+    escaped once there is a tenant.
+    """
     return _PREFIX.match(name) is not None
 
 
@@ -66,15 +70,21 @@ class ForeignName(ProtocolError):
 
 
 class Translation:
-    """Translates names for the clients of one namespace, or with an empty prefix for those of the root.
+    """Adds and removes the namespace prefix of topic, group and transactional id names, for the clients of
+    one namespace.
 
-    An empty name means "none" in the protocol. It stays empty, and belongs to the root.
+    With an empty prefix it serves the clients outside tenants. An empty name means "none" in the protocol, so
+    it stays empty and belongs to no namespace.
     """
 
     __slots__ = ("_imports", "aliases", "prefix")
 
     def __init__(self, prefix: str, imports: Mapping[str, str] = _NONE) -> None:
-        """`imports` has the stored name of each topic of another namespace that has an alias in this one."""
+        """Creates the translation.
+
+        `imports` maps the alias of each topic that is imported from another namespace to that topic's
+        prefixed name.
+        """
         self.prefix = prefix
         self._imports = imports or _NONE
         self.aliases = {stored: alias for alias, stored in imports.items()} or _NONE
@@ -85,7 +95,9 @@ class Translation:
         return stored.startswith(self.prefix) if self.prefix else not prefix_of(stored)
 
     def stored(self, name: str) -> str:
-        """The stored name of a client's group or transactional id, or of a topic of its own."""
+        """Adds the namespace prefix to a client's group id or transactional id, or to the name of one of the
+        namespace's own topics.
+        """
         if self.prefix:
             return name and self.prefix + name
         return _ESCAPE + name if looks_stored(name) else name
@@ -117,4 +129,4 @@ class Translation:
 
 
 ROOT_TRANSLATION: Final = Translation("")
-"""The translation for clients of the root namespace, used once a tenant exists."""
+"""The name translation for the clients outside tenants, which is used once a tenant exists."""

@@ -51,7 +51,10 @@ def _too_many() -> ProtocolError:
 
 
 class _ParseCompiler:
-    """Emits code in wire order; `_run` holds fixed-size reads not yet emitted."""
+    """Generates the source code that parses one version of a message, field by field.
+
+    `_run` holds the fixed-size reads that are not emitted yet.
+    """
 
     def __init__(self, layout: Layout, *, in_pieces: bool) -> None:
         self._layout = layout
@@ -97,7 +100,10 @@ class _ParseCompiler:
         )
 
     def _struct(self, struct: type[Struct]) -> str:
-        """Emit a struct; in a classic layout its last fields may still be pending."""
+        """Emits the code that parses a struct.
+
+        In a non-flexible version, the reads of its last fields may still be pending afterwards.
+        """
         source, layout = self._source, self._layout
         value = source.fresh("o")
         cls = source.constant(struct.__name__, struct)
@@ -113,7 +119,10 @@ class _ParseCompiler:
         return value
 
     def _translate(self, struct: type[Struct], value: str) -> None:
-        """Emit the translation of a struct's own names. It comes last, as a type may follow its name."""
+        """Emits the code that adds the namespace prefix to a struct's own names.
+
+        It comes after all fields, because the field that gives a name's type may follow the name.
+        """
         for field in fields_of(struct, self._layout.version):
             target = f"{value}.{field.name}"
             if field.kind == "string":
@@ -259,7 +268,10 @@ class _ParseCompiler:
                 source.line(f"{values}.append({stored})")
 
     def _tags(self, struct: type[Struct], value: str) -> None:
-        """Known tags are read and must fill their size exactly; unknown ones are skipped (KIP-482)."""
+        """Emits the code that parses tagged fields (KIP-482).
+
+        A known tag must fill its size exactly, and an unknown one is skipped.
+        """
         source = self._source
         count = source.fresh("t")
         self._run.append(("B", count))

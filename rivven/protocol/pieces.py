@@ -119,7 +119,11 @@ def _copy(whole: S, lists: dict[str, list[Any]]) -> S:
 
 
 def _were_one(last: Any, first: Any) -> bool:
-    """Whether two neighbours are halves of one element: they differ only in lists that neither has empty."""
+    """Whether two neighbouring list elements are parts of one element that was split, such as a topic with
+    many partitions.
+
+    They then differ only in lists that are non-empty in both.
+    """
     if not isinstance(last, Struct) or type(last) is not type(first) or not _lists(type(last)):
         return False
     return all(

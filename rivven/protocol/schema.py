@@ -58,7 +58,10 @@ class ByType(NamedTuple):
 
 
 def parse_span(text: str) -> Span:
-    """ "" -> every version, "3+" -> (3, FOREVER), "2-7" -> (2, 7), "1" -> (1, 1)."""
+    """Parses a range of versions into (first, last).
+
+    "" is every version, "3+" is (3, FOREVER), "2-7" is (2, 7), and "1" is (1, 1).
+    """
     if not text:
         return (0, FOREVER)
     if text.endswith("+"):
@@ -69,7 +72,11 @@ def parse_span(text: str) -> Span:
 
 @dataclass(frozen=True, slots=True)
 class Field:
-    """One declared field. `kind` is a primitive, "array" or "struct"; `element` says of what."""
+    """One declared field of a Kafka message.
+
+    `kind` is a primitive type, "array" or "struct", and `element` is the type of an array's elements or of
+    the struct.
+    """
 
     kind: str
     versions: Span
@@ -106,42 +113,45 @@ def _field(
 
 
 def i8(versions: str = "", *, default: int = 0, tag: int | None = None) -> Any:
-    """Signed byte."""
+    """Declares a message field that is a signed byte."""
     return _field("i8", versions, default, tag=tag)
 
 
 def i16(versions: str = "", *, default: int = 0, tag: int | None = None) -> Any:
-    """Signed big-endian 16-bit integer."""
+    """Declares a message field that is a signed big-endian 16-bit integer."""
     return _field("i16", versions, default, tag=tag)
 
 
 def u16(versions: str = "") -> Any:
-    """An unsigned 16-bit integer."""
+    """Declares a message field that is an unsigned 16-bit integer."""
     return _field("u16", versions, 0)
 
 
 def i32(versions: str = "", *, default: int = 0, tag: int | None = None, entity: str | None = None) -> Any:
-    """Signed big-endian 32-bit integer."""
+    """Declares a message field that is a signed big-endian 32-bit integer."""
     return _field("i32", versions, default, tag=tag, entity=entity)
 
 
 def i64(versions: str = "", *, default: int = 0, tag: int | None = None, entity: str | None = None) -> Any:
-    """Signed big-endian 64-bit integer."""
+    """Declares a message field that is a signed big-endian 64-bit integer."""
     return _field("i64", versions, default, tag=tag, entity=entity)
 
 
 def f64(versions: str = "") -> Any:
-    """IEEE 754 double, big endian."""
+    """Declares a message field that is a big-endian IEEE 754 double."""
     return _field("f64", versions, 0.0)
 
 
 def boolean(versions: str = "", *, default: bool = False, tag: int | None = None) -> Any:
-    """One byte, 0 is false, anything else is read as true and written as 1."""
+    """Declares a boolean message field of one byte.
+
+    Any value but 0 is read as true, and true is written as 1.
+    """
     return _field("boolean", versions, default, tag=tag)
 
 
 def uuid(versions: str = "", *, tag: int | None = None) -> Any:
-    """Sixteen raw bytes; the null id is `NULL_UUID`."""
+    """Declares a message field that is a UUID of sixteen raw bytes. The null id is `NULL_UUID`."""
     return _field("uuid", versions, NULL_UUID, tag=tag)
 
 
@@ -153,7 +163,9 @@ def string(
     tag: int | None = None,
     entity: str | ByType | None = None,
 ) -> Any:
-    """UTF-8 with an int16 length, or a compact length in flexible versions."""
+    """Declares a string field of a message: UTF-8 with an int16 length, or a compact length in flexible
+    versions.
+    """
     return _field("string", versions, default, nullable=nullable, tag=tag, entity=entity)
 
 
@@ -167,12 +179,12 @@ def text(
 def blob(
     versions: str = "", *, nullable: str | None = None, default: bytes | None = b"", secret: bool = False
 ) -> Any:
-    """Opaque bytes, copied out of the frame when parsed."""
+    """Declares a message field of opaque bytes, which are copied out of the frame when parsed."""
     return _field("blob", versions, default, nullable=nullable, secret=secret)
 
 
 def records(versions: str = "", *, nullable: str | None = None) -> Any:
-    """Record batches, a memoryview into the frame when parsed."""
+    """Declares a message field that holds record batches, which are parsed as a memoryview into the frame."""
     return _field("records", versions, None, nullable=nullable)
 
 

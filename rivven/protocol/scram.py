@@ -30,7 +30,8 @@ ITERATIONS_MIN: Final = 4096
 """The fewest SCRAM iterations that RFC 7677 allows. Every client refuses fewer."""
 
 ITERATIONS_MAX: Final = 1_000_000
-"""A server that asks for more freezes its clients (GHSA-2jcm-hq8r-84wx); some clients refuse more too.
+"""The most SCRAM iterations that are accepted. A server that asks for more freezes its clients
+(GHSA-2jcm-hq8r-84wx), and some clients refuse more too.
 
 Limit (Users, ACLs and quotas): hash rounds of a credential. Refusal: `UNACCEPTABLE_CREDENTIAL` (93).
 """
@@ -42,7 +43,10 @@ Limit (Logins): message of SCRAM, in bytes. Refusal: `SASL_AUTHENTICATION_FAILED
 """
 
 _EXTENSION: Final = re.compile(r"[A-Za-z]+")
-"""RFC 5802 names an extension with one letter, but Kafka uses a word."""
+"""The pattern of an extension in a SCRAM message.
+
+RFC 5802 names an extension with one letter, but Kafka uses a word.
+"""
 
 _NONCE: Final = re.compile(r"[\x21-\x2b\x2d-\x7e]+")
 
@@ -159,7 +163,9 @@ def derive_verifier(mechanism: ScramMechanism, password: str, salt: bytes, itera
 def verifier_from_salted_password(
     mechanism: ScramMechanism, salted: bytes, salt: bytes, iterations: int
 ) -> ScramVerifier:
-    """The verifier of what AlterUserScramCredentials carries (KIP-554: the password never travels)."""
+    """Returns the SCRAM verifier for a salted password, which AlterUserScramCredentials sends instead of the
+    password (KIP-554).
+    """
     if len(salted) != mechanism.key_bytes:
         raise ValueError(f"a salted password of {mechanism.value} must have {mechanism.key_bytes} bytes")
     client_key = _hmac(mechanism, salted, b"Client Key")
@@ -168,14 +174,19 @@ def verifier_from_salted_password(
 
 
 def format_verifier(verifier: ScramVerifier) -> str:
-    """`$scram-sha-256$<iterations>$<salt>$<stored key>$<server key>`, the last three in base64."""
+    """Formats a SCRAM verifier as `$scram-sha-256$<iterations>$<salt>$<stored key>$<server key>`, with the
+    last three in base64.
+    """
     parts = (verifier.salt, verifier.stored_key, verifier.server_key)
     encoded = "$".join(b64encode(part).decode() for part in parts)
     return f"${verifier.mechanism.value.lower()}${verifier.iterations}${encoded}"
 
 
 def parse_verifier(text: str) -> ScramVerifier:
-    """The inverse of `format_verifier`. Raises ValueError with a reason that does not repeat the text."""
+    """Parses a SCRAM verifier from the text that `format_verifier` writes.
+
+    Raises ValueError with a reason that does not repeat the text.
+    """
     parts = text.split("$")
     if len(parts) != 6 or parts[0]:
         raise ValueError("a SCRAM verifier must have five fields, each after a '$'")
@@ -381,7 +392,10 @@ def _token_auth(extensions: list[str]) -> bool:
 
 
 def _check_extensions(extensions: list[str], where: str, taken: str) -> None:
-    """Each extension must have a name and a value, must not be in `taken`, and must not be mandatory."""
+    """Checks the extensions of a SCRAM message.
+
+    Each must have a name and a value, must not be in `taken`, and must not be mandatory.
+    """
     for extension in extensions:
         name, _, value = extension.partition("=")
         if not _EXTENSION.fullmatch(name) or not value or name in taken:

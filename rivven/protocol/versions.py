@@ -58,7 +58,11 @@ class ApiVersionsAnswers:
         finalized_features: Mapping[str, tuple[int, int]] | None = None,
         finalized_features_epoch: int = -1,
     ) -> None:
-        """`ranges`: API key -> (lowest, highest version). Features: name -> (lowest, highest level)."""
+        """Creates the responses.
+
+        `ranges` maps each API key to its lowest and highest version. The features map each name to its lowest
+        and highest level.
+        """
         self._ranges = dict(sorted(ranges.items()))
         self._supported = dict(supported_features or {})
         self._finalized = dict(finalized_features or {})

@@ -75,7 +75,10 @@ def compile_gather_in_pieces(layout: Layout, encoders: Mapping[str, Encode] | No
 
 
 class _WriteCompiler:
-    """Emits code in wire order; `_run` holds fixed-size writes not yet emitted, `_out` names the target."""
+    """Generates the source code that encodes one version of a message, field by field.
+
+    `_run` holds the fixed-size writes that are not emitted yet, and `_out` names the target buffer.
+    """
 
     def __init__(
         self,
@@ -184,7 +187,10 @@ class _WriteCompiler:
         source.line(f"{self._out} += {raw}")
 
     def _records(self, value: str, nullable: bool) -> None:
-        """Record batches in one buffer or several: copied into the output, or gathered beside it."""
+        """Emits the code that writes record batches, which are in one buffer or several.
+
+        They are copied into the output, or passed on as buffers of their own.
+        """
         source = self._source
         raw, length = source.fresh("b"), source.fresh("n")
         extra = " + 1" if self._layout.flexible else ""
@@ -260,7 +266,10 @@ class _WriteCompiler:
                 self._sized(element, self._local(field, item, value), False)
 
     def _tags(self, struct: type[Struct], value: str) -> None:
-        """A tagged field is sent only when it differs from its default (KIP-482)."""
+        """Emits the code that writes tagged fields (KIP-482).
+
+        Each is sent only if it differs from its default.
+        """
         tagged = self._layout.tagged(struct)
         if not tagged:
             # One zero byte: no tagged fields.

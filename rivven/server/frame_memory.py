@@ -1,4 +1,4 @@
-"""The memory that one connection's large frames take from the budgets all connections share.
+"""Reserves memory for one connection's large request frames, from the budgets that all connections share.
 
 A lease is taken when a frame's size is known and given back when its request was answered. It holds no bytes
 itself and does not decide when to read.
@@ -22,7 +22,10 @@ They have their own budget, so that they cannot delay authenticated clients.
 
 
 class FrameMemory:
-    """Leases memory for one connection's large frames. `granted` is called when a lease arrives."""
+    """Reserves memory for one connection's large request frames.
+
+    `granted` is called when a reservation that had to wait is made.
+    """
 
     def __init__(self, requests: MemoryBudget, strangers: MemoryBudget, granted: Callable[[], None]) -> None:
         self._requests = requests
@@ -39,7 +42,9 @@ class FrameMemory:
         """Whether a frame waits for memory; nothing is read meanwhile."""
 
     def expect(self, size: int, *, known: bool, who: Hashable = None) -> None:
-        """A frame of `size` bytes is arriving: reserve them from the share of `who`."""
+        """Reserves memory for an arriving frame of `size` bytes, from the share of the budget that
+        `who` has.
+        """
         if size <= (LEASED_FRAME_BYTES if known else LEASED_STRANGER_FRAME_BYTES):
             return
         if self._arriving is not None or self._awaited is not None:
@@ -59,7 +64,10 @@ class FrameMemory:
         self._awaited_from.take_whole(size, granted, who)
 
     def arrived(self, sequence: int) -> None:
-        """Keep a complete frame's lease until it is answered. A leased frame always arrives alone."""
+        """Keeps the memory of a completely received frame reserved until its request is answered.
+
+        Such a large frame never arrives together with others.
+        """
         if self._arriving is not None:
             self.held[sequence] = self._arriving
             self._arriving = None

@@ -36,8 +36,10 @@ from rivven.types import Principal
 _log = logging.getLogger("rivven.server")
 
 STRANGER_MEMORY_BYTES = 16 << 20
-"""The budget for large frames before authentication. No mechanism needs them, so 32 of the largest at a time
-are plenty."""
+"""The memory budget for large frames before authentication.
+
+No SASL mechanism needs such frames, so 32 of the largest at a time are plenty.
+"""
 
 BACKLOG = 1024
 """Connections the kernel may hold before accept: a reconnect storm of a thousand clients."""
@@ -49,7 +51,10 @@ ACCEPT_PAUSE_S = 1.0
 """How long accepting pauses when no file descriptor is free. An immediate retry would spin."""
 
 SWEEP_INTERVAL_S = 0.25
-"""How often deadlines are checked; they are seconds, so this is precise enough."""
+"""How often the connections' deadlines are checked.
+
+They are measured in seconds, so this is precise enough.
+"""
 
 CLOSING_SECONDS_MAX = 10.0
 """The time for sending the last answers after reading has stopped. Neither a peer that does not read nor a

@@ -15,7 +15,9 @@ STEPS_PER_TURN = 8
 
 
 class LoginLine:
-    """The logins of one listener that wait for their next step, oldest first."""
+    """The queue of one listener's connections that wait to continue their TLS handshake or login, oldest
+    first.
+    """
 
     def __init__(self) -> None:
         self._steps = 0

@@ -55,11 +55,17 @@ class LowWater:
         self._deadline = 0.0
         self._mark_max = MARK_BYTES_MAX if _HONOURED else 1
         self.mark = 1
-        """The current SO_RCVLOWAT. While it is 1 and no message is partial, `expect` is not needed."""
+        """The socket's current SO_RCVLOWAT.
+
+        While it is 1 and no message is partly received, `expect` need not be called.
+        """
 
     def expect(self, missing: int) -> None:
-        """Set the mark to the bytes that must still reach the socket, whenever reading stops. Pass 0 for a
-        peer that has not logged in, because a mark lets the peer fill more of the kernel's memory."""
+        """Sets the socket's SO_RCVLOWAT to the bytes that a partly received message still lacks.
+
+        Call it whenever reading stops. Pass 0 for a peer that has not logged in, because a higher value lets
+        the peer fill more of the kernel's memory.
+        """
         mark = min(missing, self._mark_max) if missing >= MARK_BYTES_MIN else 1
         if mark == self.mark:
             return
@@ -75,7 +81,7 @@ class LowWater:
             self._timer = self._timer or self._loop.call_at(self._deadline, self._lower, self._deadline)
 
     def cancel(self) -> None:
-        """Stop the timer and disable the mark, because the connection has closed."""
+        """Stops the timer and any further use of SO_RCVLOWAT, because the connection has closed."""
         self._mark_max = self.mark = 1
         if self._timer is not None:
             self._timer.cancel()

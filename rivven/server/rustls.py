@@ -29,14 +29,18 @@ from rivven.server.transport import (
 )
 
 SEND_BYTES = 256 * 1024
-"""Plain bytes encrypted in one call, unless the socket has room for more. A peer that does not read makes its
-connection hold that much."""
+"""The most plaintext bytes that are encrypted in one call, unless the socket has room for more.
+
+A peer that does not read makes its connection hold that much.
+"""
 
 _HEADER_BYTES = 5
 _HELLO_RECORDS = (b"\x16\x03\x01", b"\x16\x03\x03")
 _SERVER_NAME = 0
 _LEFT_TO_SSL = frozenset((1, 41, 42))
-"""The extensions that force `ssl`: max_fragment_length (rustls ignores it), pre_shared_key, early_data."""
+"""The ClientHello extensions for which Python's `ssl` serves the connection instead of rustls:
+max_fragment_length (rustls ignores it), pre_shared_key and early_data.
+"""
 _HOST = re.compile(rb"[\w.-]{1,253}")
 
 
@@ -52,7 +56,11 @@ class RustlsTransport(TlsTransport):
         settings_for: Callable[[str], TlsSettings],
         scratch: bytearray | None = None,
     ) -> None:
-        """`settings_for` gets the host that the client asks for, or "". The rest is for `TlsTransport`."""
+        """Wraps a socket.
+
+        `settings_for` returns the TLS settings for the host name that the client asks for, which may be "".
+        The other arguments are those of `TlsTransport`.
+        """
         self.socket = sock
         self._choices: tuple[ssl.SSLContext, Callable[[str], TlsSettings], bytearray | None] | None
         self._choices = (context, settings_for, scratch)
@@ -168,7 +176,9 @@ def _room_in(sock: socket.socket) -> int:
 
 
 def _first_record_bytes(start: bytearray) -> int:
-    """Returns the bytes needed to choose an engine: the header, plus the record if it may be a hello."""
+    """Returns how many of a connection's first bytes are needed to choose the TLS library: the record header,
+    plus the record if it may be a ClientHello.
+    """
     size = int.from_bytes(start[3:_HEADER_BYTES])
     if len(start) >= _HEADER_BYTES and start.startswith(_HELLO_RECORDS) and size <= RECORD_BYTES:
         return _HEADER_BYTES + size

@@ -20,10 +20,15 @@ from rivven.log.file_spans import FileSpan
 from rivven.server.transport import SEND_BUFFERS_MAX, TLS_JOIN_BYTES, Transport, WouldBlock, drop_sent
 
 HELD_SECONDS_MAX = 1.0
-"""File spans still unsent after this time are read into memory, so a stalled consumer holds no file."""
+"""The time after which unsent ranges of log files in a response are read into memory, so that a stalled
+consumer keeps no file open.
+"""
 
 ANSWER_BYTES_MIN = 2 << 20
-"""The smallest response sent from file spans. Reading a smaller one is cheaper, as it fits the CPU cache."""
+"""The smallest response that is sent straight from the log files.
+
+Reading a smaller one into memory is cheaper, as it fits the CPU cache.
+"""
 
 PIECE_BYTES = 256 << 10
 
@@ -38,7 +43,8 @@ class Loading(Exception):
 
 
 class SpanSender:
-    """Takes the place of the transport's `send` until a connection's queue `out` is empty.
+    """Sends responses that contain ranges of log files (*spans*), in place of the transport's `send`, until a
+    connection's queue `out` is empty.
 
     The answer's lease covers its spans, so there is always room to load them. `loaded` is called when more
     can be sent, and `failed` when the answer cannot be completed.
@@ -63,7 +69,10 @@ class SpanSender:
         self._loading: asyncio.Task[None] | None = None
 
     def watch(self) -> None:
-        """Start the timer that loads unsent spans. It must be called for each response with spans."""
+        """Starts the timer that reads unsent ranges of log files into memory.
+
+        It must be called for each response that has such ranges.
+        """
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(HELD_SECONDS_MAX, self._begin_loading)
 

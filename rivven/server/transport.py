@@ -18,7 +18,9 @@ from itertools import islice
 from rivven.tls.contexts import peer_chain
 
 SEND_BUFFERS_MAX = 64
-"""Buffers per sendmsg: far below IOV_MAX (1,024), enough that the call's cost no longer shows."""
+"""The most buffers in one sendmsg call: far below IOV_MAX (1,024), but enough that the cost of the call is
+negligible.
+"""
 
 TLS_CHUNK_BYTES = 64 * 1024
 """Plain bytes handed to OpenSSL at once. A connection keeps the memory that its largest chunk needed."""
@@ -27,8 +29,11 @@ CIPHERTEXT_BYTES = 64 * 1024
 """Bytes read from a socket at once. The connection then keeps that much memory. More is not faster."""
 
 CIPHERTEXT_BYTES_AT_FIRST = 17 * 1024
-"""The read size, one record, until a peer has sent enough data. TLS key updates have 27 bytes, carry no data
-and take 25 µs each, so 64 KiB of them would block the loop for 60 ms."""
+"""The size of a socket read (one TLS record) until a peer has sent enough data.
+
+TLS key updates have 27 bytes, carry no data and take 25 µs each, so 64 KiB of them would block the event loop
+for 60 ms.
+"""
 
 DATALESS_BYTES_MAX = 64 * 1024
 """The connection is closed after this much ciphertext that carries no data. A record has at most 16 KiB, and
@@ -88,7 +93,9 @@ class PlainTransport:
     read_turn_bytes = 1 << 20
     """Most bytes read in one turn of the loop, so that a fast sender cannot hold up the others: 0.3 ms."""
     read_least_bytes = 0
-    """The least that one read is charged against `read_turn_bytes`."""
+    """The fewest bytes that one read counts for against the limit per event loop iteration,
+    `read_turn_bytes`.
+    """
 
     def __init__(self, sock: socket.socket) -> None:
         self.socket = sock
@@ -161,9 +168,15 @@ class TlsTransport:
     )
     tls = True
     read_turn_bytes = 256 * 1024
-    """The bytes read in one turn. In TLS records of 2 KiB this takes about 0.3 ms."""
+    """The most bytes that a connection reads in one iteration of the event loop.
+
+    In TLS records of 2 KiB this takes about 0.3 ms.
+    """
     read_least_bytes = 64 * 1024
-    """The least that a read is charged, which allows four reads per loop iteration even without data."""
+    """The fewest bytes that one read counts for against `read_turn_bytes`.
+
+    It limits a connection to four reads per event loop iteration, even if they yield no data.
+    """
 
     def __init__(
         self,
@@ -180,7 +193,10 @@ class TlsTransport:
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side)
         self._ended = False
         self._failure: ssl.SSLError | None = None
-        """An error that followed data. The next read raises it, since OpenSSL would report only EOF."""
+        """A TLS error that occurred after some data was decrypted.
+
+        The next read raises it, since OpenSSL would report only EOF.
+        """
         self._unsent = _NOTHING
         self._chunk_bytes_max = chunk_bytes_max
         self._chunk_bytes = 0
@@ -399,7 +415,10 @@ def blames_certificate(error: ssl.SSLError) -> bool:
 
 
 def tls_reason(error: ssl.SSLError) -> str:
-    """One line for the log. Common mistakes are explained; other errors keep OpenSSL's text."""
+    """Describes a TLS error in one line for the log.
+
+    Common mistakes are explained, and other errors keep OpenSSL's text.
+    """
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"the client certificate: {error.verify_message}"
     reason = error.reason or str(error)

@@ -37,7 +37,9 @@ class BridgeMetrics(Registry):
         self._bytes.labelled(bridge).inc(size)
 
     def keep(self, followed: Collection[str], existing: Collection[str]) -> None:
-        """Drop the gauges of bridges not in `followed`, and the byte counters of those not in `existing`."""
+        """Removes outdated metric series: the gauges of bridges that are not in `followed`, and the byte
+        counters of those that are not in `existing`.
+        """
         for family in self.families():
             kept = existing if family is self._bytes else followed
             for labels, _ in list(family.children()):

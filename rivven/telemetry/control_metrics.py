@@ -14,7 +14,10 @@ class ControlMetrics(Registry):
     """The metrics of the metadata log and the Admin API. It is a base class of `Metrics`."""
 
     def snapshot_written(self, size: int) -> None:
-        """A snapshot has replaced the metadata's journal. The committer calls this on its thread."""
+        """Records in the metrics that a snapshot has replaced the metadata journal.
+
+        It is called on the thread that syncs files.
+        """
         self._snapshots.value += 1
         self._snapshot_bytes.set(size)
 
@@ -24,7 +27,9 @@ class ControlMetrics(Registry):
         self._admin_seconds.labelled(route).observe(seconds)
 
     def watch_quorum(self, leader_changes: Callable[[], float], sync_lag: Callable[[], float]) -> None:
-        """Set the sources of the metrics that stay at zero on a single node."""
+        """Sets the functions that supply the metrics of the metadata quorum, which stay at zero on a single
+        node.
+        """
         self._leader_changes.labelled().source, self._sync_lag.labelled().source = leader_changes, sync_lag
 
     def _define_control(self) -> None:

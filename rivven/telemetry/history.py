@@ -49,7 +49,10 @@ class History:
         self._rows = {key: rows for key, rows in self._rows.items() if key in keys}
 
     def charts(self, key: int, from_ms: int, now_ms: int, figures: Mapping[str, float]) -> Charts:
-        """Returns each figure's values from `from_ms` on. The last step ends now, with `figures`."""
+        """Returns the values of each charted figure from `from_ms` on, one per interval.
+
+        The last interval ends now, with the current values in `figures`.
+        """
         rows = self._rows.get(key) or array("d")
         times = rows[::_WIDTH]
 
@@ -69,5 +72,8 @@ class History:
 
 
 def first_step(now_ms: int) -> int:
-    """Returns the start time of the charts. The last step is at least `STEP_MS` long, for steady rates."""
+    """Returns the time at which the console's charts begin.
+
+    It is chosen so that their last interval is at least `STEP_MS` long, which keeps the rates steady.
+    """
     return now_ms - now_ms % STEP_MS - STEPS * STEP_MS

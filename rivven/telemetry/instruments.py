@@ -20,7 +20,7 @@ LATENCY_BUCKETS = (
 
 
 class Counter:
-    """Counts up. ``counter.value += n`` on hot paths is as good as ``inc``."""
+    """A metric that only counts up. On hot paths, ``counter.value += n`` may be used instead of ``inc``."""
 
     __slots__ = ("value",)
 

@@ -7,7 +7,10 @@ from collections.abc import Iterable
 from rivven.telemetry.registry import Registry
 
 LAG_SERIES_MAX = 500
-"""The most lag series on a node for the root. All tenants together get as many again."""
+"""The most consumer lag series on a node for the groups outside tenants.
+
+All tenants together get as many again.
+"""
 
 
 class LagMetrics(Registry):

@@ -84,8 +84,10 @@ class JsonFormatter(logging.Formatter):
 
 
 class HumanFormatter(logging.Formatter):
-    """``12:00:00.000 INFO  rivven.server  event  name=value``; no text in it can pass for another line or
-    field."""
+    """Formats log lines for people, as ``12:00:00.000 INFO rivven.server event name=value``.
+
+    No text in a line can pass for another line or field.
+    """
 
     def format(self, record: logging.LogRecord) -> str:
         parts = [_utc(record.created)[11:-1], f"{record.levelname:<7}", record.name]
@@ -143,7 +145,10 @@ class ThreadedHandler(logging.Handler):
         return with_priority(line, level) if self._to_journal else line
 
     def close(self) -> None:
-        """Write what waits, for at most CLOSE_SECONDS_MAX; called by logging.shutdown at exit, too."""
+        """Writes the queued log lines, waiting at most CLOSE_SECONDS_MAX.
+
+        `logging.shutdown` also calls this at exit.
+        """
         with self._waiting:
             self._closing = True
             self._waiting.notify()
@@ -192,7 +197,9 @@ def configure_logging(format: str, level: str, stream: IO[str] | None = None) ->
 
 
 def recent_log() -> str:
-    """The newest lines of this process's log, as they may be given to others."""
+    """Returns the newest lines of this process's log, without texts that could quote a secret, so that they
+    may be shared.
+    """
     handlers = logging.getLogger().handlers
     return "".join(each.recent.text() for each in handlers if isinstance(each, ThreadedHandler))
 

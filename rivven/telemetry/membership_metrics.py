@@ -21,7 +21,7 @@ class MembershipMetrics(Registry):
     """The cluster membership and balancing metrics, a base class of `Metrics`."""
 
     def watch_membership(self, **sources: Callable[[], float]) -> None:
-        """Set the source of every gauge, by its name without the prefix."""
+        """Sets the function that supplies each membership gauge, by the gauge's name without its prefix."""
         for name, family in self._membership.items():
             family.labelled().source = sources[name]
 

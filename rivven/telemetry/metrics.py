@@ -80,50 +80,52 @@ class Metrics(
     # --- what components report -----------------------------------------------------------------------------
 
     def connection_opened(self, listener: str) -> None:
-        """A connection was accepted on a listener."""
+        """Counts a connection that a listener has accepted."""
         self._accepted.labelled(listener).value += 1
         self._open.labelled(listener).add(1)
 
     def connection_closed(self, listener: str) -> None:
-        """An accepted connection ended."""
+        """Counts the end of an accepted connection."""
         self._open.labelled(listener).add(-1)
 
     def connection_refused(self, listener: str) -> None:
-        """A connection was turned away by a limit before it was counted as open."""
+        """Counts a connection that a limit has refused before it was counted as open."""
         self._refused.labelled(listener).value += 1
 
     def received(self, size: int) -> None:
-        """Bytes came from a client, frames included."""
+        """Counts the bytes received from a client, including the protocol's framing."""
         self.received_bytes.value += size
 
     def sent(self, size: int) -> None:
-        """Bytes went to a client."""
+        """Counts the bytes sent to a client."""
         self.sent_bytes.value += size
 
     def answered(self, api_key: int, seconds: float) -> None:
-        """A request was answered. The time runs from receiving its last byte to queuing its answer."""
+        """Counts an answered request and its latency, which runs from receiving its last byte to queuing its
+        response.
+        """
         (self._by_key.get(api_key) or self._request_seconds(api_key)).observe(seconds)
 
     def denied(self, api_key: int) -> None:
-        """A request, or a part of it, was refused by authorisation."""
+        """Counts a request, or a part of one, that was refused by authorisation."""
         self._denied.labelled(self._api(api_key)).value += 1
 
     def throttled(self, quota: str, seconds: float) -> None:
-        """A client was throttled because of a quota."""
+        """Counts that a client was throttled because of a quota."""
         self._throttled.labelled(quota).value += 1
         self._throttled_seconds.labelled(quota).value += seconds
 
     def failed(self, api_key: int) -> None:
-        """A request ended in an unexpected exception."""
+        """Counts a request that ended in an unexpected exception."""
         self._failed.labelled(self._api(api_key)).value += 1
 
     def produced(self, records: int, size: int) -> None:
-        """Records were appended for a client."""
+        """Counts the records that were appended for a producer."""
         self.produced_records.value += records
         self.produced_bytes.value += size
 
     def fetched(self, size: int) -> None:
-        """Bytes of record batches were handed to a consumer."""
+        """Counts the bytes of record batches that were returned to a consumer."""
         self.fetched_bytes.value += size
 
     def rule_applied(self, result: str, records: int) -> None:
@@ -147,7 +149,7 @@ class Metrics(
         self._rule_matches.labelled(*labels).value += matches
 
     def pii_found(self, pattern: str, action: str, count: int) -> None:
-        """Detection has found personal data in what was written."""
+        """Counts a detection of personal data in produced records."""
         self._pii.labelled(pattern, action).value += count
 
     def client_pushes(self, result: str, count: int) -> None:
@@ -157,7 +159,9 @@ class Metrics(
     def watch_memory(
         self, requests: Callable[[], float], responses: Callable[[], float], tails: Callable[[], float]
     ) -> None:
-        """Set the sources for the bytes of requests and answers in flight, and of the newest batches."""
+        """Sets the functions that supply the memory metrics: the bytes of requests and responses in flight,
+        and of the cache of the newest batches.
+        """
         self._hot_tail.source = tails
         self._request_memory.source = requests
         self._response_memory.source = responses

@@ -1,4 +1,6 @@
-"""The last minute of `rivven_commit_seconds`, and whether it shows that the disk is the limit."""
+"""Tracks the durations of the last minute's disk syncs (`rivven_commit_seconds`), and judges whether the disk
+is the bottleneck.
+"""
 
 from __future__ import annotations
 
@@ -11,15 +13,15 @@ from rivven.telemetry.instruments import Histogram
 
 SLOT_SECONDS, SLOTS = 10, 6
 SLOW_ROUND_SECONDS = 0.02
-"""A round of disk syncs is slow from this duration on.
+"""The duration from which a round of disk syncs counts as slow.
 
-The disk is the limit if slow ones fill half the time.
+The disk is the bottleneck if slow rounds fill half the time.
 """
 COUNTED_SECONDS = 2.0
 """The most time that one round of disk syncs counts for, so that a single stall decides nothing."""
 CRAWLING_SECONDS, CRAWLING_ROUNDS = 0.2, 5
-"""Under any load, the disk is the limit if most sync rounds, and at least this many, take
-longer than this.
+"""A second test for the disk being the bottleneck, under any load: most rounds of disk syncs, and at least
+CRAWLING_ROUNDS of them, take longer than CRAWLING_SECONDS.
 """
 
 WalState = Literal["used", "unused", "no_room", "off"]

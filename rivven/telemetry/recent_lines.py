@@ -22,7 +22,10 @@ RECENT_BYTES = 256 << 10
 _CAUSES_SHOWN = 5
 
 _TYPED_NAME = re.compile(r"(\(unknown [A-Za-z ]{1,30}(?= b?['\"])|or not a text \(user) .*", re.DOTALL)
-"""The user name of a failed login, which may be a password in the wrong field."""
+"""Matches the user name of a failed login in a log line.
+
+It is hidden, because it may be a password typed into the wrong field.
+"""
 
 
 class RecentLines:

@@ -27,7 +27,7 @@ class ReplicationMetrics(Registry):
     """The metrics of leaders, ISR changes and replica lag, updated on the event loop."""
 
     def watch_replication(self, **sources: Callable[[], float]) -> None:
-        """Set the sources of the gauges."""
+        """Sets the functions that supply the replication gauges at each scrape."""
         for name, source in sources.items():
             self._replication[name].source = source
 

@@ -22,11 +22,11 @@ class SecurityMetrics(Registry):
         self._define_audit()
 
     def authenticated(self, mechanism: str) -> None:
-        """A client proved who it is."""
+        """Counts a successful login."""
         self._authenticated.labelled(mechanism).value += 1
 
     def authentication_failed(self, mechanism: str) -> None:
-        """A login failed."""
+        """Counts a failed login."""
         self._authentication_failed.labelled(mechanism).value += 1
 
     def keys_fetched(self, issuer: str, ok: bool) -> None:
@@ -34,32 +34,40 @@ class SecurityMetrics(Registry):
         self._key_fetches.labelled(issuer, "success" if ok else "failure").value += 1
 
     def policies_loaded(self, count: int, now_ms: int) -> None:
-        """New policies took effect."""
+        """Records in the metrics that new authorisation policies have taken effect."""
         self._policies.set(count)
         self._policies_loaded.set(now_ms / 1000)
 
     def policy_reload_failed(self) -> None:
-        """Changed policies were refused; those from before stay in force."""
+        """Counts a failed reload of the authorisation policies, after which the earlier ones stay
+        in force.
+        """
         self._policy_failures.value += 1
 
     def users_file_reloaded(self, taken: bool) -> None:
-        """The users file was reloaded, or its current content was refused."""
+        """Records in the metrics that the users file was reloaded, or that its current content was
+        refused.
+        """
         self._users_file_refused.set(0 if taken else 1)
 
     def followed_file(self, key: str, *, refused: bool) -> None:
-        """The current content of a watched file was applied or refused."""
+        """Records in the metrics whether the current content of a watched file was applied or refused."""
         self._followed_files.labelled(key).set(1 if refused else 0)
 
     def watch_passwords(
         self, waiting: Callable[[], float], derivations: Callable[[], float], refused: Callable[[], float]
     ) -> None:
-        """Set the sources for the waiting, completed and refused password checks of PLAIN and Basic."""
+        """Sets the functions that supply the metrics of the waiting, completed and refused password checks of
+        PLAIN and Basic.
+        """
         self._passwords_waiting.source = waiting
         self._password_derivations.source = derivations
         self._passwords_refused.source = refused
 
     def shadow_compared(self, outcome: str) -> None:
-        """A decision was compared with that of the candidate in `authorization.shadow`."""
+        """Counts an authorisation decision that was compared with that of the candidate rules in
+        `authorization.shadow`.
+        """
         self._shadow.labelled(outcome).value += 1
 
     def shadow_dropped(self) -> None:
@@ -85,14 +93,17 @@ class SecurityMetrics(Registry):
         self._tls_refused.labelled(section).set(1 if refused else 0)
 
     def watch_chain(self, file: str, days: Callable[[], float] | None) -> None:
-        """Set the source for the days until a chain expires. None means that it is no longer used."""
+        """Sets the function that supplies the metric of the days until a certificate chain expires.
+
+        None means that the chain is no longer used.
+        """
         if days is None:
             self._chain_days.forget(file)
         else:
             self._chain_days.labelled(file).source = days
 
     def watch_crl(self, file: str, days: Callable[[], float]) -> None:
-        """Set the source for the days until the next revocation list is due."""
+        """Sets the function that supplies the metric of the days until the next revocation list is due."""
         self._crl_days.labelled(file).source = days
 
     def watch_audit(
@@ -102,7 +113,9 @@ class SecurityMetrics(Registry):
         backlog: Callable[[], float],
         sinks: Mapping[str, tuple[Callable[[], float], Callable[[], float], Callable[[], float]]],
     ) -> None:
-        """Set the sources for the audit totals, and for each output's failures, missed lines and health."""
+        """Sets the functions that supply the audit metrics: the totals, and each output's failures, missed
+        lines and health.
+        """
         self._audit_lines.source, self._audit_dropped.source = lines, dropped
         self._audit_backlog.source = backlog
         for name, (failures, missed, healthy) in sinks.items():
@@ -117,7 +130,9 @@ class SecurityMetrics(Registry):
         warning: Callable[[], float],
         coarse: Callable[[], float],
     ) -> None:
-        """Set the sources for the size of the audit files, its bound, the warning, and floods."""
+        """Sets the functions that supply the metrics of the audit files' size, their size limit, the warning
+        about disk space, and events that were only counted because of a flood.
+        """
         self._audit_bytes.source = stored
         self._audit_bound.source = bound
         self._audit_space_low.source = warning

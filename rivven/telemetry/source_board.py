@@ -21,7 +21,7 @@ SILENT_S: Final = 15
 """After this time without a status report, a source connector counts as silent. Reports come every 2 s."""
 
 SOURCES_MAX: Final = 1_000
-"""The most sources tracked for the root. All tenants together get as many again.
+"""The most source connectors that are tracked outside tenants. All tenants together get as many again.
 
 Pool (Admin API and console): source connectors that report their status: for the root, and as many for all
 tenants. Refusal: the oldest report of the user or tenant with the most is forgotten. Share: all; when full,
@@ -30,7 +30,10 @@ the principal with the most is evicted first. Kept in: telemetry.source_board.
 
 _WORKING: Final = ("snapshot", "streaming")
 _RANKS: Final = {"ended": 0, "silent": 0, "standby": 1, "waiting": 3, "snapshot": 3, "streaming": 3}
-"""The priority of each state when several runners report on one source. Other states have rank 2."""
+"""The priority of each state when several processes report on one source connector.
+
+Other states have rank 2.
+"""
 
 
 class SourceKey(NamedTuple):
@@ -69,7 +72,11 @@ class SourceBoard:
         """The last report of each source and its monotonic time, oldest first."""
 
     def keep(self, key: SourceKey, facts: SourceFacts | None) -> None:
-        """Store a source's report, unless another runner's outranks it. None removes the source."""
+        """Stores a source connector's status report, unless another process's report on it has a higher
+        priority.
+
+        None removes the connector.
+        """
         if facts is not None and key in self._reports:
             old, _ = self._current(key)
             if old.runner != facts.runner and _RANKS.get(old.state, 2) > _RANKS.get(facts.state, 2):

@@ -28,7 +28,10 @@ class SourceMetrics(Registry):
         ]
 
     def show(self, labels: tuple[str, ...], state: str, *figures: float | None) -> None:
-        """Set a source's gauges from `figures`, in definition order. A None figure gets no series."""
+        """Sets a source connector's gauges from `figures`, in the order in which the gauges are defined.
+
+        A figure of None gets no series.
+        """
         self._state.labelled(*labels, state).set(1)
         for gauge, value in zip(self._figures, figures, strict=True):
             if value is not None:

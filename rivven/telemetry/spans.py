@@ -54,7 +54,10 @@ class Spans:
         span.end()
 
     async def close(self) -> None:
-        """Send what is queued. A collector that does not answer must not keep the process alive."""
+        """Sends the queued trace spans at shutdown.
+
+        A collector that does not answer must not keep the process alive.
+        """
         closing = threading.Thread(target=self._provider.shutdown, name="last-spans", daemon=True)
         closing.start()
         await asyncio.to_thread(closing.join, CLOSE_SECONDS_MAX)

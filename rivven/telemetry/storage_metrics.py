@@ -61,17 +61,21 @@ class StorageMetrics(Registry):
         wal_bytes: Callable[[], float],
         wal_state: Callable[[], WalState],
     ) -> None:
-        """Keep the last minute's rounds from now on, and set the sources for the write-ahead log."""
+        """Starts tracking the last minute's rounds of disk syncs, and sets the functions that supply the
+        metrics of the write-ahead log.
+        """
         self.recent_commits = RecentCommits(monotonic)
         self._wal_size.source, self.wal_state = wal_bytes, wal_state
 
     def recovery_cut(self, size: int) -> None:
-        """Recovery cut an incomplete tail of `size` bytes off a partition."""
+        """Records in the metrics that recovery has cut an incomplete tail of `size` bytes off a partition's
+        log.
+        """
         self.recovery_cuts.value += 1
         self.recovery_cut_bytes.value += size
 
     def worker_start_failed(self) -> None:
-        """A worker process could not be started."""
+        """Counts a worker process that could not be started."""
         self._worker_start_failures.value += 1
 
     def remote_faults(self, reason: str, count: int) -> None:
@@ -85,7 +89,9 @@ class StorageMetrics(Registry):
         size: Callable[[], float],
         free: Callable[[], float],
     ) -> None:
-        """Set the sources for the log directory's partitions, offline partitions, used and free bytes."""
+        """Sets the functions that supply the metrics of the log directory's partitions, offline partitions,
+        used and free bytes.
+        """
         self._partitions.source = partitions
         self._offline.source = offline
         self._log_size.source = size
@@ -94,28 +100,37 @@ class StorageMetrics(Registry):
     def watch_tiering(
         self, uploaded: Callable[[], float], waiting: Callable[[], float], size: Callable[[], float]
     ) -> None:
-        """Set the sources for the bytes that were uploaded, that wait for it, and that are in the bucket."""
+        """Sets the functions that supply the metrics of tiered storage: the bytes that were uploaded, that
+        wait for upload, and that are in the bucket.
+        """
         self._uploaded.source, self._to_upload.source, self._remote_size.source = uploaded, waiting, size
 
     def watch_backup(self, age: Callable[[], float], interval: Callable[[], float]) -> None:
-        """Set the sources for the backup's time gauges. A broker without a backup has no samples of them."""
+        """Sets the functions that supply the backup's time gauges.
+
+        A broker without a backup has no samples of them.
+        """
         self._backup_age.labelled().source, self._backup_interval.labelled().source = age, interval
 
     def watch_unreadable(self, batches: Callable[[], float]) -> None:
-        """Set the source for the number of unreadable batches."""
+        """Sets the function that supplies the metric of the number of unreadable batches."""
         self._unreadable.source = batches
 
     def watch_erasures(self, count: Callable[[str], float]) -> None:
-        """Set the source for the number of erasure orders in a state."""
+        """Sets the function that supplies the metric of the number of erasure orders in a state."""
         for state, gauge in self._erasures.items():
             gauge.source = partial(count, state)
 
     def watch_checking(self, read_bytes: Callable[[], float], damaged: Callable[[], float]) -> None:
-        """Set the sources for the totals of the background check for disk corruption."""
+        """Sets the functions that supply the metrics with the totals of the background check for disk
+        corruption.
+        """
         self._checked.source, self._found_damaged.source = read_bytes, damaged
 
     def watch_compaction(self, sources: Mapping[str, Callable[[], float]]) -> None:
-        """Set the sources for the compactor's totals, named as in `COMPACTION_TOTALS`."""
+        """Sets the functions that supply the metrics with the compactor's totals, named as in
+        `COMPACTION_TOTALS`.
+        """
         for name, source in sources.items():
             self._compaction[name].source = source
 
@@ -140,8 +155,9 @@ class StorageMetrics(Registry):
         waiting_topics: Callable[[], float],
         data_keys: Callable[[], float],
     ) -> None:
-        """Set the sources for key provider calls (by operation and outcome), topics with unavailable keys,
-        and data keys in memory."""
+        """Sets the functions that supply the metrics of key provider calls (by operation and outcome), topics
+        with unavailable keys, and data keys in memory.
+        """
         for (operation, outcome), source in calls.items():
             self._provider_calls.labelled(operation, outcome).source = source
         self._waiting_topics.source, self._data_keys.source = waiting_topics, data_keys
@@ -155,8 +171,9 @@ class StorageMetrics(Registry):
         pending: Callable[[], float],
         called_off: Callable[[], float],
     ) -> None:
-        """Set the sources for bytes re-encrypted and remaining, whether a shredding is running or waiting,
-        and pending certificates."""
+        """Sets the functions that supply the metrics of work on encryption keys: the bytes re-encrypted and
+        remaining, whether an erasure by key destruction is running or waiting, and pending certificates.
+        """
         self._reencrypted.source, self._to_reencrypt.source = done, left
         self._erasing.source, self._erasing_waits.source = erasing, waiting
         self._pending_erasures.source, self._called_off_erasures.source = pending, called_off

@@ -7,7 +7,8 @@ from collections.abc import Mapping, Sequence
 from rivven.telemetry.registry import Registry
 
 TOPICS_SHOWN_MAX = 200
-"""The most topics of the root that a node's metrics name. All tenants together get as many again.
+"""The most topics outside tenants that get metric series of their own on a node. All tenants together get as
+many again.
 
 Limit (Data rules): topics that one scrape names for the root, and as many for the tenants. Refusal: the
 smaller and quieter ones count as `(others)`.

@@ -23,12 +23,14 @@ class TransactionMetrics(Registry):
     """The metrics of transactions and of the coordinators' memory, a base class of `Metrics`."""
 
     def watch_coordinators(self, **sources: Callable[[], float]) -> None:
-        """Set the sources of the gauges."""
+        """Sets the functions that supply the gauges of transactions and coordinators at each scrape."""
         for name, source in sources.items():
             self._transactions[name].source = source
 
     def watch_loading(self, topic: str, shards_loading: Callable[[], float]) -> None:
-        """Set the source of the number of a coordinator's shards that are loading."""
+        """Sets the function that supplies the metric of how many partitions of a coordinator's topic are
+        still loading.
+        """
         self._shards_loading.labelled(topic).source = shards_loading
 
     def shard_loaded(self, topic: str, seconds: float, records_read: int) -> None:

@@ -44,7 +44,7 @@ error.
 """
 
 failed_syncs: list[OSError] = []
-"""In a worker process: the failed syncs of the running job."""
+"""The fsync failures of the job that is running in this worker process."""
 
 
 def answer_ready() -> None:

@@ -44,7 +44,8 @@ Kept in: core.fair_queue, workers.pool.
 """
 
 CLIENT_PROCESSES_MAX = 4
-"""Processes for work that clients wait for. A second one starts only while another principal has a job.
+"""The most worker processes for jobs that clients wait for. A second one starts only while another principal
+has a job.
 
 Pool (Workers): worker processes that validate batches and look up timestamps. Refusal: the job waits.
 Share: one process, round robin. Kept in: workers.pool, app.broker.
@@ -66,7 +67,8 @@ Refusal: `KAFKA_STORAGE_ERROR` (56). Share: round robin. Kept in: workers.pool.
 """
 
 OPENER_THREADS = 2
-"""With two threads, a large batch need not wait for another, and the loop keeps its share of two cores.
+"""The number of threads that open large record batches. With two, one batch need not wait for another, and
+the event loop keeps its share of two cores.
 
 Pool (Workers): threads that decompress batches and metrics. Refusal: the job waits. Share: all, round robin;
 an extra thread serves other principals. Kept in: workers.threads.

@@ -49,7 +49,7 @@ def main() -> None:
 
 
 def run_job(request: bytes) -> bytes:
-    """The framed answer to one request: (True, result) or (False, failure)."""
+    """Runs one job in a worker process, and returns its framed answer: (True, result) or (False, failure)."""
     module, name, arguments = unframe(request)
     failed_syncs.clear()
     try:

@@ -106,7 +106,11 @@ class ClientMetricsHandlers:
         )
 
     async def _instance(self, context: RequestContext, instance_id: UUID) -> ClientInstance | None:
-        """Returns the connection's client instance; None if the id is reserved or differs from its first."""
+        """Returns the state of the client's metrics subscription on this connection.
+
+        Returns None if the client instance id is reserved, or differs from the first one that the connection
+        sent.
+        """
         instance = context.session.client_instance or ClientInstance(instance_id)
         if instance_id.int in (0, 1) or instance.id != instance_id:
             return None

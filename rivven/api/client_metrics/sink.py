@@ -38,7 +38,9 @@ dropped and counted."""
 CLOSE_SECONDS_MAX = 2.0
 
 _SENDER_BYTES = 2048
-"""Each push is charged this much for its attributes, so that tiny pushes fill the queue too."""
+"""The bytes that each metrics push is charged for its sender's attributes, so that tiny pushes fill the queue
+too.
+"""
 
 _BATCH_BYTES = 1 << 20
 
@@ -106,7 +108,10 @@ class MetricsSink:
             self._count("invalid", len(batch) - sent)
 
     async def close(self) -> None:
-        """Send what is queued. A collector that does not answer must not keep the process alive."""
+        """Sends the queued metrics at shutdown.
+
+        A collector that does not answer must not keep the process alive.
+        """
         with suppress(TimeoutError):
             async with asyncio.timeout(CLOSE_SECONDS_MAX):
                 await self._queue.join()

@@ -35,7 +35,10 @@ batch would otherwise expire behind a few slow jobs.
 
 PLACES_PER_LOOK = 64
 PLACES_PER_COMMAND = 16
-"""The most partitions in one command. Their largest windows fit the 16 MiB that a group writes at once."""
+"""The most partitions in one command to a share group's coordinator.
+
+Even at their largest, their states fit the 16 MiB that a group writes at once.
+"""
 
 
 class Acquisition:
@@ -118,9 +121,9 @@ class Acquisition:
             line.release()
 
     async def _attempt(self, places: list[Place], min_bytes: int) -> bool:
-        """Try to acquire records from these partitions.
+        """Tries once to acquire records from these partitions for a ShareFetch.
 
-        Returns whether another attempt is useful, because a share window may have moved without a
+        Returns whether another attempt is useful, because the group's position may have advanced without a
         delivery.
         """
         ready: list[tuple[Place, Partition, SharePosition]] = []
@@ -221,7 +224,10 @@ class Acquisition:
             lease.settle(sum(self.sent.values()))
 
     def _is_masked_enough(self, place: Place, found: Found) -> bool:
-        """Whether the records have every mask that applies now. If not, they stay locked but are not sent."""
+        """Whether the acquired records were masked by every data rule that applies now.
+
+        If not, they stay locked but are not sent.
+        """
         handles, context = self._reading.handles, self._answer.context
         try:
             if context.masks is not None or handles.commits != self._commits:

@@ -25,9 +25,10 @@ _NOTES = json.Decoder(WorkerNotes)
 async def take_notes(
     groups: GroupCoordinator, group_id: str, entries: list[OffsetToCommit], prefix: str, principal: str
 ) -> tuple[ErrorCode, ...]:
-    """Pass the job updates in an OffsetCommit's metadata to the coordinator, and return each entry's code.
+    """Passes the job updates (renew, accept, reject, release) that a share group's worker sends as
+    OffsetCommit metadata to the coordinator.
 
-    An entry whose metadata lacks `prefix` is refused, and commits nothing.
+    Returns each entry's error code. An entry whose metadata lacks `prefix` is refused, and commits nothing.
     """
     codes = [ErrorCode.INVALID_REQUEST] * len(entries)
     found: dict[Place, tuple[int, WorkerNotes]] = {}

@@ -37,7 +37,8 @@ class Found(NamedTuple):
     batches: Sequence[bytes] = ()
     partition: Partition | None = None
     missing: tuple[Span, ...] = ()
-    """The offsets inside the batches read whose records are removed or withheld."""
+    """The offset ranges within the batches read whose records were removed, or are withheld from this reader.
+    """
 
     @property
     def without_missing(self) -> Offer:
@@ -97,7 +98,8 @@ class Reading(NamedTuple):
         return partition.last_stable_offset if self.committed_only else partition.high_watermark
 
     async def adjustment(self, partition: Partition, position: SharePosition) -> Offer | None:
-        """Returns an offer without records that corrects the group's position, or None if none is needed.
+        """Returns a correction of the share group's position in a partition, as an `Offer` without records
+        for the coordinator, or None if none is needed.
 
         One is needed at the first read, after a new leader epoch, and when the log start has passed the
         position.
@@ -129,7 +131,10 @@ class Reading(NamedTuple):
         records_max: int,
         at_least_one: bool,
     ) -> Found | None:
-        """Reads for a fetch of `records_max` records. In a group of jobs, delayed ones do not count."""
+        """Reads a partition for a ShareFetch of up to `records_max` records.
+
+        In a group that is a work queue, records whose delivery is delayed do not count.
+        """
         found = await self._read(partition, position, bytes_max, records_max, at_least_one)
         if found is None or position.end is None:
             return found
@@ -145,9 +150,10 @@ class Reading(NamedTuple):
         return found
 
     async def _with_delays(self, found: Found, partition: Partition, first: int, wanted: int) -> Found:
-        """Add the missing records and the job delays from offset `first` on to the offer for the coordinator.
+        """Completes what the coordinator is told about the records read: adds the offsets without records,
+        and the delivery delays from offset `first` on.
 
-        The offer is cut where the search for delays has stopped.
+        The offsets offered for delivery end where the search for delays has stopped.
         """
         gaps = tuple(sorted(found.offer.gaps + found.missing))
         offer, config = replace(found.offer, delays_from=first, gaps=gaps), partition.log.config

@@ -39,7 +39,9 @@ _REPLIES: dict[type, Any] = {
 
 
 def _rest(command: Any, reply: Any) -> _Question | None:
-    """Returns the command for the partitions that the reply did not cover, or None if it covered all."""
+    """Returns a share group command for the partitions that the coordinator's reply did not cover, or None if
+    it covered all.
+    """
     match command:
         case FindPositions(member_id, places) if len(reply) < len(places):
             return FindPositions(member_id, places[len(reply) :])

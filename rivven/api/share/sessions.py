@@ -17,7 +17,7 @@ OPEN, CLOSE = 0, -1
 EPOCH_MAX = (1 << 31) - 1
 
 PARTITIONS_MAX = 20_000
-"""Partitions in one session or one request.
+"""The most partitions in one share session or one request.
 
 Limit (Share groups): partitions of a share session. Refusal: `SHARE_SESSION_LIMIT_REACHED` (133).
 """
@@ -28,11 +28,16 @@ Refusal: `SHARE_SESSION_LIMIT_REACHED` (133). Share: all; when full, the princip
 first. Kept in: api.share.sessions."""
 
 LOOK_SECONDS = 1.0
-"""A group asks about unchanged partitions this often, because its coordinator does not announce an expired
-lock, or a release through another node."""
+"""How often a share group asks its coordinator about partitions without new records.
+
+That is needed because the coordinator announces neither an expired lock nor a release through another node.
+"""
 
 DUE_SECONDS = 0.05
-"""The shortest wait for a delayed job to become due. Jobs that are due within it share a command."""
+"""The shortest wait for a record whose delivery is delayed.
+
+Records that become due within this time are acquired by one command.
+"""
 
 Key = tuple[object, str, str]
 """What identifies a share session: its principal, its group and its member."""
@@ -47,7 +52,11 @@ class FetchQueue(asyncio.Lock):
         """The group's sessions, with the one that got records longest ago first."""
         self.look_at = 0.0
         self.drained: set[Place] = set()
-        """The partitions in which a member found nothing to acquire during the interval before `look_at`."""
+        """The partitions in which some member of the group has found no record to acquire, since the current
+        poll interval began.
+
+        That interval ends at `look_at`.
+        """
         self._due: dict[Place, asyncio.TimerHandle] = {}
 
     def due_in(self, place: Place, seconds: float) -> None:
@@ -67,15 +76,16 @@ class FetchQueue(asyncio.Lock):
         self.changed(place)
 
     def changed(self, place: Place) -> None:
-        """Wakes the sessions in their order, so that the members take turns at new records."""
+        """Wakes the group's share sessions in their order, so that the members take turns at new records."""
         for session in self.sessions:
             session.changed(place)
 
 
 class ShareSession:
-    """One member's partitions. Each is `pending`, or wakes the session at its next change.
+    """The partitions that one member of a share group fetches from this node.
 
-    A partition wakes the session once for each `watch`, so an abandoned session costs producers nothing.
+    Each partition is either `pending`, or wakes the session at its next change. It does so once for each
+    `watch`, so an abandoned session costs producers nothing.
     """
 
     __slots__ = ("connection_id", "epoch", "line", "look_at", "news", "pending", "places", "served", "topics")
@@ -121,7 +131,10 @@ class ShareSession:
         self.news.set()
 
     def watch(self, place: Place, partition: Partition) -> None:
-        """Registers with a partition. Call it before asking the coordinator, so that no change is missed."""
+        """Asks a partition to wake this session at its next change.
+
+        Call it before asking the coordinator, so that no change is missed.
+        """
         if place in self.places:
             self.places[place] = partition
             partition.add_fetch_waiter(self)
@@ -132,7 +145,10 @@ class ShareSession:
             self.line.changed(place)
 
     def changed(self, place: Place) -> None:
-        """Makes a watched partition pending, and wakes the parked fetch. Any other is pending already."""
+        """Marks a watched partition as possibly having records, and wakes the waiting ShareFetch.
+
+        A partition that is not watched has that mark already.
+        """
         if (partition := self.places.get(place)) is not None:
             partition.remove_fetch_waiter(self)
             self.places[place] = self.pending[place] = None
@@ -188,9 +204,9 @@ class ShareSessions:
         return session
 
     def keep(self, key: Key, session: ShareSession, connected: Callable[[], Collection[str]]) -> None:
-        """Find room for a session that is new or has grown.
+        """Stores a share session that is new or has grown, and evicts others if a limit is exceeded.
 
-        Sessions without a connection give way first, and then those of the user who has the most.
+        Sessions without a connection are evicted first, and then those of the user who has the most.
         """
         self._sessions[key] = session
         if self._usage():

@@ -25,7 +25,10 @@ DEV_PORT_STEP = 10
 
 
 def settings_of(config: Config) -> dict[str, Any]:
-    """The configuration as a file would hold it. Secrets stay references."""
+    """Returns a configuration as the plain data that its file would hold.
+
+    Secrets remain references (`file:` or `env:`).
+    """
     return config.model_dump(mode="json", by_alias=True, exclude_unset=True, exclude={"processes"})
 
 
@@ -164,7 +167,9 @@ def _give_own_files(config: Config, settings: dict[str, Any], node_id: int) -> N
 
 
 def _give_own_keys(config: Config, settings: dict[str, Any], node_id: int) -> None:
-    """Give a process its own key store and KEK, because a node could destroy a KEK that it shared."""
+    """Gives a broker process its own key store and key-encryption key, because a node could destroy a key
+    that it shared with another.
+    """
     encryption, keys = config.storage.encryption, config.processes.keys
     own = settings.setdefault("storage", {}).setdefault("encryption", {})
     own["key_directory"] = str(_below(encryption.key_directory_of(config.data_dir), node_id))

@@ -49,7 +49,10 @@ class _Answers(Collector):
         }
 
     def live(self) -> bool:
-        """False if a serving process hangs or is not live. Ended and starting processes are ignored."""
+        """Whether the machine passes the liveness probe: False if a serving process hangs or is not live.
+
+        Ended and starting processes are ignored.
+        """
         return all(
             answer["live"] if answer else not process.facts for process, answer in self._answers.items()
         )

@@ -25,7 +25,7 @@ class ProcessRole(NamedTuple):
     alone: bool = False
     """Whether the configuration has no section `cluster`, so that there is no other machine."""
     wanted: int = 0
-    """How many processes should remain, or 0 without a supervisor."""
+    """How many broker processes should remain on this machine, or 0 if no supervisor runs them."""
     beside: int | None = None
     surplus: bool = False
 

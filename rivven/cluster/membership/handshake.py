@@ -79,7 +79,11 @@ _VERDICTS = (Standing.MEMBER, Standing.OUTDATED, Standing.REPLACED, Standing.REM
 
 
 class HandshakeRequest(Struct, frozen=True):
-    """The request of GREET. `seen` has the callee's highest counters that the caller knows, by member id."""
+    """A request of the handshake between two nodes (the call GREET).
+
+    `seen` has the highest counters of the called node's member file that the caller knows, by member id. They
+    reveal an outdated data directory.
+    """
 
     levels: tuple[int, int]
     outdated: bool = False
@@ -238,7 +242,8 @@ class Handshaker:
         return await self._ask(self._addresses())
 
     async def ask_some(self, voters: Collection[int], *, starting: bool) -> Standing:
-        """One round of `ask_standing` for a node without a lease. Repeated rounds reach every address.
+        """Asks some of the other nodes whether this node is still a member, while it has no lease. Repeated
+        rounds reach every address.
 
         All nodes lose their leases together when the controller is slow or gone. If each then asked every
         other, the TLS handshakes would keep a large cluster too busy to regain them.
@@ -325,7 +330,8 @@ class Handshaker:
     async def answer(
         self, submit: Callable[[Any], Awaitable[Any]], peer: Peer, request: memoryview
     ) -> Buffers:
-        """Answers a member with its standing, or enrols a node that has no member id yet.
+        """Answers another node's handshake: tells a member its membership status, or admits a node that has
+        no member id yet.
 
         `submit` sends a command to the controller. Raises RivvenError if the new node is refused.
         """

@@ -150,7 +150,9 @@ class Heartbeats:
         self._confirmed_before = -math.inf
         """The send time of the second newest confirmed heartbeat, if the newest has the same Raft term."""
         self._unheard = 0
-        """The number of heartbeats that the controller has confirmed since its last Raft message."""
+        """The number of this node's heartbeats that the controller has confirmed since this node last
+        received a Raft message from it.
+        """
         self._deaf_since: float | None = None
         links.serve(Call.HEARTBEAT, self._received)
 
@@ -217,7 +219,11 @@ class Heartbeats:
         return self._deaf_since is not None
 
     def _note_confirmation(self, leader: int, sent: float) -> None:
-        """Marks this node as deaf after DEAF_BEATS confirmations in a row without a Raft message."""
+        """Counts a heartbeat that the controller has confirmed.
+
+        After DEAF_BEATS of them without a Raft message, this node concludes that other nodes cannot connect
+        to it.
+        """
         stepped_at = self._log.stepped_at.get(leader, -math.inf)
         heard = leader == self._node_id or stepped_at > self._confirmed[0].at
         self._unheard = 0 if heard else self._unheard + 1
@@ -271,7 +277,10 @@ class Heartbeats:
         return [msgpack.encode(HeartbeatAnswer(counter, confirmed, term, self._clock.majority_ms()))]
 
     def _note(self, node_id: int, heartbeat: NodeHeartbeat) -> bool:
-        """Records a node's heartbeat, which may renew its session. Returns whether this node confirms it."""
+        """Records another node's heartbeat, which may renew that node's session.
+
+        Returns whether this node, as the controller, confirms the renewal.
+        """
         node = self._log.committed.image.nodes.by_id.get(node_id)
         self._sync_delays[node_id] = self._clock.monotonic(), heartbeat.sync_delay
         # A heartbeat of an earlier registration must not keep the present one alive.

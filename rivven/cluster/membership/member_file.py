@@ -23,7 +23,11 @@ _MAGIC, _VERSION = b"RVNM", 1
 
 
 class Seen(NamedTuple):
-    """The highest member file counter received from another member, and the process that sent it."""
+    """The highest counter that another member has reported from its file `member`, and the process that sent
+    it.
+
+    A lower counter later reveals that the member runs on an outdated data directory.
+    """
 
     process: str
     counter: int
@@ -47,7 +51,10 @@ class MemberState(Struct):
     clean: bool = True
     """False from a crash until the node has reported the unclean shutdown in its registration."""
     outdated: bool = False
-    """True once a peer has found this directory outdated. It is stored: that peer may be down next time."""
+    """Whether a peer has found this data directory to be an outdated copy.
+
+    The finding is stored, because that peer may be down at the next start.
+    """
     seen: dict[int, Seen] = {}
     nodes: NodeList | None = None
     """The nodes that a new member trusts and contacts, until its own metadata log lists them."""

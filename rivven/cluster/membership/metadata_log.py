@@ -73,7 +73,7 @@ PATIENCE_SECONDS = 10.0
 CALM_TICKS, BUSY_TICKS = 20, 60
 """Ticks without a message before Raft's election timeout starts: normally, and on an overloaded machine."""
 BUSY_SECONDS = 30.0
-"""For this long after a stall of this process, other nodes are assumed to be short of CPU time too."""
+"""How long after a stall of this process the other nodes are assumed to be short of CPU time too."""
 SNAPSHOT_SECONDS = 120.0
 COMMANDS_PER_CALL = 200
 WAITING_MAX = 250_000
@@ -96,9 +96,14 @@ class _Waiting:
     future: asyncio.Future[Any]
     since: float
     timed: bool = False
-    """True if the command's request has a deadline, which then limits the wait."""
+    """Whether the request behind this command has its own deadline, which then limits the wait for the
+    controller.
+    """
     before: Topic | None = None
-    """The topic that the command deletes or extends, as it was at submission. It explains a retry's error."""
+    """The topic that the command deletes or adds partitions to, as it was at submission.
+
+    It shows whether a retry failed only because an earlier attempt had succeeded.
+    """
     under_way: bool = False
     retries: int = 0
     """The number of earlier attempts whose outcome is unknown."""
@@ -211,8 +216,9 @@ class MetadataLog:
         self._version = self.committed.image.version
 
     def _restored(self, old: MetadataMachine) -> None:
-        """Tells the commit listeners that a snapshot has replaced the image `old`, by replaying the new
-        one."""
+        """Tells the commit listeners that a snapshot has replaced the metadata image `old`, by passing them
+        the new image's content as events.
+        """
         image = self.committed.image
         if old.image.cluster_id:
             _log.info("this node was far behind: a snapshot has replaced its metadata")

@@ -54,9 +54,14 @@ class NodeRoster:
     def __init__(self, address: str, process: str) -> None:
         self.cluster_id = ""
         self.proof_key = b""
-        """The HMAC key of `proof`. It is the same in every backup of the directory, and is never sent."""
+        """The HMAC key with which this member authenticates its member file's counter (see `proof`).
+
+        It is the same in every backup of the data directory, and is never sent.
+        """
         self.suspects: set[int] = set()
-        """The nodes that were refused as outdated, and have not yet been told so in a handshake."""
+        """The nodes that were refused because their data directory is an outdated copy, and that have not yet
+        been told so in a handshake.
+        """
         self.state = MemberState()
         self.committed: Callable[[], NodeList] = NodeList
         self._hello = Hello(0, address, process)
@@ -84,7 +89,9 @@ class NodeRoster:
 
     @property
     def newest(self) -> NodeList:
-        """The newer of the committed list of nodes and the one that a peer has sent."""
+        """Returns the newest known list of nodes: the one in the local metadata, or one that a peer
+        has sent.
+        """
         return max(self.committed(), self._told, key=_age)
 
     def learn(self, told: NodeList) -> None:
@@ -131,5 +138,9 @@ class NodeRoster:
 
 
 def _age(nodes: NodeList) -> tuple[int, int]:
-    """The sort key of node lists. The counter comes first: a recovery raises it, while the index may fall."""
+    """Returns the key by which lists of nodes are ordered from old to new.
+
+    The cluster's epoch counter comes before the Raft index, because a cluster recovery raises the counter
+    while the index may fall.
+    """
     return nodes.counter, nodes.index

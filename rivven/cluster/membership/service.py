@@ -313,7 +313,7 @@ class NodeMembership:
                 return
 
     async def _watch_standing(self) -> None:
-        """Ends the process once this node learns that it is no longer a member.
+        """Ends the process once this node learns that it is no longer a member of the cluster.
 
         A node without a lease may have been removed, so it asks its peers: after three heartbeat intervals,
         and then after every fifth.

@@ -125,7 +125,9 @@ class Supervisor:
         self._full_at: dict[int, float] = {}
         """When each member's disk was last seen full."""
         self._unsettled = True
-        """Whether `SettleRows` is due, because settings that decide ISRs and leaders may have changed."""
+        """Whether all partitions' ISRs and leaders must be re-evaluated (`SettleRows`), because settings that
+        decide them may have changed.
+        """
         self._planned_version = -1
         """The metadata version for which replica moves were last planned. -1 forces a new plan."""
         log.on_commit.append(self._committed)

@@ -10,8 +10,11 @@ from rivven.cluster.metadata.nodes import Node
 def choose_voters(
     nodes: Collection[Node], voters: Collection[int], leader: int, gone: Collection[int], most: int
 ) -> set[int]:
-    """Returns the member ids of the voters. `gone` has the members that have been down long enough to be
-    replaced. `voters` and `leader` are member ids too."""
+    """Chooses the voters of the metadata quorum, and returns their member ids.
+
+    `gone` has the members that have been down long enough to be replaced. `voters` and `leader` are member
+    ids too.
+    """
     nodes = [node for node in nodes if node.beside is None]  # A machine has one vote.
     candidates = [node for node in nodes if node.alive or node.member in voters]
     present = {node.member for node in candidates if node.member in voters}

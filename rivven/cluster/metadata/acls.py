@@ -38,7 +38,10 @@ administrators add to it.
 """
 
 PRINCIPAL_TYPES = frozenset({"User", "Group", "Role"})
-"""Kafka has only `User` principals. ACLs for groups and roles are an extension with the same syntax."""
+"""The principal types that an ACL may name.
+
+Kafka has only `User`. Groups and roles are an extension with the same syntax.
+"""
 
 NAME_CHARACTERS_MAX = 1_024
 """The maximum length of an ACL's resource name or principal. A longer one could match nothing.

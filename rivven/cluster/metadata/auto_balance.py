@@ -16,7 +16,7 @@ from rivven.cluster.metadata.nodes import Node, Nodes
 from rivven.cluster.metadata.topics import Placed, Topic
 
 STEADY_SECONDS = 60.0
-"""How long all nodes must have been up before replicas move only for evenness."""
+"""How long all nodes must have been up before the balancer moves replicas merely to even out the load."""
 
 
 class Round(NamedTuple):
@@ -45,7 +45,10 @@ class AutoBalance:
         self._since = {state: known.get(state, now) for state in map(_state, nodes.by_id.values())}
 
     def notice(self, placed: Placed) -> None:
-        """Notes manual moves from a committed event, because a batch may start and end between two rounds."""
+        """Records from a committed metadata event that an operator has moved replicas.
+
+        Such moves may start and end between two rounds of the balancer, which would otherwise miss them.
+        """
         self.others_moved |= any(row.moving and not row.automatic for _, row in placed.rows)
 
     def _age(self, node: Node, now: float) -> float:

@@ -42,7 +42,7 @@ from rivven.errors import ErrorCode, RivvenError
 Replicas = tuple[int, ...]
 
 SMALL_BYTES = 64 << 10
-"""Partitions below this size are not moved to relieve a full disk."""
+"""The size below which a partition is not moved to relieve a full disk."""
 SLACK_SHARE, SLACK_BYTES = 20, 512 << 10
 """A machine's bytes count as even within 1/SLACK_SHARE of the mean, or within SLACK_BYTES.
 
@@ -77,7 +77,7 @@ class Move(NamedTuple):
 
 
 class Scope(NamedTuple):
-    """The limits of an automatic plan. `moves` is the most moves that it may have."""
+    """The limits of an automatic rebalancing plan. `moves` is the most replica moves that it may have."""
 
     moves: int
     lost: frozenset[int]
@@ -121,7 +121,9 @@ class _Planned:
 
 
 class _Enough(Exception):
-    """Ends planning when the plan has reached `Scope.moves`."""
+    """An exception that ends the planning of replica moves once the plan has as many as
+    `Scope.moves` allows.
+    """
 
 
 def _in_rack(rack: str | None, others: list[str | None]) -> int:
@@ -280,7 +282,10 @@ class _Planner:
         return min(self._processes[machine], key=lambda node: self._process_load(part, node))
 
     def _by_load(self, part: _Planned) -> Iterator[int]:
-        """Yields all machines in the order of `_load`. Only those with replicas of the topic need sorting."""
+        """Yields all machines, the least loaded first (see `_load`).
+
+        Only those with replicas of the topic need sorting.
+        """
         own, total = part.counts.machines, self._total.machines
         order = self._emptiest = self._emptiest or sorted(self._processes, key=lambda key: total.get(key, 0))
         yield from (machine for machine in order if not own.get(machine))
@@ -292,7 +297,9 @@ class _Planner:
         return max(0, abs(off + more) - self._slack) ** 2 - max(0, abs(off) - self._slack) ** 2
 
     def _best(self, part: _Planned, source: int) -> tuple[int, int] | None:
-        """Returns the best new place for the replica on `source`: (other replicas in its rack, machine)."""
+        """Returns the best machine to move a partition's replica on `source` to, as (number of the
+        partition's other replicas in its rack, machine).
+        """
         taken, racks = self._others(part, source)
         places = [
             (
@@ -397,7 +404,10 @@ class _Planner:
         return False
 
     def _even_leaders(self, part: _Planned) -> bool:
-        """Makes the replica that leads least the preferred leader. Returns whether that changed."""
+        """Makes the replica whose node leads the fewest partitions the preferred leader.
+
+        Returns whether that is a change.
+        """
 
         def leads(node: int, less: int = 0) -> tuple[int, int]:
             return part.counts.firsts.get(node, 0) - less, self._total.firsts.get(node, 0) - less
@@ -410,7 +420,7 @@ class _Planner:
 
 
 def _each(step: Callable[[_Planned], bool], parts: list[_Planned]) -> Generator[None, None, bool]:
-    """Runs a step once for each partition. Returns whether it changed any."""
+    """Runs a step of the rebalancing planner once for each partition. Returns whether it changed any."""
     changed = False
     for part in parts:
         changed |= step(part)
@@ -435,7 +445,10 @@ def plan_rebalance(
 
 
 def fewer(nodes: Nodes, row: PartitionRow, copies: int, kept: Counter[int]) -> Replicas:
-    """Returns the `copies` replicas to keep. `kept` counts the choices by node, to spread them."""
+    """Chooses which `copies` replicas a partition keeps when its replication factor is lowered.
+
+    `kept` counts the earlier choices by node, so that they are spread.
+    """
     by_id, chosen = nodes.by_id, [row.leader] if row.leader in row.target else []
     while len(chosen) < copies:
         # Keep, in this order of importance: in sync, not draining, in another rack, seldom chosen.

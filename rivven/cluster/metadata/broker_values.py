@@ -19,7 +19,11 @@ DYNAMIC_SETTINGS = {**BROKER_SETTINGS, **THROTTLE_RATES}
 
 
 class BrokerValues:
-    """Static settings of this node plus the dynamic ones of an image; recomputed when those change."""
+    """Computes the effective broker settings from this node's static ones and the dynamic ones in the
+    metadata.
+
+    They are recomputed when the dynamic ones change.
+    """
 
     def __init__(self, node_id: int, static: Mapping[str, SettingValue]) -> None:
         self.node_scope = str(node_id)

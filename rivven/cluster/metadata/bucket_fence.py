@@ -19,14 +19,21 @@ FENCE_LEVEL = 7
 
 
 class AdvanceFence(Struct, frozen=True):
-    """Command: adopt `token` if the bucket's token, `seen`, is the newest. Reply: a `FenceAdvanced`."""
+    """Command: replace the cluster's fencing token for the remote storage bucket by `token`, if the token
+    that was `seen` in the bucket is the newest.
+
+    Reply: a `FenceAdvanced`.
+    """
 
     seen: str
     token: str
 
 
 class FenceAdvanced(Struct, frozen=True):
-    """Event: a new fencing token. `number` counts the tokens. Initially it is 0, and both are empty."""
+    """Event: the cluster has a new fencing token for the remote storage bucket.
+
+    `number` counts the tokens. Before the first it is 0, and the other fields are empty.
+    """
 
     number: int = 0
     token: str = ""

@@ -17,7 +17,10 @@ class CatchUp:
         self._begun = self._done = 0
 
     async def wait(self, seconds: float) -> None:
-        """Waits until the image has all earlier commits. Raises RivvenError or TimeoutError on failure."""
+        """Waits until this node's metadata has all changes that were committed before the call.
+
+        Raises RivvenError or TimeoutError on failure.
+        """
         if not self._metadata.image.nodes.by_id:
             return
         before = self._begun

@@ -48,7 +48,10 @@ SUBSCRIPTION_SETTINGS = table(
 
 
 def patterns_of(match: str) -> Iterator[tuple[str, str]]:
-    """The selectors and patterns in a value of `match`. Raises InvalidConfig."""
+    """Parses the setting `match` of a client metrics subscription into its selectors and patterns.
+
+    Raises InvalidConfig.
+    """
     _check_length(match)
     if match:
         for entry in match.split(","):
@@ -70,7 +73,10 @@ def _check_length(text: str) -> None:
 
 
 class AlterClientMetrics(Struct, frozen=True):
-    """Change a subscription; `replace` forgets all settings that are not named. Reply: None."""
+    """Command: change a client metrics subscription.
+
+    `replace` removes all settings that are not named. Reply: None.
+    """
 
     name: str
     changes: tuple[ConfigChange, ...]
@@ -92,7 +98,11 @@ class ClientMetrics:
     def __init__(self) -> None:
         self.version = 0
         self.by_name: dict[str, dict[str, str]] = {}
-        """Settings by subscription. It is copy-on-write, so readers may await, and compare by identity."""
+        """The settings of each client metrics subscription.
+
+        The mapping is replaced and never changed, so readers may keep it across an await, and compare it by
+        identity.
+        """
 
     def decide(self, command: AlterClientMetrics, image: Image, now_ms: int) -> Decided:
         nodes = image.of(Nodes)

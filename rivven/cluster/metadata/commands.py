@@ -19,7 +19,7 @@ DEFAULT = -1
 
 
 class InitialiseCluster(Struct, frozen=True):
-    """Give the cluster its id unless it has one. Reply: the id it has."""
+    """Command: give the cluster its id, unless it has one. Reply: the cluster's id."""
 
     cluster_id: str
 
@@ -117,7 +117,10 @@ class AlterBrokerConfigs(Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class ScramUpsertion:
-    """Set a credential as KIP-554 carries it; `mechanism` is the wire code."""
+    """A request to set a user's SCRAM credential, with the fields of KIP-554.
+
+    `mechanism` is the protocol's numeric code.
+    """
 
     user: str
     mechanism: int

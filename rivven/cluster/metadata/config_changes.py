@@ -62,7 +62,10 @@ REFUSED = {
 """Kafka's internal settings, each with the reason why this broker refuses it."""
 
 _CONNECTIONS_TO_UNDO = 5
-"""A dynamic limit outlasts a restart, so it must leave room for the admin client that would raise it."""
+"""The lowest connection limit that may be set dynamically.
+
+Such a limit outlasts a restart, so it must leave room for the admin client that would raise it again.
+"""
 
 
 def parsed_topic_value(name: str, text: str) -> str:
@@ -98,7 +101,10 @@ def altered_topic_configs(
 def check_tiers(
     nodes: Nodes, broker: BrokerValues, configs: Mapping[str, str], before: Mapping[str, str]
 ) -> None:
-    """Raises unless tiering is turned on with a bucket on every node, or turned off as KIP-950 demands."""
+    """Checks a change of a topic's tiered storage settings, and raises RivvenError if it is not allowed.
+
+    Turning it on needs a bucket on every node, and turning it off must follow KIP-950.
+    """
     if any(configs[name] != TOPIC_DEFAULTS[name] for name in configs.keys() & TIER_SETTINGS):
         nodes.require_level(TIERS_LEVEL, "the settings of remote storage")
     if configs.get(TIERED) == "true" != before.get(TIERED):
@@ -121,7 +127,10 @@ def altered_broker_configs(
     topic_configs: Iterable[Mapping[str, str]],
     nodes: Collection[int],
 ) -> dict[str, str]:
-    """Returns the scope's dynamic configs after the command. Raises if they conflict with `topic_configs`."""
+    """Returns the dynamic broker settings of one node, or of the cluster, after the command.
+
+    Raises RivvenError if they conflict with the topics' own settings in `topic_configs`.
+    """
     node_id, static = broker.node_id, broker.static
     if command.scope not in (CLUSTER_SCOPE, str(node_id), *map(str, nodes)):
         raise InvalidRequest("there is no such broker")

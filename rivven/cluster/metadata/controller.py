@@ -1,5 +1,7 @@
-"""The metadata state machine. It dispatches each command to the *family* that decides it: the class that
-holds one kind of metadata, such as topics or ACLs.
+"""The metadata state machine.
+
+It dispatches each command to the *family* that decides it: the class that holds one kind of metadata, such as
+topics or ACLs.
 """
 
 from __future__ import annotations

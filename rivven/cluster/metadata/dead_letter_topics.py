@@ -20,7 +20,7 @@ DEAD_LETTER_TOPICS_NAMED: Final = 100
 """The most dead-letter topics that an erasure certificate names."""
 
 Sees = Callable[[str], bool]
-"""Whether the caller may learn of the topic with this stored name."""
+"""A function that says whether the caller may know of a topic, given its name with the namespace prefix."""
 
 
 class DeadLetterTopics:

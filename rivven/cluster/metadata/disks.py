@@ -13,7 +13,9 @@ from rivven.cluster.metadata.nodes import Node
 from rivven.cluster.metadata.partition_state import PartitionRow
 
 MARGIN_PERCENT = 5
-"""Moves fill a disk only to this many percentage points below the limit, to avoid moving data back."""
+"""How many percentage points below its limit replica moves stop filling a disk, so that the data need not be
+moved back.
+"""
 
 
 class DiskReport(Struct, frozen=True):
@@ -39,7 +41,10 @@ class Disks(NamedTuple):
 
     @property
     def exhausted(self) -> frozenset[int]:
-        """The nodes with under 1% free space. The threshold is not 0, as retention keeps freeing some."""
+        """The nodes with less than 1% free disk space.
+
+        The threshold is not 0, because retention keeps freeing some.
+        """
         return frozenset(node for node, report in self.reports.items() if 99 * report.free < report.used)
 
 

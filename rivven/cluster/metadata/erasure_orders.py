@@ -54,7 +54,9 @@ class ErasedRange(Struct, frozen=True, omit_defaults=True):
     records: bytes = b""
     tombstones: bytes = b""
     checked_end: int = -1
-    """On a compacted topic: the end up to which the keys were checked again after the wait, or -1."""
+    """For a compacted topic: the offset up to which the keys were checked again after the erasure order's
+    waiting period, or -1.
+    """
 
 
 class ErasedTopic(Struct, frozen=True):
@@ -102,7 +104,10 @@ class ErasureOrder(Struct, frozen=True):
 
 
 class ErasureStatus(Struct, frozen=True, omit_defaults=True):
-    """The state of an order. A running order with a `failure` removes what it can, and then fails."""
+    """The state of an order to erase records.
+
+    A running order with a `failure` removes what it can, and then fails.
+    """
 
     key: str
     state: Literal["waiting", "running", "complete", "failed", "cancelled"] = "waiting"
@@ -112,7 +117,9 @@ class ErasureStatus(Struct, frozen=True, omit_defaults=True):
     nodes: tuple[tuple[int, int], ...] = ()
     """The id and the node epoch of each node that has confirmed the erasure, once the order is complete."""
     former_nodes: tuple[int, ...] = ()
-    """The nodes that once held a topic, and were removed or replaced before they could confirm."""
+    """The nodes that once held one of the order's topics, and were removed or replaced before they could
+    confirm the erasure.
+    """
     bucket: BucketScope = "none"
 
     @property
@@ -153,9 +160,9 @@ class OrderErasure(Struct, frozen=True):
 
 
 class StartErasure(Struct, frozen=True):
-    """Command of the controller: start an order whose wait is over. Reply: None.
+    """Command of the controller: start an erasure order whose waiting period is over.
 
-    It does nothing while one of the order's topics does not allow erasure.
+    It does nothing while one of the order's topics does not allow erasure. Reply: None.
     """
 
     key: str
@@ -180,7 +187,10 @@ class NoteTombstones(Struct, frozen=True):
 
 
 class ReportErasure(Struct, frozen=True):
-    """Command: record a node's reports, and end the orders that they complete. Reply: None."""
+    """Command: record a node's progress reports on erasure orders, and end the orders that they complete.
+
+    Reply: None.
+    """
 
     reports: tuple[ErasureReport, ...]
 
@@ -214,7 +224,9 @@ class ErasureOrders:
         return [order for key, order in self.orders.items() if self.status[key].state in states]
 
     def has_erased(self, topic_id: UUID) -> bool:
-        """Whether an order on the topic has started, among those that the metadata still has."""
+        """Whether an order to erase records of the topic has started, among the orders that the metadata
+        still has.
+        """
         started = (order for key, order in self.orders.items() if self.status[key].started_ms)
         return any(topic.topic_id == topic_id for order in started for topic in order.topics)
 

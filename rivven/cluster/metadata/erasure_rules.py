@@ -47,7 +47,8 @@ from rivven.log.erasure import listed
 from rivven.protocol.namespaces import local, realm_of, tenant_of
 
 OPEN_RECORDS_MAX = 1_000_000
-"""Every node holds the open orders in memory, at 16 bytes a record.
+"""The most records that all unfinished erasure orders together may list. Every node holds them in memory, at
+16 bytes a record.
 
 Pool (Metadata): records in open erasure orders; an order counts as 1,000 more, a partition as 4, and a record
 of a compacted topic as 3. Refusal: 422. Share: nine tenths. Kept in: cluster.metadata.erasure_rules.
@@ -59,7 +60,9 @@ which returns with an old disk can erase those records again.
 """
 
 STORING_MS = 600_000
-"""A complete order stays at least this long, in which the nodes store its certificate."""
+"""How long a completed erasure order stays in the metadata at least, so that the nodes can store its
+certificate.
+"""
 
 _SCOPES: tuple[BucketScope, ...] = ("none", "checked", "unreached")
 
@@ -80,7 +83,11 @@ def decide(command: Any, image: MetadataImage, now_ms: int) -> Decided:
 
 
 def members_of(order: ErasureOrder, image: MetadataImage) -> set[int]:
-    """The members that may have files of the order's topics, former ones too. Empty on a single node."""
+    """Returns the member ids of all present and former nodes that may have files of an erasure order's
+    topics.
+
+    It is empty on a single node.
+    """
     members: set[int] = set()
     for topic in order.topics:
         members.update(topic.members)
@@ -92,7 +99,7 @@ def members_of(order: ErasureOrder, image: MetadataImage) -> set[int]:
 
 
 def nodes_of(order: ErasureOrder, image: MetadataImage) -> list[int]:
-    """The present nodes of a cluster that must confirm the order."""
+    """Returns the cluster's present nodes that must confirm an erasure order."""
     return sorted(map(node_of, filter(image.nodes.has_member, members_of(order, image))))
 
 
@@ -122,7 +129,8 @@ def out_of_sync(order: ErasureOrder, image: MetadataImage) -> set[int]:
 def awaited(
     order: ErasureOrder, image: MetadataImage, reports: Mapping[int, ErasureReport], clean: int, own: int
 ) -> list[int]:
-    """Returns the nodes for which an order still waits to reach the stage `clean` (DISKS or BUCKET).
+    """Returns the nodes that have not yet reported that an erasure order has reached the stage `clean` (DISKS
+    or BUCKET) there.
 
     `reports` are the order's reports by node id. `own` is this node's id, which is used only without a
     cluster.
@@ -137,7 +145,10 @@ def awaited(
 
 
 def held_by(order: ErasureOrder, image: MetadataImage) -> list[str]:
-    """Returns the order's topics that no longer allow erasure. They keep the order from starting."""
+    """Returns the topics of an erasure order that no longer allow erasure.
+
+    They keep the order from starting.
+    """
     topics = ((each, image.topics_by_id.get(each.topic_id)) for each in order.topics)
     return [local(each.name) for each, topic in topics if topic is not None and not _erasable(topic)]
 
@@ -194,7 +205,10 @@ def _order(order: ErasureOrder, image: MetadataImage) -> Decided:
 
 
 def _checked(asked: ErasedTopic, image: MetadataImage) -> ErasedTopic:
-    """Refuses a topic whose records cannot be erased. Otherwise adds what only the metadata knows of it."""
+    """Checks one topic of a new erasure order, and returns it with the details that only the metadata knows.
+
+    Raises RivvenError if its records cannot be erased.
+    """
     name, topic = local(asked.name), image.topics.get(asked.name)
     if topic is None or topic.topic_id != asked.topic_id:
         raise UnknownTopicOrPartition(
@@ -212,7 +226,9 @@ def _checked(asked: ErasedTopic, image: MetadataImage) -> ErasedTopic:
 
 
 def weight_of(order: ErasureOrder) -> int:
-    """Returns how much of `OPEN_RECORDS_MAX` an order takes, including room for its later tombstones."""
+    """Returns how many records an erasure order counts for against the limit `OPEN_RECORDS_MAX`, including
+    room for its later tombstones.
+    """
     return 1_000 + sum(
         4 + listed.count(each.records) * (3 if topic.compacted else 1)
         for topic in order.topics
@@ -288,7 +304,9 @@ def _cancel(command: CancelErasure, image: MetadataImage, now_ms: int) -> tuple[
 
 
 def _with_tombstones(command: NoteTombstones, image: MetadataImage) -> ErasureOrder:
-    """Returns the running order with the command's tombstones and checked ends added."""
+    """Returns a running erasure order, extended by the command's tombstones and by the offsets up to which
+    the keys were checked.
+    """
     state, order = _status_of(command.key, image).state, image.of(ErasureOrders).orders[command.key]
     if state != "running":
         raise _refused("the order's wait is not over" if state == "waiting" else f"the order is {state}")
@@ -320,7 +338,9 @@ def _with_tombstones(command: NoteTombstones, image: MetadataImage) -> ErasureOr
 
 
 def _report(report: ErasureReport, image: MetadataImage, now_ms: int) -> Iterator[Any]:
-    """Yields the events for one node's report, and ends the order if no other report is awaited."""
+    """Yields the events for one node's progress report on an erasure order, and ends the order if no other
+    report is awaited.
+    """
     family = image.of(ErasureOrders)
     status = family.status.get(report.key)
     if status is None or not status.open:

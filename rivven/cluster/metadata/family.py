@@ -16,7 +16,7 @@ from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.topic_names import TopicNameRule
 
 Decided = tuple[tuple[Any, ...], Any]
-"""The events that a command leads to, and its reply."""
+"""The result of deciding a metadata command: the events to commit, and the reply to its sender."""
 
 
 class EventCodec(Struct, frozen=True):
@@ -46,7 +46,10 @@ def struct_codec(event: type, kind: str, key_field: str) -> EventCodec:
 
 
 class Family(Protocol):
-    """One kind of metadata. `version` is the image's version at its last change, for use as a cache key."""
+    """The interface of a class that holds one kind of metadata, such as topics or ACLs.
+
+    `version` is the metadata's version at its last change, for use as a cache key.
+    """
 
     codecs: ClassVar[tuple[EventCodec, ...]]
     commands: ClassVar[tuple[type, ...]]
@@ -61,7 +64,10 @@ class Family(Protocol):
         ...
 
     def events(self) -> Iterator[Any]:
-        """Returns a snapshot as events. Later changes must not affect it, however late it is iterated."""
+        """Returns a snapshot of this kind of metadata, as the events that rebuild it.
+
+        Later changes must not affect the result, however late it is iterated.
+        """
         ...
 
 
@@ -79,7 +85,10 @@ class Image:
         self.broker = broker
         self.topic_names = topic_names
         self.version = 0
-        """Rises with every event. Versions count the changes in this process and are not stored."""
+        """The metadata's version, which rises with every event.
+
+        It counts the changes in this process, and is not stored.
+        """
         self._families: dict[type[Family], Family] = {kind: kind() for kind in families}
         self._family_of_event = {
             codec.event: family for family in self._families.values() for codec in family.codecs

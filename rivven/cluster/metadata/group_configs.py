@@ -32,8 +32,9 @@ NAME_CHARACTERS_MAX = 1_000
 """Limit (Consumer groups): name of a group with settings, in characters. Refusal: `INVALID_REQUEST` (42)."""
 
 JOBS_LEVEL = 9
-"""From this cluster level on, every node understands the notes that workers of share groups attach to
-jobs."""
+"""From this cluster level on, every node understands the job updates (renew, accept, reject, release) that
+workers of share groups send.
+"""
 
 STANDBYS = "streams.num.standby.replicas"
 OFFSET_RESET, ISOLATION = "share.auto.offset.reset", "share.isolation.level"
@@ -150,7 +151,9 @@ class AlterGroupConfigs(Struct, frozen=True, omit_defaults=True):
     replace: bool = False
     validate_only: bool = False
     writer: DeadLetterWriter | None = None
-    """The group's new writer of dead letters, or None to keep the present one."""
+    """The login with whose permissions the group's dead letters are written from now on, or None to keep the
+    present one.
+    """
 
 
 class GroupConfigsChanged(Struct, frozen=True, omit_defaults=True):
@@ -162,7 +165,9 @@ class GroupConfigsChanged(Struct, frozen=True, omit_defaults=True):
 
 
 def check_level(nodes: Nodes, level: int = CONSUMER_GROUPS_LEVEL) -> None:
-    """Raises UNSUPPORTED_VERSION below `level`, where nodes know neither the group type nor its configs."""
+    """Raises UNSUPPORTED_VERSION if the cluster level is below `level`, because its nodes then know neither
+    this type of group nor its settings.
+    """
     if nodes.by_id and nodes.level < level:
         raise RivvenError(
             "the new group protocol is available after `rivven cluster upgrade`",

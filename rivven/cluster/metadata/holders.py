@@ -1,4 +1,5 @@
-"""Tracks the members that ever had a replica of each topic. An erasure must reach or list all of them.
+"""Tracks the cluster members that ever had a replica of each topic. An erasure must reach or list all of
+them.
 
 No command changes this family. It follows the events of other families, and its own appear only in snapshots.
 """

@@ -25,7 +25,7 @@ class ClusterInitialised(Struct, frozen=True, omit_defaults=True):
 
 
 class ProducerIdsReserved(Struct, frozen=True):
-    """Producer ids below `next_id` may be in use and are never given out again."""
+    """Event: the producer ids below `next_id` may be in use, and are never given out again."""
 
     next_id: int
 

@@ -55,14 +55,21 @@ def follows_voters(topic: Topic) -> bool:
 
 
 def copies_of(row: PartitionRow, copies: int, *, follows: bool) -> int:
-    """Returns how many replicas a partition of an internal topic should have, given `internal_copies`."""
+    """Returns how many replicas a partition of an internal topic should have.
+
+    That is `copies` if the topic `follows` the number of voters, and otherwise its present number, but at
+    least the default.
+    """
     return copies if follows else max(DEFAULT_REPLICAS, len(row.target))
 
 
 def resized(
     nodes: Nodes, assigner: Assigner, row: PartitionRow, wanted: int, index: int, kept: Counter[int]
 ) -> tuple[int, ...]:
-    """Returns the next replicas of an internal topic's partition on its way to `wanted`, or none for now."""
+    """Returns the next replica list that brings a partition of an internal topic closer to `wanted` replicas.
+
+    It is empty if nothing should change now.
+    """
     count = len(row.replicas)
     if row.moving or count == wanted:
         return ()

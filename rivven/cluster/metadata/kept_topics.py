@@ -140,7 +140,9 @@ def _digest(rule: DataRule) -> str:
 
 
 def _check_masks(topic: Topic, kept: KeptTopic, name: str, image: MetadataImage) -> None:
-    """Refuses a restore under `name` that would reveal more than the old name's masks, then or now."""
+    """Refuses to restore a deleted topic under `name` if its records would be masked less than under the old
+    name, either at the deletion or now.
+    """
     owner: Image = image.realms.images.get(realm_of(name), image)
     old, new = local(kept.name), local(name)
     after = {rule.name: replace(rule, topics=(new,)) for rule in image.own_rules_covering(name)}
@@ -198,7 +200,11 @@ def oldest_first(image: MetadataImage) -> list[tuple[Topic, KeptTopic]]:
 
 
 def crowded_out(image: MetadataImage, kept: list[Topic]) -> tuple[Topic, str] | None:
-    """Returns the next soft-deleted topic to purge early, and why, or None. `kept` is oldest first."""
+    """Returns the next soft-deleted topic to purge before its grace period ends, to make room for partitions,
+    with the reason.
+
+    Returns None if none must go. `kept` lists the soft-deleted topics, oldest first.
+    """
     realms, topics = image.realms, image.of(Topics)
     counts = Counter(realm for topic in kept for realm in _realms_of(topic))
     for topic in kept:
@@ -226,8 +232,11 @@ def crowded_out(image: MetadataImage, kept: list[Topic]) -> tuple[Topic, str] | 
 
 
 def worth_purging(sizes: Mapping[UUID, int], least: float) -> list[UUID]:
-    """Returns the topics whose purge frees `least` bytes or more: the oldest that does so alone, or else as
-    few as possible, or none. `sizes` is oldest first."""
+    """Chooses the soft-deleted topics to purge in order to free at least `least` bytes: the oldest that does
+    so alone, or else as few as possible, or none.
+
+    `sizes` is oldest first.
+    """
     for topic_id, size in sizes.items():
         if size >= least:
             return [topic_id]

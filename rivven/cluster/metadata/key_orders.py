@@ -25,14 +25,19 @@ from rivven.cluster.metadata.topics import Topics
 from rivven.errors import ErrorCode, RivvenError
 
 OPEN_ORDERS_MAX = 1_000
-"""The limit on unfinished key operations, which wait for a node, or for a provider to destroy a key.
+"""The limit on unfinished operations on encryption keys, which wait for a node, or for the key provider to
+destroy a key.
 
 Pool (Metadata): unfinished operations on the keys of a cluster. Refusal: 422. Share: none: only
 administrators add to it.
 """
 
 FINISHED_BYTES_MAX = 4 << 20
-"""The size limit of finished erasures in the metadata: about a thousand. Key stores keep older ones."""
+"""The size limit of the finished erasures by key destruction that the metadata keeps, which is about a
+thousand.
+
+The nodes' key stores keep older ones.
+"""
 
 CAVEATS_LEVEL = 9
 """From this cluster level on, every node understands a key operation with `caveats`, the limitations that its
@@ -43,12 +48,18 @@ KeyOperation = Literal["rotate", "rewrap", "reencrypt", "rotate-signing", "shred
 
 
 def claim_of(provider: str, kek_id: str) -> str:
-    """Returns a KEK's id without its Vault or Cloud KMS version: a node's erasure destroys all versions."""
+    """Returns the id under which a node registers a key-encryption key as its own.
+
+    It omits the Vault or Cloud KMS version, because an erasure destroys all versions.
+    """
     return kek_id.rpartition(":v")[0] if provider == "vault" else kek_id.partition("/cryptoKeyVersions/")[0]
 
 
 class MemberKeys(Struct, frozen=True):
-    """A member's claimed KEKs. `public` has the (id, PEM) keys that verify its certificates, newest first."""
+    """The key-encryption keys that a cluster member has registered as its own.
+
+    `public` has the (id, PEM) keys that verify its erasure certificates, newest first.
+    """
 
     member: int
     keks: tuple[str, ...]
@@ -96,7 +107,10 @@ class ListedTopic(Struct, frozen=True):
 
 
 class TenantOrder(KeyOrder, frozen=True):
-    """An order to destroy all KEKs of the tenant key in `key_names`. The tenant's topics are deleted."""
+    """An order to all nodes to destroy every key-encryption key of a tenant's key in `key_names`.
+
+    The tenant's topics are deleted.
+    """
 
     topics: tuple[ListedTopic, ...] = ()
     topic_count: int = 0
@@ -114,13 +128,16 @@ class OrderPart(Struct, frozen=True):
 
 
 class OrderDropped(Struct, frozen=True):
-    """Event: a finished order is removed from the metadata."""
+    """Event: a finished operation on encryption keys is removed from the metadata."""
 
     order_id: str
 
 
 class ClaimKeys(Struct, frozen=True):
-    """Command: replace a member's claimed KEKs. Reply: None, or DUPLICATE_RESOURCE if a node shares one."""
+    """Command: replace the key-encryption keys that a member has registered as its own.
+
+    Reply: None, or DUPLICATE_RESOURCE if another node uses one of them.
+    """
 
     keys: MemberKeys
 
@@ -153,21 +170,29 @@ class KeyOrders:
     def __init__(self) -> None:
         self.version = 0
         self.keys: dict[int, MemberKeys] = {}
-        """Keys by member id. Former members stay, because their certificates must remain verifiable."""
+        """The encryption keys that each member has registered, by member id.
+
+        Former members stay, because their erasure certificates must remain verifiable.
+        """
         self.orders: dict[str, KeyOrder] = {}
         self.parts: dict[str, dict[int, OrderPart]] = {}
 
     def unfinished(self, order: KeyOrder) -> list[int]:
-        """Returns the members that have not completed the order. Some may have left the cluster."""
+        """Returns the members that have not completed an operation on encryption keys.
+
+        Some may have left the cluster.
+        """
         parts = self.parts.get(order.id, {})
         return [member for member in order.members if member not in parts or not parts[member].complete]
 
     def awaited(self, order: KeyOrder, nodes: Nodes) -> list[int]:
-        """Returns the members that have not completed the order, and still belong to the cluster."""
+        """Returns the members that have not completed an operation on encryption keys, and still belong to
+        the cluster.
+        """
         return list(filter(nodes.has_member, self.unfinished(order)))
 
     def due(self, member: int) -> list[KeyOrder]:
-        """Returns the orders that a member has not completed, oldest first."""
+        """Returns the operations on encryption keys that a member has not completed, oldest first."""
         return [order for order in self.orders.values() if member in self.unfinished(order)]
 
     def decide(self, command: Any, image: Image, now_ms: int) -> Decided:
@@ -193,8 +218,11 @@ class KeyOrders:
         return (() if keys == self.keys.get(keys.member) else (keys,)), None
 
     def give(self, order: KeyOrder, image: Image) -> Decided:
-        """Decides a new order: checks it, and lists the members that must carry it out. Raises
-        RivvenError."""
+        """Decides a new cluster-wide operation on encryption keys: checks it, and lists the members that must
+        carry it out.
+
+        Raises RivvenError.
+        """
         # The id becomes part of file names.
         if not re.fullmatch("[0-9a-f]{32}", order.id) or order.id in self.orders:
             raise _refused("a key operation needs a new id of 32 hex digits")
@@ -236,8 +264,10 @@ class KeyOrders:
         return (*self._dropped(finished), order, *deleted), order
 
     def _dropped(self, finished: list[KeyOrder]) -> Iterator[OrderDropped]:
-        """Yields the events that drop finished orders, except the newest erasures up to
-        FINISHED_BYTES_MAX."""
+        """Yields the events that remove finished key operations from the metadata.
+
+        The newest erasures stay, up to FINISHED_BYTES_MAX.
+        """
         kept = 0
         for order in reversed(finished):
             if order.operation != "shred" or kept > FINISHED_BYTES_MAX:

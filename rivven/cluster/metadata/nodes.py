@@ -93,7 +93,10 @@ class Node(Struct, frozen=True, omit_defaults=True):
     It is 0 while the node waits for approval or a new disk.
     """
     fingerprint: str
-    """The fingerprint of the node's key. It is empty while any key may take a replaced node's place."""
+    """The fingerprint of the node's key.
+
+    It is empty after `ReplaceNode`, until a node with any key takes this node's place.
+    """
     address: str
     """The address of the node's listener for peers."""
     draining: bool = False
@@ -114,7 +117,10 @@ class Node(Struct, frozen=True, omit_defaults=True):
     beside: int | None = None
     """For an additional process on a machine, the node id of the first process. Such a node never votes."""
     surplus: bool = False
-    """True if the node's machine was restarted with fewer processes, so it only hands over its replicas."""
+    """Whether this process is no longer wanted, because its machine was restarted with fewer processes.
+
+    It runs only to hand over its replicas.
+    """
     throttle: int = 0
     """The throttle, in bytes per second, of the moves that drain the node, or 0 for none."""
     bucket: str = ""
@@ -131,12 +137,15 @@ class Node(Struct, frozen=True, omit_defaults=True):
 
     @property
     def pinned(self) -> bool:
-        """Whether the node id is bound to its key. After a recovery this holds even without a member id."""
+        """Whether only a node with the recorded key may use this node id.
+
+        After a cluster recovery this holds even without a member id.
+        """
         return bool(self.fingerprint and (self.member or self.software))
 
 
 def node_of(member: int) -> int:
-    """The node id within a member id."""
+    """Returns the node id that is encoded in a member id (a node's id in Raft)."""
     return member & 0xFFFF_FFFF
 
 
@@ -151,7 +160,7 @@ class NodeChanged(Struct, frozen=True):
 
 
 class NodeRemoved(Struct, frozen=True):
-    """A node has left for good."""
+    """Event: a node was removed from the cluster."""
 
     node_id: int
 

@@ -48,9 +48,15 @@ class PartitionRow(Struct, frozen=True, gc=False):
     failed: tuple[int, ...] = ()
     """Replicas that were reported as damaged, and have neither restarted nor caught up since."""
     throttle: int = 0
-    """The throttle in bytes per second for the replicas being added, or 0. It is not in the packed form."""
+    """The replication throttle in bytes per second for the replicas being added, or 0.
+
+    `pack_rows` does not encode it.
+    """
     automatic: bool = False
-    """Whether the balancer began this move, and so may change it. It is not in the packed form either."""
+    """Whether the automatic balancer began this reassignment, and so may change it.
+
+    `pack_rows` does not encode it.
+    """
     purged: tuple[int, ...] = ()
     """Replicas of a soft-deleted topic whose nodes have deleted their files to free disk space, and fetch
     nothing.
@@ -64,15 +70,19 @@ class PartitionRow(Struct, frozen=True, gc=False):
 
     @property
     def hosts(self) -> tuple[int, ...]:
-        """The replicas whose nodes have, or must create, a log."""
+        """The nodes that have, or must create, a log of this partition: all replicas that are not purged."""
         return without(self.replicas, self.purged) if self.purged else self.replicas
 
     def may_purge(self, node: int, alive: Collection[int]) -> bool:
-        """Whether the node's replica can be spared, because another live one has all committed records."""
+        """Whether the node may delete its replica of a soft-deleted topic, because another live replica has
+        all committed records.
+        """
         return node in self.hosts and bool(without(self.in_sync(alive), (node,)))
 
     def has_last_copy(self, node: int) -> bool:
-        """Whether no other replica has the records, or may bring them back when it returns."""
+        """Whether the node has the only complete replica, so that no other node has the records or could
+        bring them back when it returns.
+        """
         partial = without(self.adding + self.refilling, self.synced)
         return node in self.hosts and not without(self.hosts, (node, *partial))
 
@@ -91,7 +101,10 @@ class PartitionRow(Struct, frozen=True, gc=False):
 
     def floor(self, min_insync: int) -> int:
         """Returns `min.insync.replicas`, capped at the number of replicas that are neither being added nor
-        purged. A kept topic must still commit the markers of its open transactions."""
+        purged.
+
+        A soft-deleted topic must still commit the markers of its open transactions.
+        """
         spare = len({*self.adding, *self.purged}) if self.purged else len(self.adding)
         return min(min_insync, len(self.replicas) - spare or 1)
 
@@ -108,12 +121,16 @@ class PartitionRow(Struct, frozen=True, gc=False):
         )
 
     def in_doubt(self, alive: Collection[int]) -> tuple[int, ...]:
-        """Returns the members that would be in the ISR, had their nodes not crashed."""
+        """Returns the live replicas that would be in the ISR if their nodes had not crashed.
+
+        They may have lost committed records.
+        """
         return tuple(node for node in self.doubted if node in alive and node not in self.failed)
 
     @property
     def comparable(self) -> tuple[int, ...]:
-        """The replicas whose logs count when all live members are in doubt.
+        """The replicas whose logs are compared to elect a leader, when all live ISR members have crashed and
+        may lack records.
 
         Those outside `synced` count too: after a common power failure the controller may have fenced a slow
         node, and so dropped it from the ISR, before it knew that the others had crashed as well.
@@ -123,7 +140,10 @@ class PartitionRow(Struct, frozen=True, gc=False):
 
 
 class LogEnd(Struct, frozen=True, array_like=True, gc=False):
-    """Where a replica's log ends, as its node has said in the node epoch `node_epoch`."""
+    """The end of a replica's log, as its node has reported it in the node epoch `node_epoch`.
+
+    Such reports are compared to elect a leader after a crash of all ISR members.
+    """
 
     node_id: int
     node_epoch: int
@@ -138,11 +158,16 @@ class LogEnd(Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def length(self) -> tuple[int, int]:
-        """Orders logs as Raft does: a later epoch counts for more than a higher offset."""
+        """The key by which replicas' logs are compared, as in Raft: a later leader epoch counts for more than
+        a higher offset.
+        """
         return self.last_epoch, self.end
 
     def continues(self, other: LogEnd) -> bool:
-        """Whether this log certainly has all of the other, and more. An epoch has only one writer."""
+        """Whether this log certainly has all records of the other log, and more.
+
+        That follows from the epochs and offsets, because a leader epoch has only one writer.
+        """
         if self.end <= other.end:
             return False
         if self.log_start < other.log_start:
@@ -222,7 +247,8 @@ def settled(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
 def compared(
     row: PartitionRow, ends: Collection[LogEnd], may_join: Collection[int], rules: PartitionRules
 ) -> PartitionRow:
-    """Ends the doubt about the longest logs, so that one of them leads. `ends` are those of live nodes.
+    """Returns the partition state after the logs of its crashed ISR members were compared: the longest logs
+    are trusted again, and one of them leads. `ends` are those of live nodes.
 
     Damage only shortens a log. So if any compared member is whole, the longest has every committed record:
     either it continues that member's log, or its last record is of a later epoch, and so follows all that is
@@ -290,9 +316,10 @@ def _succeeded(row: PartitionRow, node: int, rules: PartitionRules) -> Partition
 def restarted(
     row: PartitionRow, node: int, rules: PartitionRules, *, clean: bool, doubts: bool
 ) -> PartitionRow:
-    """Returns the state after a node has registered. If that node led, a new leader epoch begins.
+    """Returns the partition state after a node has registered again.
 
-    `doubts` is False below the cluster level at which all nodes know them.
+    If that node was the leader, a new leader epoch begins. `doubts` says whether the cluster level allows a
+    crashed replica to be marked as possibly lacking records.
     """
     # An only replica has none to compare with.
     if doubts and rules.durable and not clean and node in row.synced and without(row.comparable, (node,)):

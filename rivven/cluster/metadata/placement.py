@@ -1,7 +1,7 @@
 """The controller's decisions on leaders, ISRs and replicas, when nodes come and go or partitions move.
 
-This family has no state. Its events belong to `Nodes` and `Topics`, and the transitions of a single partition
-are in `partition_state`.
+This part of the metadata has no state. Its events belong to `Nodes` and `Topics`, and the transitions of a
+single partition are in `partition_state`.
 """
 
 from __future__ import annotations
@@ -51,7 +51,9 @@ from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError,
 PartitionId = tuple[UUID, int]
 
 RECOVERY_LEAP = 1_000_000
-"""A recovery skips this many epochs and blocks of producer ids, because lost entries may have used some."""
+"""How many epochs and blocks of producer ids a cluster recovery skips, because lost metadata entries may have
+used some.
+"""
 
 
 class RegisterNode(Struct, frozen=True):
@@ -101,7 +103,10 @@ class RemoveNode(Struct, frozen=True):
 
 
 class SyncedChange(Struct, frozen=True):
-    """A leader's ISR change for a partition. `joining` has the node epoch in which each replica caught up."""
+    """A leader's request to change a partition's ISR.
+
+    `joining` has the node epoch in which each new member caught up.
+    """
 
     partition: PartitionId
     partition_epoch: int
@@ -186,7 +191,10 @@ class ChooseReplicas(Struct, frozen=True):
 
 
 class FitMinimums(Struct, frozen=True):
-    """Command: fit `min.insync.replicas` of these internal topics to their replicas. Reply: None."""
+    """Command: adjust `min.insync.replicas` of these internal topics to their number of replicas.
+
+    Reply: None.
+    """
 
     topic_ids: tuple[UUID, ...]
 
@@ -242,7 +250,10 @@ class Placement:
 
 
 class _Draft:
-    """The pending changes of one command. A command must change its node before any partition state."""
+    """The pending changes of nodes and partition states while one placement command is decided.
+
+    A command must change its node before any partition state.
+    """
 
     def __init__(self, image: Image) -> None:
         self.image = image

@@ -25,7 +25,7 @@ Share: none: only administrators add to it.
 """
 
 NAME_CHARACTERS_MAX = 256
-"""The same limit as for user names and topic names.
+"""The longest name of a quota entity. It equals the limit for user names and topic names.
 
 Limit (Users, ACLs and quotas): name of an entity with quotas, in characters. Refusal: `INVALID_REQUEST` (42);
 422.

@@ -1,4 +1,4 @@
-"""How the events of all families are stored in the journal.
+"""Encodes and decodes the metadata's events as records of the journal.
 
 Pure. A record's value is one version byte and a JSON object; its key names what the event is about, for
 people who read a dump. Additions to a version are new optional members; anything else is a new version byte,

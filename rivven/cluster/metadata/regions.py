@@ -23,7 +23,10 @@ _KEYS = {"region": "cluster.region", "former": "cluster.former_region", "bucket"
 
 
 class Location(Struct, frozen=True, omit_defaults=True):
-    """Command and event: a node's regions. An unknown region is empty. `bucket` is None without a bucket."""
+    """Command and event: the regions in which a node and its remote storage bucket lie.
+
+    An unknown region is empty. `bucket` is None without a bucket.
+    """
 
     region: str = ""
     former: str = ""
@@ -64,7 +67,7 @@ class KeptLocation:
 
 
 def members_of(nodes: Mapping[int, Node]) -> dict[int, Location]:
-    """The locations of the nodes that have registered once."""
+    """Returns the regions (`Location`) of all nodes that have registered at least once."""
     return {key: Location.of(node) for key, node in nodes.items() if node.software}
 
 
@@ -107,7 +110,7 @@ def check_same_region(members: Mapping[int, Location], node_id: int, location: L
 
 
 class BucketMisplaced(RivvenError):
-    """A node lies in a permitted region, but its bucket does not."""
+    """Raised when a node lies in a permitted region, but its remote storage bucket does not."""
 
     code = ErrorCode.INCONSISTENT_CLUSTER_ID
 

@@ -23,7 +23,9 @@ FOLDERS_LEVEL = 6
 """From this cluster level on, every node understands folders in a bucket."""
 
 SECOND_SWEEP_MS = 3600 * 1000
-"""A write of a former leader may arrive after the first sweep, so a second one follows this much later."""
+"""The delay before a released folder in the bucket is emptied a second time, because a former leader's write
+may arrive after the first deletion.
+"""
 SKEW_MS = 60_000
 
 
@@ -61,9 +63,10 @@ class FolderGivenUp(Struct, frozen=True):
     swept_ms: int = 0
 
     def due(self, now_ms: int) -> bool:
-        """Whether a sweep of this folder that is reported now would count.
+        """Whether a deletion of this folder's objects that is reported now would count.
 
-        If the stored time of the first sweep is in the future, the sweeper measures the wait by itself.
+        If the stored time of the first deletion is in the future, the deleting node measures the wait by
+        itself.
         """
         return not self.swept_ms or not -SKEW_MS < now_ms - self.swept_ms < SECOND_SWEEP_MS
 

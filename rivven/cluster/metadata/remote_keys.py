@@ -1,4 +1,5 @@
-"""Tracks which members hold each remote key of a topic. It stores key ids, never keys (ADR 0015).
+"""Tracks which cluster members hold each key that encrypts a topic's data in remote storage (a *remote key*).
+It stores key ids, never keys (ADR 0015).
 
 Three invariants keep an uploaded piece from depending on a key that a tolerated node loss could destroy:
 
@@ -29,7 +30,10 @@ from rivven.errors import ErrorCode, RivvenError, UnknownTopicOrPartition
 REMOTE_KEYS_LEVEL = 6
 
 History = Literal["", "encrypted", "plain", "unknown"]
-"""How a topic was stored before the last restore from the bucket. Empty if there was no restore."""
+"""Whether a topic was stored encrypted or plain before the cluster's last restore from remote storage.
+
+It is empty if there was no restore.
+"""
 
 
 def round_of(key_id: str) -> int:
@@ -44,8 +48,9 @@ class RemoteKeyState(Struct, frozen=True, omit_defaults=True):
     """By key id, oldest first: the members that have the key in their key stores."""
     round: int = 0
     oldest_round: int = 0
-    """The oldest re-encryption round whose keys are not retired. A re-encryption is under way while this is
-    below `round`.
+    """The number of the oldest re-encryption whose keys are still in use.
+
+    A re-encryption is under way while this is below `round`.
     """
     resealed: tuple[int, ...] = ()
     """The partitions that have finished the re-encryption: no object is plaintext or under an older key."""
@@ -64,7 +69,10 @@ class RemoteKeyState(Struct, frozen=True, omit_defaults=True):
         return node is not None and node.member in self.holders[key_id]
 
     def needed(self, row: PartitionRow, nodes: Nodes) -> list[str]:
-        """Returns the keys that all ISR members hold, and on which the partition may therefore depend."""
+        """Returns the ids of the keys for remote storage that all ISR members hold.
+
+        The partition's uploaded data may depend on these.
+        """
         return [key for key in self.holders if all(self.held_by(key, nodes, node) for node in row.synced)]
 
     def may_join(self, row: PartitionRow, nodes: Nodes, node_id: int) -> bool:
@@ -95,9 +103,10 @@ class RemoteKeyState(Struct, frozen=True, omit_defaults=True):
 
 
 class FormerKeks(Struct, frozen=True):
-    """Event of a restore: the KEKs of the original cluster's nodes, each with its key name if known.
+    """Event of a restore from remote storage: the key-encryption keys of the original cluster's nodes, each
+    with its key name if known.
 
-    They wrap remote keys in old uploads, and an erasure in this cluster may not reach them.
+    They wrap the keys of old uploads, and an erasure in this cluster may be unable to destroy them.
     """
 
     keks: dict[str, str | None]
@@ -107,9 +116,10 @@ class FormerKeks(Struct, frozen=True):
 
 
 class HoldRemoteKey(Struct, frozen=True):
-    """Command: record that a member has stored a remote key. Reply: None.
+    """Command: record that a member has stored a key that encrypts a topic in remote storage.
 
-    A member that has just `made` the key gets CONCURRENT_TRANSACTIONS if the round has another available key.
+    A member that has just `made` the key gets CONCURRENT_TRANSACTIONS if another key is already available for
+    the current re-encryption round. Reply: None.
     """
 
     topic_id: UUID
@@ -119,9 +129,9 @@ class HoldRemoteKey(Struct, frozen=True):
 
 
 class ReleaseRemoteKey(Struct, frozen=True):
-    """Command: a member has `lost` a remote key, or asks to drop it.
+    """Command: a member has `lost` a topic's key for remote storage, or asks to drop it.
 
-    Reply: whether the member now no longer counts as a holder, and so may delete its copy.
+    Reply: whether the member no longer counts as a holder, and so may delete its copy.
     """
 
     topic_id: UUID
@@ -131,13 +141,20 @@ class ReleaseRemoteKey(Struct, frozen=True):
 
 
 class AllowPlainObjects(Struct, frozen=True):
-    """Command: must be committed before a topic's first unencrypted upload. Reply: None."""
+    """Command: record that a topic may have unencrypted objects in remote storage.
+
+    It must be committed before the first such upload. Reply: None.
+    """
 
     topic_id: UUID
 
 
 class RenewRemoteKey(Struct, frozen=True):
-    """Command: start a re-encryption round, unless one is running or nothing is uploaded. Reply: None."""
+    """Command: start re-encrypting a topic's data in remote storage under a new key, unless that is running
+    already or nothing is uploaded.
+
+    Reply: None.
+    """
 
     topic_id: UUID
 
@@ -154,8 +171,9 @@ class PartitionResealed(Struct, frozen=True):
 
 
 class RemoteKeys:
-    """The part of the metadata that holds remote keys. It has a topic from its first upload until its
-    deletion.
+    """The part of the metadata that records which nodes hold the keys that encrypt topics in remote storage.
+
+    It has an entry for a topic from its first upload until its deletion.
     """
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (

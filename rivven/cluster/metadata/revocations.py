@@ -23,20 +23,21 @@ from rivven.machine.timers import Timers
 from rivven.types import Revocable
 
 REVOCATIONS_MAX = 100_000
-"""An entry takes about 0.5 KB. A need for more entries means that credentials live too long.
+"""The most revocations that are stored. Each takes about 0.5 KB. A need for more means that credentials live
+too long.
 
 Pool (Metadata): revocations of certificates and JWTs. Refusal: 422. Share: none: only administrators add to
 it.
 """
 
 TEXT_MAX = 2_048
-"""Characters of a name, an id or a reason: subjects of certificates are the longest.
+"""The most characters in a revocation's name, id or reason. Subjects of certificates are the longest.
 
 Limit (Users, ACLs and quotas): the value or reason of a revocation, in characters. Refusal: 422.
 """
 
 FORGOTTEN_PER_COMMAND_MAX = 1_000
-"""Expired entries that one command may drop, so that no commit grows without bound."""
+"""The most expired revocations that one command removes, so that no commit grows without bound."""
 
 CERTIFICATE_FINGERPRINT = "certificate-fingerprint"
 CERTIFICATE_SERIAL = "certificate-serial"
@@ -93,8 +94,11 @@ class Revoke(Struct, frozen=True):
 
     revocation: Revocation
     expiry_ms: int | None = None
-    """The sender's `Clock.expiry_ms()`. Old entries are forgotten by the earlier of this and the controller's
-    time, so that a clock that leaps ahead removes none early."""
+    """The current time as the sender judges expiry (`Clock.expiry_ms()`).
+
+    Old revocations are removed by the earlier of this and the controller's time, so that a clock that leaps
+    ahead removes none early.
+    """
 
 
 class TakeBack(Struct, frozen=True):

@@ -163,7 +163,7 @@ class Roles:
         self._bound = 0
 
     def bindings(self) -> Iterator[tuple[str, str]]:
-        """Every (role, member)."""
+        """Returns every role binding, as a pair of role and member."""
         for role, members in self._members.items():
             for member in members:
                 yield role, member
@@ -264,7 +264,7 @@ class Roles:
 
 
 def _principals(members: tuple[str, ...]) -> tuple[str, ...]:
-    """Members as principals, each once. Raises InvalidRequest."""
+    """Converts a role's members to principals, without duplicates. Raises InvalidRequest."""
     if not 0 < len(members) <= MEMBERS_PER_COMMAND_MAX:
         raise InvalidRequest(f"one request must name 1 to {MEMBERS_PER_COMMAND_MAX} members of a role")
     try:

@@ -38,7 +38,10 @@ from rivven.machine.journal import Journal
 from rivven.machine.runner import Runner
 
 PRODUCER_IDS_PER_BLOCK = 1_000
-"""Ids reserved at a time, as Kafka: one journal write per thousand producers."""
+"""How many producer ids a node reserves at a time.
+
+As in Kafka, that is one journal write per thousand producers.
+"""
 
 EXPIRY_LEVEL = 9
 """From this cluster level on, every node understands the field `expiry_ms` of commands."""
@@ -93,7 +96,7 @@ class MetadataService:
         self.commit_timed: Callable[[float], None] = lambda _seconds: None
         """Called with the seconds that each successful command has waited for its commit."""
         self.disk_is_full: Callable[[], bool] = lambda: False
-        """Whether the disk is full, so that nothing may be created that needs more room."""
+        """Whether the disk is full, in which case new topics and partitions are refused."""
         self.realm_views: dict[str, list[Any]] | None = None
         """By tenant or namespace: its view of this service (`RealmMetadata`), if that view has commit
         listeners.
@@ -159,7 +162,9 @@ class MetadataService:
         return await self._timed(self._submitted(command))
 
     async def rehearse(self, command: Any, now_ms: int) -> Any:
-        """Returns or raises what `submit` would, and commits nothing."""
+        """Makes a dry run of a metadata command: returns or raises what `submit` would, and commits
+        nothing.
+        """
         await self.submit(InitialiseCluster(self.image.cluster_id))  # This brings the node up to date.
         [(_, reply)] = self._runner.committed.decide(command, 0, now_ms).replies
         return reply
@@ -215,8 +220,11 @@ class MetadataService:
         return await self._create_or_take(CreateTopic(name, self.new_topic_id(), DEFAULT))
 
     async def note_trim(self, topic_id: uuid.UUID) -> None:
-        """Records that a topic's records are about to be deleted on request, by resetting its
-        `untrimmed_since_ms`. Raises RivvenError."""
+        """Records that a topic's records are about to be deleted on request (not by retention), by resetting
+        its `untrimmed_since_ms`.
+
+        Raises RivvenError.
+        """
         topic = self.image.topics_by_id.get(topic_id)
         if topic is not None and topic.untrimmed_since_ms:
             await self.submit(WatchTrims(topic_id, trimmed=True))
@@ -257,7 +265,10 @@ class MetadataService:
         return producer_id
 
     def _new_cluster_id(self) -> str:
-        """22 characters of base64url, as Kafka's; never beginning with '-', which tools read as an option."""
+        """Generates a cluster id: 22 characters of base64url, as in Kafka.
+
+        It never begins with '-', which tools would read as an option.
+        """
         while True:
             raw = uuid.UUID(bytes=self._entropy(16), version=4).bytes
             text = base64.urlsafe_b64encode(raw).decode().rstrip("=")

@@ -19,7 +19,10 @@ def secret_digest(secret: bytes) -> str:
 
 
 class SharedSecret(Struct, frozen=True):
-    """Event: `sealed` has the secret encrypted under each cluster secret, by id. `digest` identifies it."""
+    """Event: a secret that all nodes use was stored.
+
+    `sealed` has it encrypted under each cluster secret, by that secret's id, and `digest` identifies it.
+    """
 
     name: str
     digest: str

@@ -106,7 +106,7 @@ class Token(Struct, frozen=True):
 
 
 class TokenStored(Struct, frozen=True):
-    """A token as it is now: issued, or changed in any way but its last use."""
+    """Event: the whole state of a token, after it was issued or changed in any way but its last use."""
 
     token: Token
 
@@ -118,7 +118,7 @@ class TokensUsed(Struct, frozen=True):
 
 
 class TokensForgotten(Struct, frozen=True):
-    """Tokens that expired or were revoked long ago and are no longer listed."""
+    """Event: tokens that expired or were revoked long ago are removed."""
 
     token_ids: tuple[str, ...]
 

@@ -46,7 +46,8 @@ limits. Kept in: cluster.metadata.tokens.
 """
 
 TOKENS_PER_OWNER_MAX = 500
-"""Valid tokens per owner. A program that issues tokens in a loop must not use up the cluster's limit.
+"""The most valid tokens that one owner may have. A program that issues tokens in a loop must not use up the
+cluster's limit.
 
 Limit (Tokens): valid tokens of one owner. Refusal: `POLICY_VIOLATION` (44); 422.
 """
@@ -64,7 +65,8 @@ SCOPE_CHARACTERS_MAX = 512
 """Limit (Tokens): one entry of a token's scope, in characters. Refusal: 422."""
 
 ORIGIN_CHARACTERS_MAX = 2_048
-"""The limit for each name in an origin. It equals the longest name that a revocation can hold.
+"""The longest id, issuer, subject or serial number of the JWT or certificate that a token is issued under. It
+equals the longest name that a revocation can hold.
 
 Limit (Tokens): each name of the JWT or certificate that creates a token, in characters.
 Refusal: `INVALID_REQUEST` (42); 422.
@@ -89,10 +91,14 @@ Limit (Tokens): life of the old secret after a rotation, in ms. Refusal: 422.
 """
 
 LISTED_AFTER_END_MS = 7 * 86_400_000
-"""An expired or revoked token stays listed for a week, so that its owner sees why a client is refused."""
+"""How long an expired or revoked token stays listed (a week), so that its owner sees why a client is refused.
+"""
 
 FORGOTTEN_AT_ONCE_MAX = 200
-"""Invalid tokens removed each time a token is issued. Only one is added, so the total falls."""
+"""The most expired or revoked tokens that are removed each time a token is issued.
+
+Only one is added, so the total falls.
+"""
 
 USES_MAX = 1_000
 """The most token uses in one event, so that a journal record stays below 100 KB."""
@@ -122,8 +128,11 @@ class IssueToken(Struct, frozen=True):
     namespace_number: int = 0
     consent: Consent | None = None
     expiry_ms: int | None = None
-    """The sender's `Clock.expiry_ms()`. Old tokens are forgotten by the earlier of this and the controller's
-    time, so that a clock that leaps ahead removes none early."""
+    """The current time as the sender judges expiry (`Clock.expiry_ms()`).
+
+    Old tokens are removed by the earlier of this and the controller's time, so that a clock that leaps ahead
+    removes none early.
+    """
 
 
 class RenewToken(Struct, frozen=True):

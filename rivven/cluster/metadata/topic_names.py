@@ -83,7 +83,10 @@ ANY_NAME = TopicNameRule()
 
 
 def kept_name(name: str, topic_id: UUID) -> str:
-    """The stored name of a deleted topic during its grace period. No client can create such a topic."""
+    """Returns the internal name that a deleted topic has while it can still be restored.
+
+    No client can create a topic of such a name.
+    """
     return f"{name}~{topic_id.hex}"
 
 

@@ -152,7 +152,10 @@ def _canonical_replicas(text: str) -> str:
 
 
 def canonical(setting: Setting, text: str) -> str:
-    """The text of a value as it is stored. Raises ValueError with the reason."""
+    """Returns a topic setting's value in the normalised form in which it is stored.
+
+    Raises ValueError with the reason if it is invalid.
+    """
     if not text.strip() and setting.name == CLEANUP_POLICY:
         return ""
     if setting.name in THROTTLED_REPLICAS:

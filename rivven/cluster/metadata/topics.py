@@ -167,7 +167,11 @@ class Topic(Struct, frozen=True):
     former: tuple[FormerName, ...] = ()
     sizing: Sizing = UNSIZED
     untrimmed_since_ms: int = 0
-    """Since this time, only retention and compaction have removed records from the topic. 0 if unknown."""
+    """The time since which only retention and compaction, and no request, have removed records from the
+    topic.
+
+    It is 0 if unknown.
+    """
 
     @property
     def known_as(self) -> str:
@@ -411,7 +415,7 @@ class Topics:
         return self._topics_view
 
     def name_in_the_way(self, name: str) -> str | None:
-        """The existing topic whose name collides with `name`, which may be `name` itself."""
+        """Returns the existing topic whose name equals `name`, or differs from it only in `.` and `_`."""
         return self._collisions.get(collision_key(name))
 
     def decide(self, command: Any, image: Image, now_ms: int) -> Decided:

@@ -29,7 +29,11 @@ PLACEMENT_LEVEL = 7
 
 
 class Deployment(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A transform's definition, which the cluster signs for runners. Topic names are namespace-local."""
+    """The definition of a transform (a WebAssembly program that processes a topic), which the cluster signs
+    for the processes that run it.
+
+    Its topic names have no namespace prefix.
+    """
 
     name: str
     serial: int = 0
@@ -49,7 +53,9 @@ class Deployment(Struct, frozen=True, kw_only=True, omit_defaults=True):
     partitioner: str = "crc32"
     input_id: str = ""
     start_offsets: tuple[int, ...] = ()
-    """With `start` latest: the end offsets of the topic `input_id` at the time of the deployment."""
+    """The offsets at which a transform with `start` set to latest begins: the end offsets of the topic
+    `input_id` at the time of the deployment.
+    """
 
     @property
     def needs_placement_level(self) -> bool:
@@ -57,7 +63,7 @@ class Deployment(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Deployed(Struct, frozen=True, omit_defaults=True):
-    """A deployment, with the state that the broker keeps about it and does not sign."""
+    """A transform's deployment, with the state that the broker keeps about it and does not sign."""
 
     deployment: Deployment
     token_id: str
@@ -241,7 +247,9 @@ def has_placement(nodes: Nodes) -> bool:
 
 
 def module_refusal(deployed: Deployed, image: Image) -> str:
-    """Why the deployment's module may not run. The text is empty if it may."""
+    """Returns why the WebAssembly module of a transform's deployment may not run, or an empty string if it
+    may.
+    """
     each = deployed.deployment
     return image.of(WasmModules).refusal(each.module, each.version, each.sha256)
 

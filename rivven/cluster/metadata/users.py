@@ -85,7 +85,7 @@ class UserSettingsChanged(Struct, frozen=True):
 
 
 class UserForgotten(Struct, frozen=True):
-    """A user lost its last credential, and with it its settings."""
+    """Event: a user has lost its last credential, so its settings are removed too."""
 
     user: str
 
@@ -255,7 +255,11 @@ class ScramCredentials:
         return self._scram_versions.get(user, 0)
 
     def keep_versions(self, old: ScramCredentials) -> None:
-        """After a snapshot, unchanged credentials keep their versions, or their sessions would be ended."""
+        """Carries over the version numbers of unchanged credentials after a snapshot has replaced the
+        metadata.
+
+        Otherwise the sessions that use those credentials would be ended.
+        """
         for user in self._scram_versions:
             if set(self.verifiers(user)) == set(old.verifiers(user)):
                 self._scram_versions[user] = old.version_of(user)

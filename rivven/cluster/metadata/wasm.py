@@ -35,7 +35,8 @@ Share: none: only administrators add to it.
 """
 
 SUCCESSIONS_MAX = 100
-"""How many rotations of the signing key are kept, so that a runner can follow them from its pinned key.
+"""How many rotations of the key that signs deployments are kept, so that a process that runs transforms can
+follow them from the key that it has pinned.
 
 Limit (Admin API): signing key rotations that a transform runner follows from its pinned key. Refusal: the
 runner must pin a newer key.
@@ -94,7 +95,10 @@ class WasmDropped(Struct, frozen=True):
 
 
 class ChangeWasm(Struct, frozen=True):
-    """Command: commit `change`. For a chunk of code, `sha256` is its module's. Reply: None."""
+    """Command: commit one change of the WebAssembly modules, vendors or revocations.
+
+    For a chunk of code, `sha256` is that of its module. Reply: None.
+    """
 
     change: WasmVendor | WasmModule | WasmPiece | WasmRevocation | WasmSuccession | WasmDropped
     sha256: str = ""
@@ -199,7 +203,9 @@ class WasmModules:
         return old is None or old.vendor != module.vendor
 
     def growth(self, event: Any) -> tuple[int, int]:
-        """The entries and the bytes of code that an event adds."""
+        """Returns by how much an event changes the number of stored WebAssembly entries, and the bytes of
+        their code.
+        """
         match event:
             case WasmVendor():
                 return event.key_id not in self.vendors, 0

@@ -43,7 +43,10 @@ class Damage:
         self._review = review
         self._metrics = metrics
         self._reported: dict[Replica, int] = {}
-        """The node epoch of each replica's report, as the controller forgets failures at registration."""
+        """The node epoch in which each damaged replica was reported to the controller.
+
+        The controller forgets such reports when the node registers again.
+        """
         self._reports = Backlog(self._report)
         self._repairs = Backlog(self._repair)
 
@@ -91,7 +94,9 @@ class Damage:
             self._log_last_members(failed)
 
     def _log_last_members(self, failed: list[Replica]) -> None:
-        """Tells the operator about offline replicas that nothing can replace without a decision."""
+        """Logs the offline replicas that cannot be rebuilt automatically, and so need the operator's
+        decision.
+        """
         node_id = self._membership.node_id
         last = {each: row for each in failed if (row := each.row) is not None and node_id in row.synced}
         if not last:

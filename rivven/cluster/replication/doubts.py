@@ -43,7 +43,10 @@ _log = logging.getLogger("rivven.replication")
 
 
 class EndAsked(Struct, frozen=True, array_like=True, gc=False):
-    """An item of the call LOG_ENDS. Its answer is a `LogEnd`, or None if the replica cannot tell yet."""
+    """One partition in a request for replicas' log ends (the call LOG_ENDS).
+
+    Its answer is a `LogEnd`, or None if the replica cannot tell yet.
+    """
 
     topic_id: UUID
     index: int
@@ -54,7 +57,7 @@ class _Leaderless(NamedTuple):
     replica: Replica
     row: PartitionRow
     patient: bool
-    """Whether absent replicas are still waited for."""
+    """Whether the election for this leaderless partition still waits for replicas whose nodes are down."""
 
     @property
     def question(self) -> EndAsked:
@@ -62,7 +65,11 @@ class _Leaderless(NamedTuple):
 
 
 class Doubts:
-    """Compares this node's doubted replicas with the others, and answers their nodes. On the event loop."""
+    """Elects leaders for partitions whose live ISR members have all crashed and may lack records, by
+    comparing the replicas' log ends.
+
+    It also answers other nodes' requests for those ends. It runs on the event loop.
+    """
 
     def __init__(
         self,
@@ -78,7 +85,9 @@ class Doubts:
         self._links = links
         self._clock = clock
         self._since: dict[Replica, float] = {}
-        """This node's doubted replicas that have no leader, and since when."""
+        """Since when each local replica has been without a leader, for the replicas that may lack records
+        after a crash.
+        """
         self._some_wait = asyncio.Event()
 
     def start(self, tasks: Tasks) -> None:
@@ -86,7 +95,10 @@ class Doubts:
         tasks.spawn(self._run(), "compare logs after a crash")
 
     def look_at(self, replica: Replica) -> None:
-        """Call it whenever the replica has taken a partition state."""
+        """Starts or stops tracking a replica as one that needs an election by log comparison.
+
+        Call it whenever the replica has received a new partition state.
+        """
         row = replica.row
         if row is not None and row.leader == NO_LEADER and self._membership.node_id in row.doubted:
             self._since.setdefault(replica, self._clock.monotonic())
@@ -111,7 +123,11 @@ class Doubts:
                     await self._elect(ready[first : first + ITEMS_PER_STEP], silent)
 
     def _if_ready(self, replica: Replica) -> _Leaderless | None:
-        """None while there is no point in asking, because a replica that is waited for is down."""
+        """Returns a leaderless replica's election state if the logs can be compared now.
+
+        Returns None if the replica is not tracked or is offline, or while the election waits for a replica
+        whose node is down.
+        """
         row = replica.row
         if replica.deleted:
             self._since.pop(replica, None)
@@ -123,7 +139,8 @@ class Doubts:
         return _Leaderless(replica, row, patient)
 
     async def _elect(self, partitions: list[_Leaderless], silent: set[int]) -> None:
-        """Collect the ends, and submit those of each partition for which all awaited replicas have answered.
+        """Collects the replicas' log ends, and submits them for an election in each partition whose awaited
+        replicas have all answered.
 
         `silent` has the nodes that have failed to answer in this round, and are not asked again in it.
         """
@@ -176,7 +193,12 @@ class Doubts:
         return [msgpack.encode([self._own_end(each) async for each in pausing(asked)])]
 
     def _own_end(self, asked: EndAsked) -> LogEnd | None:
-        """None unless the log stands still: this node knows that there is no leader, and cuts nothing."""
+        """Returns the end of this node's replica for an election by log comparison, or None if the log could
+        still change.
+
+        It cannot change once this node knows that there is no leader, and is neither writing nor truncating
+        it.
+        """
         topic = self._metadata.image.topics_by_id.get(asked.topic_id)
         replica = None if topic is None else self._replicas.partition(topic.name, asked.index)
         if not isinstance(replica, Replica) or replica.row is None or replica.busy:

@@ -63,7 +63,10 @@ _log = logging.getLogger("rivven.replication")
 
 @dataclass(frozen=True, slots=True)
 class FollowerContext:
-    """What the fetchers of a node share. `review` gives a replica its role when it is no longer busy."""
+    """What all follower fetch loops of a node share.
+
+    `review` makes a replica a leader or follower again, once its log is no longer being truncated or reset.
+    """
 
     replicas: Replicas
     links: Links
@@ -122,7 +125,10 @@ def _saved_start(replica: Replica) -> int:
 
 
 class Fetcher:
-    """Fetches from one leader in one node epoch. It runs on the event loop while it has partitions."""
+    """The follower's fetch loop for all partitions of one leader, in one node epoch.
+
+    It runs on the event loop while it has partitions.
+    """
 
     def __init__(self, context: FollowerContext, leader: int, node_epoch: int) -> None:
         self._context = context
@@ -130,9 +136,14 @@ class Fetcher:
         self.node_epoch = node_epoch
         self._followed: dict[bytes, _FollowedReplica] = {}
         self._changed: dict[bytes, None] = {}
-        """Partitions to list in the next fetch: with a new position, or as dropped if no longer followed."""
+        """The partitions to list in the next fetch request: those with a new end offset, and those that are
+        no longer followed.
+        """
         self._storing: set[bytes] = set()
-        """Partitions whose position waits for the disk. `_stored` is set when the last is done."""
+        """The partitions whose new end offset cannot be reported to the leader until the disk has stored it.
+
+        `_stored` is set when the last is done.
+        """
         self._stored = asyncio.Event()
         self._parked: Hurry | None = None
         """The message that makes the leader answer the current fetch at once. None unless the leader may be
@@ -160,12 +171,16 @@ class Fetcher:
             self._appended(self._followed[replica.key], True)
 
     def ask_again(self, replica: Replica) -> None:
-        """Resends the replica's position, so that the leader repeats its offsets for the partition."""
+        """Sends the replica's end offset to the leader again, so that the leader repeats its own offsets for
+        the partition.
+        """
         if not (followed := self._followed[replica.key]).paused:
             self._report(followed)
 
     def _appended(self, followed: _FollowedReplica, stored: bool) -> None:
-        """Reports the position after an append, or pauses the partition if the write was taken back."""
+        """Reports the replica's end offset to the leader after an append, or pauses the partition if the
+        write failed and was undone.
+        """
         if followed.replica.log.log_end_offset < followed.end:
             self._pause(followed, "its disk refused the write")
             return
@@ -183,7 +198,9 @@ class Fetcher:
         return self._followed.get(followed.replica.key) is followed
 
     def _report(self, followed: _FollowedReplica, stored: bool | None = None) -> None:
-        """Queues the replica's position for the next fetch, once the disk has `stored` the log up to it."""
+        """Queues the replica's end offset for the next fetch request, once the disk has `stored` the log up
+        to it.
+        """
         replica = followed.replica
         if self._followed.get(replica.key) is not followed:
             self._context.review(replica)
@@ -232,7 +249,9 @@ class Fetcher:
             self._running = False
 
     async def _fetch(self, session: int, sequence: int) -> memoryview:
-        """Sends the changed positions to the leader, and returns its response."""
+        """Sends one fetch request with the end offsets that have changed, and returns the leader's
+        response.
+        """
         positions, dropped = [], []
         # A session begins with an empty fetch, so that retrying a leader that is down costs little.
         for key in list(islice(self._changed, POSITIONS_PER_FETCH if sequence else 0)):

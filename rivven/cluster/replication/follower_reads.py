@@ -130,7 +130,9 @@ class FollowerCursor:
         self.position = position
         self.diverged = diverged
         self.awaits_batches = True
-        """True while no batches have been sent for this position, and none are being read from the disk."""
+        """Whether the follower still waits for batches at its reported offset: none have been sent, and none
+        are being read from the disk.
+        """
         self.told = position.high_watermark, position.log_start, position.remote_end
         self.rates: Sequence[ByteRate] = ()
         self.allowance = 0
@@ -176,8 +178,12 @@ class FollowerCursor:
         return part
 
     def _boundary(self) -> int | None:
-        """Returns the offset at which a follower restarts if it is empty or lacks records that only the
-        bucket has. Returns None if it skips nothing. Raises RivvenError."""
+        """Returns the offset at which a follower begins a new log, skipping the records that are in remote
+        storage.
+
+        This applies if it is empty, or lacks records that only remote storage has. Returns None if it skips
+        nothing. Raises RivvenError.
+        """
         remote, end = self.replica.remote, self.position.end
         if remote is None or (end and end >= self.replica.local_start_offset):
             return None
@@ -214,7 +220,10 @@ class FollowerCursor:
         self._cold = wanted, result if result.size else ReadResult([], 0, end, end)
 
     def take(self, reads: SharedReads, max_bytes: int, now: float) -> tuple[Part, list[Buffer]] | None:
-        """Returns the response part and its batches, or None if `read_cold` must run. Raises RivvenError."""
+        """Returns this partition's part of the next response to the follower, with its batches.
+
+        Returns None if `read_cold` must first read them from the disk. Raises RivvenError.
+        """
         if self.diverged is not None:
             return self.news(), []
         replica, leadership, position = self.replica, self.leadership, self.position

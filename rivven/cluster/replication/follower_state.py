@@ -23,7 +23,10 @@ class LogView(Protocol):
 
 
 def may_report(log: LogView) -> bool:
-    """Whether the log is stored up to its end. The leader takes a reported offset as an acknowledgement."""
+    """Whether a follower may report its end offset to the leader, which takes it as an acknowledgement.
+
+    That needs the log to be stored up to its end.
+    """
     return log.acknowledgeable_end == log.log_end_offset
 
 
@@ -52,6 +55,9 @@ def failure_is_forgotten(row: PartitionRow, node_id: int) -> bool:
 
 
 def may_renew(row: PartitionRow, node_id: int, *, reported: bool) -> bool:
-    """Whether a damaged replica may be replaced by an empty log. Until its failure is committed, a leader may
-    still add it to the ISR on the strength of its earlier position."""
+    """Whether a damaged replica may be replaced by an empty log.
+
+    That must wait until its failure is committed in the metadata, because until then a leader may add it to
+    the ISR based on the offset that it reported earlier.
+    """
     return reported and node_id not in row.synced and row.leader not in (NO_LEADER, node_id)

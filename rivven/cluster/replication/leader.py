@@ -57,7 +57,10 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.log.files import Buffer
 
 TICK_SECONDS = 0.1
-"""A new high watermark is sent to followers with the next batches, or alone after this interval."""
+"""The interval of the leader's timer.
+
+A new high watermark is sent to followers with the next batches, or alone after this interval.
+"""
 TICKS_PER_CHECK = 5
 """Followers are checked for lag once in this many ticks."""
 PARK_SECONDS = 2.0
@@ -71,12 +74,19 @@ SESSION_SECONDS = 60.0
 ANSWER_BYTES = 4 << 20
 """The soft size limit of a fetch response: the read that reaches it is the last."""
 READS_PER_SLICE, SLICES_PER_ANSWER = 128, 4
-"""A response gathers small reads over several loop iterations, because each costs the follower a sync."""
+"""How many small reads a response to a follower gathers per event loop iteration, and over how many
+iterations.
+
+Reads are gathered because each response costs the follower a disk sync.
+"""
 PARTS_PER_ANSWER = 1024
 COLD_READS_MAX = 4
 """The limit on disk reads of one fetch session that are in progress or not yet sent."""
 HELD_PER_TICK = 64
-"""Each tick retries this many throttled cursors, longest waiting first. Each lag check retries all."""
+"""How many throttled follower partitions each timer tick retries, the longest waiting first.
+
+Each check for lag retries all.
+"""
 
 _log = logging.getLogger("rivven.replication")
 
@@ -88,8 +98,10 @@ class _Session:
     def __init__(self, node: int, fetch: Fetch) -> None:
         self.node = node
         self.name = fetch.node_epoch, fetch.session
-        """The follower's node epoch and session number. Only a session with a higher name replaces this
-        one."""
+        """The identity of this fetch session: the follower's node epoch and session number.
+
+        Only a session with a higher pair replaces this one.
+        """
         self.sequence = -1
         self.heard_at = 0.0
         """The time of the follower's last fetch, measured in the leader's timer ticks."""
@@ -99,7 +111,9 @@ class _Session:
         `wanted_at`.
         """
         self.positions: dict[bytes, Position] = {}
-        """Positions that are not accepted yet, because this node may not know of their leader epoch yet."""
+        """The end offsets that the follower has reported but that are not accepted yet, because this node may
+        not know of their leader epoch yet.
+        """
         self.cursors: dict[bytes, FollowerCursor] = {}
         self.due: dict[FollowerCursor, None] = {}
         """The follower's partitions (cursors) that need a response, in arrival order. A served one rejoins at
@@ -177,7 +191,10 @@ class Leader:
         self._rates = rates
         self._allowances = ByteAccounts()
         self._held: dict[FollowerCursor, _Session] = {}
-        """The throttled cursors, in arrival order. Their sessions keep serving other partitions."""
+        """The follower partitions that a replication throttle holds back, in arrival order.
+
+        Their fetch sessions keep serving other partitions.
+        """
         self._now = 0.0
         """A clock that counts ticks, so that a stall of this process does not count as follower lag."""
 
@@ -214,7 +231,9 @@ class Leader:
         ]
 
     def followed(self, replica: Replica, nodes: Collection[int], since: float) -> bool:
-        """Whether all `nodes` still followed this leader epoch after the monotonic time `since`."""
+        """Whether all `nodes` are known to have followed this leader, in its current epoch, after the
+        monotonic time `since`.
+        """
         return all(
             (session := self._sessions.get(node)) is not None
             and session.followed_at > since

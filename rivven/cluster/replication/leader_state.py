@@ -25,7 +25,10 @@ AWAIT_EVERY_SECONDS = 5.0
 
 
 class FollowerProgress(Struct, gc=False):
-    """What a leader knows of a follower. Without a position in this leader epoch, `end` is -1."""
+    """What a leader knows of one follower's progress.
+
+    `end` is the follower's reported end offset, or -1 if it has reported none in this leader epoch.
+    """
 
     node_epoch: int = 0
     end: int = -1
@@ -35,14 +38,19 @@ class FollowerProgress(Struct, gc=False):
     since: float = 0.0
     lagging: bool = False
     moved: bool = False
-    """Whether `end` has changed since the last `check`, which then sets `moved_at`."""
+    """Whether the follower's end offset has changed since the last check for lag.
+
+    That check then sets `moved_at`.
+    """
     moved_at: float = -1e9
     awaited: bool = False
     """Whether the high watermark waits for this follower although it is outside the ISR, so that it can catch
     up and join. See `Leadership.sent_all`.
     """
     await_from: float = 0.0
-    """The earliest time at which the follower may be awaited again."""
+    """The earliest time at which the high watermark may again wait for this follower while it is outside the
+    ISR.
+    """
 
 
 def divergence(log: LogView, position: Position) -> Diverged | None:
@@ -98,7 +106,9 @@ class Leadership:
         return [node for node in self.counted if node in self.followers and node in running]
 
     def accepts(self, node: int, node_epoch: int, position: Position) -> bool:
-        """Whether a position is for this leader epoch, and not from an earlier node epoch of the follower."""
+        """Whether the end offset that a follower has reported is for this leader epoch, and does not come
+        from before the follower's latest restart (node epoch).
+        """
         known = self.followers.get(node)
         return (
             known is not None
@@ -135,8 +145,11 @@ class Leadership:
         return diverged
 
     def sent_all(self, node: int, now: float) -> None:
-        """Holds the high watermark until this follower fetches again or the next `check`. Under steady load,
-        a follower outside the ISR would otherwise always be one response behind, and never join."""
+        """Holds back the high watermark for a follower outside the ISR that has been sent all records, until
+        it fetches again or the next check for lag.
+
+        Under steady load it would otherwise always be one response behind, and never join.
+        """
         follower = self.followers[node]
         if node not in self.counted and now >= follower.await_from:
             follower.awaited, follower.await_from = True, now + AWAIT_EVERY_SECONDS
@@ -181,7 +194,10 @@ class Leadership:
         return min(ends, default=None)
 
     def has_caught_up(self, follower: FollowerProgress, high_watermark: int) -> bool:
-        """Whether a follower may join the ISR. Offsets below `epoch_start` may be committed already."""
+        """Whether a follower has caught up enough to join the ISR.
+
+        It must also have reached `epoch_start`, because the offsets below that may be committed already.
+        """
         return follower.end >= max(high_watermark, self.epoch_start)
 
     def successor(self, nodes: Mapping[int, Node], full: Collection[int]) -> int | None:

@@ -47,7 +47,10 @@ class Fetch(Struct, frozen=True, array_like=True, tag=0):
 
 
 class Hurry(Struct, frozen=True, array_like=True, tag=1):
-    """A one-way message: the follower has new positions, so the leader should answer its parked fetch now."""
+    """A one-way message from a follower that has new end offsets to report.
+
+    It asks the leader to answer the follower's waiting fetch now.
+    """
 
     session: int
     sequence: int

@@ -34,7 +34,10 @@ from rivven.records.batch import BatchHeader
 
 LOG_START_POLL_SECONDS = 0.05
 KEPT_BATCH_BYTES = 64 << 10
-"""Batches from this size on stay in memory for followers. Smaller ones are read back, many in one read."""
+"""The size from which a leader keeps a new batch in memory for its followers.
+
+Smaller ones are read back from the log, many in one read.
+"""
 
 
 class ReplicaManager(Protocol):
@@ -114,7 +117,10 @@ class Replica(Partition):
     # -- roles -----------------------------------------------------------------------------------------------
 
     def take_row(self, row: PartitionRow | None) -> None:
-        """Adopts a partition state. The state decides whether a follower may serve its consumers."""
+        """Adopts a new partition state from the metadata.
+
+        That state decides whether a follower may serve consumers.
+        """
         old, self.row = self.row, row
         if row is not old and not self.leads:
             self._wake_fetches()

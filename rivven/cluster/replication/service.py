@@ -62,7 +62,7 @@ from rivven.errors import NotLeaderOrFollower, RivvenError
 from rivven.telemetry import Metrics
 
 TRUNCATIONS_MAX = 8
-"""The limit on logs that are truncated or reset concurrently. Their checkpoints share commit rounds."""
+"""The most follower logs that are truncated or reset at the same time. Their checkpoints share disk syncs."""
 DISK_SECONDS = 0.5
 """How often the leader side is told whether this node's disk is full."""
 LEASE_TICK_SECONDS = 0.25
@@ -195,7 +195,9 @@ class Replication:
     # -- roles -----------------------------------------------------------------------------------------------
 
     def _committed(self, events: tuple[object, ...]) -> None:
-        """Queues a review of each replica that newly committed metadata events may affect."""
+        """Queues each replica that newly committed metadata events may affect, so that its role as leader or
+        follower is checked again.
+        """
         image = self._metadata.image
         self._replicas.observe(image)
         for event in events:
@@ -218,7 +220,7 @@ class Replication:
             self.review(partition)
 
     def review(self, replica: Partition) -> None:
-        """Give a replica the role that it has in the newest image."""
+        """Makes a replica a leader or a follower, as the newest metadata says."""
         assert isinstance(replica, Replica)
         old, row, node_id = replica.row, self._row_of(replica), self._membership.node_id
         node_epoch = 0 if row is None else self._membership.epoch
@@ -268,7 +270,7 @@ class Replication:
         return row if node_id in row.hosts else None  # A purged replica must not report its position.
 
     def _end_role(self, replica: Replica, *, goes_on: bool) -> bool:
-        """Ends the replica's role, and returns whether it was the leader.
+        """Ends a replica's role as leader or follower, and returns whether it was the leader.
 
         With `goes_on` it also leads the next epoch, so the producers that wait for a commit are not failed.
         """

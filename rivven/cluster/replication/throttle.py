@@ -26,7 +26,10 @@ BURST_SECONDS = 1.0
 RECOUNT_SECONDS = 1.0
 """The minimum interval between counts of each follower's leaders, since a count scans all partitions."""
 FORGET_SECONDS = 10.0
-"""A token bucket, with any debt, is dropped when no follower has asked it for this long."""
+"""How long a replication throttle's token bucket is kept without use by any follower.
+
+It is then dropped, together with any debt.
+"""
 
 
 class ByteRate(NamedTuple):

@@ -71,7 +71,9 @@ class RemotePart:
         clear a lost manifest.
         """
         self.checked_epoch = -1
-        """The last leader epoch in which `log` was set."""
+        """The last leader epoch in which this node, as the leader, loaded the partition's remote log and
+        found that the local log continues it.
+        """
         self.retention_due = False
         """Set by each retention pass, so that the leader applies retention to the remote log too."""
         self._told_end = 0
@@ -90,17 +92,25 @@ class RemotePart:
 
     @property
     def noted(self) -> bool:
-        """Whether the partition's directory has the file with the log start offset across both tiers."""
+        """Whether the partition's directory has the file that stores the log start offset, counting the
+        records in remote storage.
+        """
         return self._saved is not None
 
     @property
     def saved_start(self) -> int:
-        """The log start offset across both tiers, as saved on this disk. The bucket may have a later one."""
+        """The log start offset, counting the records in remote storage, as saved on this disk.
+
+        The bucket may have a later one.
+        """
         return self._partition.log.log_start_offset if self._saved is None else self._saved
 
     @property
     def start(self) -> int:
-        """The log start offset across both tiers. Local records stay readable until `follow_start` runs."""
+        """The log start offset, counting the records in remote storage.
+
+        Local records below it stay readable until `follow_start` runs.
+        """
         if self.log is None:
             return self.saved_start
         return max(self.saved_start, min(self.log.start, self._partition.log.log_start_offset))

@@ -26,7 +26,9 @@ async def producers_at(log: PartitionLog, boundary: int) -> bytes:
 
 
 def prepared(start: RemoteStart, boundary: int, producers: bytes | None) -> Callable[[Files, str], None]:
-    """Returns the `prepare` callback of `Replicas.renew`, which saves the producer snapshot and log start."""
+    """Returns a callback for `Replicas.renew` that saves a producer snapshot and a log start offset, for a
+    new replica that skips the records in remote storage.
+    """
 
     def prepare(files: Files, directory: str) -> None:
         if producers is not None:

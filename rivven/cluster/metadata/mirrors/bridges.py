@@ -63,10 +63,10 @@ Limit (Settings of bridges): topic and group patterns of a bridge. Refusal: 422.
 """
 
 WHOLE_TOPIC = -1
-"""Stands for all partitions in `Mirror.stopped`."""
+"""The partition index that stands for all partitions of a mirror topic in `Mirror.stopped`."""
 
 GAPS_MAX = 16
-"""How many of a partition's newest gaps the metadata keeps. The audit trail has all.
+"""How many of the newest offset gaps of a mirror partition the metadata keeps. The audit trail has all.
 
 Limit (Settings of bridges): accepted offset gaps of a mirror partition. Refusal: older gaps stay only in the
 audit trail.
@@ -90,7 +90,9 @@ _GAP_KINDS: dict[str, GapKind] = {
     "the source's batch at offset": "unreadable",
     "the producer id at offset": "unreadable",
 }
-"""Gap kinds by the prefix of a stop's reason, because only the reason text is stored."""
+"""The kind of offset gap for each reason why mirroring stops, by the reason's prefix, because only that text
+is stored.
+"""
 
 FOLLOWED_SETTINGS = (
     *("cleanup.policy", "retention.ms", "retention.bytes", "delete.retention.ms"),
@@ -140,7 +142,9 @@ class Bridge(Struct, frozen=True, omit_defaults=True):
     step: int = 0
     """Rises with each change of the state, so that a stale command is refused."""
     note: str = ""
-    """Why the last promotion was refused, or a notice for the operator after a promotion."""
+    """Why the last promotion of the bridge's mirrors to ordinary topics was refused, or a notice for the
+    operator after a promotion.
+    """
     forced: bool = False
     deleted: bool = False
     """True if the bridge is to be removed as soon as its mirrors are closed."""
@@ -187,13 +191,18 @@ class MirrorCheckpoint(Struct, frozen=True, omit_defaults=True):
     partition: int
     end: int
     caught_up_ms: int
-    """The time at which the mirror was caught up: all that the source had then lies below `end`."""
+    """The last time at which the mirror had caught up with its source.
+
+    All records that the source had then lie below `end`.
+    """
     last_crc: int = -1
     """The CRC of the batch before `end`, or -1 if compaction may change that batch."""
 
 
 class Mirror(Struct, frozen=True, omit_defaults=True):
-    """The topic `topic_id` copies the source's topic of the same local name, and refuses producers."""
+    """The state of a mirror: the topic `topic_id` copies the topic of the same name in another cluster, and
+    refuses producers.
+    """
 
     topic_id: UUID
     bridge: str
@@ -216,7 +225,9 @@ class Mirror(Struct, frozen=True, omit_defaults=True):
         return topic_id == self.source_id or not (topic_id.int and self.source_id.int)
 
     def has_ended(self, partition: int) -> bool:
-        """Whether the operator has accepted that the partition stays stopped, so it blocks no promotion."""
+        """Whether the operator has accepted that mirroring of the partition has stopped for good, so that it
+        does not block the mirror's promotion to an ordinary topic.
+        """
         return "ended" in (self.accepted.get(partition), self.accepted.get(WHOLE_TOPIC))
 
     def start_of(self, partition: int) -> int:
@@ -274,7 +285,11 @@ class MoveBridge(Struct, frozen=True):
 
 
 class DeleteBridge(Struct, frozen=True):
-    """Command: close the mirrors as a forced promotion does, and then forget the bridge. Reply: None."""
+    """Command: turn a bridge's mirrors into ordinary topics, as a forced promotion does, and then remove the
+    bridge.
+
+    Reply: None.
+    """
 
     name: str
     bridge_id: UUID
@@ -395,7 +410,9 @@ class Bridges:
         }
 
     def _resumed(self, bridge: Bridge, patterns: tuple[str, ...], image: Image) -> Iterator[Mirror]:
-        """Yields the mirrors with their stops cleared, and with the gaps accepted in topics that match."""
+        """Yields a bridge's mirrors as they are after `resume`: no partition is stopped, and offset gaps are
+        accepted in the topics that match.
+        """
         stops = self.stops_matching(bridge, patterns, image)
         if patterns:
             image.of(Nodes).require_level(GAPS_LEVEL, "accepted gaps")
@@ -506,7 +523,9 @@ class Bridges:
                 del self.mirrors[topic_id]
 
     def _change(self, event: StopMirror | MirrorGap | MirrorCheckpoint, **fields: Any) -> None:
-        """Updates a mirror, and clears the partition's accepted gap, which the leader's retry has used up."""
+        """Updates a mirror's state, and clears the operator's permission to skip an offset gap in the
+        partition, which the leader's retry has used up.
+        """
         mirror = self.mirrors[event.topic_id]
         kept = {
             key: kind for key, kind in mirror.accepted.items() if key != event.partition or kind == "ended"

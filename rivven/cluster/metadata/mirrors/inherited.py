@@ -37,7 +37,10 @@ class Inherited(Struct, frozen=True, omit_defaults=True):
     topic_id: UUID
     realm: str = ""
     stamp: str = ""
-    """Identifies the source's policy. It is empty unless the whole policy is enforced here."""
+    """An identifier of the source topic's data rules and regions.
+
+    It is empty unless all of them are enforced in this cluster.
+    """
     rules: tuple[DataRule, ...] = ()
     subjects: tuple[str, ...] = ()
     """The schema subjects that the inherited data rules need."""
@@ -99,8 +102,11 @@ def joined(own: tuple[DataRule, ...], inherited: Iterable[DataRule]) -> tuple[Da
 
 
 def adoption(own: DataRules, entries: Iterable[Inherited], now_ms: int) -> RulesRevision | None:
-    """Returns a revision of `own` that adds the inherited data rules, or None if nothing changes. Raises
-    InvalidRequest if they exceed the limits."""
+    """Returns a new revision of a namespace's data rules (`own`) that adds those which a mirror had
+    inherited, or None if nothing changes.
+
+    Raises InvalidRequest if the rules exceed the limits.
+    """
     rules = {rule.name: rule for rule in own.rules}
     for rule in (rule for entry in entries for rule in entry.rules):
         names = (rule.name if number == 1 else f"{rule.name[:90]}-{number}" for number in count(1))

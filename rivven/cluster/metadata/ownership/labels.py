@@ -23,7 +23,8 @@ from rivven.errors import ErrorCode, RivvenError
 MARKS_LEVEL = 5
 
 MARKS_MAX = 50_000
-"""The limit on ownership labels of the root, or of one tenant with its namespaces.
+"""The limit on the labels that record which `rivven apply` set owns a resource. It applies to each tenant
+with its namespaces, and to everything outside tenants.
 
 Pool (Metadata): ownership labels of `rivven apply`, in the root or in one tenant. Refusal: 422. Share: none:
 only administrators add to it.
@@ -33,11 +34,17 @@ MARKS_PER_STEP_MAX = 1_000
 """Limit (Tenants): ownership labels in one step of `rivven apply`. Refusal: 422."""
 
 MarkState = Literal["claimed", "made", "dropped"]
-"""An ownership label's state. A resource is `claimed` before its creation. Only `made` ones are pruned."""
+"""The state of a label that records which `rivven apply` set owns a resource.
+
+A resource is `claimed` before its creation and `made` after it. Only `made` ones are pruned.
+"""
 
 
 class SetMarked(Struct, frozen=True):
-    """Event: ownership labels of one set have changed. A `revision` of 0 leaves the set's revision as is."""
+    """Event: the labels that record which resources a `rivven apply` set owns have changed.
+
+    A `revision` of 0 leaves the set's revision as it is.
+    """
 
     set: str
     revision: int
@@ -64,9 +71,11 @@ class Marks:
     def __init__(self) -> None:
         self.version = 0
         self.by_name: dict[str, tuple[str, MarkState]] = {}
-        """By label name: the owning set and the label's state."""
+        """The `rivven apply` set that owns each resource, and the state of that ownership, by the name of the
+        resource's label.
+        """
         self.revisions: dict[str, int] = {}
-        """The revision of each set. A set exists while it has an ownership label."""
+        """The revision of each `rivven apply` set. A set exists while it owns a resource."""
         self._counts = Counter[str]()
 
     def decide(self, command: MarkStep, image: Image, now_ms: int) -> Decided:

@@ -24,7 +24,8 @@ from rivven.cluster.metadata.registry.records import (
 from rivven.schemas.schema import SchemaSource
 
 RETIRED_IDS_MAX = 10_000
-"""Permanently deleted ids that a registry remembers, so that no import gives them to another schema.
+"""How many permanently deleted schema ids a registry remembers, so that no import gives them to another
+schema.
 
 Limit (Schema registry): deleted schema ids that a namespace protects from reuse by imports. Refusal: the
 oldest is forgotten.
@@ -80,7 +81,7 @@ class SubjectIndex:
         return [self._schemas[key] for key in sorted(self._links.get(link, ()))]
 
     def uses(self, schema: StoredSchema) -> list[SubjectVersion]:
-        """The versions that have this schema, also the soft-deleted ones."""
+        """Returns the subject versions that use this schema, including the soft-deleted ones."""
         keys = self._links.get(("uses", schema.context, schema.id), ())
         return [self.subjects[subject][number] for subject, number in sorted(keys)]
 
@@ -138,12 +139,18 @@ class SubjectIndex:
         return self.settings.get(scope) or SubjectSettings(scope)
 
     def _inherited(self, scope: str) -> list[SubjectSettings]:
-        """Returns the global, context and subject settings of a scope. Later ones override earlier ones."""
+        """Returns the settings that apply to a registry subject or context: the global ones, the context's
+        and the subject's own.
+
+        Later ones override earlier ones.
+        """
         scopes = _UNDER_ALL, "", in_context(split_subject(scope)[0], ""), scope
         return [self.own(each) for each in (scopes[:1] if scope == _UNDER_ALL else scopes)]
 
     def config(self, scope: str) -> dict[str, Any]:
-        """Returns the effective config of a scope, with inherited settings."""
+        """Returns the effective config of a registry subject or context, including the settings that it
+        inherits.
+        """
         config = {"compatibilityLevel": "BACKWARD"}
         for settings in self._inherited(scope):
             config.pop("alias", None)

@@ -161,7 +161,11 @@ class Subjects(SubjectIndex):
         return schema
 
     def copied(self, command: CopySchemas) -> tuple[Any, ...]:
-        """Returns the events that add the missing versions and ids. Raises POLICY_VIOLATION on a clash."""
+        """Returns the events that add the schema versions and ids which a bridge has copied from its source,
+        and which are missing here.
+
+        Raises POLICY_VIOLATION if one conflicts with an existing schema.
+        """
         events: list[Any] = []
         for version, schema in command.versions:
             self._check_copy(version, schema)

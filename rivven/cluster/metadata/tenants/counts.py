@@ -82,7 +82,10 @@ tenant because a tenant could otherwise exhaust memory by adding namespaces.
 
 
 def added_by(events: Iterable[Any], image: Image) -> Counter[str]:
-    """Returns how the events of one command change each count of `BOUNDS`. `image` is the one before them."""
+    """Returns how the events of one command change a tenant's number of each resource in `BOUNDS`.
+
+    `image` is the metadata before those events.
+    """
     added, roles, users = Counter[str](), image.of(Roles), image.of(ScramCredentials)
     # A user exists while it has a credential for any SCRAM mechanism, and one command may change several. So
     # users are counted at the end, from the mechanisms that each has left.

@@ -130,7 +130,11 @@ class Endings:
         return [index for index in range(found.partitions if found else 0) if index not in cleared]
 
     def deletions(self, deletion: Ending, image: Image) -> tuple[Any, ...]:
-        """The events of the next `DeleteSomeTopics`. There are none once that step is done."""
+        """Returns the events that delete the next batch of topics, or else of group configs, of a tenant or
+        namespace that is being deleted.
+
+        There are none once all are gone.
+        """
         topics = (TopicDeleted(topic.topic_id) for topic in _topics_of(deletion.prefixes, image))
         groups = (name for name in image.of(GroupConfigs).by_group if name.startswith(deletion.prefixes))
         if events := tuple(islice(topics, DELETIONS_AT_ONCE)):

@@ -56,7 +56,10 @@ class IdpIssuerDeleted(Struct, frozen=True):
 
 
 class SigningGenerations(Struct, frozen=True):
-    """A tenant's signing key generations: `current` signs, and `oldest` to `current` + 1 verify."""
+    """The generation numbers of the keys that sign a tenant's tokens.
+
+    Generation `current` signs, and the generations from `oldest` to `current` + 1 are accepted.
+    """
 
     current: int = 1
     oldest: int = 0
@@ -75,7 +78,10 @@ class DeleteIssuer(Struct, frozen=True):
 
 
 class RotateSigningKey(Struct, frozen=True):
-    """Command: sign with the next key. With `now`, no earlier key verifies. Reply: `SigningGenerations`."""
+    """Command: sign a tenant's tokens with the next key.
+
+    With `now`, tokens signed by earlier keys are no longer accepted. Reply: `SigningGenerations`.
+    """
 
     now: bool = False
 

@@ -192,7 +192,7 @@ class Tenant(Struct, frozen=True, omit_defaults=True):
 
     @property
     def trail_limits(self) -> dict[str, str]:
-        """The retention of the tenant's audit topic, which counts against no quota."""
+        """The retention time and size limit of the tenant's audit topic, which counts against no quota."""
         return {"retention.ms": str(self.audit_days * 86_400_000), "retention.bytes": str(self.audit_bytes)}
 
 
@@ -300,7 +300,10 @@ class ChangeNamespace(Struct, frozen=True):
 
 
 class DropRealm(Struct, frozen=True):
-    """Forget a namespace, or a tenant with its namespaces. Refused while a topic is left. Reply: None."""
+    """Command: remove a namespace, or a tenant with its namespaces, from the metadata.
+
+    It is refused while one of their topics is left. Reply: None.
+    """
 
     realm: str
     number: int
@@ -364,7 +367,9 @@ class RealmImage(Image):
         self._family_of_event[type(event)].apply(event, version)
 
     def __getattr__(self, name: str) -> Any:
-        """Provides `MetadataImage`'s shortcuts by allowlist, so none exposes the root's users or ACLs."""
+        """Provides an allowlisted part of `MetadataImage`'s attributes, so that a tenant or namespace never
+        sees the cluster's own users or ACLs.
+        """
         if name in _SHARED:
             return getattr(self._root, name)
         if name in ("scram_verifier", "scram_users"):
@@ -488,8 +493,9 @@ class Realms:
         return None if found is None else found.state
 
     def held(self, realm: str, quota: str) -> int:
-        """Returns how much of a count quota a tenant or namespace uses. A tenant's usage includes its
-        namespaces.
+        """Returns how many resources of one kind, such as topics, a tenant or namespace has.
+
+        A tenant's number includes its namespaces.
         """
         return len(self._names_in.get(realm, ())) if quota == "namespaces" else self._held[realm, quota]
 
@@ -555,8 +561,11 @@ class Realms:
             self._add(realm, "partitions", step * topic.partitions)
 
     def keep_versions(self, old: Realms) -> None:
-        """After a snapshot, lets each tenant's unchanged credentials keep their versions, and so their
-        sessions."""
+        """Carries over the version numbers of the tenants' unchanged credentials after a snapshot has
+        replaced the metadata.
+
+        Otherwise the sessions that use those credentials would be ended.
+        """
         for name, tenant in self.tenants.items():
             if name in old.tenants and old.tenants[name].number == tenant.number:
                 self.images[name].of(ScramCredentials).keep_versions(old.images[name].of(ScramCredentials))
@@ -689,9 +698,10 @@ class Realms:
     def _together(
         self, tenant: Tenant, trial: RealmImage, commands: Iterable[Any], now_ms: int
     ) -> list[RealmEvent]:
-        """Returns the events of several commands. Each sees the earlier ones in the scratch image `trial`.
+        """Decides several commands on one tenant's metadata as one change, and returns their events.
 
-        No quota applies, because a tenant that has used up its users must still get an administrator.
+        Each command sees the earlier ones in the scratch image `trial`. No quota applies, because a tenant
+        that has used up its users must still get an administrator.
         """
         decided = []
         for command in commands:

@@ -28,7 +28,7 @@ Limit (Topics and records): topic exports of a namespace. Refusal: `POLICY_VIOLA
 """
 
 UNMASK_MAX = 64
-"""The limit on the masks that one export lifts.
+"""The most masks (data rules that hide fields) that one export of a topic may turn off for its importer.
 
 Limit (Topics and records): masks that a topic export lifts. Refusal: 422.
 """
@@ -54,7 +54,9 @@ class TopicExport(Struct, frozen=True, omit_defaults=True):
     """
     created_ms: int
     unmask: tuple[str, ...] = ()
-    """The names of the owner's masks that are lifted for the importing namespace."""
+    """The names of the owner's masks (data rules that hide fields) that are turned off for the importing
+    namespace.
+    """
 
 
 class TopicImport(Struct, frozen=True):
