@@ -65,9 +65,9 @@ def test_null_topic_list_in_a_metadata_request_yields_no_names_to_authorise() ->
 @pytest.mark.parametrize(
     ("key", "rule", "reason"),
     [
-        (ApiKey.METADATA, REQUIRE, "exactly one groupId"),
-        (ApiKey.OFFSET_FETCH, REQUIRE, "exactly one groupId"),
-        (ApiKey.FETCH, Split(Operation.READ, ResourceType.TOPIC, _denied), "exactly one topicName"),
+        (ApiKey.METADATA, REQUIRE, "exactly one field as groupId"),
+        (ApiKey.OFFSET_FETCH, REQUIRE, "exactly one field as groupId"),
+        (ApiKey.FETCH, Split(Operation.READ, ResourceType.TOPIC, _denied), "exactly one field as topicName"),
         (ApiKey.DELETE_GROUPS, REQUIRE, "a list needs Split"),
         (ApiKey.HEARTBEAT, Split(Operation.READ, ResourceType.GROUP, _denied), "needs Require"),
     ],

@@ -30,7 +30,7 @@ def test_kafka_audit_sink_rereads_its_ca_file_after_a_failure(
     sink = StreamSink("audit", settings)
     sink.open()
     lines = [Chain(Head()).append(AuditEvent("authentication", "login"), 1000)]
-    with pytest.raises(SinkFailed, match="stream: Local"):
+    with pytest.raises(SinkFailed, match="`stream` cannot deliver its lines: Local"):
         sink.write(lines, True)
     ca.write_bytes(b"no certificate")
     with pytest.raises(SinkFailed, match=r"ssl\.ca\.location"):

@@ -73,12 +73,12 @@ def test_environment_alone_can_configure_the_broker() -> None:
     [
         ("RIVVEN_LISTENER__0__BIND", "no such key: listener; did you mean LISTENERS"),
         ("RIVVEN_LISTENERS__0__BINDD", r"no such key: listeners\[0\]\.bindd; did you mean BIND"),
-        ("RIVVEN_LISTENERS__9__BIND", "list has no entry 9; the next one is 1"),
+        ("RIVVEN_LISTENERS__9__BIND", "the configuration's list has no entry 9; the next one is 1"),
         (
             "RIVVEN_LISTENERS__A__BIND",
             "'a' in the environment variable's name is not the number of a list entry",
         ),
-        ("RIVVEN_LISTENERS__0", "names a whole entry"),
+        ("RIVVEN_LISTENERS__0", "the environment variable names a whole entry"),
         (
             "RIVVEN_INSECURE__DEEPER",
             "'insecure' in the configuration is not a mapping|goes on below|no such key",

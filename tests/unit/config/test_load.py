@@ -71,7 +71,7 @@ def test_required_client_certificates_count_as_authentication(tmp_path: Path) ->
         (GOOD + "limits: {max_conections: 3}\n", "limits.max_conections", "did you mean max_connections?"),
         (GOOD + "num.partitions: 3\n", "num.partitions", "stand under broker:"),
         (GOOD + "broker: {num.partition: 3}\n", "broker.num.partition", "did you mean num.partitions?"),
-        (GOOD + "broker: {num.partitions: 0}\n", "broker.num.partitions", "0 is less than 1"),
+        (GOOD + "broker: {num.partitions: 0}\n", "broker.num.partitions", "0 is less than the minimum, 1"),
         (GOOD + "broker: {max.connections: 3}\n", "broker.max.connections", "limits.max_connections"),
         (GOOD + "broker: {num.partitions: {a: 1}}\n", "broker", "text, number, boolean"),
         (GOOD + "broker: 3\n", "broker", "must be a mapping"),

@@ -49,12 +49,12 @@ def test_parsing_random_text_as_a_setting_gives_a_valid_value_or_a_value_error(t
     ("name", "text", "reason"),
     [
         ("retention.ms", "1_000", "not a whole number"),
-        ("retention.ms", "-2", "less than -1"),
+        ("retention.ms", "-2", "less than the minimum, -1"),
         ("retention.ms", "", "not a whole number"),
         ("retention.ms", "٣", "not a whole number"),
         ("retention.ms", str(LONG_MAX + 1), "64 bits"),
         ("segment.bytes", str(2**31), "32 bits"),
-        ("min.cleanable.dirty.ratio", "1.5", "more than 1"),
+        ("min.cleanable.dirty.ratio", "1.5", "more than the maximum, 1"),
         ("min.cleanable.dirty.ratio", "nan", "not a number"),
         ("min.cleanable.dirty.ratio", "1e999", "too large"),
         ("cleanup.policy", "compact,", "none may be empty"),
@@ -135,7 +135,7 @@ def test_topic_settings_map_to_broker_settings_that_supply_their_defaults() -> N
 def test_an_unknown_or_bad_broker_setting_is_refused() -> None:
     with pytest.raises(SettingError, match="no such broker setting"):
         parse_broker_settings({"num.partition": "1"})
-    with pytest.raises(SettingError, match=r"num\.partitions: 0 is less than 1"):
+    with pytest.raises(SettingError, match=r"num\.partitions: 0 is less than the minimum, 1"):
         parse_broker_settings({"num.partitions": "0"})
 
 

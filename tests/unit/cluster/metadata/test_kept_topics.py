@@ -95,7 +95,7 @@ def test_deletion_grace_period_is_refused_below_its_cluster_level():
 def test_restoring_a_masked_topic_under_a_new_name_needs_an_equally_strict_mask(machine):
     mask(machine, "orders*")
     topic = deleted(machine, "orders")
-    with pytest.raises(RivvenError, match="make it cover free first"):
+    with pytest.raises(RivvenError, match="make it cover free before you restore"):
         restore(machine, topic, "free")
     mask(machine, "orders*", fields=("name",))
     with pytest.raises(RivvenError, match="newly see the field card"):
@@ -110,7 +110,7 @@ def test_restoring_a_masked_topic_under_a_new_name_needs_an_equally_strict_mask(
 def test_mask_added_after_a_topics_deletion_applies_to_its_restore(machine):
     topic = deleted(machine, "orders")
     mask(machine, "orders")
-    with pytest.raises(RivvenError, match="make it cover free first"):
+    with pytest.raises(RivvenError, match="make it cover free before you restore"):
         restore(machine, topic, "free")
 
 

@@ -220,7 +220,7 @@ def test_partition_row_has_stable_bytes_and_a_truncated_one_is_refused():
     packed = bytes.fromhex("00000005 00000001 00000003 00000004 ffffffff 02 00000001 05 00000002 0a")
     assert (pack_rows(rows), unpack_rows(packed)) == (packed, rows)
     for size in range(1, len(packed)):
-        with pytest.raises(ValueError, match="cut"):
+        with pytest.raises(ValueError, match="truncated"):
             unpack_rows(packed[:size])
 
 
