@@ -266,10 +266,7 @@ def test_cluster_shredding_with_named_vault_keys_is_pending_until_vault_allows_e
         keys = KeysCommand(cluster[1])
         with cluster.client() as client:
             refused = client.try_create_topic("orders", encryption_key="shared")
-        assert (refused.error_code, "same key-encryption key" in refused.error_message) == (
-            ErrorCode.INVALID_CONFIG,
-            True,
-        )
+        assert (refused.error_code, "same KEK" in refused.error_message) == (ErrorCode.INVALID_CONFIG, True)
         for name in ("orders", "kept"):
             written(cluster, name, [1, 2], encryption_key="tenant-{node}")
         assert keys.topic("orders")["keks"] == ["tenant-1:v1", "tenant-2:v1"]

@@ -211,7 +211,7 @@ def test_tenant_needs_an_explicit_grant_to_erase_records_and_cannot_erase_an_imp
         order_id = wait_for_order(owner.api(), order_erasure(owner.api(), entry))["id"]
         assert owner.api().get(path("erasures", order_id, "certificate"))
         for stranger in importer.api(), api_of(broker):
-            with pytest.raises(ClientFailed, match="no such erasure order"):
+            with pytest.raises(ClientFailed, match="no such order"):
                 stranger.get(path("erasures", order_id, "certificate"))
         assert reader.values("orders") == [b"kept"]
         assert importer.api().get(path("erasures"))["items"] == []
