@@ -291,7 +291,7 @@ class TlsTransport:
 
     def _check_dataless(self) -> None:
         if self._dataless_bytes > DATALESS_BYTES_MAX:
-            raise _error("the peer sends too many TLS messages without data") from None
+            raise _error("the peer sends messages without data") from None
 
     def _answer_for_tls(self) -> None:
         """Send the replies that TLS itself owes, as after a key update. Raises ssl.SSLError."""

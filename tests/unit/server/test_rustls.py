@@ -162,7 +162,7 @@ def test_rustls_limits_tls_messages_without_data(server, link, record):
         made = record(client)
         link.sendall(made)
         sent += len(made)
-    assert link.error.reason == "the peer sends too many TLS messages without data"
+    assert link.error.reason == "the peer sends messages without data"
 
 
 def test_rustls_does_not_pile_up_replies_to_key_updates(server, link):

@@ -81,7 +81,7 @@ def test_one_receive_call_returns_despite_a_flood_of_tls_messages_without_data(m
         while _waiting(transport) < len(flood):
             time.sleep(0.001)
         if transport.engine == "rustls":  # It allows only 32 key updates in a row.
-            with pytest.raises(ssl.SSLError, match="the peer sends too many TLS messages without data"):
+            with pytest.raises(ssl.SSLError, match="the peer sends messages without data"):
                 transport.receive_into(memoryview(bytearray(100)))
         else:
             with pytest.raises(WouldBlock) as wait:
@@ -101,7 +101,7 @@ def test_peer_that_sends_only_tls_messages_without_data_is_refused(meet: Meet[Cl
     transport, client = meet(Client13)
     with (
         sending(client.socket, b"".join(client.key_update() for _ in range(5000))),
-        pytest.raises(ssl.SSLError, match="the peer sends too many TLS messages without data"),
+        pytest.raises(ssl.SSLError, match="the peer sends messages without data"),
     ):
         _read_all(transport)
 
