@@ -28,7 +28,7 @@ def operations_for(action: str, resource_type: str) -> tuple[str, ...]:
     except WordError as error:
         raise click.UsageError(str(error)) from None
     if action.lower() == ERASE:
-        raise click.UsageError("No ACL holds erase; use a role for it.")
+        raise click.UsageError("An ACL cannot grant the action erase; use a role for it.")
     return tuple(operation.name.lower().replace("_", "-") for operation in found)
 
 
@@ -54,9 +54,11 @@ def parse_principal(text: str) -> str:
     word, colon, name = text.partition(":")
     kind = PRINCIPAL_TYPES.get(word.lower())
     if kind is None or not colon or not name:
-        raise click.UsageError(f"A principal is written user:NAME, group:NAME or role:NAME, not {text!r}.")
+        raise click.UsageError(
+            f"A principal must be written user:NAME, group:NAME or role:NAME, not {text!r}."
+        )
     if name == ALL and kind != "User":
-        raise click.UsageError("Everybody is user:*; there is no wildcard for groups or roles.")
+        raise click.UsageError("There is no wildcard for groups or roles; to name everybody, write user:*.")
     return f"{kind}:{name}"
 
 
@@ -71,5 +73,7 @@ def parse_resource(text: str, pattern: str | None = None) -> list[tuple[str, str
         raise click.UsageError(str(error)) from None
     known = [action for action in found if action[0] in RESOURCE_TYPES]
     if not known:
-        raise click.UsageError(f"ACLs are about {', '.join(RESOURCE_TYPES)}; use a role for {text!r}.")
+        raise click.UsageError(
+            f"ACLs apply only to the resource types {', '.join(RESOURCE_TYPES)}; use a role for {text!r}."
+        )
     return known

@@ -85,7 +85,7 @@ def _with_data(
             if not other.samefile(named):
                 raise CommandFailed(
                     f"both {named} and {other} hold data, and the systemd unit uses the second",
-                    "name this node's with --data-dir, and move the other's files away",
+                    "name this node's data directory with --data-dir, and move the other's files away",
                     Exit.DATA_DIRECTORY,
                 )
     return config

@@ -55,7 +55,9 @@ class EveryNode:
     def _admin(self, prefix: str) -> AdminApi:
         url = self._urls.get(prefix, "")
         if url == "":
-            raise ClientFailed("no such node with an Admin API runs", FailureKind.NOT_FOUND)
+            raise ClientFailed(
+                "the node is unknown, is not running or has no Admin API", FailureKind.NOT_FOUND
+            )
         return self._session.admin.at(url or self._own_url)
 
     def listings(self, call: rest.GetAll[()], **query: str) -> dict[str, list[dict[str, Any]]]:

@@ -48,7 +48,9 @@ def read_password(file: Path) -> str:
             with file.open("rb") as stream:
                 content = stream.read(PASSWORD_FILE_BYTES_MAX + 1)
         if len(content) > PASSWORD_FILE_BYTES_MAX:
-            raise click.UsageError(f"{file} is larger than {PASSWORD_FILE_BYTES_MAX} bytes: no password.")
+            raise click.UsageError(
+                f"{file} is larger than {PASSWORD_FILE_BYTES_MAX} bytes, which is too large for a password."
+            )
         return content.decode().rstrip("\r\n")
     except OSError as error:
         raise click.UsageError(f"{file}: {why_failed(error)}.") from None

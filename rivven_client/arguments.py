@@ -94,7 +94,9 @@ def check_each(name: str, values: Iterable[object], hint: Any) -> None:
     """Raises WrongArgument unless each of the values, as from `*args`, is of the given type."""
     for value in values:
         if isinstance(value, (list, tuple, set)):
-            raise WrongArgument(f"{name} are given one by one, not as a {type(value).__name__}: *{name}")
+            raise WrongArgument(
+                f"{name} must be given one by one, not as a {type(value).__name__}: write *{name}"
+            )
         check(f"each of {name}", value, hint)
 
 

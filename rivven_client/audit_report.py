@@ -48,7 +48,9 @@ def month_period(month: str, now: datetime) -> tuple[str, str]:
     elif found := re.fullmatch(r"(2[0-9]{3})-(0?[1-9]|1[0-2])", word):
         first = first.replace(int(found[1]), int(found[2]))
     elif word != "this":
-        raise WrongArgument(f"{month[:40]!r} is no month: write last, this or 2026-01")
+        raise WrongArgument(
+            f"{month[:40]!r} is not a month: write `last`, `this`, or a month such as 2026-01"
+        )
     return time_text(first), time_text((first + timedelta(days=31)).replace(day=1))
 
 

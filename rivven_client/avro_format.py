@@ -49,7 +49,9 @@ class Avro(RegistryFormat[Any]):
             try:
                 self._parsed = self._avro.parse_schema(whole_schema(root, others.values()))
             except Exception as error:  # noqa: BLE001 - fastavro has no common class for them
-                raise WrongArgument(f"this is no Avro schema: {type(error).__name__}: {error}") from None
+                raise WrongArgument(
+                    f"the schema is not a valid Avro schema: {type(error).__name__}: {error}"
+                ) from None
             name = self._parsed.get("name", "") if isinstance(self._parsed, dict) else ""
             self._is_bytes = root in _BYTES
         super().__init__(own, name, options)
@@ -63,7 +65,9 @@ class Avro(RegistryFormat[Any]):
             self._avro.schemaless_writer(out, self._parsed, value, strict_allow_default=True)
         except self._avro.validation.ValidationError as error:  # Its message would reveal the value.
             field = max((str(each.field or "") for each in error.errors), key=len, default="")
-            raise misfit(f"{field or 'the value'} is missing or has another type") from None
+            raise misfit(
+                f"{field or 'the value'} is missing or does not have the type that the Avro schema requires"
+            ) from None
         except (ValueError, TypeError, ArithmeticError, LookupError, RecursionError) as error:
             told = str(error).startswith(("record contains more fields", "Field ", "no value and no default"))
             raise misfit(

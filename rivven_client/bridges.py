@@ -61,7 +61,7 @@ def promote(
             tell(f"{failure.reason}; the promotion goes on")
     if found["state"] != "promoted":
         reason = found["note"] or f"the bridge is {found['state']} again"
-        raise ClientFailed(f"{name} is not promoted: {reason}", FailureKind.INVALID)
+        raise ClientFailed(f"the bridge {name} is not promoted: {reason}", FailureKind.INVALID)
     return dict(found)
 
 
@@ -72,7 +72,7 @@ def delete(api: AdminApi, name: str, seconds: float) -> None:
     while any(each["name"] == name for each in rest.list_bridges(api)):
         if time.monotonic() > deadline:
             raise ClientFailed(
-                "the bridge is not removed yet: it goes once all its partitions have a leader",
+                "the bridge is not removed yet: it will be removed once all its partitions have a leader",
                 FailureKind.TIMEOUT,
             )
         time.sleep(_LOOK_SECONDS)

@@ -67,7 +67,10 @@ class Cache(Calls, Generic[Sendable]):
         """Stores a value for `ttl`. The cache's own TTL is both the default and the maximum."""
         content = self._values.dump(value)
         if not isinstance(content, bytes | bytearray | memoryview):
-            raise WrongArgument(f"a value must be bytes, not {type(content).__name__}; or give `values`")
+            raise WrongArgument(
+                f"a value must be bytes, not {type(content).__name__}; or give the cache a format with "
+                "`values`"
+            )
         self._put(key, bytes(content), ttl)
 
     @changes

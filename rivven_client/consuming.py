@@ -109,7 +109,7 @@ class RecordReader:
                 patience_s = max(END_TIMEOUT_S, self._connection.timeout_s)
                 if self._ends is not None and time.monotonic() - quiet_since > patience_s:
                     raise ClientFailed(
-                        "timed out: no record came, though the partition's end is not reached",
+                        "timed out: no record came, though the consumer has not reached the partition's end",
                         FailureKind.TIMEOUT,
                     )
                 continue

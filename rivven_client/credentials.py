@@ -78,7 +78,9 @@ def profile_for(login: Login, env: Mapping[str, str] | None = None) -> Profile:
     env = os.environ if env is None else env
     if "given" in login:
         if others := sorted({*_WAYS, "tls", "profile", "servers"} & login.keys()):
-            raise ProfileError(f"`given` already holds all connection settings: leave out {others[0]}")
+            raise ProfileError(
+                f"the argument `given` already holds all connection settings: leave out {others[0]}"
+            )
         found = login["given"]
     else:
         found = _explicit(login) if {*_WAYS, "tls"} & login.keys() else _stored(login, env)
@@ -142,7 +144,9 @@ def _explicit(login: Login) -> Profile:
         settings["sasl.mechanism"] = "OAUTHBEARER"
     # SCRAM never sends the password itself, so it is the only login that may go without TLS.
     if tls is False and ways and "auth" not in login:
-        raise ProfileError("a token is sent as it is, so its connection must be encrypted: remove tls=False")
+        raise ProfileError(
+            "a token is sent in clear text, so its connection must be encrypted: remove tls=False"
+        )
     protocol = "PLAINTEXT" if tls is False else "SSL"
     settings["security.protocol"] = f"SASL_{protocol}" if ways else protocol
     source = login.get("oidc")

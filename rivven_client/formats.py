@@ -70,7 +70,7 @@ class Model(Generic[Model_]):
 
     def __init__(self, kind: type[Model_]) -> None:
         if not isinstance(kind, type) or not hasattr(kind, "model_validate_json"):
-            raise WrongArgument("Model takes a class of pydantic's models, as in Model(Order)")
+            raise WrongArgument("Model takes a pydantic model class, as in Model(Order)")
         self._kind = kind
 
     def dump(self, value: Model_) -> bytes:

@@ -237,7 +237,9 @@ def _store(given: Mapping[str, str], store: str, *inline: str) -> Iterator[bytes
 def _ciphers(given: Mapping[str, str]) -> dict[str, str]:
     versions = set(_listed(given.get("ssl.enabled.protocols", ""))) or {"TLSv1.2", "TLSv1.3"}
     if not versions & {"TLSv1.2", "TLSv1.3"}:
-        raise ValueError("ssl.enabled.protocols must name TLSv1.2 or TLSv1.3: older versions are not spoken")
+        raise ValueError(
+            "ssl.enabled.protocols must name TLSv1.2 or TLSv1.3: older versions are not supported"
+        )
     if "TLSv1.2" not in versions:
         return {"ssl.cipher.suites": _ONLY_TLS_1_3}
     suites = given.get("ssl.cipher.suites", "")

@@ -85,7 +85,7 @@ class JobSlots:
         if self._pid not in (None, os.getpid()):
             raise inherited("worker")
         if self._pid is not None:
-            raise Refused("a worker runs only once: make a new one", FailureKind.INVALID)
+            raise Refused("a worker can be run only once: make a new one", FailureKind.INVALID)
         self._pid = os.getpid()
         if threading.current_thread() is threading.main_thread():
             for number in signals:

@@ -79,7 +79,7 @@ def check_worker_arguments(
     if options.get("time_limit_s") == 0:
         raise WrongArgument("time_limit_s must be above 0: leave it out for no limit")
     if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
-        raise WrongArgument("handler must not yield: calling it would not do the job")
+        raise WrongArgument("handler must not yield: calling a generator function would not run its body")
     for name in _OWN_SETTINGS:
         if name in options.get("settings", {}):
             raise WrongArgument(f"a worker sets {name} by itself: leave it out")

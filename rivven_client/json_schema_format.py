@@ -93,7 +93,7 @@ class JsonSchema(RegistryFormat[Value]):
             error = next(self._validator.iter_errors(value))  # Its message would reveal the value.
             missing = [error.kind.property] if error.kind.name == "required" else []
             field = "/" + "/".join(map(str, [*error.instance_path, *missing]))
-            raise ValueError(f"{field} breaks the schema's {error.kind.name}")
+            raise ValueError(f"the field {field} breaks the schema's {error.kind.name} rule")
         return value
 
 
@@ -104,7 +104,7 @@ def _no_number(name: str) -> None:
 def _of_model(kind: Any) -> dict[str, Any]:
     """Returns a model's schema without additional properties, so a new optional field is compatible."""
     if not hasattr(kind, "model_json_schema"):
-        raise WrongArgument("JsonSchema takes a schema or a class of pydantic's, as in JsonSchema(Order)")
+        raise WrongArgument("JsonSchema takes a schema or a pydantic model class, as in JsonSchema(Order)")
     root: dict[str, Any] = kind.model_json_schema(by_alias=True, mode="serialization")
     for each in (root, *root.get("$defs", {}).values()):
         if "properties" in each:
@@ -127,4 +127,4 @@ def _validator(root: Any, others: Mapping[str, Any]) -> Any:
         return make(root, retriever=given, base_uri=_BASE)
     except (ValueError, checks.ReferencingError) as error:
         reason = str(error).partition("\n")[0].replace(_BASE, "")
-        raise WrongArgument(f"this is no JSON Schema: {reason}") from None
+        raise WrongArgument(f"the schema is not a valid JSON Schema: {reason}") from None

@@ -59,9 +59,12 @@ def trusted(content: bytes, password: str) -> str:
     else:
         certificates = _pkcs12(content, password)[1]
     if not certificates:
-        raise StoreError("the trust store holds no certificate: put the authority's into it")
+        raise StoreError("the trust store holds no certificate: add the certificate authority's certificate")
     if all(each.subject != each.issuer for each in certificates):
-        raise StoreError("librdkafka follows a chain up to its root: add the root authority's certificate")
+        raise StoreError(
+            "the trust store has no root certificate, which librdkafka needs: add the root authority's "
+            "certificate"
+        )
     return _as_pem(certificates)
 
 
@@ -95,7 +98,7 @@ def _chain_of(key: PrivateKeyTypes, certificates: Sequence[x509.Certificate]) ->
     """The key's certificate and those that signed it. A store may hold others, and in any order."""
     chain = [each for each in certificates if each.public_key() == key.public_key()][:1]
     if not chain:
-        raise StoreError("the key store holds no certificate of its key: add that")
+        raise StoreError("the key store holds no certificate of its key: add the certificate")
     while signers := [
         each for each in certificates if each.subject == chain[-1].issuer and each not in chain
     ]:
@@ -156,7 +159,7 @@ def _pem_key(content: bytes, password: str) -> PrivateKeyTypes | None:
 
 def _pkcs12(content: bytes, password: str) -> tuple[PrivateKeyTypes | None, list[x509.Certificate]]:
     if content.startswith(_JCEKS):
-        raise StoreError(f"JCEKS is not read: convert it with {_CONVERT}")
+        raise StoreError(f"a store in JCEKS format cannot be read: convert it with {_CONVERT}")
     if not content.startswith(_DER_SEQUENCE):
         raise StoreError("the store must be PEM, PKCS#12 or JKS")
     try:

@@ -149,7 +149,7 @@ class LetterRun:
                         outcome = LetterOutcome(*at, *await self._handle(at, letter, originals, dry_run))
                         if outcome.result in ("gone", "invalid") and not self._skip:
                             yield outcome
-                            raise self._stop(at, "the dead letter cannot be sent back")
+                            raise self._stop(at, "the dead letter cannot be sent back to its original topic")
                         position = letter.offset + 1
                         yield outcome
                 finally:
@@ -174,7 +174,7 @@ class LetterRun:
             if doubt and not self._force:
                 raise Stuck(doubt)
             if record.headers is None:
-                raise Stuck("the name of one of its record's headers is not UTF-8")
+                raise Stuck("the original record has a header whose name is not UTF-8")
             if record is letter:
                 own = [header for header in record.headers if not header[0].startswith(_OF_THE_BROKER)]
                 record = record._replace(headers=own)

@@ -27,13 +27,18 @@ def settings_for(client: str, profile: Profile) -> dict[str, Any]:
     if client == _REGISTRY:
         return _of_registry(profile)
     if client not in _CLIENTS:
-        raise ProfileError(f"no client {client!r} is known; there are: {', '.join([*_CLIENTS, _REGISTRY])}")
+        raise ProfileError(
+            f"no client {client!r} is known; the known clients are: {', '.join([*_CLIENTS, _REGISTRY])}"
+        )
     if not profile.token_file:
         return _CLIENTS[client](profile.settings)
     if client == "rivven":
         return {"given": profile}
     if client != "confluent":
-        raise ProfileError(f"{client}: a token file needs that client's own settings")
+        raise ProfileError(
+            f"{client}: a token file cannot be translated for this client, and needs that client's own "
+            "settings"
+        )
     return profile.librdkafka()
 
 

@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
-NOT_JSON: Final = "is not JSON"
+NOT_JSON: Final = "a payload is not JSON"
 
 _decoder = json.JSONDecoder()
 _space = re.compile(r"[ \t\n\r]*")
@@ -49,15 +49,19 @@ class Fields:
 
     def _choose(self, path: str) -> None:
         if not path.startswith("/") or _escape.search(path):
-            raise FieldsRefused(f"{path!r} is no path of a field: write /name, or /name/of/an/inner/one")
+            raise FieldsRefused(
+                f"{path!r} is not a valid path of a field: write /name, or /name/of/an/inner/one"
+            )
         inner, is_new = self._chosen, False
         for name in path[1:].split("/"):
             is_new = name not in inner
             if not is_new and not inner[name]:
-                raise FieldsRefused(f"{path} is, or lies in, a field that is chosen already")
+                raise FieldsRefused(
+                    f"the field {path} is chosen already for encryption, or lies in a field that is"
+                )
             inner = inner.setdefault(name, {})
         if not is_new:
-            raise FieldsRefused(f"fields in {path} are chosen already")
+            raise FieldsRefused(f"the field {path} contains fields that are chosen already for encryption")
 
     def find(self, text: str) -> list[FoundField]:
         """Returns the chosen fields in text order. Raises FieldsRefused if a required field is missing, or if
@@ -73,7 +77,9 @@ class Fields:
             raise FieldsRefused(reason)
         missing = [path for path in self.needed for lacking in walk.missing if _lies_in(path, lacking)]
         if missing:
-            raise FieldsRefused(f"has no field {min(missing)}; if that may be, write {min(missing)}?")
+            raise FieldsRefused(
+                f"a payload has no field {min(missing)}; if that field is optional, write {min(missing)}?"
+            )
         return walk.found
 
 
@@ -121,7 +127,9 @@ class _Walk:
         elif value is None:
             self.missing.append(place)
         else:
-            raise FieldsRefused(f"has no fields in {place or 'it'}, but something else")
+            raise FieldsRefused(
+                f"a payload must have an object or array at {place or 'the top'}, but has something else"
+            )
         return end
 
     def _object(self, at: int, chosen: Chosen, place: str, path: str) -> int:

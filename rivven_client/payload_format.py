@@ -168,7 +168,7 @@ class PayloadSeal:
             reason = str(error)
         except UnicodeDecodeError:
             reason = NOT_JSON
-        raise PayloadDamaged(f"{self._topic}: a payload {reason}")
+        raise PayloadDamaged(f"{self._topic}: {reason}")
 
     def _open_field(self, path: str, sealed: str) -> str:
         try:
@@ -186,5 +186,5 @@ class PayloadSeal:
             pass
         what = f"the field {path} of a payload" if path else "a payload"
         raise PayloadDamaged(
-            f"{self._topic}: {what} was changed, or was not sealed for this topic and header"
+            f"{self._topic}: {what} was changed, or was not encrypted for this topic and header"
         )

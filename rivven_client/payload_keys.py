@@ -184,7 +184,9 @@ class PayloadKeys:
                 f"{topic}: a payload's data key was wrapped for another topic or is damaged: {error}"
             ) from None
         if len(data_key) != KEY_BYTES:
-            raise PayloadDamaged(f"{topic}: the header of a payload names something that is no data key")
+            raise PayloadDamaged(
+                f"{topic}: the header of a payload holds a wrapped value that is not a valid data key"
+            )
         seal = PayloadSeal(topic, header, data_key, fields)
         with self._lock:
             self._keep(self._opening, (topic, header), seal)
@@ -200,8 +202,8 @@ class PayloadKeys:
             self._owners.add(_owner(self._provider.current_id(self._kek)))
         if owner not in self._owners:
             raise PayloadDamaged(
-                f"{topic}: a payload's data key was wrapped by {kek_id}, which is not ours; if it is, name"
-                f" {owner!r} in `trusted`"
+                f"{topic}: a payload's data key was wrapped by {kek_id}, which is not a trusted key; to "
+                f"trust it, name {owner!r} in `trusted`"
             )
 
     def _keep(self, kept: OrderedDict[K, V], name: K, value: V) -> None:

@@ -56,7 +56,7 @@ class Payloads:
         """Does not call the provider yet. Data keys rotate after `lifetime_secs`. Raises PayloadRefused."""
         for name, given in (("plain", plain), ("trusted", trusted)):
             if isinstance(given, (str, bytes)):
-                raise PayloadRefused(f"{name} must be a list of names, not one text")
+                raise PayloadRefused(f"{name} must be a list of names, not one string")
         if not isinstance(fields or {}, Mapping):
             raise PayloadRefused('fields must be a dictionary, such as {"customers": ["/name"]}')
         self._provider = provider
@@ -94,9 +94,11 @@ class Payloads:
         if plain is None or self._rules.plain(topic):
             return plain, given
         if not isinstance(plain, bytes):
-            raise TypeError(f"{topic}: a payload is bytes or text, not {type(plain).__name__}")
+            raise TypeError(f"{topic}: a payload must be bytes or text, not {type(plain).__name__}")
         if _header_in(given) is not None:
-            raise PayloadRefused(f"{topic}: leave out the header {HEADER}, which is another record's")
+            raise PayloadRefused(
+                f"{topic}: leave out the header {HEADER}, which belongs to another encrypted record"
+            )
         fields = self._rules.fields(topic)
         if fields is None:
             seal = self._keys.sealing(topic, 1)
@@ -112,7 +114,7 @@ class Payloads:
             seal = self._keys.sealing(topic, len(found))
             nonces = [os.urandom(NONCE_BYTES) for _ in found]
             return seal.seal_fields(nonces, text, found), [*given, (HEADER, seal.header)]
-        raise PayloadRefused(f"{topic}: a payload {reason}")  # Not chained: the errors may hold the text.
+        raise PayloadRefused(f"{topic}: {reason}")  # Not chained: the errors may hold the text.
 
     def open(self, topic: str, value: bytes | None, headers: Headers) -> bytes | None:
         """Decrypts a record's value.

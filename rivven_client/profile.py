@@ -128,7 +128,8 @@ class Profile:
         """Raises ProfileError if a connection to Kafka would end up elsewhere than in `realm`."""
         if self.realm and self._mechanism != "OAUTHBEARER" and not self._by_password:
             raise ProfileError(
-                f"only a password or a JWT can choose {self.realm}; this login has its own namespace"
+                f"only a login by password or JWT can choose the tenant or namespace {self.realm}; this "
+                "login is bound to its own namespace"
             )
 
     @property
@@ -213,10 +214,10 @@ def _profile(name: str, settings: dict[str, str]) -> Profile:
     if not kafka.get(TOKEN_URL, "").startswith("file:") or found._mechanism != "OAUTHBEARER":
         return found
     if kafka.get("security.protocol", "").upper() != "SASL_SSL":
-        raise ProfileError(f"{name}: a token is sent as it is, so security.protocol must be SASL_SSL")
+        raise ProfileError(f"{name}: a token is sent in clear text, so security.protocol must be SASL_SSL")
     file = re.fullmatch(r"file:(?://(?:localhost)?)?(/(?!/).*)", kafka[TOKEN_URL])
     if file is None:
-        raise ProfileError(f"{name}: {TOKEN_URL}: a token file is written file:///PATH")
+        raise ProfileError(f"{name}: {TOKEN_URL}: a token file must be written file:///PATH")
     others = {key: value for key, value in kafka.items() if key not in (TOKEN_URL, "sasl.oauthbearer.method")}
     return replace(found, settings=others, token_file=unquote(file[1]))
 
@@ -259,12 +260,14 @@ def parse_profiles(path: Path, text: str) -> dict[str, Any]:
     except yaml.YAMLError as error:
         mark = getattr(error, "problem_mark", None)
         where = f" at line {mark.line + 1}" if mark else ""
-        raise ProfileError(f"{path}: is not a YAML text{where}: look at quotes and indentation") from None
+        raise ProfileError(
+            f"{path}: the file is not valid YAML{where}: look at quotes and indentation"
+        ) from None
     content = content or {}
     if isinstance(content, dict) and content.get("profiles") == "":
         content["profiles"] = {}  # `profiles:` without entries
     if not isinstance(content, dict) or not isinstance(content.get("profiles", {}), dict):
-        raise ProfileError(f"{path}: must hold a mapping with the keys default and profiles")
+        raise ProfileError(f"{path}: the file must hold a mapping with the keys default and profiles")
     unknown = content.keys() - {"default", "profiles"}
     if unknown:
         raise ProfileError(f"{path}: unknown key {min(map(str, unknown))!r}; known here: default, profiles")
@@ -292,7 +295,7 @@ def read_text(path: Path, otherwise: str = "utf-8") -> str:
         with path.open("rb") as file:
             content = file.read(FILE_BYTES_MAX + 1)
         if len(content) > FILE_BYTES_MAX:
-            raise ProfileError(f"{path}: larger than {FILE_BYTES_MAX} bytes")
+            raise ProfileError(f"{path}: the file is larger than {FILE_BYTES_MAX} bytes")
         if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
             return content.decode("utf-16")
         content = content.removeprefix(codecs.BOM_UTF8)

@@ -50,7 +50,7 @@ class Protobuf(RegistryFormat[Generated]):
             for indexes in spellings:
                 if payload.startswith(indexes):
                     return parse(payload[len(indexes) :])
-            raise ValueError(f"the record holds another message than {self._name}")
+            raise ValueError(f"the record holds another Protobuf message type than {self._name}")
 
         return load
 

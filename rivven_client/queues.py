@@ -121,7 +121,7 @@ def lacking_settings(own: Mapping[str, str], everything: Mapping[str, str]) -> d
 
 def _plan_group(connection: Connection, name: str, group: str, given: Mapping[str, str]) -> QueueReport:
     if not name or not group:
-        raise Refused("a queue and its group need names", FailureKind.INVALID)
+        raise Refused("the names of a queue and its group must not be empty", FailureKind.INVALID)
     own, everything = group_settings(connection, group)
     if DEAD_LETTER_TOPIC not in everything:
         raise Refused("this broker has no share groups with dead letters", FailureKind.INVALID)
@@ -132,7 +132,10 @@ def _plan_group(connection: Connection, name: str, group: str, given: Mapping[st
     if not after.get(DEAD_LETTER_TOPIC):  # Whoever has named a topic has also decided who sees copies.
         after = {_COPY: "true", **after, DEAD_LETTER_TOPIC: prefix + name}
     if (letters := after[DEAD_LETTER_TOPIC]) == name:
-        raise Refused(f"{name} is the dead-letter topic of group {group}", FailureKind.INVALID)
+        raise Refused(
+            f"{name} is the dead-letter topic of group {group}, so it cannot also be that group's queue",
+            FailureKind.INVALID,
+        )
     new = {key: value for key, value in after.items() if own.get(key) != value}
     report = QueueReport(name, group, letters, new_group_settings=new)
     try:
@@ -185,7 +188,9 @@ def _plan_topic(
         found = topic_settings(connection, name)[1]
         if takes_letters and found.get(TAKES_LETTERS) != "true":
             command = f"rivven topic alter {name} --set {TAKES_LETTERS}=true"
-            raise Refused(f"{name} exists, and takes no dead letters: run `{command}`", FailureKind.INVALID)
+            raise Refused(
+                f"the topic {name} exists, but takes no dead letters: run `{command}`", FailureKind.INVALID
+            )
         report.not_applied += [key for key, value in given.items() if found.get(key) != value]
         if partitions not in (None, count):
             report.not_applied.append("partitions")

@@ -283,7 +283,9 @@ class BatchReading:
             self._open([message for message in self._batch[self._given :] if id(message) in self._unopened])
             outage = self._unopened.get(id(self._batch[self._given]))
             if isinstance(outage, ProviderUnavailable):
-                raise Unavailable(f"no key to open the next record: {outage}", FailureKind.BUSY)
+                raise Unavailable(
+                    f"the key to decrypt the next record is unavailable: {outage}", FailureKind.BUSY
+                )
             if isinstance(outage, ClientFailed):
                 raise outage
         self._poll_at = _now() + POLL_EVERY_S
@@ -439,7 +441,7 @@ class BatchReading:
         """librdkafka's consumer."""
         self.check_process()
         if self._client is None:
-            raise Refused("the consumer has not begun, or is closed", FailureKind.SETTINGS)
+            raise Refused("the consumer has not been started, or is closed", FailureKind.SETTINGS)
         return self._client
 
     @property
@@ -631,7 +633,8 @@ class BatchReading:
                     raise
             if _now() > deadline or not (assigned or self._carried):
                 raise Unavailable(
-                    f"{sorted(owed)} went to another member before their last commit", FailureKind.BUSY
+                    f"the partitions {sorted(owed)} went to another member before their last commit",
+                    FailureKind.BUSY,
                 )
             # The group is forming. Once this member has its partitions again, it may commit.
             time.sleep(POLL_EVERY_S)
@@ -901,7 +904,8 @@ class BatchReading:
             failure = from_kafka_error(raised.args[0])
             if raised.args[0].name() in _REBALANCING | _NO_COORDINATOR:
                 failure = Unavailable(
-                    f"the group is changing: {failure.reason}", FailureKind.BUSY
+                    f"the consumer group is rebalancing or has no coordinator: {failure.reason}",
+                    FailureKind.BUSY,
                 ).with_code_of(failure)
             raise failure from None
 

@@ -120,7 +120,9 @@ class _ClientLogs:
         while start < end:
             if (record := consumer.poll(POLL_S)) is None:
                 if time.monotonic() > heard + self._connection.timeout_s:
-                    silence = ClientFailed(f"{topic}-{partition} does not answer", FailureKind.TIMEOUT)
+                    silence = ClientFailed(
+                        f"the broker does not answer a fetch of {topic}-{partition}", FailureKind.TIMEOUT
+                    )
                     raise self._connection.refusal() or silence
             elif (error := record.error()) is None:
                 self._connection.connected()

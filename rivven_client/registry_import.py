@@ -55,7 +55,9 @@ class ForeignRegistry(RegistryApi):
             )
         if 300 <= status < 400:
             raise ClientFailed(
-                "the source registry redirects, and a login is sent to no other address", FailureKind.SETTINGS
+                "the source registry redirects, and redirects are not followed, so that the login goes to "
+                "no other address",
+                FailureKind.SETTINGS,
             )
         return super()._answer(status, text)
 
@@ -220,7 +222,10 @@ def _references_first(versions: Versions) -> Versions:
     try:
         return {key: versions[key] for key in TopologicalSorter(graph).static_order() if key in versions}
     except CycleError as error:
-        raise ClientFailed(f"{error.args[1][0][0]} refers to itself", FailureKind.INVALID) from None
+        raise ClientFailed(
+            f"the subject {error.args[1][0][0]} refers to itself through its schema references",
+            FailureKind.INVALID,
+        ) from None
 
 
 @contextmanager

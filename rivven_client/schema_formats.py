@@ -72,7 +72,8 @@ class RegistryFormat(ABC, Generic[Value]):
         check_options(options, SchemaOptions)
         if "{record}" in options.get("subject", "") and own is not None and not record_name:
             raise WrongArgument(
-                "the subject contains {record}, but the schema has no name or title to fill in"
+                "the subject's name contains the placeholder {record}, but the schema has no name or title "
+                "to fill in"
             )
         self.own, self.record_name, self.options = own, record_name, options
         self.indexes = b""
@@ -137,7 +138,10 @@ class SchemaCodec(Generic[Value]):
     def encode(self, value: Value) -> bytes:
         """Serializes a value, without the schema id. Never calls the registry."""
         if self._format.own is None:
-            raise WrongArgument(f"{type(self._format).__name__}() without a schema only reads: give it one")
+            raise WrongArgument(
+                f"{type(self._format).__name__}() without a schema only reads records: give it a schema to "
+                "write them"
+            )
         return self._format.encode(value)
 
     def known_mark(self, topic: str) -> bytes | None:
@@ -184,7 +188,7 @@ class SchemaCodec(Generic[Value]):
         """
         found = split_id(content, headers, self._part)
         if found is None:
-            raise ValueError("the record names no schema")
+            raise ValueError("the record has no schema id")
         wanted = in_context(context_of(self._template), f"{topic}-{self._part}"), found[0]
         try:
             if unknown and wanted in unknown:
@@ -312,7 +316,7 @@ def own_document(
     root = _parsed(schema, "the schema")
     found = own(root, "", ())
     if unused := (parsed.keys() | subjects.keys()) - made.keys():
-        raise WrongArgument(f"no schema refers to {min(unused)}")
+        raise WrongArgument(f"`references` has an entry that no schema refers to: {min(unused)}")
     return found, root, parsed
 
 

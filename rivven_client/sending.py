@@ -249,7 +249,9 @@ class Sender:
     def close_block(self) -> None:
         """Refuses records until the next transaction, and fails those not yet passed to librdkafka."""
         self._admits = self._free = False
-        self._fail_waiting(Unavailable("not sent: the transaction was aborted", FailureKind.BUSY))
+        self._fail_waiting(
+            Unavailable("the record was not sent: the transaction was aborted", FailureKind.BUSY)
+        )
 
     @property
     def refusal(self) -> ClientFailed | None:
@@ -369,7 +371,7 @@ class Sender:
     def drop(self) -> None:
         """Purges and fails all records that have no delivery report yet."""
         self._client.purge()
-        self._fail_waiting(self._refusal or Unavailable("not sent: the producer was closed"))
+        self._fail_waiting(self._refusal or Unavailable("the record was not sent: the producer was closed"))
         self._poll(0)
         deadline = time.monotonic() + DROP_S
         while len(self._client) and time.monotonic() < deadline:
@@ -592,7 +594,7 @@ def _wait_for_a_broker(sender: Callable[[], Sender | None], outage: Outage) -> N
 
 def _check_record(topic: str, value: object, key: object, options: Mapping[str, Any]) -> None:
     if not isinstance(topic, str) or not topic:
-        raise WrongArgument("the topic must be a name")
+        raise WrongArgument("the topic must be a name, given as a string")
     if not isinstance(value, (bytes, str, NoneType)):
         raise WrongArgument(
             f"the value must be bytes or a text, not {type(value).__name__}; or give the producer values=JSON"
@@ -704,5 +706,8 @@ def _refused(error: Exception, topic: str) -> ClientFailed:
     if isinstance(error, ClientFailed) and not isinstance(error, WrongArgument):
         return error
     if isinstance(error, KeyProviderError):
-        return Unavailable(f"{topic}: not sent, no key: {error}", FailureKind.BUSY)
+        return Unavailable(
+            f"{topic}: the record was not sent, because its encryption key is unavailable: {error}",
+            FailureKind.BUSY,
+        )
     return Refused(f"{topic}: {error}", FailureKind.INVALID)

@@ -284,7 +284,7 @@ class _TaskWorker(Worker[bytes]):
 
     async def work(self, *, until_empty: bool = False) -> None:
         if self._outcomes.in_use:
-            raise Refused("this broker object has a worker already", FailureKind.INVALID)
+            raise Refused("this Taskiq broker object has a worker already", FailureKind.INVALID)
         self._outcomes.in_use = True
         try:
             if isinstance(results := self._broker.result_backend, _CachedResults):
@@ -329,7 +329,7 @@ class _TaskWorker(Worker[bytes]):
             message = self._broker.formatter.loads(job.value)
             message.parse_labels()
         except Exception as error:  # noqa: BLE001 - formats are plug-ins, and their errors quote the value
-            raise Reject(f"the job is no message of Taskiq ({type(error).__name__})") from None
+            raise Reject(f"the job is not a Taskiq message ({type(error).__name__})") from None
         state = self._slots.state
         run = _TaskRun(job.value, message.task_id, partial(state.is_last, job._message))
         if (task := self._broker.find_task(message.task_name)) is None:
@@ -432,7 +432,9 @@ class _CachedResults(taskiq.AsyncResultBackend[Any]):
 
     async def _ask(self, call: Callable[[Cache[bytes]], Awaitable[Answer]]) -> Answer:
         if self._name is None:
-            raise Refused("this broker keeps no results: name a cache with results=", FailureKind.SETTINGS)
+            raise Refused(
+                "this Taskiq broker stores no results: name a cache with results=", FailureKind.SETTINGS
+            )
         cache = self._cache = self._cache or Cache(self._name, **_login_of(self._broker.options))
         try:
             for pause_s in PAUSES_S:

@@ -36,7 +36,7 @@ def list_namespaces(api: AdminApi, tenant: str | None) -> list[Item]:
 
 def initialize_tenant(connection: Connection, name: str, invitation: str, body: Mapping[str, Any]) -> Item:
     if not (invitation.isascii() and invitation.isprintable() and invitation):
-        raise ClientFailed("an invitation is one word that begins with rvi_", FailureKind.INVALID)
+        raise ClientFailed("an invitation must be one word that begins with rvi_", FailureKind.INVALID)
     api = AdminApi(replace(connection.profile, admin_token=invitation), connection.timeout_s)
     return dict(rest.initialize_tenant(api, name, body=body))
 
@@ -44,7 +44,7 @@ def initialize_tenant(connection: Connection, name: str, invitation: str, body: 
 def namespace_parts(name: str) -> tuple[str, str]:
     tenant, _, own = name.partition("/")
     if not tenant or not own:
-        raise ClientFailed("a namespace is named TENANT/NAMESPACE, as in acme/prod", FailureKind.INVALID)
+        raise ClientFailed("a namespace must be named TENANT/NAMESPACE, as in acme/prod", FailureKind.INVALID)
     return tenant, own
 
 

@@ -176,7 +176,8 @@ class ProducerTransactions:
             if self._fenced is not None:
                 raise
             raise OutcomeUnknown(
-                f"the commit has no answer, and is settled before the next transaction: {failure.reason}",
+                "the commit got no answer, so its outcome is unknown until the next transaction begins: "
+                f"{failure.reason}",
                 failure.kind,
             ) from None
         self._owed = None
@@ -347,7 +348,7 @@ class ProducerTransactions:
 
     def _refusal(self) -> Refused:
         return Refused(
-            f"the producer may not go on: {self._fenced}; has another one its transactional_id, "
+            f"the producer may not go on: {self._fenced}; does another producer use its transactional_id, "
             "or did a transaction outlast delivery_timeout_s?",
             FailureKind.INVALID,
         )

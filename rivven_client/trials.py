@@ -64,7 +64,11 @@ def delete_topic(connection: Connection, name: str) -> tuple[int, int]:
     """Validates a deletion, and returns the partition and record counts. Does not check for readers."""
     found = _deletable(connection, name)
     if visible_settings(connection, name).get("deletion.protection") == "always":
-        raise ClientFailed(f"{name}: deletion.protection is always: change that first", FailureKind.INVALID)
+        raise ClientFailed(
+            f"{name}: the topic cannot be deleted while its deletion.protection is always: change that "
+            "setting first",
+            FailureKind.INVALID,
+        )
     return found
 
 

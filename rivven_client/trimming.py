@@ -35,7 +35,10 @@ def plan_trim(
     if offset is not None:
         for number, end in sorted(targets.items()):
             if offset > end:  # A slip of the finger must not empty a partition.
-                raise ClientFailed(f"{name}-{number} ends at {end}, before {offset}", FailureKind.INVALID)
+                raise ClientFailed(
+                    f"the partition {name}-{number} ends at {end}, before the requested offset {offset}",
+                    FailureKind.INVALID,
+                )
         targets = dict.fromkeys(numbers, offset)
     elif time_ms is not None:
         # The protocol reads negative times as "earliest" and "latest".

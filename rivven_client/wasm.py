@@ -34,7 +34,7 @@ def digests_of(api: AdminApi, name: str, version: int | None) -> list[str]:
     wanted = name if version is None else f"{name}/{version}"
     digests = {digest for key, digest in found.items() if wanted in (key, key.partition("/")[0])}
     if not digests:
-        raise ClientFailed(f"there is no module {wanted}", FailureKind.NOT_FOUND)
+        raise ClientFailed(f"there is no WebAssembly module {wanted}", FailureKind.NOT_FOUND)
     return sorted(digests)
 
 
@@ -78,7 +78,7 @@ class WasmCalls(Calls):
         while len(pieces) * PIECE_BYTES < SENT_BYTES_MAX and (not pieces or len(pieces[-1]) == PIECE_BYTES):
             piece = rest.module_bytes(api, name, version, query={"piece": len(pieces)})
             if piece is None:
-                raise ClientFailed(f"there is no module {name}/{version}", FailureKind.NOT_FOUND)
+                raise ClientFailed(f"there is no WebAssembly module {name}/{version}", FailureKind.NOT_FOUND)
             pieces.append(piece)
         return b"".join(pieces)
 

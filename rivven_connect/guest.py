@@ -73,8 +73,8 @@ class ModuleRefused(GuestError):
 class GuestFailed(GuestError):
     """The guest failed on a batch, which yields no output. `index` identifies the input it read last."""
 
-    def __init__(self, reason: Reason, what: str, index: int | None = None) -> None:
-        super().__init__(f"the module {what}")
+    def __init__(self, reason: Reason, message: str, index: int | None = None) -> None:
+        super().__init__(message)
         self.reason, self.index = reason, index
 
 
@@ -168,10 +168,12 @@ class Guest:
             if bad.too_many:
                 raise _too_much_output(self._budgets, bad.source) from None
             if bad.topic is None:
-                raise GuestFailed("record", "wrote a malformed record", bad.source) from None
+                raise GuestFailed("record", "the module wrote a malformed record", bad.source) from None
             # The topic name may contain record data, so it goes to the guest's log and not into the error.
             self._printed.add(b"\nno output topic: %b\n" % bad.topic[:250])
-            raise GuestFailed("record", "wrote to a topic that is none of its outputs", bad.source) from None
+            raise GuestFailed(
+                "record", "the module wrote to a topic that is none of its outputs", bad.source
+            ) from None
 
 
 def _size(count: int) -> str:
@@ -179,7 +181,9 @@ def _size(count: int) -> str:
 
 
 def _too_much_output(budgets: Budgets, index: int | None) -> GuestFailed:
-    return GuestFailed("output", f"exceeded its output budget of {_size(budgets.output_bytes)}", index)
+    return GuestFailed(
+        "output", f"the module exceeded its output budget of {_size(budgets.output_bytes)}", index
+    )
 
 
 def _cause(error: Exception) -> str:
@@ -210,7 +214,7 @@ class _Code:
             is_function = isinstance(wanted.type, wasmtime.FuncType)
             if wanted.module not in (abi.NAME, _WASI, _REGISTRY) or not is_function:
                 name = visible(f"{wanted.module}.{wanted.name}"[:200])
-                raise ModuleRefused(f"the module imports {name}, which guests do not get")
+                raise ModuleRefused(f"the module imports {name}, which transforms may not use")
         exports = {export.name: export.type for export in self.guest.exports}
         for name, kind in (("memory", wasmtime.MemoryType), ("_start", wasmtime.FuncType)):
             if not isinstance(exports.get(name), kind):
@@ -308,7 +312,7 @@ class _Instance:
         self._note_fuel_used()
         _, _, read, written, *_ = abi.STATE.unpack_from(own)
         if read < count:
-            raise GuestFailed("record", f"asked for more after reading {read} of {count} records")
+            raise GuestFailed("record", f"the module asked for more after reading {read} of {count} records")
         return bytes(own[start:written])
 
     def fuel_left(self) -> int:
@@ -333,7 +337,9 @@ class _Instance:
             failure = self._turns.get(timeout=self._budgets.seconds)
         except Empty:
             self._interrupt()
-            failure = GuestFailed("time", f"exceeded its time budget of {self._budgets.seconds:g} s")
+            failure = GuestFailed(
+                "time", f"the module exceeded its time budget of {self._budgets.seconds:g} s"
+            )
         if failure is not None:
             _, _, read, _, _, overflowed, _ = abi.STATE.unpack_from(self._view(self._own))
             failure = _too_much_output(self._budgets, None) if overflowed else failure
@@ -351,7 +357,7 @@ class _Instance:
     # The methods below run on the guest's thread.
 
     def _live(self) -> None:
-        failure = GuestFailed("exit", "has returned")
+        failure = GuestFailed("exit", "the module has returned from its main function")
         try:
             exports = self._linker().instantiate(self._store, self._code.guest).exports(self._store)
             start, memory = exports["_start"], exports["memory"]
@@ -386,7 +392,7 @@ class _Instance:
         return linker
 
     def _call_registry(self, *_: object) -> None:
-        self._fail("trap", "called the schema registry, which guests do not get")
+        self._fail("trap", "called the schema registry, which transforms may not use")
 
     def _refuel(self) -> None:
         self._note_fuel_used()
@@ -410,7 +416,7 @@ class _Instance:
         return checked
 
     def _fail(self, reason: Reason, what: str) -> NoReturn:
-        self._failure = GuestFailed(reason, what)
+        self._failure = GuestFailed(reason, f"the module {what}")
         raise _Unwind
 
     def _explained(self, error: Exception) -> GuestFailed:
@@ -418,18 +424,20 @@ class _Instance:
         budget, cause = self._budgets.memory_bytes, _cause(error)
         used = 0 if self._memory is None else self._memory.data_len(self._store)
         if code == TrapCode.STACK_OVERFLOW:
-            return GuestFailed("memory", f"exceeded its stack of {STACK_BYTES >> 10} KiB")
+            return GuestFailed("memory", f"the module exceeded its stack of {STACK_BYTES >> 10} KiB")
         if self._printed.tells_of_no_memory() or cause.startswith("memory minimum size"):
-            return GuestFailed("memory", f"exceeded its memory budget of {_size(budget)}")
+            return GuestFailed("memory", f"the module exceeded its memory budget of {_size(budget)}")
         if used > max(budget * 3 // 4, self._used_before):  # Memory never shrinks, so require growth too.
-            return GuestFailed("memory", f"failed with {_size(used)} of its memory budget in use: {cause}")
+            return GuestFailed(
+                "memory", f"the module failed with {_size(used)} of its memory budget in use: {cause}"
+            )
         if code == TrapCode.OUT_OF_FUEL:
-            return GuestFailed("fuel", "ran out of fuel")
+            return GuestFailed("fuel", "the module ran out of fuel")
         if "memory count" in cause:
-            return GuestFailed("memory", "has more than one memory")
+            return GuestFailed("memory", "the module has more than one memory")
         if "table count" in cause or cause.startswith("table minimum size"):
-            return GuestFailed("memory", f"exceeded {TABLES} tables of {TABLE_ELEMENTS} elements")
-        return GuestFailed("trap", f"{'failed' if code is None else 'trapped'}: {cause}")
+            return GuestFailed("memory", f"the module exceeded {TABLES} tables of {TABLE_ELEMENTS} elements")
+        return GuestFailed("trap", f"the module {'failed' if code is None else 'trapped'}: {cause}")
 
     def _read_batch_header(self, memory: memoryview, *pointers: int) -> int:
         if not self._adapted:

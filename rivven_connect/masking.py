@@ -39,7 +39,7 @@ class Masking:
         self._token_key = _token_key(transforms)
         patterns = [pattern for mask in masks for pattern in mask.mask_patterns.values()]
         if not self._token_key and any(TOKEN_MASK in pattern for pattern in patterns):
-            raise ValueError(f"transforms: {TOKEN_MASK} needs a {_TOKEN_KEY}")
+            raise ValueError(f"transforms: the mask {TOKEN_MASK} needs a {_TOKEN_KEY}")
         self._values = _Masks(masks, self._token_key)
         self._keys = _Masks([mask for mask in masks if mask.key != "clear"], self._token_key)
 
@@ -162,9 +162,9 @@ def _has(form: ValueForm, steps: list[str]) -> bool:
 def _mask(where: str, transform: Mapping[str, Any]) -> MaskField:
     config = transform.get("config")
     if set(transform) != {"type", "config"} or not isinstance(config, Mapping):
-        raise ValueError(f"{where}: a transform has a type and a config, which is a mapping")
+        raise ValueError(f"{where}: a transform must have exactly a type and a config, which is a mapping")
     if transform["type"] != "MaskField":
-        raise ValueError(f"{where}.type: a source has only MaskField")
+        raise ValueError(f"{where}.type: a source supports only the transform MaskField")
     for key in config.keys() & {"when", "tags", "subjects", "headers"}:
         raise ValueError(f"{where}.config.{key}: this key is for the broker's rules, not for a source")
     config = {key: value for key, value in config.items() if key != _TOKEN_KEY}
@@ -187,7 +187,10 @@ def token_keys(transforms: Sequence[Mapping[str, Any]]) -> list[SecretReference]
     """Returns a list of the source's `token_key`, if it has one. Raises ValueError if it has several."""
     written = {str(each["config"][_TOKEN_KEY]) for each in transforms if _TOKEN_KEY in each["config"]}
     if len(written) > 1:
-        raise ValueError("a source can have only one key for tokens; token_domain keeps tokens apart")
+        raise ValueError(
+            "a source can have only one key for tokens; set token_domain to get different tokens for "
+            "different fields"
+        )
     return [SecretReference(each) for each in written]
 
 

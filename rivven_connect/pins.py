@@ -136,7 +136,7 @@ class Pins:
             if found.tenant != self._realm:
                 raise SignatureRefused("the deployment is meant for another tenant or namespace")
             if (found.name, found.serial) != (name, serial) or self.is_outdated(name, serial):
-                raise SignatureRefused("the signed deployment is that of another transform, or an older one")
+                raise SignatureRefused("the signed deployment belongs to another transform, or is outdated")
             self._known.serials[self._place(name)] = serial
             self._save()
             return found

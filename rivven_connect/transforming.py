@@ -229,7 +229,7 @@ class TransformLoop:
                     self._group = reading.client.consumer_group_metadata()
                     if not reading.client.memberid():  # Brokers do not fence commits that lack a member id.
                         raise Unavailable(
-                            "the runner has lost its place in the transform's consumer group",
+                            "the runner is no longer a member of the transform's consumer group",
                             FailureKind.BUSY,
                         )
                     self._work(records)

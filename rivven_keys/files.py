@@ -82,7 +82,11 @@ def _refuse_dangling_link_above(path: str) -> None:
     while folder and not os.path.exists(folder):
         if os.path.islink(folder):
             # Not ENOENT, which callers take for "deleted meanwhile".
-            raise OSError(errno.ENOLINK, "Link to a missing folder, whose volume may not be mounted", folder)
+            raise OSError(
+                errno.ENOLINK,
+                "A symbolic link points to a missing folder, whose volume may not be mounted",
+                folder,
+            )
         folder = os.path.dirname(folder)
 
 
@@ -92,7 +96,7 @@ def open_private(path: str, mode: OpenMode) -> int:
     found = os.fstat(fd)
     if stat.S_ISREG(found.st_mode) and open_to_others(path, found):
         os.close(fd)
-        raise KeyFileRefused(f"{path}: is open to other users: chmod 600 {path}")
+        raise KeyFileRefused(f"{path}: the key file is open to other users: chmod 600 {path}")
     return fd
 
 
@@ -101,7 +105,8 @@ def check_directory_of(path: str) -> None:
     directory = os.path.dirname(path) or "."
     if open_to_others(directory, os.stat(directory), WRITE):
         raise KeyFileRefused(
-            f"{directory}: other users can change it: chmod 700 {directory}, or name a directory below it"
+            f"{directory}: other users can change this directory of key files: chmod 700 {directory}, or "
+            "name a directory below it"
         )
 
 

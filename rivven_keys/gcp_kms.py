@@ -89,7 +89,9 @@ class GcpKmsProvider:
 
     def wrap(self, key: str, plain: bytes, context: Mapping[str, str]) -> WrappedKey:
         if len(plain) > PLAIN_BYTES_MAX:
-            raise KeyRefused(f"the key is too large: {len(plain)} bytes are more than a provider wraps")
+            raise KeyRefused(
+                f"the key is too large: {len(plain)} bytes are more than a key provider can wrap"
+            )
         name = self._named(key)
 
         def encrypt(key_id: str, path: str) -> WrappedKey | None:
@@ -111,7 +113,7 @@ class GcpKmsProvider:
         key_id = _name(self._primary(name))
         if wrapped := encrypt(key_id, key_id):
             return wrapped
-        raise ProviderUnavailable(f"{key_id}:encrypt: the request was damaged on its way")
+        raise ProviderUnavailable(f"{key_id}:encrypt: the request was damaged on its way to Cloud KMS")
 
     def unwrap(self, wrapped: WrappedKey, context: Mapping[str, str]) -> bytes:
         if wrapped.provider != self.name:
@@ -127,8 +129,8 @@ class GcpKmsProvider:
                     raise KeyGone(f"{key_id} was destroyed") from None
             if isinstance(error, InvalidArgument):
                 raise KeyMismatch(
-                    f"the key that {key_id} wrapped does not open for this use: it is damaged, or belongs"
-                    " to another topic or cluster"
+                    f"the key that {key_id} wrapped cannot be unwrapped: it is damaged, or belongs to "
+                    "another topic or cluster"
                 ) from None
             raise
 
@@ -261,7 +263,7 @@ class GcpKmsProvider:
 
 def _not_visible_yet(error: KeyGone) -> ProviderUnavailable:
     return ProviderUnavailable(
-        f"{error}, or the key is not known everywhere yet in the service; try again later"
+        f"{error}, or the key is not known everywhere yet in Cloud KMS; try again later"
     )
 
 
@@ -276,7 +278,7 @@ def _split(key_id: str) -> tuple[str, int]:
 def _name(version: Mapping[str, Any]) -> str:
     name = version.get("name")
     if not isinstance(name, str) or _ID.fullmatch(name) is None:
-        raise ProviderUnavailable("the service does not answer with the name of a key's version")
+        raise ProviderUnavailable("the answer of Cloud KMS lacks a valid name of a key version")
     return name
 
 

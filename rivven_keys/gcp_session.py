@@ -167,7 +167,9 @@ def _refusal(path: str, code: int, answer: object) -> KeyProviderError:
     """Translate an error into ours. Only the service's own NOT_FOUND counts, never the 404 of a proxy."""
     error = answer.get("error") if isinstance(answer, dict) else None
     if not isinstance(error, dict) or not re.fullmatch(r"[A-Z_]{1,32}", str(error.get("status"))):
-        return ProviderUnavailable(f"{path}: answered {code}, not as Cloud KMS does")
+        return ProviderUnavailable(
+            f"the server answered {code}, and the answer to {path} is not in the format of Cloud KMS"
+        )
     status = error["status"]
     text = f"{path}: {status}"
     if code >= 500 or code in (408, 429, 499) or status == "ABORTED":

@@ -42,11 +42,11 @@ def read(files: KeyFileSystem, path: str, magic: bytes, what: str) -> tuple[int,
         size = file.size()
         content = file.read(size, 0) if size <= KEY_FILE_BYTES_MAX else b""
     if size > KEY_FILE_BYTES_MAX:
-        raise KeyFileRefused(f"{path}: {size} bytes are more than a {what} can have")
+        raise KeyFileRefused(f"{path}: the file has {size} bytes, which is too large for a {what}")
     if not content:
-        raise KeyFileRefused(f"{path}: is empty; restore this {what} from a backup")
+        raise KeyFileRefused(f"{path}: the file is empty; restore this {what} from a backup")
     if len(content) < _head.size or content[:4] != magic:  # The error omits the bytes, which may be a key.
-        raise KeyFileRefused(f"{path}: is no {what}, or of a format older than this version reads")
+        raise KeyFileRefused(f"{path}: the file is no {what}, or has a format older than this version reads")
     version = _head.unpack_from(content)[1]
     if version < VERSION:
         raise KeyFileRefused(f"{path}: {what} of format {version}, which this version does not read")

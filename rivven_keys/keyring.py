@@ -102,9 +102,9 @@ class Keyring:
         """Add a KEK and make it current. `suffix` is random, so that two copies of a keyring that both stay
         in use never give different keys the same id. Raises KeyRefused."""
         if not is_key_name(name):
-            raise KeyRefused("the name of a key is at most 128 characters of A-Z a-z 0-9 . _ -")
+            raise KeyRefused("the name of a key must be at most 128 characters of A-Z a-z 0-9 . _ -")
         if len(self._keks) >= KEKS_MAX:
-            raise KeyRefused(f"the keyring has {KEKS_MAX} keys already")
+            raise KeyRefused(f"the keyring has {KEKS_MAX} keys already, which is the limit")
         label = f"{name}:" if name else ""
         kek = Kek(name, f"{label}k{len(self.of(name)) + 1}-{suffix}", now_ms, False, key)
         self._keks.append(kek)
@@ -152,7 +152,7 @@ def decode(content: bytes | bytearray) -> Keyring:
         created_ms, enabled, key = _entry.unpack(reader.take(_entry.size))
         keks.append(Kek(name, key_id, created_ms, not enabled, bytearray(key)))
     if not reader.ended:
-        raise KeyringUnreadable("the keyring has bytes behind its end")
+        raise KeyringUnreadable("the keyring has bytes after its end")
     return Keyring(keks)
 
 
@@ -165,7 +165,7 @@ def split_sealed(payload: bytes) -> tuple[PassphraseCosts, bytes, bytes]:
     given = (costs.passes, costs.memory_kib, costs.lanes)
     if min(given) < 1 or any(cost > most for cost, most in zip(given, _COSTS_MAX, strict=True)):
         raise KeyringUnreadable(
-            "the keyring asks for more work to check its passphrase than any keyring is made with"
+            "the keyring's costs for deriving a key from its passphrase are outside the allowed range"
         )
     sealed_at = _costs.size + NONCE_BYTES
     return costs, payload[_costs.size : sealed_at], payload[sealed_at:]
@@ -193,4 +193,4 @@ class _FieldReader:
         try:
             return self.take(self.take(1)[0]).decode("ascii")
         except UnicodeDecodeError:
-            raise KeyringUnreadable("the keyring has a name that is no text") from None
+            raise KeyringUnreadable("the keyring has a name that is not ASCII text") from None

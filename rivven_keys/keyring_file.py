@@ -95,7 +95,9 @@ class KeyringFile:
 
     def wrap(self, key: str, plain: bytes, context: Mapping[str, str]) -> WrappedKey:
         if len(plain) > PLAIN_BYTES_MAX:
-            raise KeyRefused(f"the key is too large: {len(plain)} bytes are more than a provider wraps")
+            raise KeyRefused(
+                f"the key is too large: {len(plain)} bytes are more than a key provider can wrap"
+            )
         nonce = self._entropy(NONCE_BYTES)
         with self._reading() as keyring:
             kek = keyring.current(key)
@@ -109,7 +111,7 @@ class KeyringFile:
         with self._reading() as keyring:
             kek = keyring.find(wrapped.key_id)
             if kek is None:
-                raise KeyGone(f"{self._path}: has no key {wrapped.key_id}")
+                raise KeyGone(f"{self._path}: the keyring has no key {wrapped.key_id}")
             if kek.destroyed:
                 raise KeyGone(f"{self._path}: the key {wrapped.key_id} was destroyed")
             nonce, sealed = wrapped.blob[:NONCE_BYTES], wrapped.blob[NONCE_BYTES:]
@@ -119,8 +121,8 @@ class KeyringFile:
                 return _aead(kek.key).decrypt(nonce, sealed, _associated(kek.key_id, context))
             except InvalidTag:
                 raise KeyMismatch(
-                    f"{self._path}: the key that {wrapped.key_id} wrapped does not open for this use: it is"
-                    " damaged, or belongs to another topic or cluster"
+                    f"{self._path}: the key that {wrapped.key_id} wrapped cannot be unwrapped: it is "
+                    "damaged, or belongs to another topic or cluster"
                 ) from None
 
     def rotate(self, key: str) -> str:
@@ -138,7 +140,7 @@ class KeyringFile:
         with self._not_away(), self._reading() as keyring:
             kek = keyring.find(key_id)
             if kek is None:
-                raise KeyGone(f"{self._path}: has no key {key_id}")
+                raise KeyGone(f"{self._path}: the keyring has no key {key_id}")
             return kek.state
 
     def describe(self, key: str) -> list[KekInfo]:
@@ -198,7 +200,7 @@ class KeyringFile:
         with disk_failures(self._path):
             lock = self._files.lock(f"{self._path}.lock")
         if lock is None:
-            raise ProviderUnavailable(f"{self._path}: another process is changing it")
+            raise ProviderUnavailable(f"{self._path}: another process is changing the keyring")
         try:
             yield
         finally:
@@ -251,12 +253,12 @@ class KeyringFile:
 
         costs, nonce, sealed = split_sealed(payload)
         if self._passphrase is None:
-            raise KeyRefused(f"{self._path}: is sealed with a passphrase: set file.passphrase")
+            raise KeyRefused(f"{self._path}: the keyring is sealed with a passphrase: set file.passphrase")
         try:
             return AESGCM(self._derived(costs)).decrypt(nonce, sealed, MAGIC + costs.encode())
         except InvalidTag:
             self._costs, self._sealing_key = None, b""
-            raise KeyMismatch(f"{self._path}: the passphrase does not open it") from None
+            raise KeyMismatch(f"{self._path}: the passphrase does not open the keyring") from None
 
     def _derived(self, costs: PassphraseCosts) -> bytes:
         """Derives the encryption key from the passphrase, cached while salt and costs are unchanged."""

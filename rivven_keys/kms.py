@@ -137,7 +137,9 @@ class KmsProvider:
 
     def wrap(self, key: str, plain: bytes, context: Mapping[str, str]) -> WrappedKey:
         if len(plain) > PLAIN_BYTES_MAX:
-            raise KeyRefused(f"the key is too large: {len(plain)} bytes are more than a provider wraps")
+            raise KeyRefused(
+                f"the key is too large: {len(plain)} bytes are more than a key provider can wrap"
+            )
         target = self._target(key)
         answer = self._call("Encrypt", target, Plaintext=plain, EncryptionContext=dict(context))
         blob = answer.get("CiphertextBlob")
@@ -151,7 +153,7 @@ class KmsProvider:
         if wrapped.provider != self.name:
             raise KeyRefused(f"the key was wrapped by {wrapped.provider}, not by kms")
         if not wrapped.blob:
-            raise KeyMismatch(f"the key that {wrapped.key_id} is said to have wrapped is empty")
+            raise KeyMismatch(f"the wrapped key that names the KMS key {wrapped.key_id} is empty")
         answer = self._call(
             "Decrypt", wrapped.key_id, CiphertextBlob=wrapped.blob, EncryptionContext=dict(context)
         )
@@ -334,7 +336,7 @@ class KmsProvider:
         """The key's ARN from a response. Nothing else identifies the key reliably later."""
         arn = answer.get("Arn", answer.get("KeyId"))
         if not isinstance(arn, str) or len(arn) > KEY_ID_CHARACTERS_MAX or ARN.match(arn) is None:
-            raise ProviderUnavailable("the service does not answer with the ARN of a key")
+            raise ProviderUnavailable("the answer of KMS lacks a valid ARN of a key")
         return arn
 
     def _reference(self) -> str:
@@ -436,9 +438,7 @@ class KmsProvider:
 
 def _not_visible_yet(error: KeyGone) -> ProviderUnavailable:
     """The error for a "not found" that may only be caused by the service's delay."""
-    return ProviderUnavailable(
-        f"{error}, or the key is not known everywhere yet in the service; try again later"
-    )
+    return ProviderUnavailable(f"{error}, or the key is not known everywhere yet in KMS; try again later")
 
 
 def _refusal(key_id: str, error: ClientError) -> KeyProviderError:

@@ -108,7 +108,7 @@ class _AssumedRole(CredentialProvider):  # type: ignore[misc]
         credentials = self._source.get_credentials()
         if credentials is None:
             raise ProviderUnavailable(
-                "there are no credentials to assume the role with that kms.role_arn names"
+                "there are no credentials with which to assume the role in kms.role_arn"
             )
         fetcher = AssumeRoleCredentialFetcher(
             self._sts, credentials, config.role_arn, extra_args=arguments, expiry_window_seconds=None

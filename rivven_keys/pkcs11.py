@@ -72,13 +72,16 @@ class Pkcs11Provider:
 
     def wrap(self, key: str, plain: bytes, context: Mapping[str, str]) -> WrappedKey:
         if len(plain) > PLAIN_BYTES_MAX:
-            raise KeyRefused(f"the key is too large: {len(plain)} bytes are more than a provider wraps")
+            raise KeyRefused(
+                f"the key is too large: {len(plain)} bytes are more than a key provider can wrap"
+            )
 
         def seal(versions: list[_TokenKey]) -> WrappedKey:
             current = versions[-1]
             if not current.key[Attribute.SENSITIVE] or current.key[Attribute.EXTRACTABLE]:
                 raise KeyRefused(
-                    f"{current.key_id} could leave the token: it must be sensitive and not extractable"
+                    f"the key {current.key_id} could be exported from the PKCS#11 token: it must be "
+                    "sensitive and not extractable"
                 )
             associated = associated_data(context)
             blob = _encrypt(current, plain, associated)
@@ -88,8 +91,8 @@ class Pkcs11Provider:
                 if len(blob) == expected and _decrypt(current, blob, associated) == plain:
                     return WrappedKey(self.name, current.key_id, blob)
             raise KeyRefused(
-                f"{current.key_id} does not open what it has just wrapped: the token must use the caller's "
-                "nonce for AES-GCM, which some do not in FIPS mode"
+                f"the key {current.key_id} cannot unwrap what it has just wrapped: the token must use the "
+                "caller's nonce for AES-GCM, which some do not in FIPS mode"
             )
 
         return self._with_versions(key, seal)
@@ -111,8 +114,8 @@ class Pkcs11Provider:
                 with suppress(PKCS11Error):
                     return unsealed()
             raise KeyMismatch(
-                f"the key that {wrapped.key_id} wrapped does not open for this use: it is damaged, or"
-                " belongs to another topic or cluster"
+                f"the key that {wrapped.key_id} wrapped cannot be unwrapped: it is damaged, or belongs to "
+                "another topic or cluster"
             )
 
         return self._with_versions(_split(wrapped.key_id)[0], unseal)
@@ -149,7 +152,7 @@ class Pkcs11Provider:
             with suppress(NothingVisible):  # `state` below decides whether the key is gone.
                 self._with_versions(_split(key_id)[0], remove)
             if self.state(key_id) != "destroyed":
-                raise KeyRefused(f"{key_id} is still there after it was destroyed")
+                raise KeyRefused(f"the key {key_id} is still there after it was destroyed")
         return Destruction(complete=True)
 
     def state(self, key_id: str) -> KekState:
@@ -187,7 +190,7 @@ class Pkcs11Provider:
         """Run `work` with the versions of a key, oldest first. There is at least one."""
         label = key or self._config.key
         if not is_key_name(label):
-            raise KeyRefused("the label of a key is at most 128 characters of A-Z a-z 0-9 . _ -")
+            raise KeyRefused("the label of a key must be at most 128 characters of A-Z a-z 0-9 . _ -")
         search = {
             Attribute.CLASS: ObjectClass.SECRET_KEY,
             Attribute.KEY_TYPE: KeyType.AES,
@@ -220,7 +223,7 @@ def _split(key_id: str) -> tuple[str, int]:
     """Splits a KEK id into the key's label and the version number."""
     found = _ID.fullmatch(key_id)
     if found is None:
-        raise KeyRefused(f"{key_id!r} is not the id of a key in a token")
+        raise KeyRefused(f"{key_id!r} is not the id of a key in a PKCS#11 token")
     return found["label"], int(found["number"])
 
 
@@ -230,7 +233,7 @@ def _find(versions: list[_TokenKey], key_id: str) -> _TokenKey | None:
 
 def _encrypt(version: _TokenKey, plain: bytes, associated: bytes) -> bytes:
     if not hasattr(version.key, "encrypt"):
-        raise KeyRefused(f"{version.key_id} may not encrypt")
+        raise KeyRefused(f"the PKCS#11 key {version.key_id} may not encrypt")
     nonce = os.urandom(NONCE_BYTES)
     parameters = GCMParams(nonce, associated)
     return nonce + bytes(version.key.encrypt(plain, mechanism=Mechanism.AES_GCM, mechanism_param=parameters))
@@ -238,7 +241,7 @@ def _encrypt(version: _TokenKey, plain: bytes, associated: bytes) -> bytes:
 
 def _decrypt(version: _TokenKey, blob: bytes, associated: bytes) -> bytes:
     if not hasattr(version.key, "decrypt"):
-        raise KeyRefused(f"{version.key_id} may not decrypt")
+        raise KeyRefused(f"the PKCS#11 key {version.key_id} may not decrypt")
     parameters = GCMParams(blob[:NONCE_BYTES], associated)
     return bytes(
         version.key.decrypt(blob[NONCE_BYTES:], mechanism=Mechanism.AES_GCM, mechanism_param=parameters)

@@ -87,11 +87,17 @@ class _TokenSessions:
         try:
             return self._in_time(config, lambda: self._with_session(config, work))
         except _REFUSALS as error:
-            raise KeyRefused(f"the token {config.token} refuses: {type(error).__name__}") from None
+            raise KeyRefused(
+                f"the PKCS#11 token {config.token} refuses the request: {type(error).__name__}"
+            ) from None
         except exceptions.NoSuchToken:
-            raise ProviderUnavailable(f"{config.module} has no token {config.token}") from None
+            raise ProviderUnavailable(
+                f"the PKCS#11 module {config.module} has no token {config.token}"
+            ) from None
         except PKCS11Error as error:
-            raise ProviderUnavailable(f"the token {config.token} fails: {type(error).__name__}") from None
+            raise ProviderUnavailable(
+                f"the PKCS#11 token {config.token} fails: {type(error).__name__}"
+            ) from None
 
     def close(self, config: Pkcs11Settings) -> None:
         with suppress(ProviderUnavailable):
@@ -181,9 +187,9 @@ class _TokenSessions:
         refused = f"the token {config.token} refused the PIN in {config.pin}: correct it"
         note, mark = self.notes.get((config.module, config.token)), digest[:NOTED_DIGITS].encode()
         if note is not None and note.exists() and note.read_bytes() == mark:
-            raise KeyRefused(f"{refused}, or remove {note} to have it tried again")
+            raise KeyRefused(f"{refused}, or remove {note} to have the same PIN tried again")
         if (config.module, digest) in self._wrong_pins:
-            raise KeyRefused(f"{refused}; this process does not try it again")
+            raise KeyRefused(f"{refused}; this process does not try that PIN again")
         try:
             session = _open(self._token(config), pin)
         except _WRONG_PIN:

@@ -130,7 +130,8 @@ def check_opens(provider: KeyProvider, wrapped: WrappedKey, plain: bytes, contex
     too_long = len(wrapped.blob) > BLOB_BYTES_MAX or len(wrapped.key_id) > KEY_ID_CHARACTERS_MAX
     if too_long or wrapped.provider != provider.name:
         raise KeyRefused(
-            f"the key that the key provider {provider.name} has wrapped is too long or names another provider"
+            f"the key provider {provider.name} returned a wrapped key that is too long or names another "
+            "provider"
         )
     try:
         opened = provider.unwrap(wrapped, context)

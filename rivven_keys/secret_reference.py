@@ -24,7 +24,7 @@ class SecretReference:
     def __init__(self, text: str) -> None:
         scheme, colon, place = text.partition(":")
         if not colon or scheme not in ("file", "env") or not place:
-            raise ValueError("must be a reference, file:PATH or env:NAME, not the secret itself")
+            raise ValueError("the value must be a reference, file:PATH or env:NAME, not the secret itself")
         self._scheme = scheme
         self._place = place
 
@@ -51,12 +51,12 @@ class SecretReference:
             with Path(self._place).open("rb") as file:
                 content = file.read(SECRET_BYTES_MAX + 1)
             if len(content) > SECRET_BYTES_MAX:
-                raise ValueError(f"{self}: larger than {SECRET_BYTES_MAX} bytes")
+                raise ValueError(f"{self}: the secret is larger than {SECRET_BYTES_MAX} bytes")
             return content.decode().rstrip("\r\n")
         except OSError as error:
             raise ValueError(f"{self}: {why_failed(error)}") from None
         except UnicodeDecodeError:
-            raise ValueError(f"{self}: is not UTF-8 text") from None
+            raise ValueError(f"{self}: the secret is not UTF-8 text") from None
 
     def __str__(self) -> str:
         return f"{self._scheme}:{self._place}"

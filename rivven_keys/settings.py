@@ -24,9 +24,9 @@ def check_url(url: str) -> str:
     """Returns `url` if it is a plain http or https service address. Raises ValueError."""
     parts = urlsplit(url)
     if parts.scheme not in ("http", "https") or not parts.hostname:
-        raise ValueError("must be a URL, https://host:port")
+        raise ValueError("the value must be a URL, https://host:port")
     if parts.username is not None or parts.query or parts.fragment:
-        raise ValueError("must be a URL without user, password, query or fragment")
+        raise ValueError("the value must be a URL without user, password, query or fragment")
     return url
 
 
@@ -38,7 +38,7 @@ def check_secure_url(url: str) -> None:
     except ValueError:
         loopback = False
     if parts.scheme != "https" and not loopback:
-        raise ValueError("must be https, unless it is on loopback")
+        raise ValueError("the URL must be https, unless it is on loopback")
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +64,7 @@ class KmsSettings:
         if self.endpoint_url is not None:
             check_url(self.endpoint_url)
         if (self.access_key_id is None) is not (self.secret_access_key is None):
-            raise ValueError("access_key_id and secret_access_key go together")
+            raise ValueError("access_key_id and secret_access_key go together: give both or neither")
 
 
 @dataclass(frozen=True, slots=True)

@@ -104,7 +104,9 @@ class VaultProvider:
 
     def wrap(self, key: str, plain: bytes, context: Mapping[str, str]) -> WrappedKey:
         if len(plain) > PLAIN_BYTES_MAX:
-            raise KeyRefused(f"the key is too large: {len(plain)} bytes are more than a provider wraps")
+            raise KeyRefused(
+                f"the key is too large: {len(plain)} bytes are more than a key provider can wrap"
+            )
         name = self._named(key)
         if name not in self._checked:
             self._read(name)  # With a token that may create keys, a mistyped name would create one.
@@ -115,16 +117,18 @@ class VaultProvider:
             answer = self._session.post(f"{self._mount}/encrypt/{name}", body)
         except VaultRejected as error:
             if error.says("encryption key not found"):
-                raise KeyGone(f"there is no key {name}") from None
-            raise KeyRefused(f"{name} does not encrypt with associated data") from None
+                raise KeyGone(f"there is no key {name} in Vault's transit engine") from None
+            raise KeyRefused(f"the Vault key {name} does not encrypt with associated data") from None
         blob = str(answer.get("ciphertext", "")).encode()
         found = _BLOB.fullmatch(blob)
         if found is None or len(blob) > BLOB_BYTES_MAX:
-            raise ProviderUnavailable(f"encrypt with {name}: the response is not as a transit engine answers")
+            raise ProviderUnavailable(
+                f"encrypt with {name}: the response is not in the format of Vault's transit engine"
+            )
         if not self._binds_context(name, blob.decode()):
             raise KeyRefused(
-                f"the server ignores associated_data, so what {name} wraps would open for any use: "
-                "update the server"
+                f"the Vault server ignores associated_data, so a key wrapped by {name} would not be bound "
+                "to its topic and cluster: update the server"
             )
         return WrappedKey(self.name, f"{name}:v{int(found['version'])}", blob)
 
@@ -136,9 +140,9 @@ class VaultProvider:
         if found is None or int(found["version"]) != version:
             key = self._read(name)
             if not key.oldest <= version <= key.latest:
-                raise KeyGone(f"{name} has no version {version}")
+                raise KeyGone(f"the Vault key {name} has no version {version}")
             raise KeyMismatch(
-                f"the wrapped key names {wrapped.key_id}, but is no ciphertext of that key version"
+                f"the wrapped key names {wrapped.key_id}, but was not encrypted by that key version"
             )
         body = {"ciphertext": wrapped.blob.decode(), "associated_data": _associated(context)}
         try:
@@ -153,7 +157,9 @@ class VaultProvider:
         except NotBase64:
             plain = b""
         if not 0 < len(plain) <= PLAIN_BYTES_MAX:
-            raise ProviderUnavailable(f"decrypt with {name}: the response is not as a transit engine answers")
+            raise ProviderUnavailable(
+                f"decrypt with {name}: the response is not in the format of Vault's transit engine"
+            )
         self._warn_if_unbound(name, wrapped.blob.decode())
         return plain
 
@@ -263,7 +269,7 @@ class VaultProvider:
             self._settling.with_retries(lambda: self._read(name).oldest, lambda oldest: oldest > version)
             <= version
         ):
-            raise KeyRefused(f"{key_id} is still there after it was trimmed")
+            raise KeyRefused(f"the key version {key_id} is still there after it was trimmed")
         return Destruction(complete=True)
 
     def state(self, key_id: str) -> KekState:
@@ -284,9 +290,7 @@ class VaultProvider:
             gone, final = error, True
         if final and self._settling.proves(name):
             raise gone
-        raise ProviderUnavailable(
-            f"{gone}, or the key is not known everywhere yet in the service; try again later"
-        )
+        raise ProviderUnavailable(f"{gone}, or the key is not known everywhere yet in Vault; try again later")
 
     def _trim(self, name: str, key: TransitKey, first: int) -> None:
         limits: dict[str, object] = {
@@ -323,7 +327,7 @@ class VaultProvider:
     def _named(self, key: str) -> str:
         name = key or self._key
         if _NAME.fullmatch(name) is None:
-            raise KeyGone("a transit key's name is letters, digits, _, - and . only")
+            raise KeyGone("a transit key's name must be letters, digits, _, - and . only")
         return name
 
     def _read(self, name: str) -> TransitKey:
@@ -331,7 +335,7 @@ class VaultProvider:
         try:
             answer = self._session.get(f"{self._mount}/keys/{name}")
         except KeyGone:
-            raise KeyGone(f"there is no key {name}") from None
+            raise KeyGone(f"there is no key {name} in Vault's transit engine") from None
         if answer.get("type") not in AEAD_TYPES or answer.get("derived"):
             raise KeyRefused(
                 f"{name} is of a type that binds no associated data: make it with type aes256-gcm96 "
@@ -340,7 +344,9 @@ class VaultProvider:
         try:
             return _parse(answer)
         except (KeyError, TypeError, ValueError, AttributeError):
-            raise ProviderUnavailable(f"{name}: the response is not as a transit engine answers") from None
+            raise ProviderUnavailable(
+                f"{name}: the response is not in the format of Vault's transit engine"
+            ) from None
 
 
 def _parse(answer: Mapping[str, Any]) -> TransitKey:
@@ -363,7 +369,7 @@ def _state(key: TransitKey, version: int) -> KekState:
 def _split(key_id: str) -> tuple[str, int]:
     found = _ID.fullmatch(key_id)
     if found is None:
-        raise KeyGone("a KEK's id is NAME:vVERSION")
+        raise KeyGone("the id of a Vault key must have the form NAME:vVERSION")
     return found["name"], int(found["version"])
 
 

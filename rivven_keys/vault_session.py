@@ -149,7 +149,9 @@ class VaultSession:
                 return answer
             if answer.status_code == requests.codes.no_content:
                 return {}
-            raise ProviderUnavailable(f"{what}: answered {answer.status_code}, not as a Vault server does")
+            raise ProviderUnavailable(
+                f"{what}: the server answered {answer.status_code}, and not in Vault's format"
+            )
         raise AssertionError("unreachable: the last attempt at a Vault request returns or raises")
 
     def _adapter(self) -> Any:
@@ -213,7 +215,7 @@ class VaultSession:
         except (_Denied, VaultRejected):
             raise KeyRefused(f"{path}: the login was refused") from None
         except KeyGone:
-            raise KeyRefused(f"{path}: nothing is mounted there") from None
+            raise KeyRefused(f"{path}: Vault has no auth method mounted at this path") from None
         return _auth_of(answer)
 
     def _described(self, token: str) -> dict[str, Any]:
@@ -234,7 +236,7 @@ class VaultSession:
         token, lease = granted.get("client_token"), granted.get("lease_duration", 0)
         if not isinstance(token, str) or not token or not isinstance(lease, int):
             raise ProviderUnavailable(
-                "the response to the login has no token, which is not as a Vault server answers"
+                "the response to the login has no token, so the server may not be Vault"
             )
         with self._lock:
             self._token, self._lease = token, float(lease)
@@ -293,10 +295,12 @@ def _refusal(what: str, error: exceptions.VaultError) -> KeyProviderError:
         return VaultRejected(f"{what}: the request was refused", words)
     if isinstance(error, exceptions.InvalidPath):
         if any("no handler for route" in word for word in words):
-            return KeyRefused(f"{what}: nothing is mounted there (mount, namespace)")
+            return KeyRefused(
+                f"{what}: Vault has nothing mounted at this path; check the settings mount and namespace"
+            )
         return KeyGone(f"{what}: not found")
     if isinstance(error, exceptions.VaultDown) and any("sealed" in word for word in words):
-        return ProviderUnavailable(f"{what}: the server is sealed")
+        return ProviderUnavailable(f"{what}: the Vault server is sealed")
     if isinstance(error, _UNAVAILABLE):
         return ProviderUnavailable(f"{what}: {type(error).__name__}")
     return KeyRefused(f"{what}: {type(error).__name__}")
@@ -315,13 +319,13 @@ def _pod_token(path: Path) -> str:
     except OSError as error:
         raise ValueError(f"jwt_path: {path}: {why_failed(error)}") from None
     if not 0 < len(content) <= JWT_BYTES_MAX or not content.isascii():
-        raise ValueError(f"jwt_path: {path}: does not hold a token")
+        raise ValueError(f"jwt_path: {path}: the file does not hold a token")
     return content.decode().strip()
 
 
 def _revealed(name: str, secret: SecretReference | None) -> str:
     if secret is None:
-        raise ValueError(f"{name}: is missing")
+        raise ValueError(f"{name}: the setting is missing")
     return secret.reveal()
 
 

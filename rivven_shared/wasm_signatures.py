@@ -88,7 +88,7 @@ def public_key(pem: bytes | str) -> bytes:
         alone = data.count(b"-----BEGIN") == 1
         if alone and isinstance(key, Ed25519PublicKey) and not _has_small_order(key.public_bytes_raw()):
             return key.public_bytes_raw()
-    raise SignatureRefused("that is not one public Ed25519 key in PEM")
+    raise SignatureRefused("the key file does not hold exactly one public Ed25519 key in PEM")
 
 
 def _has_small_order(key: bytes) -> bool:
@@ -218,9 +218,11 @@ def _signed(parts: ModuleParts, claims: dict[str, Any]) -> SignedModule:
 
 def _check_name(name: object, version: object) -> None:
     if not isinstance(name, str) or not _NAME.fullmatch(name):
-        raise SignatureRefused("a module's name is a letter or digit and up to 99 of A-Z a-z 0-9 . _ -")
+        raise SignatureRefused(
+            "a module's name must be a letter or digit, followed by up to 99 of A-Z a-z 0-9 . _ -"
+        )
     if type(version) is not int or not 0 < version < 2**31:
-        raise SignatureRefused(f"a module's version is a whole number from 1 to {2**31 - 1}")
+        raise SignatureRefused(f"a module's version must be a whole number from 1 to {2**31 - 1}")
 
 
 def section(name: bytes, statement: str) -> bytes:
@@ -237,7 +239,7 @@ def split(data: bytes) -> ModuleParts:
     if len(data) > FILE_BYTES_MAX:
         raise SignatureRefused(TOO_LARGE)
     if not data.startswith(_HEADER):
-        raise SignatureRefused("that is no WebAssembly module of version 1 in binary form")
+        raise SignatureRefused("the file is not a WebAssembly module of version 1 in binary form")
     statements: dict[bytes, str] = {}
     code_end = end = len(_HEADER)
     sections = 0
@@ -274,7 +276,9 @@ def _sized(data: bytes, at: int, limit: int) -> tuple[int, int]:
             if at + count + size > limit:
                 break
             return at + count, at + count + size
-    raise SignatureRefused(f"the module is cut off or altered: byte {at} begins no size that fits")
+    raise SignatureRefused(
+        f"the module is cut off or altered: the size field at byte {at} is invalid or reaches beyond the end"
+    )
 
 
 def _leb128(number: int) -> bytes:

@@ -84,9 +84,11 @@ class Broker(FaultsOnDemand):
         tenants: GivenTenants = (),
     ) -> None:
         if allow is not None and users is None:
-            raise ValueError("allow is about users: give them with their passwords")
+            raise ValueError("`allow` needs `users`: give the users with their passwords")
         if users is not None and ADMINISTRATOR in users:
-            raise ValueError(f"{ADMINISTRATOR} is the fixture's own user")
+            raise ValueError(
+                f"the user name {ADMINISTRATOR} is reserved for the fixture's own user: choose another"
+            )
         self._tenants = wanted_tenants(tenants)
         if self._tenants and users is None:
             users = {}
@@ -174,7 +176,9 @@ class Broker(FaultsOnDemand):
                 while answer.get("number") != number:
                     answer = json.loads(_line(self._orders))
         except OSError as error:
-            raise BrokerFailed(f"the broker takes no orders ({error}):\n{self._log()}") from None
+            raise BrokerFailed(
+                f"the test broker does not answer on its control socket ({error}):\n{self._log()}"
+            ) from None
         if "refused" in answer:
             raise ValueError(answer["refused"])
         return answer
@@ -240,7 +244,8 @@ class Broker(FaultsOnDemand):
     def _with_token(self, profile: Profile, seconds: float) -> Profile:
         if self._users is None or not self._tls:
             raise ValueError(
-                "a login expires where there are users and tls=True: it is by a token, which is secret"
+                "an expiring login needs a broker with users and tls=True, because it uses a token, which "
+                "is only sent over TLS"
             )
         token = self._order("token", user=profile.settings["sasl.username"], seconds=duration(seconds))[
             "token"
@@ -445,7 +450,7 @@ def _line(connection: socket.socket) -> bytes:
     while not received.endswith(b"\n"):
         more = connection.recv(4096)
         if not more:
-            raise ConnectionResetError("it has ended")
+            raise ConnectionResetError("the test broker closed its control socket")
         received += more
     return received.splitlines()[-1]
 

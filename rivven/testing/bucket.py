@@ -60,7 +60,7 @@ class FakeBucket:
             old = self.objects.get(key)
             differs = if_match is not None and (old is None or _etag(old) != if_match)
             if (differs or (if_absent and old is not None)) and not self.ignores_conditions:
-                raise Conflict(f"put {key}: the condition does not hold")
+                raise Conflict(f"put {key}: the precondition of the conditional write does not hold")
             self.objects[key], self._modified_ms[key] = data, self._clock.now_ms()
             if self.gap_s:
                 self._written_at[key] = self._clock.monotonic()
@@ -113,7 +113,7 @@ class FakeBucket:
     def _check_gap(self, key: str) -> None:
         if key in self._written_at and self._clock.monotonic() - self._written_at[key] < self.gap_s:
             self.throttled += 1
-            raise Throttled(f"{key}: it was written a moment ago")
+            raise Throttled(f"{key}: the object was written a moment ago, so this write is throttled")
 
     async def _call(self, name: str, effect: Callable[[], T]) -> T:
         self.calls[name] += 1

@@ -59,7 +59,7 @@ class FaultsOnDemand(ABC):
     def fails(self, api: str, error: str, times: int | None = None) -> FaultHandle:
         """Requests of this API are refused with this error, the next `times` of them or all."""
         if times is not None and times < 1:
-            raise ValueError(f"times is {times}: give a number from 1 on, or nothing for every request")
+            raise ValueError(f"times must be at least 1, not {times}; leave it out to fail every request")
         return FaultHandle(self._order, "error", api=_api(api), amount=_error(error), times=times)
 
     def slow(self, seconds: float, api: str | None = None) -> FaultHandle:
@@ -105,7 +105,7 @@ class FaultsOnDemand(ABC):
 def duration(seconds: float) -> float:
     """Returns `seconds` if it is above 0 and at most SECONDS_MAX. Raises ValueError."""
     if not 0 < seconds <= SECONDS_MAX:
-        raise ValueError(f"{seconds} is no time for a test: give seconds above 0, {SECONDS_MAX:,} at most")
+        raise ValueError(f"the duration must be above 0 and at most {SECONDS_MAX:,} seconds, not {seconds}")
     return seconds
 
 
@@ -114,7 +114,7 @@ def _api(name: str) -> int:
 
     keys = {key.name.title().replace("_", ""): key for key in ApiKey}
     if name not in keys:
-        raise ValueError(f"there is no API {name!r} here; the nearest is {_nearest(name, keys)}")
+        raise ValueError(f"the broker has no Kafka API {name!r}; the nearest is {_nearest(name, keys)}")
     return keys[name]
 
 

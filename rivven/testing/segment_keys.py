@@ -99,4 +99,4 @@ class StaticSegmentKeys:
 
     def _check(self) -> None:
         if not self.available:
-            raise KeyUnavailable("the provider of keys is out of reach")
+            raise KeyUnavailable("the key provider is out of reach")

@@ -100,7 +100,7 @@ class SteeredBroker(Broker):
     async def _begin(self, kind: str, **what: Any) -> dict[str, Any]:
         fault = FaultInForce(FaultKind(kind), **what)
         if fault.kind is FaultKind.CERTIFICATE and self.services.config.listeners[0].tls is None:
-            raise SteeringRefused("certificates are shown by a broker with tls=True")
+            raise SteeringRefused("a certificate fault needs a broker with tls=True")
         number = self._faults.begin(fault)
         if fault.kind is FaultKind.UNREACHABLE:
             await self._cut()
@@ -169,7 +169,7 @@ class SteeredBroker(Broker):
                 if set(left) <= set(self._resetting.lasting()):
                     break
             await asyncio.sleep(LOOK_SECONDS)
-        raise SteeringRefused(f"the broker cannot be reset; what stays is in: {', '.join(left)}")
+        raise SteeringRefused(f"the broker cannot be reset; state is left in: {', '.join(left)}")
 
     async def _tenant(
         self, name: str, namespaces: list[str], users: dict[str, str], quotas: dict[str, float | str]

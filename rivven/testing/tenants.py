@@ -43,7 +43,9 @@ def wanted_tenants(given: GivenTenants) -> dict[str, WantedTenant]:
     for name, value in (given if isinstance(given, Mapping) else dict.fromkeys(listed(given), ())).items():
         options: Mapping[str, Any] = value if isinstance(value, Mapping) else {"namespaces": value}
         if unknown := options.keys() - set(_OPTIONS):
-            raise ValueError(f"tenant {name}: {min(unknown)!r} is none of {', '.join(_OPTIONS)}")
+            raise ValueError(
+                f"tenant {name}: the option {min(unknown)!r} is not one of {', '.join(_OPTIONS)}"
+            )
         own, slash, namespace = name.partition("/")
         tenant = found.setdefault(own, WantedTenant())
         more = [*([namespace] if slash else []), *listed(options.get("namespaces", ()))]

@@ -83,7 +83,7 @@ class StepThreads:
         for _ in range(STEPS_MAX):
             if not self.step():
                 return
-        raise AssertionError(f"still busy after {STEPS_MAX} steps")
+        raise AssertionError(f"the simulated threads are still busy after {STEPS_MAX} steps")
 
     def advance(self, seconds: float) -> None:
         """Let time pass: due timers run in order, each followed by everything it causes."""

@@ -105,7 +105,9 @@ class UserHandler(Handler):
         key = ThingKey(self.kind, self.site.tenant, entry.name)
         password = entry.password(folder)
         if entry.iterations and password is None:
-            raise ValueError("iterations needs password_file or password_env, to hash the password with them")
+            raise ValueError(
+                "the key iterations needs password_file or password_env, to hash the password with them"
+            )
         generated = isinstance(entry, MovedUserEntry) and _looks_generated(password or "")
         yield WantedThing(key, members, password=password, more={"generated": generated})
 
@@ -134,7 +136,7 @@ class UserHandler(Handler):
     def check(self, change: PlannedChange, planned: Mapping[ThingKey, PlannedChange]) -> None:
         self.site.require(self.site.tenant)
         if change.before is not None and self.known[change.key.name]["source"] == "file":
-            raise ValueError("the user is in the users file, and is changed there")
+            raise ValueError("the user is in the users file, so it can only be changed there")
         if change.wanted and change.wanted.password and "password" in change.differing:
             if not change.wanted.more["generated"]:
                 require_complexity(change.wanted.password)
@@ -190,7 +192,7 @@ def _permit_entry(given: str | PermitEntry) -> PermitEntry:
     resource, _, actions = given.rpartition(":")
     if not actions or not resource or (resource in RESOURCE_TYPES and resource != "cluster"):
         how = "RESOURCE:ACTION,ACTION, as in topic:orders:consume, and in quotes if it has a comma"
-        raise ValueError(f"{given!r} is no permission: write {how}")
+        raise ValueError(f"{given!r} is not a valid permission: write {how}")
     return PermitEntry(resource=resource, actions=[each.strip() for each in actions.split(",")])
 
 
@@ -214,7 +216,9 @@ class RoleHandler(Handler):
         for each in permissions:
             grants_of(permit := Permit(each.resource, tuple(each.actions)))
             if only_in_tenants(permit) and not realm:
-                raise ValueError(f"{each.resource}:{','.join(each.actions)} is only for a tenant's roles")
+                raise ValueError(
+                    f"the permission {each.resource}:{','.join(each.actions)} is only for a tenant's roles"
+                )
         if entry.permissions is not None:
             members["permissions"] = [each.given("resource", "actions") for each in permissions]
         yield WantedThing(ThingKey(self.kind, realm, check_role_name(entry.name)), members)
@@ -261,7 +265,10 @@ class RoleHandler(Handler):
         if change.before is None and "permissions" not in change.after:
             raise ValueError("there is no such role yet, so it needs permissions")
         if (source := self._sources.get(change.key.name, "metadata")) != "metadata":
-            raise ValueError(f"the role's source is {source}, so only its members can be named here")
+            raise ValueError(
+                f"the role's source is {source}, so the file may set only its members, not its permissions "
+                "or description"
+            )
 
     def make(self, changes: Sequence[PlannedChange]) -> None:
         [change], site = changes, self.site
@@ -340,13 +347,13 @@ class AclHandler(Handler):
 
     def wanted(self, entry: AclFileEntry, folder: Path) -> Iterator[WantedThing]:
         if entry.host != "*" and not is_address(entry.host):
-            raise ValueError("the host of an ACL is '*' or one IP address")
+            raise ValueError("the host of an ACL must be '*' or one IP address")
         principal, allow = parse_principal(entry.principal), entry.permission == "allow"
         for rule in rules_of_words(
             principal, entry.resource, tuple(entry.actions), allow, entry.pattern, entry.host
         ):
             if rule.operation.startswith(("rbac", "manage")) or rule.operation.endswith("tokens"):
-                raise ValueError(f"an ACL cannot grant this: use a role for {rule.operation}")
+                raise ValueError(f"an ACL cannot grant this action: use a role for {rule.operation}")
             yield WantedThing(self._key(rule), {})
 
     def present(self, keys: Collection[ThingKey] | None) -> dict[ThingKey, Members]:

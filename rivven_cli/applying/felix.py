@@ -118,9 +118,9 @@ class FelixBridge(FileEntry, frozen=True, kw_only=True):
 
 def _time(unit: str, name: str, text: str) -> int:
     if text.isdigit():
-        raise ValueError(f"{name} needs a unit, as in 7d")
+        raise ValueError(f"{name} needs a unit of time, as in 7d")
     if not isinstance(found := number_of(f"time.{unit}", name, text), int) or not found:
-        raise ValueError(f"{name} is a whole number of {unit}")
+        raise ValueError(f"{name} must be a whole number of {unit}, and not 0")
     return found
 
 
@@ -173,7 +173,9 @@ def _bridge(document: FelixBridge) -> FileEntry:
         raise ValueError("a stream with a namespace needs its tenant")
     places = {f"{each.tenant}/{each.namespace or 'default'}" if each.tenant else "" for each in spec.streams}
     if len(places) != 1:
-        raise ValueError("a bridge needs streams, all of one namespace: write a Bridge for each namespace")
+        raise ValueError(
+            "a bridge needs one or more streams, all in the same namespace: write a Bridge for each namespace"
+        )
     return BridgeEntry(
         name=document.metadata.name,
         topics=[each.stream for each in spec.streams],

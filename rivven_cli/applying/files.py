@@ -116,7 +116,7 @@ def _of_kind(document: dict[str, Any], strimzi: StrimziReader) -> Iterator[tuple
     rest = {key: value for key, value in document.items() if key not in ("apiVersion", "kind")}
     if kind.endswith("List") and kind.removesuffix("List") in ("", *STRIMZI_KINDS):  # from `kubectl get`
         if not isinstance(items := rest.get("items"), list) or not items:
-            raise EntryFault(("items",), "the list has no items")
+            raise EntryFault(("items",), "the Kubernetes list has no items")
         for number, item in enumerate(items):
             try:
                 for section, entry, path in _of_kind(item if isinstance(item, dict) else {}, strimzi):
@@ -127,7 +127,9 @@ def _of_kind(document: dict[str, Any], strimzi: StrimziReader) -> Iterator[tuple
     if kind not in DOCUMENTS and kind not in STRIMZI_KINDS:
         raise EntryFault(("kind",), _unknown("kind", kind, [*DOCUMENTS, *STRIMZI_KINDS]))
     if version not in (versions := STRIMZI_VERSIONS if kind in STRIMZI_KINDS else (API_VERSION,)):
-        raise EntryFault(("apiVersion",), f"a {kind} has the apiVersion {' or '.join(versions[:2])}")
+        raise EntryFault(
+            ("apiVersion",), f"a document of kind {kind} must have the apiVersion {' or '.join(versions[:2])}"
+        )
     if kind in STRIMZI_KINDS:
         yield from strimzi.entries(_converted(declared_part(rest), STRIMZI_KINDS[kind], ()))
         return

@@ -63,7 +63,8 @@ class ApplyPlan:
                     first = found.setdefault(thing.key, thing)
                     if (first.members, first.password) != (thing.members, thing.password):
                         raise ValueError(
-                            f"{self.shown(thing.key)} is also at {first.where}, and differs there"
+                            f"{self.shown(thing.key)} is also declared at {first.where}, with different "
+                            "values"
                         )
         with _refusing(""):
             refuse_overlaps(found)
@@ -98,7 +99,8 @@ class ApplyPlan:
             for key, thing in self.wanted.items():
                 if f"{key.realm}/".startswith(f"{change.key.name}/"):
                     raise ValueError(
-                        f"--prune would remove this, but {thing.where} has {self.shown(key)} in it"
+                        f"--prune would remove this {change.key.kind}, but {thing.where} declares "
+                        f"{self.shown(key)} in it"
                     )
 
     def _ordered(self, planned: dict[ThingKey, PlannedChange]) -> list[PlannedChange]:
@@ -136,7 +138,9 @@ def _refusing(about: str) -> Iterator[None]:
     except ClientFailed as failure:
         if failure.code == FailureCode.NO_SUCH_ROUTE:
             hint = "nothing was changed; upgrade all nodes, then run `rivven cluster upgrade`"
-            raise CommandFailed(f"{about}this node's version cannot do that", hint, Exit.REFUSED) from None
+            raise CommandFailed(
+                f"{about}this node's version does not support this request", hint, Exit.REFUSED
+            ) from None
         failed = from_client(failure)
         hint = "" if failure.kind in (FailureKind.INVALID, FailureKind.OTHER) else f"; {failed.hint}"
         raise CommandFailed(about + failed.reason, f"nothing was changed{hint}", failed.code) from None

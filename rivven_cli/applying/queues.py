@@ -69,7 +69,9 @@ class QueueHandler(Handler):
         [topic] = self._topics.wanted(TopicEntry(**given), folder)
         group = entry.name if entry.group is None else entry.group
         if (other := self._topic_of.setdefault(group, entry.name)) != entry.name:
-            raise ValueError(f"the queue {other} has the group {group} too")
+            raise ValueError(
+                f"the queue {other} has the group {group} too; each queue needs a group of its own"
+            )
         of_group = {
             key: setting_text(key, value, GROUP_SETTINGS) for key, value in entry.group_config.items()
         }

@@ -97,7 +97,9 @@ def show_sets(session: CliSession, name: str | None, output: str) -> None:
         return
     if not (keys := [key for own, key in made if own == name]):
         raise CommandFailed(
-            f"there is no set {name}", "`rivven apply --list-sets` lists them", Exit.NOT_FOUND
+            f"there is no set {name} of applied resources",
+            "`rivven apply --list-sets` lists them",
+            Exit.NOT_FOUND,
         )
     shown = {handler.kind: handler(site).shown for handler in HANDLERS}
     rows = [{"kind": key.kind, "name": shown.get(key.kind, str)(key)} for key in keys]

@@ -176,7 +176,9 @@ class StrimziReader:
             self._clusters.add(str(cluster))
             if len(self._clusters) > 1:  # Otherwise a test cluster's users would get rights in production.
                 reason = f"the documents are for the clusters {' and '.join(sorted(self._clusters))}"
-                raise EntryFault(("metadata", "labels"), f"{reason}: apply those of one cluster at a time")
+                raise EntryFault(
+                    ("metadata", "labels"), f"{reason}: apply the documents of one cluster at a time"
+                )
 
     def _user(self, name: str, spec: StrimziUserSpec) -> Iterator[StrimziEntry]:
         if name in ("", "*"):  # In an ACL, * would be everybody.
@@ -219,7 +221,9 @@ def _acl(user: str, acl: StrimziAcl, number: int) -> AclFileEntry:
     if resource.type != "cluster" and not resource.name:
         raise EntryFault(place, f'the {resource.type} of an ACL needs a name; "*" is every one')
     if resource.type != "cluster" and (resource.name, resource.pattern_type) == ("*", "prefix"):
-        raise EntryFault(place, "the prefix * matches nothing; with patternType: literal, * is every name")
+        raise EntryFault(
+            place, "an ACL with the prefix * matches nothing; with patternType: literal, * is every name"
+        )
     kind, operations = (
         resource.type.replace("Id", "-id"),
         [acl.operation] if acl.operation else acl.operations,

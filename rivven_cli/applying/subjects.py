@@ -108,10 +108,13 @@ class SubjectHandler(Handler):
     def wanted(self, entry: SubjectEntry, folder: Path) -> Iterator[WantedThing]:
         subject = in_context("", entry.subject)
         if not subject.isprintable() or split_subject(subject)[1] in ("", "*", "__GLOBAL"):
-            raise ValueError(f"{entry.subject!r} is not the name of a subject")
+            raise ValueError(f"{entry.subject!r} is not a valid name for a schema subject")
         versions = [DeclaredVersion(subject, each, _source(each, folder)) for each in (*entry.earlier, entry)]
         if entry.compatibility is None and any(each.entry.breaking for each in versions):
-            raise ValueError("the key breaking needs compatibility: the level that the subject returns to")
+            raise ValueError(
+                "the key `breaking` needs the key `compatibility`, which is the level that the subject "
+                "returns to after the breaking change"
+            )
         if self._declared.setdefault(subject, versions) != versions:
             raise ValueError(f"schema {subject} is given twice; list its older versions under `earlier`")
         members = {name: _chosen(name, value) for name, value in entry.given(*SUBJECT_SETTINGS).items()}
@@ -139,7 +142,10 @@ class SubjectHandler(Handler):
         numbers = [self._resolved(each, ()).number for each in self._declared[subject]]
         if None in numbers and any(numbers[numbers.index(None) :]):
             place = f"entry {numbers.index(None) + 1} of `earlier`"
-            raise ValueError(f"the subject lacks {place}, and has a later one: remove that entry")
+            raise ValueError(
+                f"the subject in the registry lacks {place}, but has a later version: remove that entry "
+                "from the file"
+            )
         if numbers[-1] is not None and numbers[-1] != live[-1]:
             warn(f"{subject} has the file's schema as version {numbers[-1]}, and {live[-1]} stays the latest")
         wanted.members["versions"] = len(live) + numbers.count(None)
@@ -317,5 +323,5 @@ def _source(entry: VersionEntry, folder: Path) -> SchemaSource:
 
 def _chosen(name: str, given: str) -> str:
     if given.upper() not in _CHOICES[name]:
-        raise ValueError(f"{name} is one of {', '.join(_CHOICES[name])}")
+        raise ValueError(f"{name} must be one of {', '.join(_CHOICES[name])}")
     return given.upper()

@@ -103,7 +103,7 @@ class TenantHandler(Handler):
         if entry.admin is not None and not self.site.tenant:
             check_user_name(entry.admin.name)
             if (password := entry.admin.password(folder)) is None:
-                raise ValueError("admin needs password_file or password_env")
+                raise ValueError("the tenant's admin needs password_file or password_env")
             self.site.logins[entry.name] = entry.admin.name, password
         yield WantedThing(ThingKey(self.kind, entry.name, entry.name), members)
 
@@ -127,7 +127,9 @@ class TenantHandler(Handler):
     def check(self, change: PlannedChange, planned: Mapping[ThingKey, PlannedChange]) -> None:
         site, name, new = self.site, change.key.name, change.differing
         if site.tenant:
-            raise ValueError(f"only the operator changes a tenant, and its {', '.join(new)} would change")
+            raise ValueError(
+                f"only the operator can change a tenant, and the file would change its {', '.join(new)}"
+            )
         site.require("")
         if new.keys() & {"key", "key_rotation_days"}:
             try:
@@ -149,7 +151,7 @@ class TenantHandler(Handler):
                 change.note = f"`rivven tenant recover-admin {name}` gives its administrator a password"
         elif "key" in new:
             raise ValueError(
-                f"the tenant's key is {change.before['key'] or 'none'}, and a tenant never gets another"
+                f"the tenant's encryption key is {change.before['key'] or 'none'}, and cannot be changed"
             )
         # Widening networks or regions removes a protection, so it needs the same flag as deleting a denial.
         elif "networks" in new and _widens(change.before["networks"], new["networks"]):
@@ -196,7 +198,7 @@ class NamespaceHandler(Handler):
     def wanted(self, entry: RealmEntry, folder: Path) -> Iterator[WantedThing]:
         tenant, _, short = entry.name.rpartition("/")
         if not (tenant := tenant or self.site.tenant):
-            raise ValueError("a namespace is written TENANT/NAME")
+            raise ValueError("a namespace must be written TENANT/NAME")
         if self.site.tenant not in ("", tenant):
             raise ValueError(f"you are logged in to the tenant {self.site.tenant}, and cannot change another")
         check_name("tenant", tenant)

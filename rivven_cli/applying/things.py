@@ -223,7 +223,7 @@ def number_of(unit: str, name: str, given: Amount) -> int | float:
         value = float(plain_amount(unit, str(given)))
         return int(value) if value == int(value) else value
     except (ValueError, OverflowError):
-        raise ValueError(f"{name}: {given!r} is no amount") from None
+        raise ValueError(f"{name}: {given!r} is not a valid amount") from None
 
 
 def no_such(what: str, name: str, known: Collection[str]) -> str:

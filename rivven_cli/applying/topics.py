@@ -78,11 +78,11 @@ class TopicHandler(Handler):
         realm = entry.namespace or site.namespace
         realm = f"{site.tenant}/{realm}" if site.tenant and "/" not in realm else realm
         if realm and "/" not in realm:
-            raise ValueError("a namespace is written TENANT/NAME")
+            raise ValueError("a namespace must be written TENANT/NAME")
         if site.tenant and not realm.startswith(f"{site.tenant}/"):
             raise ValueError(f"the topic is in {realm}, and you are logged in to the tenant {site.tenant}")
         if (other := self._names.setdefault((realm, collision_key(name)), name)) != name:
-            raise ValueError(f"the name collides with {other}, because . and _ count as the same")
+            raise ValueError(f"the topic's name collides with {other}, because . and _ count as the same")
         members = entry.given("partitions", "replicas")
         if (factor := entry.replication_factor) and members.setdefault("replicas", factor) != factor:
             raise ValueError("replicas is another name of replication_factor: give one of them")
@@ -183,7 +183,8 @@ class TopicHandler(Handler):
         if tenant not in self.site.logins or not by_password:
             other = ", or give the tenant an `admin` with a password in the file" if by_password else ""
             raise ValueError(
-                f"rights outside tenants do not apply inside a tenant: apply it as USER@{realm}{other}"
+                "the rights of a login outside tenants do not apply inside a tenant: apply it as "
+                f"USER@{realm}{other}"
             )
 
     def make(self, changes: Sequence[PlannedChange]) -> None:
@@ -246,7 +247,7 @@ def _is_the_brokers(setting: str, realm: str) -> bool:
 
 def setting_text(name: str, given: Amount | bool | list[str], known: Mapping[str, Setting] = KNOWN) -> str:
     if name in _GONE:
-        raise ValueError(f"{name} has no meaning here: {_GONE[name]}")
+        raise ValueError(f"the topic setting {name} has no meaning in Rivven: {_GONE[name]}")
     if name not in known:
         raise ValueError(no_such("setting", name, known))
     given = truth_of(given) if known[name].type is SettingKind.BOOLEAN else given

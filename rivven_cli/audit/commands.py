@@ -128,7 +128,10 @@ def verify(
         partial = partial or not whole
     elif remote:
         if heads or keys:
-            raise click.UsageError("With --remote each node checks itself; --head and --key go with FILES.")
+            raise click.UsageError(
+                "With --remote each node verifies its own audit log; --head and --key can only be used "
+                "with FILES."
+            )
         return verify_remote(session, only, output)
     trails = _trails(files)
     wanted = [found for head in heads for found in _heads(head)]
@@ -160,7 +163,7 @@ def _verified(
     from rivven.log.files import OsFiles
 
     if len(keys) not in (0, 1, len(trails)):
-        raise click.UsageError(f"Give --key once, or once for each of {', '.join(trails)}.")
+        raise click.UsageError(f"Give --key once, or once for each of the audit logs {', '.join(trails)}.")
     keys, checked = keys * len(trails) if len(keys) == 1 else keys, {}
     for place, (name, paths) in enumerate(trails.items()):
         beside = (Path(path).with_name("signing.pub") for path in paths)
@@ -351,7 +354,7 @@ def report(
     except ClientFailed as failure:
         raise click.UsageError(f"{failure.reason}.") from None
     if (keys or partial) and not files:
-        raise click.UsageError("--key and --partial go with FILES.")
+        raise click.UsageError("--key and --partial can only be used with FILES.")
     for file in filter(None, (csv_file, html_file)):
         if file.exists() or csv_file == html_file:
             raise CommandFailed(f"{file} exists already, or is named twice", "name another file", Exit.EXISTS)
@@ -444,7 +447,7 @@ def _downloaded(
         code = Exit.EXISTS if isinstance(error, FileExistsError) else Exit.STORAGE
         raise CommandFailed(f"{error.filename}: {why_failed(error)}", "", code) from None
     if not made and not since:
-        raise CommandFailed("the tenant's trail has no such lines", "", Exit.NOT_FOUND)
+        raise CommandFailed("the tenant's audit trail has no matching lines", "", Exit.NOT_FOUND)
     return tuple(made), whole
 
 
@@ -505,7 +508,7 @@ def log_paths(given: tuple[Path, ...]) -> list[str]:
         current = path / DEFAULT_LOG.name if path.is_dir() else path
         if not current.exists():
             hint = "name the audit log, or ask a running broker with --remote"
-            raise CommandFailed(f"there is no {current}", hint, Exit.NOT_FOUND)
+            raise CommandFailed(f"the audit log {current} does not exist", hint, Exit.NOT_FOUND)
         paths |= dict.fromkeys(
             chain_files(OsFiles(), str(current)) if first_sequence(current.name) is None else [str(current)]
         )
@@ -546,9 +549,11 @@ def _conditions(filters: dict[str, str | None]) -> dict[str, str]:
 
 def _is_remote(remote: bool, files: tuple[Path, ...], only: tuple[int, ...]) -> bool:
     if remote and files:
-        raise click.UsageError("--remote asks the broker; FILES are read without it.")
+        raise click.UsageError(
+            "--remote cannot be combined with FILES: it asks the broker, and does not read local files."
+        )
     if only and not remote:
-        raise click.UsageError("--node goes with --remote.")
+        raise click.UsageError("--node can only be used with --remote.")
     return remote
 
 

@@ -59,7 +59,9 @@ def report_of_files(
         return draft.finish({}, left_out | {"other nodes": "files do not show whether further trails exist"})
     except ClientFailed as failure:  # No line of a damaged file may be readable.
         if damage := [each["note"] for each in draft.verdicts if each["verdict"] == "broken"]:
-            raise CommandFailed(f"the chain is broken: {damage[0]}", "", Exit.STORAGE) from None
+            raise CommandFailed(
+                f"the audit log's hash chain is broken: {damage[0]}", "", Exit.STORAGE
+            ) from None
         raise CommandFailed(failure.reason, "", Exit.REFUSED) from None
 
 

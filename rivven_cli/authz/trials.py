@@ -235,9 +235,11 @@ def _candidate(
     from rivven.rights.trial import Candidate
 
     if policies is None and rbac is None and acls is None:
-        raise click.UsageError("Name what is tried: --policies DIR, --rbac FILE, --acls FILE, or several.")
+        raise click.UsageError(
+            "Name the access rules to try: --policies DIR, --rbac FILE, --acls FILE, or several."
+        )
     if rbac is not None and roles is not None:
-        raise click.UsageError("--rbac and --roles are two uses of one file: give one of them.")
+        raise click.UsageError("--rbac and --roles exclude each other: give one of them.")
     file = rbac or roles
     return Candidate(
         None if policies is None else _rules(policies, schema),

@@ -162,7 +162,9 @@ class Crowd:
         except ssl.SSLCertVerificationError as error:
             raise ClientFailed(str(error), FailureKind.TLS) from None
         except ProtocolError as error:
-            raise ClientFailed(f"the broker's answer is wrong: {error}", FailureKind.OTHER) from None
+            raise ClientFailed(
+                f"the broker's answer does not follow Kafka's protocol: {error}", FailureKind.OTHER
+            ) from None
         except OSError as error:
             reason = f"with {len(self._links)} connections open: {error}"
             if isinstance(error, TimeoutError):

@@ -43,7 +43,7 @@ def trust_clock(session: CliSession, node: int | None, yes: bool, dry_run: bool,
                 for key in (each["id"] for each in found["nodes"])
             )
             raise CommandFailed(
-                f"no clock agrees with this machine's, which says {_date(own_ms)}: {shown}",
+                f"no node's clock agrees with this machine's, which shows {_date(own_ms)}: {shown}",
                 "set the clocks, or name the right one: rivven cluster trust-clock NODE",
                 Exit.REFUSED,
             )

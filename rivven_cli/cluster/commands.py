@@ -96,9 +96,9 @@ def drain(
 ) -> None:
     """Move a node's leaderships and replicas to the others, and wait until it is empty."""
     if within is not None and (undo or no_wait):
-        raise click.UsageError("--within does not go with --undo or --no-wait.")
+        raise click.UsageError("--within cannot be combined with --undo or --no-wait.")
     if undo and throttle is not None:
-        raise click.UsageError("--throttle does not go with --undo.")
+        raise click.UsageError("--throttle cannot be combined with --undo.")
     copies = _with_further(fetch(session), node)["copies"]
     rate = {} if throttle is None else {"throttle": throttle}
     rest.drain_node(session.admin, node, body={"draining": not undo, "dry_run": dry_run, **rate})
@@ -124,7 +124,7 @@ def _wait_until_empty(session: CliSession, node: int, copies: int, within: float
             own = _with_further(found, node)
             progress.update(max(0, copies - own["copies"]), copies)
             if not own["draining"]:
-                raise CommandFailed(f"somebody has ended the draining of node {node}")
+                raise CommandFailed(f"somebody has cancelled the draining of node {node}")
             if not own["copies"]:
                 return
             if own["stranded"] >= own["copies"]:

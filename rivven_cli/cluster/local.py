@@ -153,5 +153,5 @@ def _of_node(path: Path, data_dir: Path | None) -> Config:
     config = load_with_data(path, data_dir)
     if config.cluster is None:
         hint = "add cluster.listener and cluster.secret, and give each node its own node.id"
-        raise CommandFailed(f"{path} has no section cluster", hint, Exit.CONFIG)
+        raise CommandFailed(f"the configuration file {path} has no section cluster", hint, Exit.CONFIG)
     return config

@@ -108,7 +108,9 @@ def run_nodes(directories: list[Path], welcome: list[str], restart_after: float)
                         if node.process.returncode == Exit.ADDRESS
                         else f"see {node.log}"
                     )
-                    raise CommandFailed(f"{node.log.stem} cannot run", hint, node.process.returncode)
+                    raise CommandFailed(
+                        f"the process of {node.log.stem} cannot run", hint, node.process.returncode
+                    )
             if welcome and all(node.ready or node in failed for node in nodes):
                 click.echo("\n".join(["", *welcome, ""]))
                 welcome = []

@@ -108,9 +108,9 @@ within_option = click.option(
 def status(session: CliSession, wait: bool, nodes: int | None, within: float | None, output: str) -> None:
     """Show the nodes, what needs attention, and what to do next."""
     if within is not None and not wait:
-        raise click.UsageError("--within goes with --wait.")
+        raise click.UsageError("--within can only be used with --wait.")
     if nodes is not None and not wait:
-        raise click.UsageError("--nodes goes with --wait.")
+        raise click.UsageError("--nodes can only be used with --wait.")
     found = _whole(session, nodes or 1, within) if wait else fetch(session)
     others = _others(session, found)
     found["nodes"] = [_with_own_disk(node, others) for node in found["nodes"]]
@@ -143,7 +143,7 @@ def _whole(session: CliSession, nodes: int, within: float | None) -> Status:
 def fetch(session: CliSession) -> Status:
     found: Status = rest.cluster_status(session.admin)
     if "nodes" not in found:
-        raise CommandFailed("this broker's version has no clusters", "upgrade it", Exit.REFUSED)
+        raise CommandFailed("this broker's version does not support clusters", "upgrade it", Exit.REFUSED)
     return found
 
 
@@ -208,7 +208,9 @@ def watch(session: CliSession, within: float | None) -> Iterator[Status]:
         now = time.monotonic()
         if within is not None and now - began >= within:
             raise CommandFailed(
-                f"not done after {within:g} s: {reason}", "see `rivven cluster status`", Exit.TIMEOUT
+                f"the cluster is not ready after {within:g} s: {reason}",
+                "see `rivven cluster status`",
+                Exit.TIMEOUT,
             )
         if reason != said and now - said_at > 5:
             said, said_at = reason, now

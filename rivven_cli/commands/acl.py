@@ -75,7 +75,7 @@ def create(
     if principal is None or resource is None or not actions:
         raise click.UsageError("--principal, --resource and --action are needed.")
     if allow is None:
-        raise click.UsageError("Say --allow or --deny.")
+        raise click.UsageError("Give --allow or --deny.")
     rules = rules_of_words(parse_principal(principal), resource, actions, allow, pattern, host)
     doubt = next(filter(None, (rule.doubt() for rule in rules)), "")
     # Whoever asks for a literal star gets it, as from Kafka's tools.

@@ -17,7 +17,8 @@ def _guarded(_context: click.Context, _option: click.Parameter, given: tuple[str
     kinds = {word.strip().lower().removesuffix("s") + "s" for each in given for word in each.split(",")}
     if not kinds <= set(GUARDED):
         raise click.BadParameter(
-            f"choose from {', '.join(GUARDED)}; removing anything else needs only --prune."
+            f"the kind of resource must be one of {', '.join(GUARDED)}; removing anything else needs only "
+            "--prune."
         )
     return kinds | ({"namespaces"} if "tenants" in kinds else set())
 
@@ -67,9 +68,12 @@ def apply(
 ) -> None:
     """Make topics, queues, schemas, users, roles, ACLs, quotas, tenants, rules and bridges match a file."""
     if name is not None and not re.fullmatch("[A-Za-z0-9._-]{1,100}", name):
-        raise click.UsageError("--name is up to 100 letters, digits, '.', '_' and '-'.")
+        raise click.UsageError("--name must be up to 100 letters, digits, '.', '_' and '-'.")
     if prune and name is None:
-        raise click.UsageError("--prune needs --name: it removes only what that set has made.")
+        raise click.UsageError(
+            "--prune needs --name: it removes only resources that an earlier apply with the same --name "
+            "has created."
+        )
     if list_sets and (paths or recursive or secrets or prune or allowed):
         raise click.UsageError("--list-sets takes only --name and --output.")
     if not list_sets and not paths:

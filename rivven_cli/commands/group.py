@@ -358,7 +358,9 @@ def redrive(
     finally:
         show_one(output, {"group": name, "from": source, "topic": topic, "dry_run": dry_run, **counts})
     if counts["gone"]:
-        raise CommandFailed(f"the records of {counts['gone']} dead letters are gone", code=Exit.NOT_FOUND)
+        raise CommandFailed(
+            f"the original records of {counts['gone']} dead letters no longer exist", code=Exit.NOT_FOUND
+        )
 
 
 def _deferred_stops() -> list[int]:

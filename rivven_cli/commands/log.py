@@ -153,7 +153,7 @@ def repair(
     _name_further(path)
     hand_back_at_the_end(next(filter(has_data, (path, *path.resolve().parents[:3])), path))
     if position is not None and path.suffix != ".log":
-        raise click.UsageError("--position goes with a .log file.")
+        raise click.UsageError("--position can only be used with a .log file.")
     try:
         with Repair(OsFiles(), str(path.absolute())) as found:
             if log_start is not None:

@@ -123,7 +123,9 @@ def verify(session: CliSession, topic: str | None, quick: bool, output: str) -> 
     if count := found["unauthenticated"]:
         warn(f"this node has no key for the signatures of {count} manifests; ask a node with their replicas")
     if damaged := sum(each["problem"] != "unknown" for each in findings):
-        raise CommandFailed(f"{damaged} objects are missing or altered", "put them back", Exit.STORAGE)
+        raise CommandFailed(
+            f"{damaged} objects in remote storage are missing or altered", "put them back", Exit.STORAGE
+        )
 
 
 @click.command()

@@ -105,7 +105,9 @@ def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
     if dry_run:
         source = rest.get_role(session.admin, name)["source"]
         if source != "metadata":
-            raise CommandFailed(f"role {name} is {source}: no command deletes it", "", Exit.EXISTS)
+            raise CommandFailed(
+                f"role {name} cannot be deleted by a command, because its source is {source}", "", Exit.EXISTS
+            )
         members = [member["member"] for member in rest.list_members(session.admin, name)]
         facts = {"role": name, "members": members}
         done(output, f"role {name} would go, and be taken from {', '.join(members) or 'nobody'}", facts)

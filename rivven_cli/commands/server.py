@@ -68,10 +68,12 @@ def server(
     """Run a broker in the foreground until SIGTERM or Ctrl-C; a second Ctrl-C stops at once."""
     if ctx.invoked_subcommand is not None:
         if dev or any(given is not None for given in (config_path, port, data_dir, ready_file, processes)):
-            raise click.UsageError("Put the options of `server` behind the subcommand.")
+            raise click.UsageError("Put the options of `server` after the subcommand.")
         return None
     if port is not None and not dev:
-        raise click.UsageError("--port goes with --dev; elsewhere listeners[].bind names the port.")
+        raise click.UsageError(
+            "--port can only be used with --dev; otherwise set the port in listeners[].bind."
+        )
     # Start-up creates only long-lived objects, and garbage collection took a fifth of its time. `settle`
     # enables the collector again.
     gc.disable()
@@ -175,7 +177,7 @@ def reload(pid: int, output: str) -> None:
         complain(visible(f"rivven: refused: {line}"))
     if refused:
         hint = "the broker goes on with what was in force before, but its next start may fail"
-        raise CommandFailed(f"refused: {refused[-1]}", hint, Exit.CONFIG)
+        raise CommandFailed(f"the broker refused to reload: {refused[-1]}", hint, Exit.CONFIG)
     done(output, "The broker uses its files as they are now.", {"pid": pid})
 
 

@@ -54,7 +54,7 @@ def delete(
         chosen = [live["id"] for live in everywhere.fetch() if live["principal"] == name]
         if not chosen:
             everywhere.report_gaps()
-            raise CommandFailed(f"{name} has no session", "", Exit.NOT_FOUND)
+            raise CommandFailed(f"the principal {name} has no session", "", Exit.NOT_FOUND)
     if dry_run:
         rows = [_row(live) for live in everywhere.fetch() if live["id"] in chosen]
         show_rows(output, rows, _COLUMNS)

@@ -226,7 +226,7 @@ def alter(
     changes = plain_settings(name_values(settings, "--set"))
     if replicas is not None:
         if changes or removed:
-            raise click.UsageError("--replication-factor does not go with --set or --unset.")
+            raise click.UsageError("--replication-factor cannot be combined with --set or --unset.")
         _alter_replicas(session, name, replicas, dry_run, output)
         return
     if not changes and not removed:

@@ -72,7 +72,10 @@ def abort(session: CliSession, name: str, yes: bool, dry_run: bool, output: str)
     if dry_run:
         state = _described(session, name)["state"]
         if state != "Ongoing":
-            raise ClientFailed(f"the transaction is in the state {state}", FailureKind.EXISTS)
+            raise ClientFailed(
+                f"the transaction is in the state {state}, and only an Ongoing one can be aborted",
+                FailureKind.EXISTS,
+            )
         done(output, f"would abort the transaction of {name}", {"aborted": name, "dry_run": True})
         return
     confirm(f"Abort the transaction of {name}?", yes)

@@ -109,7 +109,7 @@ def consume(
 
         decoder = SchemaDecoder(session, context, asked_for=bool(decode))
     elif context:
-        raise click.UsageError("--context goes with --decode.")
+        raise click.UsageError("--context can only be used with --decode.")
     parts = ("key", "value") if keys or grep or form is not None or output != "table" else ("value",)
     from rivven_client.consuming import RecordReader
 
@@ -182,7 +182,7 @@ def _pattern(text: str | None) -> re.Pattern[bytes] | None:
     try:
         return None if text is None else re.compile(text.encode())
     except re.error as error:
-        raise click.UsageError(f"--grep: {text!r} is no regular expression: {error}.") from None
+        raise click.UsageError(f"--grep: {text!r} is not a valid regular expression: {error}.") from None
 
 
 def _has(record: Received, wanted: re.Pattern[bytes]) -> bool:

@@ -26,7 +26,7 @@ class DebugNodes:
 
     def __init__(self, session: CliSession, only: Collection[int]) -> None:
         if session.admin.realm:
-            raise click.UsageError("Only the operator may ask nodes: leave out --tenant and --namespace.")
+            raise click.UsageError("Only the operator may inspect nodes: leave out --tenant and --namespace.")
         self.status = rest.cluster_status(session.admin)
         self._first = first = self.status["node_id"]
         self._finder = NodeFinder(session.admin, self.status, {first, *only} if only else None)

@@ -181,7 +181,7 @@ def _record(connection: Connection, topic: str | None, report: CheckReport) -> N
     made = f"rivven-doctor-{uuid.uuid4().hex[:12]}"
     try:
         if not may(connection, "create", f"topic:{made}"):
-            raise ClientFailed("the user may not create one", FailureKind.DENIED)
+            raise ClientFailed("the user may not create a topic for the test", FailureKind.DENIED)
         create_topic(connection, made, 1, {"message.timestamp.type": "LogAppendTime"}, validate_only=False)
     except ClientFailed as failure:
         report.add(_refused("a topic for a test", failure, SKIPPED))

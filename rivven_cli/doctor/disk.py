@@ -34,7 +34,7 @@ def disk_findings(session: CliSession, find_nodes: Callable[[], NodeFinder]) -> 
     try:
         # Only an administrator can learn whether it is a tenant's without leaving a denial.
         if not may(session.connection, "alter" if session.may_be_a_tenant else "describe", "cluster"):
-            raise ClientFailed("only an operator may see them", FailureKind.DENIED)
+            raise ClientFailed("only an operator may see the nodes' disks", FailureKind.DENIED)
         if session.may_be_a_tenant and is_tenant(session):
             return
         nodes = find_nodes()

@@ -60,7 +60,9 @@ def trail_findings(session: CliSession, find_nodes: Callable[[], NodeFinder]) ->
     search, missing = partial(_search, time.monotonic() + session.timeout_s), {}
     try:
         if not may(session.connection, "alter", "cluster"):
-            raise ClientFailed("only an administrator may search for them", FailureKind.DENIED)
+            raise ClientFailed(
+                "only an administrator may search the audit trail for these events", FailureKind.DENIED
+            )
         if own := session.may_be_a_tenant and is_tenant(session):
             results = [search(0, session.admin)]
         else:

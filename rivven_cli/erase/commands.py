@@ -270,7 +270,9 @@ def _order_id(_ctx: click.Context, _parameter: click.Parameter, given: str) -> s
     broker.
     """
     if len(given) != 32 or given.lower().strip("0123456789abcdef"):
-        raise click.BadParameter("an order's id has 32 hex digits; `rivven erase list` shows them.")
+        raise click.BadParameter(
+            "an erasure order's id must have 32 hex digits; `rivven erase list` shows them."
+        )
     return given.lower()
 
 
@@ -465,7 +467,7 @@ def verify(file: Path, public_key: Path, output: str) -> None:
     try:
         verified = certificates.verify(content, public_key.read_bytes(), certificates.RECORDS_FORMAT)
     except certificates.CertificateRefused as error:
-        raise CommandFailed(f"{file}: {error}", "do not rely on it", Exit.REFUSED) from None
+        raise CommandFailed(f"{file}: {error}", "do not rely on this certificate", Exit.REFUSED) from None
     fields = verified.fields
     if output != "table":
         show_one(output, {"valid": True, "signed_by": verified.key_id, **fields})

@@ -332,7 +332,7 @@ def verify_certificate(file: Path, public_key: Path, output: str) -> None:
             content = opened.read(CERTIFICATE_BYTES_MAX + 1)
         verified = verify_whole(content, public_key.read_bytes())
     except CertificateRefused as error:
-        raise CommandFailed(f"{file}: {error}", "do not rely on it", Exit.REFUSED) from None
+        raise CommandFailed(f"{file}: {error}", "do not rely on this certificate", Exit.REFUSED) from None
     except OSError as error:
         raise CommandFailed(f"{error.filename}: {why_failed(error)}", "", Exit.NOT_FOUND) from None
     fields = verified.fields
@@ -381,7 +381,7 @@ def export_public_key(session: CliSession, signing: str, key_id: str | None, out
     chosen = [item for item in found if (item["key_id"] == key_id if key_id else item["current"])]
     if not chosen:
         known = ", ".join(item["key_id"] for item in found)
-        raise CommandFailed(f"no such key; there are: {known}", "", Exit.NOT_FOUND)
+        raise CommandFailed(f"there is no such key; the known keys are: {known}", "", Exit.NOT_FOUND)
     pem = "".join(
         item["pem"] for item in chosen
     )  # Each node of a cluster signs certificates with its own key.

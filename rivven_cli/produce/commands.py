@@ -101,13 +101,15 @@ def produce(
     if tombstone and (key is None or values):
         raise click.UsageError("--tombstone needs --key and takes no value.")
     if files and (values or tombstone):
-        raise click.UsageError("--file takes no values beside it.")
+        raise click.UsageError(
+            "--file cannot be combined with values on the command line or with --tombstone."
+        )
     if as_json and (values or tombstone or headers or (key, key_separator) != (None, None)):
         raise click.UsageError(
             "With --json, keys, values and headers come from the input lines, not from arguments."
         )
     if keep_partitions and (not as_json or partition is not None):
-        raise click.UsageError("--keep-partitions goes with --json, and without --partition.")
+        raise click.UsageError("--keep-partitions needs --json, and cannot be combined with --partition.")
     source = _Input(values, files, input_format, keyed=key_separator is not None)
     pairs = _headers(headers)
     from rivven_client.bulk import ANY_PARTITION, record
@@ -208,7 +210,7 @@ def _encoders(
         raise click.UsageError("The name of a subject must not be empty.")
     if not (values or keys or as_json):
         if context:
-            raise click.UsageError("--context goes with --encode, --encode-keys or --json.")
+            raise click.UsageError("--context can only be used with --encode, --encode-keys or --json.")
         return None, False
     from rivven_cli.schema.records import RecordEncoders
 
@@ -225,7 +227,7 @@ def records_of_files(files: tuple[Path, ...], as_json: bool, separator: str | No
     from rivven_client.bulk import ANY_PARTITION, record
 
     if separator == "" or (as_json and separator is not None):
-        raise click.UsageError("--key-separator must not be empty, and does not go with --json.")
+        raise click.UsageError("--key-separator must not be empty, and cannot be combined with --json.")
     source = _Input((), files, "lines")
     if as_json:
         made = partial(record_from_json, partition=ANY_PARTITION, keep_partition=False, warn=cache(warn))

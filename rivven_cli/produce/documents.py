@@ -112,7 +112,7 @@ class _JsonText:
                 case "element", ",":
                     self.state, at = "comma", at + 1
                 case "element", _:
-                    raise ValueError("a comma is missing")
+                    raise ValueError("a comma is missing between the elements of the array")
                 case _:
                     if (end := _end_of_value(text, at, ended)) is None:
                         break
@@ -120,7 +120,7 @@ class _JsonText:
                     self.state, at = "outside" if self.state == "outside" else "element", end
         self.rest = text[at:]
         if ended and self.state != "outside":
-            raise ValueError("the array does not end")
+            raise ValueError("the array has no closing bracket")
         if len(self.rest) > LINE_BYTES_MAX:
             raise ValueError(f"a value is longer than {LINE_BYTES_MAX} bytes")
 
@@ -190,7 +190,7 @@ class _Table:
         self.size = len(line) + 1 + (self.size if self.begun else 0)
         self.begun.append(line + "\n")
         if self.size > LINE_BYTES_MAX:
-            raise ValueError("a quoted cell does not end")
+            raise ValueError("a quoted cell has no closing quote")
         if len(self.begun) > 1 and '"' not in line.replace('""', ""):
             return None
         try:
@@ -207,7 +207,9 @@ class _Table:
             self.columns = [cell.strip() for cell in cells]
             names = list(filter(None, self.columns))
             if len(cells) == 1 and cells[0].startswith(("#", "```")):
-                raise ValueError("the first row must name the columns: remove what stands above it")
+                raise ValueError(
+                    "the first row must name the CSV columns: remove the lines above the header row"
+                )
             if len(set(names)) < len(names):
                 raise ValueError("the first row must name each column once")
             return None
@@ -215,7 +217,7 @@ class _Table:
             raise ValueError(f"the row has {len(cells)} cells, and the header {len(self.columns)}")
         pairs = list(zip(self.columns, cells, strict=False))
         if any(cells[len(self.columns) :]) or any(cell for column, cell in pairs if not column):
-            raise ValueError("a cell has no name in the first row")
+            raise ValueError("a cell is in a column that has no name in the first row")
         row = {column: cell for column, cell in pairs if column}
         return json.dumps(row, ensure_ascii=False, separators=(",", ":")).encode()
 
@@ -238,4 +240,6 @@ def csv_rows(blocks: Iterator[list[bytes]], name: str) -> Iterator[list[bytes]]:
         if rows or not lines:
             yield rows
     if table.begun:
-        raise click.UsageError(f"{name}, line {number - len(table.begun) + 1}: a quoted cell does not end.")
+        raise click.UsageError(
+            f"{name}, line {number - len(table.begun) + 1}: a quoted cell has no closing quote."
+        )

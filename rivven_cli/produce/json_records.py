@@ -48,7 +48,9 @@ def record_from_json(
     """
     found = _parsed(line, place)
     if not isinstance(found, _Object) or not found.keys() & {"value", "value_base64"}:
-        raise click.UsageError(f"{place} is no record: it has neither value nor value_base64; {_AS_VALUE}.")
+        raise click.UsageError(
+            f"{place} is not a record: it has neither value nor value_base64; {_AS_VALUE}."
+        )
     _check_names(found, _FIELDS, place)
     headers = [] if found.get("headers") is None else found["headers"]
     if not isinstance(headers, list) or not all(

@@ -79,9 +79,9 @@ def query(
 
     output = output or (file.suffix[1:].lower() if file else "table")
     if output not in _FORMATS:
-        raise click.UsageError("The ending of --file names no format: add -o.")
+        raise click.UsageError("The extension of --file is not a known output format: add -o.")
     if output == "parquet" and file is None and sys.stdout.isatty():
-        raise click.UsageError("Parquet is not for a terminal: add --file.")
+        raise click.UsageError("Parquet cannot be written to a terminal: add --file.")
     warn_of_empty_range(since, until)
     try:
         with importing("query"):

@@ -58,14 +58,14 @@ def _rules_in(file: BinaryIO | None) -> Iterator[list[Any] | None]:
     name, content = getattr(file, "name", "<stdin>"), file.read(FILE_BYTES_MAX + 1)
     try:
         if len(content) > FILE_BYTES_MAX:
-            raise YamlProblem("", f"is larger than {FILE_BYTES_MAX} bytes")
+            raise YamlProblem("", f"the file is larger than {FILE_BYTES_MAX} bytes")
         document = parse_mapping(content)
         for key in document.keys() - {"rules"}:
             raise YamlProblem(
-                f"line {lines_of(content)[key,]}", f"there is no key {key}; there is only rules"
+                f"line {lines_of(content)[key,]}", f"unknown key {key}; the only key of this file is `rules`"
             )
         if not isinstance(document.get("rules"), list):
-            raise YamlProblem("", "needs a list under `rules`; `rules: []` removes all")
+            raise YamlProblem("", "the file needs a list under `rules`; `rules: []` removes all")
     except YamlProblem as problem:
         where = f"{name}, {problem.where}" if problem.where else name
         raise ClientFailed(f"{where}: {problem.reason}", FailureKind.OTHER) from None

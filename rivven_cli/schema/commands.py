@@ -248,7 +248,10 @@ def diff(
     if old is None or new is None:
         numbers = registry.versions(subject)
         if old is None and len(numbers) < 2:
-            raise CommandFailed(f"{subject} has only one version", code=Exit.NOT_FOUND)
+            raise CommandFailed(
+                f"the subject {subject} has only one version, so there is nothing to compare",
+                code=Exit.NOT_FOUND,
+            )
         old, new = old or numbers[-2], numbers[-1]
     texts = []
     for number in (old, new):

@@ -59,7 +59,9 @@ def import_(
         hint = (
             "Import into an empty namespace, or remove the conflicts. --keep-settings leaves settings alone."
         )
-        raise CommandFailed("this registry conflicts with the source; nothing was changed", hint, Exit.EXISTS)
+        raise CommandFailed(
+            "this registry conflicts with the source registry; nothing was changed", hint, Exit.EXISTS
+        )
     try:
         refused = [] if dry_run else run_import(plan, session.registry)
     except ClientFailed as failure:
@@ -68,7 +70,11 @@ def import_(
     if refused:
         _list(refused)
         hint = "All else is copied. Mend these in the source, and run the command again."
-        raise CommandFailed("this registry has refused a part of the source", hint, Exit.REFUSED)
+        raise CommandFailed(
+            "this registry has refused to import some of the source registry's schemas or settings",
+            hint,
+            Exit.REFUSED,
+        )
     facts = {
         "subjects": len({subject for subject, _ in plan.found}),
         "versions": len(plan.found),

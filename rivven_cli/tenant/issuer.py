@@ -54,7 +54,7 @@ def create(
 ) -> None:
     """Trust an identity provider, or replace all of its settings."""
     if not all("=" in pair for pair in roles):
-        raise click.UsageError("--group-role is written GROUP=ROLE.")
+        raise click.UsageError("--group-role must be written GROUP=ROLE.")
     body = {name: value for name, value in settings.items() if value not in (None, ())}
     body |= {"issuer": url, "group_roles": dict(pair.rsplit("=", 1) for pair in roles)}
     if ca_file is not None:

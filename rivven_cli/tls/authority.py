@@ -193,7 +193,7 @@ def issue(
 
     stem = name or common_name
     if not _STEM.fullmatch(stem):
-        raise click.UsageError(f"{stem!r} is no good name for files: give --name.")
+        raise click.UsageError(f"{stem!r} cannot be used as a file name: give --name.")
     place = out or directory
     cert_path, key_path = place / f"{stem}.crt", place / f"{stem}.key"
     _refuse_existing((cert_path, key_path), force)
@@ -261,7 +261,7 @@ def crl(
     from rivven.core.private_files import write_for_service
 
     if reason is not None and not certificates:
-        raise click.UsageError("--reason goes with --revoke.")
+        raise click.UsageError("--reason can only be used with --revoke.")
     authority = _authority(directory, ca_path, ca_key_path, passphrase_file)
     path, now = out or directory / "ca.crl", datetime.now(UTC)
     others, number, entries = _kept(path, authority)

@@ -67,6 +67,8 @@ def principal_test(certificate: Path, config_file: Path | None, rules: tuple[str
     }
     if not isinstance(mapped, MappedName):
         raise CommandFailed(
-            f"no principal: {mapped.reason}", f"its subject is {facts['subject']}", Exit.REFUSED
+            f"the certificate maps to no principal: {mapped.reason}",
+            f"its subject is {facts['subject']}",
+            Exit.REFUSED,
         )
     show_one(output, {**facts, "mapped_by": mapped.by, "principal": f"User:{prefix}{mapped.name}"})

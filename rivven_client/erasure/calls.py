@@ -58,7 +58,7 @@ def place_orders(api: AdminApi, plan: ErasureFindings, ticket: str) -> Iterator[
 def certificate_of(api: AdminApi, order: str) -> bytes:
     content = rest.erasure_certificate(api, order)
     if content is None:
-        raise Refused(f"order {order} has no certificate", FailureKind.NOT_FOUND)
+        raise Refused(f"erasure order {order} has no certificate", FailureKind.NOT_FOUND)
     return content
 
 

@@ -71,7 +71,7 @@ class SubjectDecoder:
         """
         if schema_id not in self._schemas:
             if len(self._schemas) >= SCHEMAS_MAX:
-                raise Unsearchable(f"the topic names more than {SCHEMAS_MAX} schemas")
+                raise Unsearchable(f"the topic's records use more than {SCHEMAS_MAX} schemas")
             self._schemas[schema_id] = self._fetch(schema_id)
         schema = self._schemas[schema_id]
         if isinstance(schema, str):

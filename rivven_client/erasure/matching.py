@@ -117,7 +117,7 @@ class RecordMatcher:
         except Unsearchable as error:
             raise Unsearchable(f"the key: {error}") from None
         except ValueError:
-            raise Unsearchable("the key is not JSON, and names no schema") from None
+            raise Unsearchable("the key is not JSON, and has no schema id") from None
 
     def _whole_key(self, place: SoughtPlace, key: bytes, marked: tuple[SchemaId, bytes] | None) -> Any:
         """Returns a key decoded by its schema or as JSON, or else its bytes.
@@ -149,7 +149,7 @@ class RecordMatcher:
         except Unsearchable as error:
             raise Unsearchable(f"the value: {error}") from None
         except ValueError:
-            raise Unsearchable("the value is not JSON, and names no schema") from None
+            raise Unsearchable("the value is not JSON, and has no schema id") from None
         self._writer = marked[0] if marked else None
         return node
 

@@ -154,7 +154,7 @@ class People:
 
     def _place(self, part: Any, name: str, identifiers: Iterable[Identifier]) -> SoughtPlace:
         if not name and part != "key":
-            raise WrongArgument(f"a {part} needs a name")
+            raise WrongArgument(f"the {part} in which to search for a person needs a name")
         place = SoughtPlace(part, name if part == "header" else dotted(name), {}, {})
         for text in map(str, identifiers):
             if not (plain := text.strip()):
@@ -177,7 +177,8 @@ class People:
                 len(each) > 3 or re.search(rf"(?<![^\W_]){re.escape(each)}(?![^\W_])", folded)
             ):
                 raise WrongArgument(
-                    "the ticket contains an identifier, and the broker would keep it for good"
+                    "the ticket contains an identifier of the person to erase, and the broker would store "
+                    "it permanently"
                 )
 
 

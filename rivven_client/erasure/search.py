@@ -242,7 +242,9 @@ class RecordSearch:
             raise Unsearchable("the dead letter refers to a matching record, but its copy differs from it")
         by_headers = all(place.part == "header" for place in self._people.places)
         if by_headers and copied and not searched and prefix == HEADER_PREFIX:
-            raise Unsearchable("the dead letter lacks the headers of its original record, which is gone")
+            raise Unsearchable(
+                "the dead letter lacks the headers of its original record, which no longer exists"
+            )
         return False
 
     def _matches_as(self, topic: str, key: Any, value: Any, headers: Headers) -> bool:

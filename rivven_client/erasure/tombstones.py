@@ -113,7 +113,7 @@ class TombstoneRun:
         listed = [each for each in rest.erasure_records(self._api, order)["topics"] if each["compacted"]]
         if not listed:
             raise Refused(
-                f"order {order} has no compacted topic, and needs no tombstones", FailureKind.INVALID
+                f"erasure order {order} has no compacted topic, and needs no tombstones", FailureKind.INVALID
             )
         self._deleted = [each["topic"] for each in listed if not self._exists(each)]
         """The order's topics that are gone. They must not hold up the others."""
@@ -205,7 +205,10 @@ class TombstoneRun:
         name = topic.listed["topic"]
         yield from stored_records(self._connection, name, ranges, self._progress, aborted=aborted)
         if not self._exists(topic.listed):
-            raise Refused(f"{name} is no longer the topic that the erasure order names", FailureKind.INVALID)
+            raise Refused(
+                f"{name} is no longer the topic that the erasure order names: it was deleted or replaced",
+                FailureKind.INVALID,
+            )
 
     def _read_keys(self, topic: _TopicKeys) -> None:
         ranges = {number: range(min(offsets), max(offsets) + 1) for number, offsets in topic.offsets.items()}
@@ -216,7 +219,10 @@ class TombstoneRun:
                 continue
             if timestamp != message.timestamp()[1]:
                 where = f"{topic.listed['topic']}-{number}@{offset}"
-                raise Refused(f"{where} is not the record that was found: search again", FailureKind.INVALID)
+                raise Refused(
+                    f"the record at {where} is not the record that was found by the search: search again",
+                    FailureKind.INVALID,
+                )
             topic.gone[number] -= 1
             if message.key() is not None:
                 schema = [each for each in raw_headers(message) or () if each[0] == id_header("key")]

@@ -197,7 +197,7 @@ class QueryEngine:
         if os.getpid() != self._pid:
             raise inherited("query")
         if self._reader.stopped.is_set():
-            raise Refused("the query is closed: its result can be read once")
+            raise Refused("the query is closed: its result can be read only once")
         self._running = running = self._thread.submit(function, *arguments)
         while wait([running], POLL_S).not_done:  # Another thread may get the signal, which wakes nobody.
             pass

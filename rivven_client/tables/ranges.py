@@ -181,7 +181,7 @@ class RangeReader:
         if quiet_s > max(END_TIMEOUT_S, connection.timeout_s):
             partition_numbers(connection, topic)  # Buffered records may have hidden the start of an outage.
             raise ClientFailed(
-                f"{topic}: timed out: no record came, though the partition's end is not reached",
+                f"{topic}: timed out: no record came, though the query has not reached the partition's end",
                 FailureKind.TIMEOUT,
             )
 

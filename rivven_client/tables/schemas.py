@@ -124,7 +124,7 @@ class TopicSchemas:
     def _split(self, schema_id: SchemaId, content: bytes) -> tuple[_Registered, _Writer, bytes]:
         if schema_id not in self._schemas:
             if len(self._schemas) >= SCHEMAS_MAX:
-                raise Undecodable(f"the topic names more than {SCHEMAS_MAX} schemas")
+                raise Undecodable(f"the topic's records use more than {SCHEMAS_MAX} schemas")
             self._schemas[schema_id] = self._fetch(schema_id)
         schema = self._schemas[schema_id]
         if isinstance(schema, str):

@@ -28,12 +28,12 @@ def reads(serialized: str) -> tuple[list[str], Peek | None]:
     if tree.get("error_type") == "parser":
         raise WrongArgument(f'{tree["error_message"]}; a name such as "web-orders" needs double quotes')
     if len(tree.get("statements", ())) != 1:
-        raise WrongArgument("a query is one SELECT, DESCRIBE or SUMMARIZE statement")
+        raise WrongArgument("a query must be one SELECT, DESCRIBE or SUMMARIZE statement")
     node = tree["statements"][0]["node"]
     topics: dict[str, str] = {}
     for name in _tables(node, set()):
         if not re.fullmatch(r"[A-Za-z0-9._-]{1,249}", name):
-            raise WrongArgument(f"{name!r} is no name of a topic, and a query reads only topics")
+            raise WrongArgument(f"{name!r} is not a valid name of a topic, and a query reads only topics")
         if (other := topics.setdefault(name.lower(), name)) != name:
             raise WrongArgument(f"SQL cannot tell the topics {other} and {name} apart: query one at a time")
     return list(topics.values()), _peek(node)

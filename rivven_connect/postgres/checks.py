@@ -149,7 +149,8 @@ def _check_publication(
         table, alter = missing[0], f"alter publication {quoted(publication)}"
         if root := next((each for each in table.ancestors if each in published), None):
             raise SourceStopped(
-                f"the publication {publication} has {table.name} within {root}; follow that parent table"
+                f"the publication {publication} publishes {table.name} as part of {root}; list that parent "
+                "table in `tables`"
             )
         drop = f"{alter} drop table {table.sql}; " if table.name in published else ""
         raise SourceStopped(

@@ -150,7 +150,9 @@ class Envelope:
             return None
         for field in self._keys:  # A made-up key would change or delete another row.
             if isinstance(row[field.place], Damaged):
-                raise BadRow(f"the key's column {field.name} of {self.table} has bytes that are no text")
+                raise BadRow(
+                    f"the key's column {field.name} of {self.table} has bytes that are not valid text"
+                )
             if not isinstance(row[field.place], str):
                 raise BadRow(
                     f"a change of {self.table} lacks the key's column {field.name}",

@@ -60,8 +60,9 @@ def _written(name: str) -> tuple[str, str]:
     found = _NAME.fullmatch(name)
     if found is None or any(len(_unquoted(part)) > NAME_BYTES_MAX for part in found.groups() if part):
         raise ValueError(
-            f"{name!r} is no name of a table: write TABLE or SCHEMA.TABLE with at most {NAME_BYTES_MAX} "
-            "characters each, and put a part that has a dot or a quote in double quotes, as in SQL"
+            f"{name!r} is not a valid name of a table: write TABLE or SCHEMA.TABLE with at most "
+            f"{NAME_BYTES_MAX} characters each, and put a part that has a dot or a quote in double quotes, "
+            "as in SQL"
         )
     return found[1] or "public", found[2]
 

@@ -44,9 +44,9 @@ def origin_of(
         )
     system, timeline, *_ = replication.ask("IDENTIFY_SYSTEM")[0]
     if catalog.is_standby() and (catalog.slot(slot) or {}).get("failover"):
-        raise StreamEnded(f"{primary.host} is a standby")
+        raise StreamEnded(f"the PostgreSQL server {primary.host} is a standby")
     if primary.timeline and primary.timeline != int(timeline):
-        raise StreamEnded(f"{primary.host} has changed its timeline")
+        raise StreamEnded(f"the PostgreSQL server {primary.host} has changed its timeline")
     database = catalog.ask("select oid from pg_database where datname = current_database()")[0][0]
     names = {"server": str(system), "timeline": str(timeline), "database": str(database)}
     names |= {"slot": slot, "publication": publication}
@@ -73,8 +73,8 @@ def check_origin(stored: SourcePosition | None, origin: Origin, topic: str) -> S
     if stored is None or (not stored.lsn and stored.origin != names):
         if origin.slot is not None:
             raise SourceStopped(
-                f"the slot {names['slot']} exists, but {topic} has no position for it; if it "
-                "is another source's, set `slot`, and else drop it to start over with a new snapshot"
+                f"the replication slot {names['slot']} exists, but {topic} has no position for it; if it is "
+                "another source's, set `slot`, and otherwise drop it to start over with a new snapshot"
             )
         return SourcePosition(names, history=origin.history, snapshot_lsn=0)
     other = [what for what in names if names[what] != stored.origin.get(what)]

@@ -214,7 +214,9 @@ class Outbox:
         try:
             return None if stored is None else msgspec.json.decode(stored, type=SourcePosition)
         except msgspec.DecodeError:
-            raise SourceStopped(f"{self.topic} holds no position that can be read; {START_OVER}") from None
+            raise SourceStopped(
+                f"the topic {self.topic} holds no position that can be read for this source; {START_OVER}"
+            ) from None
 
     def _consumer(self, *, ends: bool = False) -> Consumer:
         settings = {

@@ -29,7 +29,7 @@ class PostgresTls(Struct, frozen=True, forbid_unknown_fields=True):
 
     def __post_init__(self) -> None:
         if self.mode == "verify-ca" and not self.ca_path:
-            raise ValueError("verify-ca needs ca_path: anybody gets a certificate from a public authority")
+            raise ValueError("verify-ca needs ca_path: anybody can get a certificate from a public authority")
         if bool(self.cert_path) != bool(self.key_path):
             raise ValueError("cert_path and key_path go together")
 

@@ -158,7 +158,9 @@ def _position(connection: Connection, topic: str) -> SourcePosition | None:
     try:
         return None if stored is None else msgspec.json.decode(stored, type=SourcePosition)
     except msgspec.DecodeError:
-        raise SourceStopped(f"{topic} holds no position that can be read; {START_OVER}") from None
+        raise SourceStopped(
+            f"the topic {topic} holds no position that can be read for this source; {START_OVER}"
+        ) from None
 
 
 def _last_position(connection: Connection, topic: str, start: int) -> bytes | None:

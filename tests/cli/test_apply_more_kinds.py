@@ -144,8 +144,8 @@ def test_apply_command_plan_refuses_schemas_that_the_registry_would_refuse(broke
         (money | {"schema": "{"}, "Invalid schema"),
         (money | {"subject": "new", "schema": "{"}, "Invalid schema"),
         (money | {"file": "x.avsc"}, "either file"),
-        (money | {"breaking": True}, "needs compatibility"),
-        (money | {"earlier": [{"schema": '"int"'}]}, "has a later one"),
+        (money | {"breaking": True}, "needs the key `compatibility`"),
+        (money | {"earlier": [{"schema": '"int"'}]}, "has a later version"),
         (bill | {"references": [{"name": "Money", "subject": "typo"}]}, "in no file"),
         (bill | {"references": [{"name": "Money", "subject": "b-bill"}]}, "circle"),
     ]:

@@ -258,7 +258,7 @@ async def test_stopping_taskiq_worker_finishes_the_jobs_it_has_fetched(site):
     assert sorted(calls) == [0, 1, 2, 3, 4]
     with pytest.raises(ResultIsReadyError) as raised:
         await sent[0].wait_result(**WAIT)
-    assert "keeps no results" in str(raised.value.__cause__)
+    assert "stores no results" in str(raised.value.__cause__)
 
 
 @pytest.mark.nightly

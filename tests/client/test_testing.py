@@ -336,7 +336,7 @@ def test_fixture_broker_with_invalid_arguments_explains_the_error_and_leaves_not
     with pytest.raises(BrokerFailed, match=r"broker\.num\.partitions"):
         Broker(settings={"num.partitions": "many"}).start()
     assert not list(tmp_path.iterdir())
-    with pytest.raises(ValueError, match="allow is about users"):
+    with pytest.raises(ValueError, match="`allow` needs `users`"):
         Broker(allow={"ann": {}})
     with Broker() as broker, pytest.raises(AssertionError, match="nothing was written to t"):
         broker.topics["t"] = 1

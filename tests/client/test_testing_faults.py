@@ -335,7 +335,7 @@ def test_unknown_fault_name_is_refused_with_the_closest_match(broker: Broker) ->
     for wrong, hint in (
         (
             lambda: broker.fails("Prodcue", "NOT_LEADER_OR_FOLLOWER"),
-            "no API 'Prodcue' here; the nearest is Produce",
+            "no Kafka API 'Prodcue'; the nearest is Produce",
         ),
         (lambda: broker.slow(1, "JOIN_GROUP"), "the nearest is JoinGroup"),
         (
@@ -343,8 +343,8 @@ def test_unknown_fault_name_is_refused_with_the_closest_match(broker: Broker) ->
             "no error 'NotLeader'; the nearest is NOT_LEADER_OR_FOLLOWER",
         ),
         (lambda: broker.fails("Produce", "NONE"), "no error 'NONE'"),
-        (lambda: broker.fails("Produce", "NOT_LEADER_OR_FOLLOWER", times=0), "from 1 on"),
-        (lambda: broker.slow(-1), "seconds above 0"),
+        (lambda: broker.fails("Produce", "NOT_LEADER_OR_FOLLOWER", times=0), "must be at least 1"),
+        (lambda: broker.slow(-1), "duration must be above 0"),
     ):
         with pytest.raises(ValueError, match=hint):
             wrong()

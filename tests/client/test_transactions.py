@@ -352,7 +352,7 @@ def test_fenced_sdk_producer_stays_fenced_after_its_certificate_file_changes(log
         for value in "cde":
             send(new, value)
             authority.write_text(authority.read_text() + "\n")
-            with pytest.raises(Refused, match="another one its transactional_id"):
+            with pytest.raises(Refused, match="another producer use its transactional_id"):
                 send(old, "!")
     assert output() == b"abcde"
 
@@ -377,7 +377,7 @@ def test_stalled_transactional_producer_does_not_fence_its_successor(
     monkeypatch.setattr(transactions, "wait", stand_still)
     next(consumer)
     with sync.Producer(transactional_id=name, **login) as new:
-        with pytest.raises(Refused, match="another one"), old.transaction() as transaction:
+        with pytest.raises(Refused, match="another producer"), old.transaction() as transaction:
             transaction.consumed(consumer)
             old.send(name, "!")
         send("b")

@@ -251,7 +251,7 @@ def test_audit_command_fetches_the_newest_events_from_a_running_broker(own_direc
         assert first == found
         assert [item["resource"] for item in then] == [f"topic:{name}" for name in made for _ in range(2)]
         for wrong, reason in (
-            ([*command, "search", "--remote", log_of(broker)], "FILES are read without it"),
+            ([*command, "search", "--remote", log_of(broker)], "--remote cannot be combined with FILES"),
             ([*command, "tail", own_directory / "nowhere"], "does not exist"),
         ):
             done = execute(wrong)

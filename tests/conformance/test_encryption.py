@@ -353,7 +353,7 @@ def test_wrong_keyring_is_refused_and_destroys_no_data(stopped: ShippedBroker, t
     shutil.copy(key_directory(other) / "keyring", keyring)
     line = refused(stopped)
     assert line.startswith(
-        f"exit code {KEYS_EXIT_CODE}: rivven: the key provider file: {keyring}: has no key k1"
+        f"exit code {KEYS_EXIT_CODE}: rivven: the key provider file: {keyring}: the keyring has no key k1"
     )
     keyring.write_bytes(ours)
     assert_whole(stopped)

@@ -83,7 +83,7 @@ def with_a_wrong_passphrase(broker: ShippedBroker, passphrase: Path, found: Gath
     passphrase.write_text(WRONG)
     with pytest.raises(BrokerDidNotStart) as caught:
         broker.start()
-    assert "keyring: the passphrase does not open it" in str(caught.value)
+    assert "keyring: the passphrase does not open the keyring" in str(caught.value)
     found.hear("refusal", str(caught.value))
     passphrase.write_text(PASSPHRASE)
     with broker:

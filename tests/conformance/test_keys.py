@@ -298,7 +298,7 @@ class TestSigningKeys:
             "verify-certificate", tmp_path / "c.json", "--public-key", tmp_path / "new.pem", code=16
         )
         assert old["key_id"] in refused
-        assert "there are" in keys("export-public-key", "--key-id", "0" * 16, code=13)
+        assert "the known keys are" in keys("export-public-key", "--key-id", "0" * 16, code=13)
 
     def test_audit_trail_verifies_across_a_signing_key_rotation(
         self, broker: ShippedBroker, keys: KeysCommand

@@ -38,7 +38,9 @@ def test_forward_clock_jump_triggers_no_retention_even_after_a_restart_until_an_
         broker.kill()
         broker.start()
         assert "node 1 holds back what its clock's leap would delete" in typed(broker, "cluster status")
-        assert "no clock agrees with this machine's" in typed(broker, "cluster trust-clock --yes", code=None)
+        assert "no node's clock agrees with this machine's" in typed(
+            broker, "cluster trust-clock --yes", code=None
+        )
         assert json.loads(typed(broker, "cluster trust-clock 1 --dry-run -o json"))["dry_run"]
         passes_twice(broker)
         assert first_offset(broker, topic) == 0

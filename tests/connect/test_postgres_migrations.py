@@ -459,7 +459,9 @@ def test_postgres_source_refuses_unlogged_partitions_and_inheriting_child_tables
 @pytest.mark.nightly
 def test_postgres_source_refuses_unsupported_ways_of_listing_partitions_and_gives_advice(shop):
     shop.sql(f"{EVENTS}; create publication p for table events with (publish_via_partition_root)")
-    assert "has public.late within public.events; follow that" in shop.refusal("late", publication="p")
+    assert "publishes public.late as part of public.events; list that" in shop.refusal(
+        "late", publication="p"
+    )
     shop.sql(
         """create foreign data wrapper nothing; create server far foreign data wrapper nothing;
         create table logs (id int) partition by list (id); create table near partition of logs default;

@@ -31,7 +31,7 @@ def test_postgres_table_pattern_matches_within_one_name_part():
 @pytest.mark.parametrize("name", ['a"b', "a.b.c", "a.", '""', "a\0", "a" * 64, ""])
 @pytest.mark.parametrize("key", ["tables", "exclude_tables"])
 def test_table_name_that_postgresql_cannot_have_is_refused(name, key):
-    with pytest.raises(ValueError, match=f"{key}: .* is no name of a table"):
+    with pytest.raises(ValueError, match=f"{key}: .* is not a valid name of a table"):
         PostgresSettings(**LEAST | {key: (name,)})
 
 

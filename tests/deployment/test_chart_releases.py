@@ -65,9 +65,9 @@ def test_helm_rollback_needs_a_running_cluster_only_to_remove_nodes(plane):
     assert "no node has a higher id than 3" in plane.logs["rivven-drain"]
 
     plane.helm("upgrade", "rivven", CHART, **FIVE)
-    with pytest.raises(HelmFailed, match="not done after"):
+    with pytest.raises(HelmFailed, match="not ready after"):
         plane.helm("upgrade", "rivven", CHART, **THREE)
-    with pytest.raises(HelmFailed, match="not done after"):
+    with pytest.raises(HelmFailed, match="not ready after"):
         plane.helm("rollback", "rivven", "1")
     assert stateful_set(plane)["replicas"] == 5
 
@@ -114,7 +114,7 @@ def test_helm_release_of_the_previous_chart_and_image_is_upgraded_and_rolled_bac
     plane.helm("rollback", "rivven", "1", "--no-hooks")
     assert state(plane) == first and selectors(plane) == selected
     plane.helm("upgrade", "rivven", CHART, **FIVE)
-    with pytest.raises(HelmFailed, match="not done after"):
+    with pytest.raises(HelmFailed, match="not ready after"):
         plane.helm("rollback", "rivven", "3")
 
 

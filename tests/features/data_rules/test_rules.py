@@ -114,7 +114,7 @@ def test_rules_commands_apply_list_and_roll_back_data_rules(broker, orders, tmp_
             "rules:\n- name: a\n  topics: [t]\n  type: MaskField\n  config:\n    feilds: [x]\n",
             "line 6: the rule 'a'",
         ),
-        ("rules: []\nroles: []\n", "line 2: there is no key roles"),
+        ("rules: []\nroles: []\n", "line 2: unknown key roles"),
         ("", "`rules: []` removes all"),
     ],
     ids=["in a rule", "at the top", "empty"],

@@ -349,9 +349,9 @@ def test_sdk_logs_in_to_the_registry_with_a_token_but_not_with_a_wrong_password(
 def test_sdk_format_errors_name_a_missing_admin_url_reference_or_extra(login, monkeypatch):
     with pytest.raises(Refused, match="admin_url"):
         Producer(values=Avro(ORDER), **login | {"admin_url": ""})
-    with pytest.raises(Refused, match="no Avro schema"):
+    with pytest.raises(Refused, match="not a valid Avro schema"):
         Avro(record("Parcel", {"name": "to", "type": "Address"}))
-    with pytest.raises(Refused, match="no JSON Schema"):
+    with pytest.raises(Refused, match="not a valid JSON Schema"):
         JsonSchema({"$ref": "other.json"})
     monkeypatch.setitem(sys.modules, "fastavro", None)
     with pytest.raises(Refused, match="extra `avro`"):

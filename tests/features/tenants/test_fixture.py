@@ -66,7 +66,7 @@ def test_fixture_broker_reset_removes_what_a_tenant_created(broker):
 def test_fixture_broker_refuses_unknown_users_and_invalid_tenant_definitions(broker):
     with pytest.raises(ValueError, match="without a user 'alice@acme/test'"):
         broker.settings_for("confluent", "alice@acme/test")
-    with pytest.raises(ValueError, match="'user' is none of"):
+    with pytest.raises(ValueError, match="'user' is not one of"):
         Broker(tenants={"acme": {"user": {}}})
     with pytest.raises(ValueError, match="lower-case letters"):
         Broker(tenants=["Acme"]).start()

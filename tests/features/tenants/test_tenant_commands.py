@@ -132,7 +132,7 @@ def test_client_library_can_act_in_another_namespace_of_its_tenant(acme):
     with BlockingAdmin(**login(acme, token=token)) as admin:
         assert admin.whoami()["namespace"] == "dev"
         assert "sketches" in [topic.name for topic in admin.topics()]
-    refused = pytest.raises(ProfileError, match="only a password or a JWT")
+    refused = pytest.raises(ProfileError, match="only a login by password or JWT")
     with refused, BlockingAdmin(**login(acme, token=token, namespace="acme/prod")) as admin:
         admin.delete_topic("sketches")
 

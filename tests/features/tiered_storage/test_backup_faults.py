@@ -198,7 +198,7 @@ def test_remote_verify_finds_damage_without_a_backup_too_and_deletes_nothing(sea
             seaweed.write(remote["prefix"] + key + "x" * key.endswith("/"), b"of somebody else")
         listed = set(seaweed.keys(remote["prefix"]))
         done = rivven_as(node, None, "remote", "verify", "-o", "json")
-        assert "2 objects are missing or altered" in refused(done, 7)
+        assert "2 objects in remote storage are missing or altered" in refused(done, 7)
         findings = {each["key"]: each["problem"] for each in json.loads(done.stdout)["findings"]}
         assert findings == {first: "altered", second: "missing"} | dict.fromkeys(strange, "unknown")
         assert first not in [each["key"] for each in admin.verify_remote("orders", quick=True)["findings"]]

@@ -206,7 +206,7 @@ REFUSALS = {
     "shared memory": (module(more="(memory 1 1 shared)"), "cannot be compiled"),
     "large table": (module(more="(table 200000 funcref)"), "4 tables of 100000"),
     "many tables": (module(more="(table 1 funcref)" * 5), "4 tables of 100000"),
-    "returns": (guests.never_asks(), "has returned, before it asked for records"),
+    "returns": (guests.never_asks(), "has returned from its main function, before it asked for records"),
     "eats": (module(first=guests.EAT), "memory budget"),
     "writes": (module(first="(call $copy)"), "before it asked"),
     "start section loops": (in_start_section(guests.LOOP), "ran out of fuel, before"),

@@ -166,7 +166,7 @@ def test_cdc_source_mask_reports_fields_that_match_no_column():
         ({"fields": ["a"], "mask_patterns": {"a": "{last5}"}}, "no placeholder"),
         ({"fields": ["a"], "mask_patterns": {"b": "*"}}, "b is not among the fields"),
         ({"fields": ["a"], "mask_patterns": {"a": "{token}"}}, "needs a token_key"),
-        ({"fields": ["a"], "token_key": CARD}, "token_key: must be a reference"),
+        ({"fields": ["a"], "token_key": CARD}, "token_key: the value must be a reference"),
         ({"fields": ["a"], "token_key": "env:SHORT"}, "at least 32"),
     ],
 )

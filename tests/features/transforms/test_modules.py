@@ -75,7 +75,7 @@ def test_wasm_module_is_signed_trusted_imported_and_revoked_on_the_command_line(
     assert (tmp_path / "vendor.key").stat().st_mode & 0o077 == 0
     run(broker, tmp_path, "wasm keygen vendor", code=14)
     run(broker, tmp_path, "wasm sign clean.wasm --key vendor.key --name clean --version 3")
-    assert "not one public" in run(broker, tmp_path, "wasm trust vendor.key", code=16)
+    assert "not hold exactly one public" in run(broker, tmp_path, "wasm trust vendor.key", code=16)
     assert "is not trusted" in run(broker, tmp_path, "wasm import clean.wasm", code=16)
     run(broker, tmp_path, "wasm trust vendor.pub")
     assert "imported clean/3" in run(broker, tmp_path, "wasm import clean.wasm")
@@ -125,7 +125,7 @@ def _of_another_cluster():
     ("make", "line"),
     [
         (code, "is not signed"),
-        (lambda: b"", "no WebAssembly module"),
+        (lambda: b"", "not a WebAssembly module"),
         (lambda: signed(code(), "bad").replace(b"filling", b"fillinG"), "was altered"),
         (lambda: signed(code(), "bad", vendor=os.urandom(32)), "which is not trusted"),
         (_of_another_cluster, "another cluster or tenant"),

@@ -68,7 +68,7 @@ def test_produce_command_refuses_a_truncated_character_and_an_endless_line(
     ("line", "reason"),
     [
         (b"{", "is not JSON"),
-        (b'"x"', "is no record"),
+        (b'"x"', "is not a record"),
         (b'{"payload": "x"}', "neither value nor value_base64"),
         (b'{"value": null, "headers": [{"name": "a", "value": 1}]}', "value must be a text"),
         (b'{"id": 1, "name": "tea", "value": "cheap"}', r"unknown fields \(id, name\): leave out --json"),

@@ -490,7 +490,7 @@ def test_audit_report_keeps_names_as_plain_text_in_every_output_format(capsys):
 
 
 def test_audit_file_without_a_readable_line_is_reported_as_broken_not_empty():
-    with pytest.raises(CommandFailed, match="the chain is broken"):
+    with pytest.raises(CommandFailed, match="the audit log's hash chain is broken"):
         report_of_files({"log": [b"[1, 2]"]}, {"log": {"findings": [], "key": "pem"}}, "", "")
 
 

@@ -60,7 +60,7 @@ def test_profile_written_as_java_properties_reads_back_the_same(tmp_path: Path) 
 
 
 def test_profile_translation_reports_settings_that_a_client_cannot_support() -> None:
-    with pytest.raises(ProfileError, match="no client 'sarama' is known; there are: "):
+    with pytest.raises(ProfileError, match="no client 'sarama' is known; the known clients are: "):
         settings_for("sarama", Profile("p", SCRAM))
     with pytest.raises(ProfileError, match="keystore"):
         settings_for("java", Profile("p", {"ssl.certificate.location": "a.crt"}))

@@ -40,7 +40,9 @@ def test_star_in_a_payload_field_path_selects_every_array_element() -> None:
 
 def test_missing_payload_field_is_refused_by_its_path_unless_it_is_optional() -> None:
     for text in ('{"a":{}}', '{"a":null}', "{}", "null"):
-        with pytest.raises(FieldsRefused, match=r"^has no field /a/b; if that may be, write /a/b\?$"):
+        with pytest.raises(
+            FieldsRefused, match=r"^a payload has no field /a/b; if that field is optional, write /a/b\?$"
+        ):
             marked(text, "/a/b", "/c?")
         assert marked(text, "/a/b?") == text
     assert marked('{"a":[]}', "/a/*/b") == '{"a":[]}', "nothing is missing in no elements"
@@ -52,7 +54,7 @@ def test_missing_payload_field_is_refused_by_its_path_unless_it_is_optional() ->
 def test_field_encryption_refuses_a_payload_of_unexpected_structure_even_for_optional_fields(
     text: str,
 ) -> None:
-    with pytest.raises(FieldsRefused, match="but something else") as caught:
+    with pytest.raises(FieldsRefused, match="but has something else") as caught:
         marked(text, "/card/number?")
     assert "4111" not in str(caught.value)
 
@@ -76,7 +78,7 @@ def test_field_encryption_refuses_a_payload_of_unexpected_structure_even_for_opt
     ids=lambda text: text[:12],
 )
 def test_non_json_payload_is_refused_without_quoting_its_content(text: str) -> None:
-    with pytest.raises(FieldsRefused, match=r"^is not JSON$") as caught:
+    with pytest.raises(FieldsRefused, match=r"^a payload is not JSON$") as caught:
         marked(text, "/a/*?" if "[1" in text else "/a")
     assert caught.value.__context__ is None, "the parser's error holds the text"
 
@@ -85,11 +87,11 @@ def test_non_json_payload_is_refused_without_quoting_its_content(text: str) -> N
     ("paths", "why"),
     [
         ([], "at least one field"),
-        (["name"], "'name' is no path"),
-        ([""], "'' is no path"),
-        (["/a~2"], "is no path"),
-        (["/a", "/a?"], "/a is, or lies in, a field that is chosen"),
-        (["/a/b", "/a"], "/a/b is, or lies in, a field that is chosen"),
+        (["name"], "'name' is not a valid path"),
+        ([""], "'' is not a valid path"),
+        (["/a~2"], "is not a valid path"),
+        (["/a", "/a?"], "/a is chosen already for encryption, or lies in a field that is"),
+        (["/a/b", "/a"], "/a/b is chosen already for encryption, or lies in a field that is"),
     ],
 )
 def test_invalid_payload_field_paths_are_refused(paths: list[str], why: str) -> None:

@@ -139,8 +139,10 @@ def test_client_refuses_a_payload_with_fewer_encrypted_fields_than_configured() 
     assert more is not None and more.needed == {"/name"}, "what may be missing for one side may be for both"
     in_plain = rules.accepted("old", ("/a",))
     assert in_plain is not None and not in_plain.needed
-    with pytest.raises(PayloadDamaged, match="'a' is no path"):
+    with pytest.raises(PayloadDamaged, match="'a' is not a valid path"):
         rules.accepted("old", ("a",))
-    with pytest.raises(PayloadRefused, match=r"^fields of t: 'name' is no path of a field: write /name"):
+    with pytest.raises(
+        PayloadRefused, match=r"^fields of t: 'name' is not a valid path of a field: write /name"
+    ):
         SealingRules({"t": ["name"]}, [])
     assert issubclass(PayloadRefused, PayloadError)

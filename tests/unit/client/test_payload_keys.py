@@ -172,7 +172,9 @@ def test_data_key_wrapped_by_an_untrusted_key_is_refused_without_unwrapping(worl
     world.provider.rotate("stranger")
     forged = world.process(kek="stranger").sealing("t", 1)
     world.provider.calls.clear()
-    with pytest.raises(PayloadDamaged, match=r"by stranger:k1-\w+, which is not ours; .*'stranger' in"):
+    with pytest.raises(
+        PayloadDamaged, match=r"by stranger:k1-\w+, which is not a trusted key; .*'stranger' in"
+    ):
         world.process().opening("t", forged.header)
     assert world.provider.calls["unwrap"] == 0
     assert world.process(trusted=["stranger"]).opening("t", forged.header)

@@ -110,7 +110,12 @@ def test_payload_that_cannot_be_encrypted_is_refused_without_quoting_it(payloads
         ),
         ("customers", f'{{"name": "{SECRET}"', None, "customers: a payload is not JSON"),
         ("customers", SECRET.encode() + b"\xff", None, "customers: a payload is not JSON"),
-        ("orders", SECRET, headers, "orders: leave out the header rivven-payload, which is another record's"),
+        (
+            "orders",
+            SECRET,
+            headers,
+            "orders: leave out the header rivven-payload, which belongs to another encrypted record",
+        ),
     ]
     for topic, value, given, reason in refusals:
         with pytest.raises(PayloadRefused) as caught:
@@ -121,7 +126,7 @@ def test_payload_that_cannot_be_encrypted_is_refused_without_quoting_it(payloads
 
 def test_payload_encryption_refuses_an_object_that_is_not_bytes_or_text(payloads: Payloads) -> None:
     for topic in ("orders", "customers"):
-        with pytest.raises(TypeError, match=f"^{topic}: a payload is bytes or text, not dict$"):
+        with pytest.raises(TypeError, match=f"^{topic}: a payload must be bytes or text, not dict$"):
             payloads.seal(topic, {"name": SECRET})  # type: ignore[arg-type]
 
 
@@ -139,7 +144,7 @@ def test_payload_encryption_accepts_a_single_field_path_instead_of_a_list(keyrin
 
 
 def test_payload_encryption_refuses_an_invalid_field_path_at_construction(keyring: Path) -> None:
-    with pytest.raises(PayloadRefused, match=r"^fields of t: 'name' is no path of a field"):
+    with pytest.raises(PayloadRefused, match=r"^fields of t: 'name' is not a valid path of a field"):
         Payloads(keyring_at(keyring), fields={"t": ["name"]})
 
 

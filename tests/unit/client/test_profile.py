@@ -121,7 +121,7 @@ profiles:
         ("profiles: {b: {}, c: {}}", "no profile 'a'; there are: b, c"),
         ("profile: {}", "unknown key 'profile'"),
         ("- 1", "must hold a mapping"),
-        ("a: [", "is not a YAML text at line 1"),
+        ("a: [", "is not valid YAML at line 1"),
         ("a:\n\tb: 1", "at line 2"),
         ("profiles: {a: {client.id: x}}", "bootstrap.servers is missing"),
     ],

@@ -105,7 +105,7 @@ def test_profile_secrets_go_to_private_files_and_never_into_profiles_yaml(path: 
 
 def test_broken_profiles_file_is_named_in_the_error_and_left_unchanged(path: Path) -> None:
     write(path, "profiles: [\n")
-    with pytest.raises(ProfileError, match="is not a YAML text"):
+    with pytest.raises(ProfileError, match="is not valid YAML"):
         store_profile(path, "new", SETTINGS)
     assert path.read_text() == "profiles: [\n"
     with pytest.raises(ProfileError, match="letters, digits"):

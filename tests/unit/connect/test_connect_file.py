@@ -57,7 +57,10 @@ def test_connect_file_paths_are_relative_to_the_file(load, tmp_path):
         (PINNED + "source: {}", "source: unknown key"),
         ("transforms: {cluster_id: abc}", "transforms.cluster_key: is required"),
         (PINNED.replace("}", ", allow_unsigned: true}"), "transforms.allow_unsigned: unknown key"),
-        (PAPER.replace("env:SHOP", "hunter2"), "sources.orders.config.password: must be a reference"),
+        (
+            PAPER.replace("env:SHOP", "hunter2"),
+            "sources.orders.config.password: the value must be a reference",
+        ),
         (PAPER.replace("env:SHOP", "env:UNSET_HERE"), "env:UNSET_HERE: the environment has no such variable"),
         (PAPER.replace("postgres-cdc", "mysql-cdc"), "sources.orders.connector: is not one of the choices"),
         (PAPER.replace("MaskField", "Mask"), "sources.orders: transforms.0"),

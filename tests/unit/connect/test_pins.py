@@ -52,7 +52,7 @@ def restarted(pins, directory):
         (statement(cluster_id="there"), "another cluster"),
         (statement(tenant=""), "another tenant"),
         (statement(name="other"), "another transform"),
-        (statement(serial=4), "an older one"),
+        (statement(serial=4), "is outdated"),
     ],
     ids=range(6),
 )

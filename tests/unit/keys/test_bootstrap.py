@@ -66,7 +66,7 @@ def test_key_provider_without_the_kek_neither_opens_nor_changes_the_master_key_f
     files = CrashFiles()
     loaded(files, ScriptedProvider())
     before = files.content(PATH)
-    with pytest.raises(KeyGone, match="/keyring: has no key k1-"):
+    with pytest.raises(KeyGone, match="/keyring: the keyring has no key k1-"):
         loaded(files, ScriptedProvider())
     assert files.content(PATH) == before
 

@@ -50,7 +50,7 @@ def test_keyring_file_cannot_be_changed_by_two_writers_at_once(path: str) -> Non
     keyring_at(path).create()
     lock = PrivateFiles().lock(f"{path}.lock")
     assert lock is not None
-    with pytest.raises(ProviderUnavailable, match="another process is changing it"):
+    with pytest.raises(ProviderUnavailable, match="another process is changing the keyring"):
         keyring_at(path).rotate("")
     lock.release()
     assert keyring_at(path).rotate("") == keyring_at(path).current_id("")

@@ -112,7 +112,7 @@ def test_gcp_kms_not_found_is_no_proof_of_destruction_right_after_start_or_from_
     with pytest.raises(KeyGone):
         provider.destroy(SECOND)
     kms.fault(SECOND, 404, b"<html>")
-    with pytest.raises(ProviderUnavailable, match="not as Cloud KMS does"):
+    with pytest.raises(ProviderUnavailable, match="not in the format of Cloud KMS"):
         provider.destroy(SECOND)
     kms.primary.clear(), kms.versions.clear()
     with pytest.raises(KeyRefused):

@@ -99,7 +99,7 @@ def test_a_keyring_that_others_can_read_is_refused_by_name(private_path: Path) -
     provider = open_keyring(EncryptionConfig(key_directory=private_path))
     provider.create()
     (private_path / "keyring").chmod(0o640)
-    with pytest.raises(KeyFileRefused, match=r"keyring: is open to other users: chmod 600"):
+    with pytest.raises(KeyFileRefused, match=r"keyring: the key file is open to other users: chmod 600"):
         provider.current_id("")
 
 
@@ -126,9 +126,9 @@ def test_missing_keyring_is_no_proof_that_a_key_was_destroyed() -> None:
 @pytest.mark.parametrize(
     ("content", "reason"),
     [
-        (b"", "/keyring: is empty"),
-        (b"k", "/keyring: is no keyring"),
-        (bytes(range(100, 132)), "/keyring: is no keyring, or of a format older"),
+        (b"", "/keyring: the file is empty"),
+        (b"k", "/keyring: the file is no keyring"),
+        (bytes(range(100, 132)), "/keyring: the file is no keyring, or has a format older"),
         (b"RVKR\x00\x00\x00\x00\x00\x00\x00\x00", "/keyring: keyring of format 0"),
         (b"RVKR\x00\x01\x00\x00\x00\x00\x00\x00", "/keyring"),
     ],
@@ -176,7 +176,7 @@ def test_keyring_of_another_cluster_unwraps_no_key() -> None:
     on_disk(ours).create()
     on_disk(theirs).create()
     wrapped = on_disk(ours).wrap("", PLAIN, CONTEXT)
-    with pytest.raises(KeyGone, match=r"/keyring: has no key k1-"):
+    with pytest.raises(KeyGone, match=r"/keyring: the keyring has no key k1-"):
         on_disk(theirs).unwrap(wrapped, CONTEXT)
 
 
@@ -188,7 +188,7 @@ def test_keyring_sees_changes_of_another_process_and_locks_it_out_while_changing
     assert ours.current_id("") == made
     lock = files.lock("/keyring.lock")
     assert lock is not None
-    with pytest.raises(ProviderUnavailable, match="another process is changing it"):
+    with pytest.raises(ProviderUnavailable, match="another process is changing the keyring"):
         ours.rotate("")
     lock.release()
     assert ours.rotate("") != made
@@ -243,7 +243,7 @@ def test_keyring_with_a_passphrase_opens_only_with_that_passphrase() -> None:
     files = CrashFiles()
     made = on_disk(files, lambda: PASSPHRASE).create()
     assert on_disk(files, lambda: PASSPHRASE).current_id("") == made
-    with pytest.raises(KeyMismatch, match=r"/keyring: the passphrase does not open it"):
+    with pytest.raises(KeyMismatch, match=r"/keyring: the passphrase does not open the keyring"):
         on_disk(files, lambda: "wrong").current_id("")
     with pytest.raises(KeyRefused, match=r"set file.passphrase"):
         on_disk(files).current_id("")
@@ -298,7 +298,7 @@ def test_keyring_with_absurd_passphrase_costs_is_refused() -> None:
 
     for costs in (PassphraseCosts(bytes(16), passes=0), PassphraseCosts(bytes(16), memory_kib=1 << 30)):
         files.put("/keyring", encode(b"RVKR", 1, costs.encode() + bytes(60), 1))
-        with pytest.raises(KeyFileRefused, match="more work"):
+        with pytest.raises(KeyFileRefused, match="outside the allowed range"):
             on_disk(files, lambda: PASSPHRASE).current_id("")
 
 
@@ -368,7 +368,10 @@ def test_keyring_directory_writable_by_others_is_refused_by_name(private_path: P
     made = provider.create()
     for mode in (0o770, 0o702):
         private_path.chmod(mode)
-        with pytest.raises(KeyFileRefused, match=f"^{private_path}: other users can change it: chmod 700"):
+        with pytest.raises(
+            KeyFileRefused,
+            match=f"^{private_path}: other users can change this directory of key files: chmod 700",
+        ):
             provider.rotate("")
     private_path.chmod(0o755)
     assert provider.current_id("") == made != provider.rotate("")

@@ -93,7 +93,7 @@ def test_missing_aws_credentials_count_as_an_outage_until_they_appear(
     provider = connect()
     with pytest.raises(ProviderUnavailable, match="no credentials were found"):
         provider.current_id("")
-    with pytest.raises(ProviderUnavailable, match="no credentials to assume the role with"):
+    with pytest.raises(ProviderUnavailable, match="no credentials with which to assume the role"):
         connect(role_arn=ROLE).current_id("")
     assert not aws.requests
     for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):

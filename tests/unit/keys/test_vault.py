@@ -97,7 +97,7 @@ def test_vault_errors_are_classified_without_repeating_the_servers_message(
 
 def test_sealed_vault_server_is_reported_as_sealed(server: TransitServer, provider: VaultProvider) -> None:
     server.fault("/transit/", 503, {"errors": ["Vault is sealed"]})
-    with pytest.raises(ProviderUnavailable, match="the server is sealed"):
+    with pytest.raises(ProviderUnavailable, match="the Vault server is sealed"):
         provider.current_id("")
 
 
@@ -190,12 +190,12 @@ def test_vault_provider_uses_a_topics_own_key_by_name(server: TransitServer, pro
 
 def test_vault_provider_uses_the_configured_mount_and_namespace(server: TransitServer) -> None:
     server.namespace = "team-a"
-    with pytest.raises(KeyRefused, match="nothing is mounted there"):
+    with pytest.raises(KeyRefused, match="nothing mounted at this path"):
         VaultProvider(config(server.url)).current_id("")
     made = VaultProvider(config(server.url, namespace="team-a", mount="/transit/"))
     assert made.current_id("") == "rivven:v1"
     made.close()
-    with pytest.raises(KeyRefused, match="nothing is mounted there"):
+    with pytest.raises(KeyRefused, match="nothing mounted at this path"):
         VaultProvider(config(server.url, namespace="team-a", mount="elsewhere")).current_id("")
 
 
