@@ -48,8 +48,10 @@ def types_for(action: str) -> list[str]:
 
 
 def parse_principal(text: str) -> str:
-    """``user:alice``, ``group:staff`` or ``role:producer`` as rules name it (``User:alice``); ``user:*`` is
-    everybody. Raises UsageError.
+    """Parses a principal such as ``user:alice``, ``group:staff`` or ``role:producer`` into the spelling of
+    ACLs (``User:alice``).
+
+    ``user:*`` means everybody. Raises UsageError.
     """
     word, colon, name = text.partition(":")
     kind = PRINCIPAL_TYPES.get(word.lower())
@@ -63,9 +65,10 @@ def parse_principal(text: str) -> str:
 
 
 def parse_resource(text: str, pattern: str | None = None) -> list[tuple[str, str, str]]:
-    """``topic:orders``, ``topic:orders-*`` (prefix), ``topic:*`` (all), ``cluster`` or ``*`` (everything)
-    as a list of (type, name, pattern). `pattern` literal takes a trailing * as part of the name. Raises
-    UsageError.
+    """Parses an ACL's resource into a list of (type, name, pattern).
+
+    The forms are ``topic:orders``, ``topic:orders-*`` (prefix), ``topic:*`` (all topics), ``cluster`` and
+    ``*`` (everything). If `pattern` is literal, a trailing * is part of the name. Raises UsageError.
     """
     try:
         found = [(TYPE_WORDS[kind], name, how.name.lower()) for kind, name, how in parse_words(text, pattern)]

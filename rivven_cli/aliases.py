@@ -51,7 +51,10 @@ ALIASES: dict[str, dict[str, str]] = {
     "wasm": {"remove": "delete"},
     "wasm sign": {"--to": "--out"},
 }
-"""For a command's path: each alias of a subcommand or option, and the name that it stands for."""
+"""The old spellings of subcommands and options.
+
+For each command's path, it maps an alias to the current name.
+"""
 
 
 class _AliasedOption(click.Option):

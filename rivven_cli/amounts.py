@@ -91,7 +91,7 @@ class AuditMoment(Instant):
 
 
 class Size(click.IntRange):
-    """A number of bytes."""
+    """A click type for a size such as `1GiB`, which the command receives in bytes."""
 
     name = "size"
 
@@ -129,7 +129,7 @@ def say_moment(option: str, moment_ms: int, *, future: str = "", past: str = "")
 
 
 def warn_of_empty_range(since: Any, until: Any) -> None:
-    """Warns if no moment lies between two bounds of one kind, of which either may be None."""
+    """Warns if a time range is empty, because its start is not before its end. Either bound may be None."""
     if since is not None and until is not None and since >= until:
         click.echo("rivven: the range is empty: --since is not before --until", err=True)
 

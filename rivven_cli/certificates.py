@@ -11,7 +11,10 @@ from rivven_cli.output import done
 
 
 def free_file(target: Path) -> Path:
-    """Returns `target`, or raises CommandFailed if it exists. Call this before erasing anything."""
+    """Returns the path `target` for an erasure certificate, or raises CommandFailed if that file exists.
+
+    Call this before erasing anything.
+    """
     if target.exists():
         raise CommandFailed(f"{target} exists already", "name another file with --certificate", Exit.EXISTS)
     return target

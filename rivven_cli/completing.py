@@ -55,7 +55,10 @@ def profiles(_ctx: click.Context, _parameter: click.Parameter, begun: str) -> li
 
 
 def _connection(ctx: click.Context) -> Connection:
-    """Connect with the options typed so far. No command has run yet that could have made a session."""
+    """Connects to the cluster for shell completion, with the options typed so far.
+
+    No command has run yet, so there is no session to reuse.
+    """
     session = session_of(ctx)
     session.timeout_s = ANSWER_S
     return session.connection

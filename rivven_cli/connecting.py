@@ -52,7 +52,10 @@ def connection_options(kind: type[click.Option] = click.Option) -> list[click.Pa
 
 
 def add_connection_options(command: click.Command) -> bool:
-    """Adds the options to each command that connects, and to its groups. Returns whether any connects."""
+    """Adds the connection options to each subcommand that connects to a broker, and to its parent groups.
+
+    Returns whether any subcommand connects.
+    """
     inner = command.commands.values() if isinstance(command, click.Group) else ()
     if not any([connects(command), *map(add_connection_options, inner)]):
         return False

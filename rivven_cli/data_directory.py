@@ -50,10 +50,11 @@ def load_with_data(
     dev_port: int | None = None,
     serves: bool = False,
 ) -> Config:
-    """The configuration, with the directory that has this node's data. `data_dir` is that of --data-dir.
+    """Loads the broker's configuration, and finds the directory that holds this node's data.
 
-    `serves` is for `rivven server`, whose own directory counts even if the unit has another.
-    What root then writes there, or into the key store, goes to their owner when the command ends.
+    `data_dir` is the value of --data-dir. `serves` is set for `rivven server`, whose configured directory
+    counts even if the systemd unit has another. Files that root then writes there, or into the key store, are
+    given to the directory's owner when the command ends.
     """
     config = _with_data(path, data_dir, dev, dev_port, serves)
     if not dev and os.geteuid() == 0:

@@ -31,7 +31,11 @@ class EveryNode:
 
     @cached_property
     def _urls(self) -> dict[str, str | None]:
-        """Admin API URLs by id prefix, which is "NODE/" in a cluster. None means the profile's own URL."""
+        """Each node's Admin API URL, by the prefix ("NODE/" in a cluster) that the node's ids get in the
+        output.
+
+        None means the profile's own URL.
+        """
         found = self._nodes()
         self._own_url = self._session.admin.url  # Pin the URL: the profile's client may fail over later.
         if not found.get("clustered"):
@@ -61,9 +65,9 @@ class EveryNode:
         return self._session.admin.at(url or self._own_url)
 
     def listings(self, call: rest.GetAll[()], **query: str) -> dict[str, list[dict[str, Any]]]:
-        """Returns each answering node's list, by its id prefix ("NODE/").
+        """Returns the list that each node answers with, by the node's id prefix ("NODE/").
 
-        `require_complete` reports the others.
+        Nodes that do not answer are left out, and `require_complete` reports them.
         """
         return self.answers(lambda admin: list(call(admin, query=query)))
 

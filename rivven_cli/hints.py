@@ -17,7 +17,7 @@ from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.profile import Profile
 
 _SHOWN = 8
-"""How many of a command's rights a hint asks about."""
+"""The most rights that are checked with the broker to build the hint for one denied command."""
 
 _ALTER_CLUSTER = (("ALTER", "cluster", ""),)
 NEEDS: Mapping[str, tuple[tuple[str, str, str], ...]] = {
@@ -41,7 +41,10 @@ NEEDS: Mapping[str, tuple[tuple[str, str, str], ...]] = {
     "user passwd": _ALTER_CLUSTER,
     "user delete": _ALTER_CLUSTER,
 }
-"""For commands that speak Kafka's protocol: action, resource type, and the parameter with the names."""
+"""The rights that each command over Kafka's protocol needs.
+
+Each is an action, a resource type, and the command's parameter that holds the resource names.
+"""
 
 Need = tuple[str, str]
 """A right that a command needs: an action, and the resource that it applies to."""
@@ -102,7 +105,7 @@ def _explain(profile: Profile, need: Need) -> str:
 
 
 def login_hint(profile: Profile) -> str:
-    """What to check after this profile's login was refused."""
+    """Returns a hint on what to check after the broker has refused this profile's login."""
     settings = profile.settings
     if profile.admin_token or settings.get("sasl.username") == "token":
         return "check that the API token is whole, and has neither ended nor been revoked"

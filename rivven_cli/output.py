@@ -70,7 +70,7 @@ def done(output: str, message: str | list[str], facts: Mapping[str, Any]) -> Non
 
 
 def would(output: str, change: str, facts: Mapping[str, Any]) -> None:
-    """Reports a dry run that found no obstacle."""
+    """Prints what a command would have done, after a dry run that found no obstacle."""
     done(output, f"would {change}", {**facts, "dry_run": True})
 
 
@@ -80,7 +80,10 @@ def warn(message: str) -> None:
 
 
 def confirm(question: str, yes: bool) -> None:
-    """Ask on a terminal; without one, --yes is required. Raises Abort or UsageError."""
+    """Asks the user on the terminal to confirm an action.
+
+    Without a terminal, --yes is required. Raises Abort or UsageError.
+    """
     if yes:
         return
     question = visible(question)
@@ -90,7 +93,10 @@ def confirm(question: str, yes: bool) -> None:
 
 
 def readable(name: str, value: Any, *, exact: bool = False) -> Any:
-    """The value of the field `name` for a table: sizes, principals and quotas as commands take them."""
+    """Formats the value of the field `name` for a table.
+
+    Sizes, principals and quotas are written as commands accept them.
+    """
     if name in ("quotas", "used") and isinstance(value, Mapping):
         return {quota_name(key): readable(key, inner, exact=name == "quotas") for key, inner in value.items()}
     if name in _PRINCIPALS and isinstance(value, str):
@@ -103,9 +109,8 @@ def readable(name: str, value: Any, *, exact: bool = False) -> Any:
 
 
 def quota_name(key: str) -> str:
-    """Returns the display name of a tenant's quota: `rules` is shown as `acls`, lest it be read as data
-    rules.
-    """
+    """Returns the display name of a tenant's quota: `rules` is shown as `acls`, so that it is not mistaken
+    for data rules."""
     return "acls" if key == "rules" else key
 
 
@@ -134,7 +139,10 @@ def _print_table(rows: list[list[str]], columns: Sequence[str]) -> None:
 
 
 def table_lines(rows: list[list[str]], widths: list[int]) -> Iterator[str]:
-    """The rows in aligned columns. `widths` grows to the widest cells, and can serve further rows."""
+    """Formats rows as lines with aligned columns.
+
+    The column widths in `widths` grow to the widest cells, and can be reused for further rows.
+    """
     for row in rows:
         widths[:] = map(max, widths, map(_cells, row))
     for row in rows:

@@ -1,4 +1,4 @@
-"""The certificate in a PEM file, for commands that name one."""
+"""Reads the certificate from a PEM file, for the commands that take one."""
 
 from __future__ import annotations
 

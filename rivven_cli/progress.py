@@ -10,7 +10,10 @@ EVERY_S = 0.2
 
 
 class Progress:
-    """A context manager; `update` may be called for every step, however small."""
+    """A context manager that shows a progress line on the terminal.
+
+    `update` is cheap enough to call for every step.
+    """
 
     def __init__(self, what: str, *, wanted: bool = True) -> None:
         self._what = what
@@ -26,7 +29,7 @@ class Progress:
             self._draw(now, f"{done:,}{of} {self._what}, {done / (now - self._began):,.0f} a second")
 
     def bar(self, step: str, done: int, total: int) -> None:
-        """As `update`, with a bar, for one of several steps. The line fits 80 columns."""
+        """Redraws the progress line with a bar, for one of several steps. The line fits 80 columns."""
         if self._wanted and (now := time.monotonic()) >= self._next:
             filled = "#" * (20 * done // total)
             self._draw(now, f"{step[-24:]} [{filled:<20}] {done / total:.0%} of {total:,} {self._what}")

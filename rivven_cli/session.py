@@ -112,7 +112,11 @@ class CliSession:
         return AdminApi(self._find_profile(), max(seconds, self.timeout_s))
 
     def with_unheard(self, output: str, facts: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Adds `unheard_nodes` to a revocation's JSON or YAML result. Tables use `warn_of_unheard`."""
+        """Adds to a command's JSON or YAML result the nodes that have not confirmed its revocation of access,
+        as `unheard_nodes`.
+
+        For table output, `warn_of_unheard` reports them.
+        """
         if output == "table" or not self.unheard:
             return facts
         return {**facts, "unheard_nodes": sorted(self.unheard)}
@@ -127,7 +131,8 @@ class CliSession:
             )
 
     def hint_for(self, failure: ClientFailed, ctx: click.Context) -> str:
-        """Returns a hint that fits what the command has tried, or "" if the failure's own must do."""
+        """Returns a hint for a failure that fits what the command has tried, or "" if the failure's
+        general hint is to be used."""
         if failure.kind is FailureKind.DENIED:
             from rivven_cli.hints import denial_hint, needs_of
 

@@ -31,7 +31,8 @@ class SocketLink:
         self.socket, self._client_id = connected, client_id
         self.sent_at = 0.0
         self.good: bytes | None = None
-        """The prefix of a successful response, after its size and correlation id."""
+        """The bytes with which a successful response on this connection begins, after its size and
+        correlation id."""
         self._received = b""
         self._number = 0
 

@@ -22,7 +22,10 @@ def time_text(ms: int) -> str:
 
 
 def kept_topics(session: CliSession, names: tuple[str, ...]) -> list[Row] | None:
-    """The deleted topics of these names, oldest first. None if the Admin API does not tell."""
+    """Returns the deleted topics of these names that can still be restored, oldest first.
+
+    None if the Admin API does not provide the list.
+    """
     try:
         return [row for row in deleted_topics(session.admin) if row["topic"] in names]
     except (ClientFailed, ProfileError):

@@ -20,12 +20,18 @@ if TYPE_CHECKING:
     from rivven_client.connection import Connection
 
 ALONE_SECONDS = 5.0
-"""The Admin API timeout for a node without live peers, which is most likely a single-node cluster."""
+"""The Admin API timeout when asking whether a revocation has reached all nodes, if only one node is live.
+
+Such a cluster most likely has a single node.
+"""
 
 
 @contextmanager
 def revoking(session: CliSession, user: str | None = None, password: str | None = None) -> Iterator[None]:
-    """Wraps a revocation, then finds the nodes that missed it. `password` is `user`'s new one, if any."""
+    """Wraps a command that revokes access, and afterwards finds the nodes that have not applied it yet.
+
+    If the command changes the password of `user`, `password` is the new one.
+    """
     from rivven_client.admin import AdminApi
     from rivven_client.quorum import current_admin, view_of
 

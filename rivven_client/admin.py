@@ -53,11 +53,15 @@ _KINDS = {
 
 
 _BUSY_ERROR = "CONCURRENT_TRANSACTIONS"
-"""The error name that marks a 409 as transient, until another operation ends. Lasting conflicts are 409 too.
+"""The error name that marks an HTTP 409 of the Admin API as transient: it lasts only until another operation
+ends.
+
+Permanent conflicts have the status 409 too.
 """
 
 _NO_VALUE = b'"error":"RESOURCE_NOT_FOUND"'
-"""Marks the 404 of a cache key without a value, as opposed to that of a missing cache."""
+"""The error name that marks the HTTP 404 for a cache key without a value, as opposed to the 404 for a
+missing cache."""
 
 
 class Unspent(Exception):
@@ -77,7 +81,10 @@ class AdminApi:
 
     def __init__(self, profile: Profile, timeout_s: float = 15.0) -> None:
         self._urls = [urlsplit(url.strip()) for url in profile.admin_url.split(",")]
-        """The first URL is in use. A URL that is unreachable or has no quorum moves to the end."""
+        """The Admin API's URLs, of which the first is in use.
+
+        A URL that is unreachable or has no quorum moves to the end.
+        """
         if any(url.scheme not in ("https", "http") or not url.hostname for url in self._urls):
             raise ClientFailed(
                 f"{profile.name}: admin.url is missing or not https://HOST:PORT", FailureKind.SETTINGS
@@ -95,7 +102,7 @@ class AdminApi:
 
     @property
     def realm(self) -> str:
-        """The tenant or namespace in which plain paths act, if another than the login's was chosen."""
+        """The tenant or namespace that requests act in, if it differs from the login's own."""
         return self._profile.realm
 
     @property
@@ -142,11 +149,11 @@ class AdminApi:
         return found
 
     def put_bytes(self, path: str, body: bytes, query: Query | None = None) -> None:
-        """Send bytes as they are. Raises ClientFailed."""
+        """PUTs raw bytes to the Admin API. Raises ClientFailed."""
         self._call("PUT", path, body, query)
 
     def listing(self, path: str, query: Mapping[str, str | int] | None = None) -> Iterator[Any]:
-        """Every item of a list, page by page. Raises ClientFailed."""
+        """Yields every item of a paginated Admin API list, fetching page after page. Raises ClientFailed."""
         after = ""
         for _ in range(PAGES_MAX):
             wanted = {**(query or {}), "limit": PAGE_LIMIT, **({"after": after} if after else {})}
@@ -165,7 +172,10 @@ class AdminApi:
         *,
         raw: bool = False,
     ) -> Any:
-        """Sends a request with failover. Nodes with a quorum go first: others may lack a new login."""
+        """Sends a request to the Admin API, and tries the next node if that is safe.
+
+        Nodes with a quorum go first, because the others may not know a new login yet.
+        """
         if self.realm and path.startswith("/v1/") and not path.startswith("/v1/tenants"):
             path = f"/v1/tenants/{self.realm.replace('/', '/namespaces/')}{path.removeprefix('/v1')}"
         if self._dry_run and method != "GET":
@@ -202,7 +212,10 @@ class AdminApi:
         *,
         quorum_required: bool,
     ) -> Any:
-        """Sends the request to the first URL. Raises Unspent or ClientFailed."""
+        """Sends a request to the node whose URL is in use.
+
+        Raises Unspent if it failed without any effect, and otherwise ClientFailed.
+        """
         headers = {"Accept": "application/json", "User-Agent": "rivven-cli"}
         if quorum_required:
             headers["Rivven-Quorum"] = "required"

@@ -1,4 +1,4 @@
-"""Administration with asyncio: the calls of `sync.Admin`, each to be awaited."""
+"""The asyncio `Admin`, which has the calls of the blocking `sync.Admin` as coroutines."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class Admin(
     AwaitedRemoteCalls,
     AwaitedWasmCalls,
 ):
-    """Administration of one cluster."""
+    """An asyncio client that administers one cluster: its topics, groups, users, ACLs and the rest."""
 
     def __init__(self, *, timeout_s: float = DEFAULT_TIMEOUT_S, **login: Unpack[Login]) -> None:
         self.blocking = Blocking(timeout_s=timeout_s, **login)

@@ -61,7 +61,10 @@ class Admin(
     DeletedTopicCalls,
     ErasureCalls,
 ):
-    """Administration of one cluster; threads may share it."""
+    """A blocking client that administers one cluster: its topics, groups, users, ACLs and the rest.
+
+    Threads may share it.
+    """
 
     def __init__(self, *, timeout_s: float = DEFAULT_TIMEOUT_S, **login: Unpack[Login]) -> None:
         check_options(login, Login)
@@ -122,7 +125,7 @@ class Admin(
     def alter_topic(
         self, name: str, settings: Mapping[str, str] | None = None, *, removed: Sequence[str] = ()
     ) -> None:
-        """Set and remove settings of a topic; what is not named stays."""
+        """Sets and removes settings of a topic. Settings that are not named stay unchanged."""
         _topics.alter_topic(self.connection, name, settings or {}, removed)
 
     @changes
@@ -162,7 +165,10 @@ class Admin(
     def alter_group(
         self, name: str, settings: Mapping[str, str] | None = None, *, removed: Sequence[str] = ()
     ) -> None:
-        """Set and remove settings of a group, which need not exist yet; what is not named stays."""
+        """Sets and removes settings of a group, which need not exist yet.
+
+        Settings that are not named stay unchanged.
+        """
         _groups.alter_group(self.connection, name, settings or {}, removed)
 
     @changes
@@ -242,7 +248,7 @@ class Admin(
 
     @changes
     def rotate_token(self, id_: str, *, overlap: timedelta = timedelta()) -> Item:
-        """Give a token a new secret; the old one works on for `overlap`."""
+        """Gives an API token a new secret. The old secret stays valid for the time `overlap`."""
         return _item(rest.rotate_token(self.api, id_, body={"overlap_ms": _ms(overlap)}))
 
     @changes
@@ -261,7 +267,8 @@ class Admin(
 
     @changes
     def create_role(self, name: str, permissions: Mapping[str, Sequence[str]], description: str = "") -> None:
-        """Make a role: `{"topic:orders-*": ["produce", "describe"]}`."""
+        """Creates a role with permissions by resource, such as `{"topic:orders-*": ["produce",
+        "describe"]}`."""
         listed = [
             {"resource": resource, "actions": list(actions)} for resource, actions in permissions.items()
         ]
@@ -302,12 +309,12 @@ class Admin(
 
     @reads
     def quotas(self) -> list[Item]:
-        """Every quota."""
+        """Returns all client quotas of the cluster."""
         return list(rest.list_quotas(self.api))
 
     @changes
     def set_quota(self, entity: Mapping[str, str | None], /, **values: float | None) -> None:
-        """Set quotas of `{"user": "ann"}`, for example, and remove those that are None."""
+        """Sets the quotas of an entity such as `{"user": "ann"}`. A quota whose value is None is removed."""
         rest.change_quota(self.api, dict(entity), values)
 
     @reads

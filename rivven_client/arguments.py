@@ -55,7 +55,10 @@ class _Sealing:
 
 
 def check_options(options: Mapping[str, object], known: type) -> None:
-    """Raise WrongArgument for what does not fit the TypedDict. Python does not check `**options` itself."""
+    """Raises WrongArgument for a keyword option that does not fit the given TypedDict.
+
+    Python does not check `**options` itself.
+    """
     hints = _hints(known)
     for name, value in options.items():
         if name not in hints:

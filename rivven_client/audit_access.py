@@ -23,7 +23,10 @@ USED, UNUSED, CANNOT_TELL = "used", "unused", "cannot tell"
 _ONLY_CONNECTED = "it had an open session, whose listings are not recorded"
 _MAYBE_CONNECTED = "it may have had an open session: some sessions were counted without their names"
 _UNRECORDED = ("describe", "rbac-")
-"""The beginnings of the actions that also filter listings. Filtering leaves no audit line."""
+"""The name prefixes of the actions that also decide what a listing shows.
+
+Such a use of a right leaves no audit event.
+"""
 
 
 class AccessJudge:
@@ -139,7 +142,10 @@ class AccessJudge:
         return self._state(last, doubt, made, [REQUESTS], dated=grant["source"] == "metadata")
 
     def _membership(self, grant: Item, parts: Iterable[Item]) -> Item:
-        """Judges a membership in a role. `parts` are the grants that the role holds."""
+        """Judges for the access report whether a role membership was used.
+
+        `parts` are the grants that the role holds.
+        """
         namespace, member, role = grant["namespace"], grant["holder"], grant["name"]
         parts = [each for each in parts if _overlap(grant, each)]
         found = [self._matches(namespace or each["namespace"], [member], each["allows"]) for each in parts]

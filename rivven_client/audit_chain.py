@@ -24,17 +24,19 @@ from rivven_client.calls import Item
 
 REQUESTS, LOGINS, UNMASKING, CHANGES, DETAILS = "requests", "logins", "unmasked reads", "changes", "details"
 EVERYTHING = REQUESTS, LOGINS, UNMASKING, CHANGES
-"""All kinds of events that a gap can hide from the judgement of rights.
+"""All kinds of audit events that a gap in the log can hide, as far as they show the use of rights.
 
-A gap that hides only `DETAILS` does not keep a right from being called unused.
+A right can still be called unused if a gap hides only `DETAILS`.
 """
 
 END = "9999"
 """A time after all others, for a period or gap without an end."""
 COUNT_SECONDS = 65
-"""Repeated decisions are recorded as a count, up to a minute later.
+"""The longest delay with which the broker writes repeated authorization decisions to the audit log, as one
+count.
 
-Steady use and floods are counted until the hour ends. Such a line has `counted_since` and `counted_until`.
+Steady use and floods are instead counted until the hour ends, in a line that has `counted_since` and
+`counted_until`.
 """
 
 HIDDEN_WITHOUT = {
@@ -46,10 +48,14 @@ HIDDEN_WITHOUT = {
     "role_change": (CHANGES,),
     "user_change": (CHANGES,),
 }
-"""For each type of event, what a gap hides if events of that type are missing."""
+"""For each type of audit event, the kinds of evidence that the access report lacks if that type was not
+recorded."""
 _WRONG_CLOCK = "the lines go back in time, so the clock was wrong"
 _LOST_LINES = "the node found its audit file cut or changed"
-"""The reason of a gap. The verifier's finding about the same line begins with these words."""
+"""The reason that the access report gives for a gap where audit lines were lost.
+
+The verifier's finding about the same line begins with these words.
+"""
 _SPANS_KEPT = 100
 _FINDINGS_KEPT = 20
 _REPEATS_KEPT = 1_000
@@ -141,13 +147,19 @@ class ChainReading:
         self.first = self.last = self.stopped_at = ""
         self.hides_tenants = self.in_cluster = False
         self.dates_changes = True
-        """False if it is unknown for some time whether changes were recorded."""
+        """Whether this audit log is known to record all changes to rights and users.
+
+        False if that is unknown for some period.
+        """
         self._gaps, self._take = gaps, take
         self._lines, self._next, self._head = 0, -1, ""
         self._findings: list[str] = []
         self._recent: dict[str, None] = {}
         self._busy = ""
-        """The time of the last line other than a checkpoint. Checkpoints go on while events are dropped."""
+        """The time of the last audit line that was not a signed checkpoint.
+
+        Checkpoints do not count, because they are written even while events are dropped.
+        """
         self._behind = ""
         """The latest timestamp before the node's clock was set back, or "" once the lines have passed it
         again.
@@ -164,7 +176,7 @@ class ChainReading:
         """False if the present run is known to be of a version that counts only by the minute."""
         self._first_sequence = 0
         self.removed_by = ""
-        """The rule that has removed the lines before the first, if a line states it."""
+        """The retention rule that removed the oldest lines of this audit log, if the log states it."""
 
     def feed(self, line: bytes) -> None:
         digest = hashlib.sha256(line).hexdigest()
@@ -187,7 +199,10 @@ class ChainReading:
             self._find(f"what follows line {self._next - 1} is no audit line")
 
     def _is_repeat(self, digest: str) -> bool:
-        """Whether this line was just read. A node sends a tenant's lines again if it got no answer."""
+        """Whether this audit line repeats the one that was just read.
+
+        A node sends a tenant's audit lines again if it got no answer.
+        """
         known = digest in self._recent
         self._recent[digest] = None
         if len(self._recent) > _REPEATS_KEPT:
@@ -311,11 +326,11 @@ class ChainReading:
         self._end_run(self.last)
 
     def verdict(self, checked: Iterable[Item], unchecked: str = "", note: str = "") -> Item:
-        """Returns the chain's row of the report.
+        """Returns this audit log's row of the access report, which says whether its hash chain is intact.
 
-        `checked` has the findings of the check of signatures, and `unchecked` says why there was no check. A
-        finding or a missing check makes the whole chain a gap. A loss that the trail states has its own gap,
-        and is only noted.
+        `checked` has the findings of the signature check, and `unchecked` says why there was no check. With a
+        finding or without a check, the whole log counts as a gap. A loss that the log itself states has its
+        own gap, and is only noted.
         """
         findings, losses = list[str](), list[str]()
         for each in checked:

@@ -40,7 +40,10 @@ NOTES = (
 
 
 def month_period(month: str, now: datetime) -> tuple[str, str]:
-    """The beginning and the end of `2026-01`, `last` or `this`, in UTC. Raises WrongArgument."""
+    """Returns the start and the end, in UTC, of a month given as `2026-01`, `last` or `this`.
+
+    Raises WrongArgument.
+    """
     first = now.astimezone(UTC).replace(day=1, hour=0, minute=0, second=0, microsecond=0)
     word = month.strip().lower().removesuffix(" month")
     if word == "last":
@@ -55,7 +58,10 @@ def month_period(month: str, now: datetime) -> tuple[str, str]:
 
 
 def period_of(since: str, until: str, month: str) -> tuple[str, str]:
-    """The bounds of a report, of which either may be empty. Raises WrongArgument."""
+    """Returns the start and the end of an access report's period, of which either may be empty.
+
+    Raises WrongArgument.
+    """
     if month and (since or until):
         raise WrongArgument("give a month, or since and until, but not both")
     if since and until and since >= until:
@@ -139,7 +145,11 @@ def _ordered(rows: Iterable[Item]) -> list[Item]:
 
 
 def report_of(api: AdminApi, since: str, until: str) -> Item:
-    """Fetches the trails and makes the report, up to where all trails are complete. Raises ClientFailed."""
+    """Fetches the nodes' audit logs and builds the access report, up to the time to which all logs are
+    complete.
+
+    Raises ClientFailed.
+    """
     tenant = rest.whoami(api).get("tenant", "")
     held, left_out = {}, {}
     for name, listing in zip(SECTIONS, (rest.audit_grants, rest.list_tokens, rest.list_users), strict=True):
@@ -166,9 +176,9 @@ def _coverage(api: AdminApi) -> Item:
 
 
 def _verdicts(api: AdminApi, chains: Iterable[ChainReading]) -> list[Item]:
-    """Has the node check its signatures, and returns the verdict of each chain.
+    """Has a node verify the signatures in its audit logs, and returns the result for each log.
 
-    The client has followed every hash, so the newest signatures cover the older lines too.
+    The client has checked every hash, so the newest signatures cover the older lines too.
     """
     try:
         checked = rest.verify_audit(api)

@@ -20,12 +20,13 @@ _OLD_REACH = "the newest 4 MiB of its current audit file, or the newest 20,000 l
 
 
 class AuditSearch(NamedTuple):
-    """The result of a search. At most one of `unsearched` and `more` is set."""
+    """The result of a search in an audit log. At most one of `unsearched` and `more` is set."""
 
     events: list[Item]
     """The audit events that match, oldest first."""
     unsearched: str = ""
-    """Says how far the search has looked, if it gave up before it had enough events or had seen all."""
+    """A message that says how far back the audit log was searched, if the search gave up before it had
+    enough events or had seen all."""
     more: bool = False
     """Whether older events may match too, but were beyond the wanted number."""
     newest: int = -1
@@ -35,9 +36,10 @@ class AuditSearch(NamedTuple):
 
 
 def search_trail(api: AdminApi, query: Mapping[str, str | int], count: float, seconds: float) -> AuditSearch:
-    """The newest `count` events that match. Raises ClientFailed.
+    """Searches an audit log, and returns the newest `count` events that match.
 
-    A search with `since` or `after` goes back to there. One without either gives up after about `seconds`.
+    With `since` or `after`, the search goes back to that point. Without either, it gives up after about
+    `seconds`. Raises ClientFailed.
     """
     has_end = bool(query.get("since")) or int(query.get("after", -1)) >= 0
     deadline = math.inf if has_end else time.monotonic() + seconds

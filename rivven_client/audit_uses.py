@@ -73,7 +73,8 @@ _ESTIMATED = "the numbers are estimates, because the period's edge cuts a count 
 
 
 class _AllowedRequest(NamedTuple):
-    """What was allowed to whom, and by which rule."""
+    """Identifies an allowed request in the audit log: who was allowed which action on which resource, and
+    by which access rule."""
 
     namespace: str
     principal: str
@@ -85,7 +86,7 @@ class _AllowedRequest(NamedTuple):
 
 
 class _Lift(NamedTuple):
-    """A principal's reads without the mask of one data rule."""
+    """Identifies a principal's reads of unmasked data, for which the mask of one data rule was lifted."""
 
     place: str
     principal: str
@@ -105,7 +106,11 @@ class _CountPart(NamedTuple):
 
 
 class _TopicUse(msgspec.Struct, gc=False):
-    """One principal's use of one topic. `note` is emptied once a use surely lies in the period."""
+    """One principal's use of one topic, as a row of the access report.
+
+    Its `note` warns that the use may lie outside the report's period, and is emptied once a use surely lies
+    inside.
+    """
 
     since: str
     until: str
@@ -126,9 +131,11 @@ def _seconds_between(first: str, last: str) -> float:
 
 
 def _part_in_period(details: Item, since: str, until: str) -> _CountPart | None:
-    """Cuts an hourly count down to the period, or returns None if the two do not overlap.
+    """Cuts an hourly count of audit events down to the report's period, or returns None if the two do not
+    overlap.
 
-    The count's first event was within a minute of `counted_since`, and its last of `counted_until`.
+    The first counted event was within a minute of `counted_since`, and the last within a minute of
+    `counted_until`.
     """
     first, last = str(details["counted_since"]), str(details["counted_until"])
     if last < since or first >= until:
@@ -174,46 +181,55 @@ class TrailUses:
         self.tokens: dict[str, str] = {}
         """When each token was last used, by its id."""
         self.unnamed_tokens: dict[str, str] = {}
-        """When a principal last acted in a line that does not say with which token."""
+        """When each principal last appeared in an audit event that does not name the token that it used."""
         self.connected: set[str] = set()
-        """The principals and tokens that had an open session, and so may have listed names unrecorded."""
+        """The principals and tokens that had an open session.
+
+        They may have listed topics or groups, which leaves no audit event.
+        """
         self.connected_unnamed: set[str] = set()
-        """The principals, or `ANYBODY`, that had a session which was counted without its token."""
+        """The principals, or `ANYBODY`, whose login appears only in a count of audit events that does not
+        name the token."""
         self.lacks_groups = False
-        """Whether some decision was recorded without all groups of its user."""
+        """Whether the audit log recorded some authorization decision without the full list of its user's
+        groups."""
         self.by_policy: set[str] = set()
-        """The principals and groups that a policy has allowed something, perhaps for a role of theirs."""
+        """The principals and groups whose request a Cedar policy has allowed, perhaps because of one of
+        their roles."""
         self.changed: dict[str, str] = {}
         """When a grant or user was last set, during the period or later."""
         self.nodes_changed: dict[str, str] = {}
         """When each node was last the subject of a change to the cluster."""
         self._decided: dict[_AllowedRequest, str] = {}
-        """When each decision was last made."""
+        """When each distinct authorization decision was last recorded in the audit log."""
         self._topics: dict[tuple[str, str, str], _TopicUse] = {}
-        """The use of topics by place, topic and principal."""
+        """The summed use of topics, by tenant or namespace, topic and principal."""
         self._topic_notes: dict[tuple[str, str], str] = {}
         self._lifts: dict[_Lift, list[str]] = {}
-        """The first and the last time at which each mask was lifted."""
+        """The first and the last time at which each principal read data without each mask."""
         self._intended: dict[tuple[str | None, str], list[str]] = {}
-        """The ACLs whose creation was announced and has no result yet, by request id and resource."""
+        """The ACLs for which the audit log has the intent to create them, but no result yet, by request id
+        and resource."""
         self._names = Counter[tuple[str, ...]]()
-        """How many names `_has_room` was asked to admit, for each owner."""
+        """How many resource names were seen for each principal and action, or in a principal's refusals."""
         self._begun_later: set[str] = set()
-        """The kinds of decisions whose first use is recorded after the period."""
+        """The kinds of authorization decisions that the audit log first records after the report's period."""
         self._part: _CountPart | None = None
-        """Set while the event that is being taken is a count by the hour."""
+        """While an hourly count of audit events is being added, the part of it that lies in the report's
+        period."""
         self._estimated: set[tuple[str, str, str]] = set()
-        """The keys of `_topics` whose numbers are estimates."""
+        """The uses of topics (keys of `_topics`) whose request counts are only estimates."""
 
     def had_sessions(self, sessions: Iterable[tuple[str, int]]) -> None:
-        """Notes the principals and tokens whose session began before the period's end."""
+        """Notes the principals and tokens that had a session which began before the end of the report's
+        period."""
         self.connected.update(name for name, since_ms in sessions if time_of(since_ms) < self.until)
 
     def may_have_connected(self, principal: str) -> bool:
         return principal in self.connected or ANYBODY in self.connected_unnamed
 
     def take(self, trail: str, event: TrailEvent) -> None:
-        """Adds one event of the node `trail` to the sums, as far as it concerns the period."""
+        """Adds one audit event of the node `trail` to the sums, as far as it concerns the report's period."""
         at, kind, details = event.timestamp, event.event_type, event.details
         if at < self.since:
             return
@@ -246,7 +262,10 @@ class TrailUses:
         self._add_use(event, ours=ours, together=together)
 
     def _add_use(self, event: TrailEvent, *, ours: bool, together: bool) -> None:
-        """Sums up an event that may lie in the period. `ours` is whether it is of the report's tenant."""
+        """Adds an audit event that may lie in the report's period to the sums.
+
+        `ours` is whether the event belongs to the report's tenant.
+        """
         kind, details = event.event_type, event.details
         if kind == "authorization":
             self._decision(event, ours)
@@ -272,9 +291,10 @@ class TrailUses:
         return self._part.since if self._part else shifted(event.timestamp, -COUNT_SECONDS)
 
     def _flooded(self, event: TrailEvent) -> None:
-        """Notes a gap for events that were counted together, without their names.
+        """Notes a gap in the access report for audit events that the broker only counted during a flood,
+        without their names.
 
-        If the line has no principal either, anybody's use may be hidden in it.
+        If the count has no principal either, anybody's use may be hidden in it.
         """
         kind, who = event.event_type, event.principal
         hides: tuple[str, ...] = (DETAILS,)
@@ -284,7 +304,8 @@ class TrailUses:
         self._gaps.add(_place(event), self._since(event), shifted(event.timestamp, 0.001), hides, reason)
 
     def _counts_back(self, trail: str, event: TrailEvent) -> bool:
-        """Whether a line just after the period may stand for uses in the period's last minute."""
+        """Whether an audit line just after the report's period may count repeated events from the period's
+        last minute."""
         if event.event_type != "authorization":
             return event.action == "bridge-copy"
         details = event.details | {"count": 0, "first_use": None}
@@ -298,7 +319,8 @@ class TrailUses:
         return not event.request_id and kind not in self._begun_later
 
     def _has_room(self, *whose: str) -> bool:
-        """Counts one more resource name for `whose`, and returns whether that stays within `_NAMES_KEPT`."""
+        """Counts one more resource name for the principal and action `whose`, and returns whether that
+        stays within the limit `_NAMES_KEPT`."""
         self._names[whose] += 1
         return self._names[whose] <= _NAMES_KEPT
 
@@ -312,7 +334,10 @@ class TrailUses:
             )
 
     def _acted(self, event: TrailEvent, token: object, *, named: bool) -> None:
-        """Notes a use of the event's principal and token. `named` is False if the token is not known."""
+        """Notes that an audit event's principal and token were used.
+
+        `named` is False if the event does not say which token it was.
+        """
         _keep_latest(self.users, event.principal or "", event.timestamp)
         if token:
             _keep_latest(self.tokens, str(token), event.timestamp)
@@ -320,7 +345,10 @@ class TrailUses:
             _keep_latest(self.unnamed_tokens, event.principal or "", event.timestamp)
 
     def _decision(self, event: TrailEvent, ours: bool) -> None:
-        """Adds a decision to the use of its topic and, if it is `ours`, to the use of rights."""
+        """Adds an audited authorization decision to the use of its topic.
+
+        If it belongs to the report's tenant (`ours`), it also counts as a use of rights.
+        """
         at, details, allowed = event.timestamp, event.details, event.result == "allowed"
         who, action, resource = event.principal or "", event.action or "", event.resource or ""
         together = is_counted_together(event.reason, event.details)
@@ -364,7 +392,8 @@ class TrailUses:
             self._decided[decision] = at
 
     def _topic(self, event: TrailEvent, topic: str, who: str) -> _TopicUse:
-        """Returns the row of this topic and principal, with its times widened to include the event."""
+        """Returns the access report's row for this topic and principal, with its first and last time
+        extended to include the audit event."""
         key, at = (_place(event), topic, who), event.timestamp
         use = self._topics.get(key)
         if use is None:
@@ -390,7 +419,8 @@ class TrailUses:
         span[:] = min(self._part.since if self._part else at, span[0]), max(at, span[1])
 
     def _note_topic(self, event: TrailEvent) -> None:
-        """Notes a deletion or a restore, after which one name stands for two different topics."""
+        """Notes that a topic was deleted or restored, after which its name stands for two different topics
+        in the access report."""
         topic, at = (event.resource or "").removeprefix("topic:"), event.timestamp
         if event.details.get("operation") == "restore":
             name = str(event.details.get("name"))
@@ -460,7 +490,7 @@ class TrailUses:
         return index
 
     def topics(self) -> Iterator[Item]:
-        """Yields the report's rows about topics, one for each place, topic and principal."""
+        """Yields the report's rows about topics, one for each tenant or namespace, topic and principal."""
         # A lift without a topic is explained if the same reader's lifts with a topic span its time. Otherwise
         # it may concern any topic that this reader has read.
         unnamed: dict[tuple[str, str], list[str]] = {}

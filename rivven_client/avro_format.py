@@ -19,11 +19,16 @@ from rivven_client.schema_formats import (
 
 _NAMED = ("record", "error", "enum", "fixed")
 _BYTES = ("bytes", {"type": "bytes"})
-"""Confluent's serializers write a value of this schema as it is, without its length."""
+"""The Avro schema `bytes`.
+
+Confluent's serializers write a value of this schema as it is, without its length.
+"""
 
 
 class Avro(RegistryFormat[Any]):
-    """Records are dictionaries. A consumer with a schema gets older and newer records as if they had been
+    """The value format for Avro, with its schema in the schema registry.
+
+    Records are dictionaries. A consumer with a schema gets older and newer records as if they had been
     written with it; without one it gets each as it was written.
 
     `references` are further schemas by their full names. Each is registered under its name, unless
@@ -93,7 +98,10 @@ class Avro(RegistryFormat[Any]):
 
 
 def whole_schema(root: Any, others: Iterable[Any]) -> Any:
-    """One schema in which each named type is defined where it is first used, as fastavro needs it."""
+    """Combines an Avro schema and its references into one schema, as fastavro needs it.
+
+    Each named type is defined where it is first used.
+    """
     known: dict[str, Any] = {}
     defined: set[str] = set()
 

@@ -1,4 +1,5 @@
-"""The JWT of a profile for the Admin API: from a file, the program's own source, or a provider."""
+"""Gets the JWT with which a client profile logs in to the Admin API: from a file, the application's
+callback, or an identity provider."""
 
 from __future__ import annotations
 

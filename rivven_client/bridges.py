@@ -1,4 +1,4 @@
-"""The calls of `Admin` about bridges into the cluster."""
+"""The `Admin` calls for bridges, which mirror topics from another cluster into this one."""
 
 from __future__ import annotations
 
@@ -44,7 +44,11 @@ def source_access(api: AdminApi, source: str | Path | Mapping[str, str]) -> Item
 def promote(
     api: AdminApi, name: str, force: bool, seconds: float, tell: Callable[[str], None] = lambda _text: None
 ) -> Item:
-    """Begin a promotion and wait for its end, also while nodes fail. Raises ClientFailed."""
+    """Promotes a bridge, which makes its mirror topics writable, and waits for that to finish, even while
+    nodes fail.
+
+    Raises ClientFailed.
+    """
     found, deadline = rest.promote_bridge(api, name, force), time.monotonic() + seconds
     begun = found["since_ms"]
     while found["state"] in ("promoting", "closing") or found["since_ms"] < begun:  # an outdated node
@@ -90,7 +94,10 @@ class BridgeCalls(Calls):
         into: str = "",
         source_region: str = "",
     ) -> Item:
-        """Copy topics and group offsets from the cluster that a properties file, or its settings, name."""
+        """Creates a bridge, which mirrors topics and group offsets from another cluster.
+
+        The source cluster is given as a properties file or as its settings.
+        """
         body = {"name": name, "properties": source_properties(source), "topics": [*topics], "into": into}
         return dict(
             rest.create_bridge(self.api, body={**body, "groups": [*groups], "source_region": source_region})
@@ -122,7 +129,7 @@ class BridgeCalls(Calls):
 
     @changes
     def pause_bridge(self, name: str) -> Item:
-        """Copy nothing until the bridge is resumed."""
+        """Pauses a bridge, so that it mirrors nothing until it is resumed."""
         return dict(rest.pause_bridge(self.api, name))
 
     @changes
@@ -132,12 +139,16 @@ class BridgeCalls(Calls):
 
     @reads
     def export_bridge_source(self, source: str | Path | Mapping[str, str]) -> Item:
-        """The `acls` and `quotas` of a source as `rivven apply` takes them, and `warnings` about the rest."""
+        """Returns the `acls` and `quotas` of a bridge's source cluster as `rivven apply` takes them, with
+        `warnings` about what cannot be exported."""
         return source_access(self.api, source)
 
     @changes
     def promote_bridge(self, name: str, *, force: bool = False, timeout: float = PROMOTION_SECONDS) -> Item:
-        """Makes the mirrors writable once caught up. Raises Refused while the source is written to."""
+        """Promotes a bridge: makes its mirror topics writable once they have caught up.
+
+        Raises Refused while clients still write to the source cluster.
+        """
         return promote(self.api, name, force, timeout)
 
     @changes

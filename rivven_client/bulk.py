@@ -1,4 +1,5 @@
-"""Writing many records with little work for each: no Python of ours runs for one that is acknowledged.
+"""Produces many records with little work for each: none of our Python code runs when a record is
+acknowledged.
 
 Every record is acknowledged by every replica, or the failure is raised.
 """
@@ -20,7 +21,10 @@ if TYPE_CHECKING:
     from confluent_kafka import KafkaError, Message, Producer
 
 Record = bytes | tuple[Any, ...]
-"""A bare value, which is fastest, or a tuple from `record`. One writer must not mix the two forms."""
+"""A record for `BulkWriter`: a bare value, which is fastest, or a tuple from `record`.
+
+One writer must not mix the two forms.
+"""
 
 ANY_PARTITION = -1
 MANY = 10_000

@@ -59,7 +59,7 @@ class Cache(Calls, Generic[Sendable]):
         self.connection.close()
 
     def get(self, key: str) -> Sendable | None:
-        """The value, or None if the key has none or it has expired."""
+        """Returns the cached value of a key, or None if the key has none or it has expired."""
         content = self._get(key)
         return None if content is None else self._values.load(content)
 

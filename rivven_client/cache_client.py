@@ -25,7 +25,7 @@ class Cache(Generic[Sendable]):
         **login: Unpack[Login],
     ) -> None:
         self.blocking = Blocking(name, values=values, timeout_s=timeout_s, **login)
-        """The same calls without `await`."""
+        """The underlying blocking cache client, which has the same calls without `await`."""
 
     async def __aenter__(self) -> Self:
         return self
@@ -40,7 +40,7 @@ class Cache(Generic[Sendable]):
         await asyncio.to_thread(self.blocking.close)
 
     async def get(self, key: str) -> Sendable | None:
-        """The value, or None if the key has none or it has expired."""
+        """Returns the cached value of a key, or None if the key has none or it has expired."""
         return await asyncio.to_thread(self.blocking.get, key)
 
     async def put(self, key: str, value: Sendable, *, ttl: timedelta | None = None) -> None:

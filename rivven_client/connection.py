@@ -33,8 +33,11 @@ DEFAULT_TIMEOUT_S = 15.0
 UNREACHABLE_AFTER_S = 4.0  # Fail after all brokers are down this long. A restart takes less.
 POLL_S = 0.1
 FIRST_SLICE_S, SLICE_S_MAX = 0.2, 1.0
-"""The first and the largest timeout slice of a blocking call, which cannot itself see a refused login. Most
-refusals come at once, so slices start short. They exceed the maximum only while a broker is connected."""
+"""The first and the largest timeout of the short waits into which a blocking librdkafka call is split.
+
+The call itself cannot see a refused login, so that is checked between the waits. Most refusals come at once,
+so the waits start short. They exceed the maximum only while a broker is connected.
+"""
 
 _FILES = ("ssl.ca.location", "ssl.certificate.location", "ssl.key.location")
 _NAMED_BROKER = re.compile(r"(?:\w+://)?(\S+:\d+)/\d+: ")
@@ -80,7 +83,7 @@ class Connection:
         """The advertised broker addresses to which a connection has failed."""
         self._admin: AdminClient | None = None
         self.compared = False
-        """Whether `quorum.current_admin` has confirmed the controller with a second node."""
+        """Whether a second node has confirmed which node is the controller (see `quorum.current_admin`)."""
         self._stuck = False
         """Whether to replace the admin client: after an outage it can hang on a dropped coordinator."""
         self.outage = Outage()
@@ -118,7 +121,8 @@ class Connection:
         self.connected()
 
     def refresh(self) -> None:
-        """Before a call of a long-lived program: forget past outages, and take up changed certificates."""
+        """Prepares a long-lived connection for a new call: forgets past outages, and reloads changed
+        certificates."""
         if (admin := self._admin) is not None:
             admin.poll(0)
         if self._watched.changed() or self._fatal is not None or self._stuck:
@@ -131,19 +135,19 @@ class Connection:
         self._admin, self._stuck, self.compared = None, False, False
 
     def producer(self, settings: Mapping[str, Any] | None = None) -> Producer:
-        """A producer: idempotent, waits for every replica."""
+        """Creates a librdkafka producer that is idempotent and waits for all in-sync replicas."""
         from confluent_kafka import Producer
 
         return _made(Producer, {**self._configuration(), "enable.idempotence": True, **(settings or {})})
 
     def consumer(self, settings: Mapping[str, Any]) -> Consumer:
-        """A consumer with these settings over the profile's."""
+        """Creates a librdkafka consumer. These settings override those of the client profile."""
         from confluent_kafka import Consumer
 
         return _made(Consumer, {**self._configuration(), **settings})
 
     def share_consumer(self, settings: Mapping[str, Any]) -> ShareConsumer:
-        """A member of a share group, with these settings over the profile's."""
+        """Creates a librdkafka share consumer. These settings override those of the client profile."""
         from confluent_kafka import ShareConsumer
 
         return _made(ShareConsumer, {**self._configuration(), **settings})
@@ -164,16 +168,16 @@ class Connection:
         return result
 
     def read(self, ask: Callable[[AdminClient], Future[Result]], about: str = "") -> Result:
-        """The result of a request that changes nothing."""
+        """Sends a read-only admin request, and returns its result."""
         return self.result(self.read_each(lambda admin: {about: ask(admin)})[about], about)
 
     def read_each(
         self, ask: Callable[[AdminClient], Mapping[Key, Future[Result]]]
     ) -> Mapping[Key, Future[Result]]:
-        """The finished futures of a request that changes nothing, for `result`.
+        """Sends a read-only admin request, and returns its finished futures, to be passed to `result`.
 
-        librdkafka gives a node up, with the requests that wait for it, as soon as another node does not list
-        it. Then the request is made again.
+        The request is repeated if librdkafka drops it, which it does as soon as another node no longer lists
+        the node that was asked.
         """
         from confluent_kafka import KafkaError, KafkaException
 
@@ -199,7 +203,11 @@ class Connection:
                     raise self._timed_out() from None
 
     def call(self, function: Callable[..., Result], *arguments: Any, **options: Any) -> Result:
-        """Calls a blocking client function, which must take `timeout`, in slices. Raises ClientFailed."""
+        """Calls a blocking librdkafka function repeatedly with a short `timeout`, and checks for connection
+        errors in between.
+
+        Raises ClientFailed.
+        """
         from confluent_kafka import KafkaError, KafkaException
 
         deadline, slice_s = time.monotonic() + self.timeout_s, FIRST_SLICE_S
@@ -229,7 +237,7 @@ class Connection:
             raise self.unreachable()
 
     def connected(self) -> None:
-        """Forget that brokers were down: something was received."""
+        """Clears the collected "broker down" errors, because something was received from a broker."""
         self._down_since = None
 
     def refusal(self) -> ClientFailed | None:
@@ -242,7 +250,7 @@ class Connection:
         self.connected()
 
     def throttled(self, event: Any) -> None:
-        """A `throttle_cb` for librdkafka."""
+        """Notes that a broker throttles this client for a quota. It is librdkafka's `throttle_cb`."""
         self.throttled_until = max(self.throttled_until, time.monotonic() + event.throttle_time)
 
     def files(self) -> list[str]:

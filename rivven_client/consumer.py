@@ -33,7 +33,10 @@ Result = TypeVar("Result")
 AsyncHook = Callable[[list[Place]], object]
 
 WAIT_S = 0.25
-"""How long the thread waits for records at a time; a consumer that is closed waits for it."""
+"""How long the consumer's worker thread waits for records at a time.
+
+Closing the consumer may take this long.
+"""
 
 
 class Consumer(Generic[Value]):
@@ -83,7 +86,10 @@ class Consumer(Generic[Value]):
         self._worker: ClientWorker | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._fetching: asyncio.Future[None] | None = None
-        """The fetch that the thread works on. It outlives a cancelled wait, and owns the batch until done."""
+        """The fetch that the consumer's worker thread is running.
+
+        It goes on if the caller is cancelled, and owns the batch of records until it is done.
+        """
         self._closed = False
         self.input = self._reading.input
         """The uncommitted records and offsets, which transactions track."""
@@ -132,7 +138,7 @@ class Consumer(Generic[Value]):
             yield self._reading.batch(first, max_records, self._load)
 
     async def commit(self) -> None:
-        """Commit everything that was handed out, the newest record included."""
+        """Commits the offsets of all records that the application has received, including the newest."""
         await self._run(self._reading.commit)
 
     async def seek(self, topic: str, partition: int, offset: int) -> None:
@@ -144,7 +150,7 @@ class Consumer(Generic[Value]):
         await self._run(partial(self._reading.seek_time, when))
 
     async def pause(self, places: Iterable[Place] | None = None) -> None:
-        """Read nothing of these partitions, or of all that there are now, until `resume`."""
+        """Pauses these partitions, by default all that are assigned now, until `resume`."""
         await self._run(partial(self._reading.pause, places))
 
     async def resume(self, places: Iterable[Place] | None = None) -> None:
@@ -156,7 +162,7 @@ class Consumer(Generic[Value]):
         return await self._run(self._reading.assignment)
 
     async def lag(self) -> dict[Place, int]:
-        """How many records of each partition have not been handed out."""
+        """Returns for each partition how many records the application has not received yet."""
         return await self._run(self._reading.lag)
 
     async def close(self) -> None:
@@ -208,7 +214,10 @@ class Consumer(Generic[Value]):
         return self._worker.run(function)
 
     def _hook(self, hook: AsyncHook | None) -> Hook | None:
-        """Wraps a hook for the worker thread, which waits while the event loop runs the hook."""
+        """Wraps a rebalance callback so that the worker thread can call it.
+
+        The thread waits while the event loop runs the callback.
+        """
         if hook is None:
             return None
 

@@ -18,8 +18,11 @@ if TYPE_CHECKING:
     from confluent_kafka import KafkaError
 
 NO_GROUP = "rivven-cli-no-group"
-"""librdkafka demands a group, and looks up its coordinator, even where it neither joins nor commits. The
-broker answers the lookup of this name for every user, so that no denial is audited."""
+"""The placeholder `group.id` of a consumer that reads without a group.
+
+librdkafka demands a group, and looks up its coordinator, even where it neither joins nor commits. The broker
+answers the lookup of this name for every user, so that no denial is audited.
+"""
 
 QUIET_POLL_S = 0.2
 END_TIMEOUT_S = 30.0  # without a record for this long, reading to the end is given up
@@ -184,7 +187,8 @@ class RecordReader:
         return {(part.topic, part.partition): part.offset for part in parts}
 
     def _readable_ends(self) -> dict[tuple[str, int], int]:
-        """The last stable offsets, unless the profile asks for uncommitted records."""
+        """Returns the offsets up to which the partitions can be read: the last stable offsets, or the high
+        watermarks if the profile reads uncommitted records."""
         level = self._connection.profile.settings.get("isolation.level", "").lower()
         return readable_ends(self._connection, self._topics, uncommitted=level == "read_uncommitted")
 

@@ -15,8 +15,10 @@ from typing import TypedDict
 from rivven_client.profile import Profile, ProfileError, find_profile, stored_profile
 
 JwtSource = Callable[[], tuple[str, float]]
-"""Returns a JWT and its expiry in seconds since 1970. It is called again before the expiry, on any thread
-that runs the client."""
+"""An application's callback that returns a JWT and its expiry in seconds since 1970.
+
+It is called again before the expiry, on any thread that runs the client.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,7 +34,8 @@ class TLS:
 
 @dataclass(frozen=True, slots=True)
 class OIDC:
-    """A client of an identity provider, which gets itself tokens (the grant "client credentials")."""
+    """The settings for logging in with tokens from an OIDC identity provider, by the client credentials
+    grant."""
 
     token_url: str
     client_id: str
@@ -61,7 +64,10 @@ class Login(TypedDict, total=False):
     given: Profile
     """A profile that the program has found already, for example with `find_profile`."""
     admin_url: str
-    """https://HOST:PORT of the Admin API, for what Kafka's protocol does not have."""
+    """The URL of the Admin API, as https://HOST:PORT.
+
+    It is needed for the calls that Kafka's protocol does not have.
+    """
     admin_ca: str | Path
     """The CA of the Admin API's certificate, if it differs from the CA in `tls`."""
     tenant: str
@@ -74,7 +80,10 @@ _WAYS = ("auth", "token", "token_file", "oidc")
 
 
 def profile_for(login: Login, env: Mapping[str, str] | None = None) -> Profile:
-    """The settings to connect with. Raises ProfileError."""
+    """Returns the client profile, with all connection settings, for a client's login arguments.
+
+    Raises ProfileError.
+    """
     env = os.environ if env is None else env
     if "given" in login:
         if others := sorted({*_WAYS, "tls", "profile", "servers"} & login.keys()):
@@ -100,8 +109,11 @@ def _stored(login: Login, env: Mapping[str, str]) -> Profile:
 
 
 def _of_environment(env: Mapping[str, str]) -> Login:
-    """RIVVEN_SERVERS; RIVVEN_USER and RIVVEN_PASSWORD, RIVVEN_TOKEN or RIVVEN_TOKEN_FILE; RIVVEN_CA,
-    RIVVEN_CERT and RIVVEN_KEY, or RIVVEN_TLS=off for unencrypted connections; RIVVEN_ADMIN_URL."""
+    """Reads a client's login arguments from these environment variables:
+
+    RIVVEN_SERVERS; RIVVEN_USER and RIVVEN_PASSWORD, RIVVEN_TOKEN or RIVVEN_TOKEN_FILE; RIVVEN_CA, RIVVEN_CERT
+    and RIVVEN_KEY, or RIVVEN_TLS=off for unencrypted connections; RIVVEN_ADMIN_URL.
+    """
     ca, cert, key = (env.get(f"RIVVEN_{name}") for name in ("CA", "CERT", "KEY"))
     encrypted = env.get("RIVVEN_TLS", "on").lower() not in ("off", "no", "false", "0")
     if (ca or cert or key) and not encrypted:

@@ -17,7 +17,7 @@ from rivven_client.failures import ClientFailed
 _log = logging.getLogger(__name__)
 
 Documents = Sequence[Mapping[str, Any]]
-"""Rules as in the YAML file: each has `name`, `topics`, `type` and `config`."""
+"""Data rules in the form of the YAML file: each has `name`, `topics`, `type` and `config`."""
 
 
 def trial_body(
@@ -27,7 +27,7 @@ def trial_body(
     values: Sequence[bytes | str] | None,
     limit: int,
 ) -> Item:
-    """The body of `POST /v1/rules/test`."""
+    """Builds the request body for `POST /v1/rules/test`, which tries data rules on sample records."""
     body: Item = {"topic": topic, "as": as_, "limit": limit, "rules": None if rules is None else list(rules)}
     if values is not None:
         body["records"] = [
@@ -97,7 +97,7 @@ def _changed(api: AdminApi, answer: Item) -> Item:
 class DataRuleCalls(Calls):
     @reads
     def data_rules(self, revision: int | None = None) -> Item:
-        """The `rules` in force and their `revision`, or those of an earlier revision."""
+        """Returns the current data `rules` and their `revision`, or those of an earlier revision."""
         return dict(rest.get_rules(self.api, query=None if revision is None else {"revision": revision}))
 
     @changes
@@ -109,7 +109,7 @@ class DataRuleCalls(Calls):
         lift: Sequence[str] = (),
         dry_run: bool = False,
     ) -> Item:
-        """Replace all rules. With `revision`, only if that one is still in force.
+        """Replaces all data rules. With `revision`, it does so only if that is still the current revision.
 
         The answer has the new `revision`, what was `added`, `changed` and `removed`, the masks that were
         `lifted`, `warnings`, and the `unheard_nodes`. A broker that protects masks refuses to lift one that
@@ -120,24 +120,28 @@ class DataRuleCalls(Calls):
 
     @changes
     def add_data_rules(self, rules: Documents, *, lift: Sequence[str] = (), dry_run: bool = False) -> Item:
-        """Add rules, or replace those of the same names. The others stay."""
+        """Adds data rules, or replaces those of the same names. The other data rules stay."""
         api = self.api
         return _changed(api, patch_rules(api, rules, (), None, lift, dry_run))
 
     @changes
     def remove_data_rules(self, names: Sequence[str], *, dry_run: bool = False) -> Item:
-        """Remove the rules of these names, which lifts their masks. The others stay."""
+        """Removes the data rules of these names, so that their masks no longer apply.
+
+        The other data rules stay.
+        """
         api = self.api
         return _changed(api, patch_rules(api, (), names, dry_run=dry_run))
 
     @reads
     def data_rule_history(self) -> list[Item]:
-        """The revisions that are kept, the oldest first, each with who made it and when."""
+        """Returns the stored revisions of the data rules, the oldest first, each with who made it and
+        when."""
         return list(rest.list_rule_revisions(self.api))
 
     @changes
     def roll_back_data_rules(self, revision: int, *, lift: Sequence[str] = (), dry_run: bool = False) -> Item:
-        """Put the rules of an earlier revision in force, as a new revision."""
+        """Restores the data rules of an earlier revision, as a new revision."""
         api = self.api
         return _changed(api, roll_back(api, revision, None, lift, dry_run))
 
@@ -151,7 +155,8 @@ class DataRuleCalls(Calls):
         values: Sequence[bytes | str] | None = None,
         limit: int = 10,
     ) -> Item:
-        """What `as_="user:analyst"` would see of a topic's newest records, or of `values`, under `rules`."""
+        """Previews data `rules`: returns what a principal, as in `as_="user:analyst"`, would see of a
+        topic's newest records or of `values`."""
         return dict(rest.try_rules(self.api, body=trial_body(topic, rules, as_, values, limit)))
 
 

@@ -1,4 +1,5 @@
-"""Queues jobs for later, with the header that a group of jobs obeys."""
+"""Delays jobs in a work queue, by adding a record header that tells the share group when to deliver the
+job."""
 
 from __future__ import annotations
 
@@ -26,7 +27,7 @@ TOPICS_MAX = 1_000
 
 
 class Delayed(dict[str, Any]):
-    """The options of a record with a delay."""
+    """The produce options of a record that is a delayed job, including the header with its due time."""
 
     age_ms: float
     """How old the record is when its job is due."""
@@ -53,7 +54,10 @@ def delayed(options: dict[str, Any], delay: float | timedelta) -> dict[str, Any]
 
 
 def retention_ms(connection: Connection, topic: str) -> float:
-    """The age at which a topic deletes records. It is infinite if the caller cannot find that out."""
+    """Returns the age at which a topic deletes records (`retention.ms`).
+
+    It is infinite if the caller cannot read that setting.
+    """
     from rivven_client.own_rights import visible_settings
 
     try:
@@ -70,7 +74,10 @@ class _Retention(NamedTuple):
 
 
 class Retentions:
-    """The retention of the topics to which a producer sends delayed jobs. A thread asks for each."""
+    """A producer's cache of the retention times of the topics to which it sends delayed jobs.
+
+    Each is looked up on a background thread.
+    """
 
     def __init__(self, profile: Profile) -> None:
         self._profile = profile

@@ -50,7 +50,8 @@ _LOGIN_INTERRUPTED = ("Local: Broker transport failure", "Local: Timed out")
 
 
 def code_of_older_problem(status: int, problem: Mapping[str, Any]) -> Recognised:
-    """The code that today's nodes send for a problem, given an older node's document of it."""
+    """Derives the error code for an Admin API error of an older node, which sends no code, from its
+    problem document."""
     if found := _recognise(str(problem.get("detail", "")), _DETAILS_OF_OLDER_NODES):
         return found
     if problem.get("fields"):
@@ -61,7 +62,8 @@ def code_of_older_problem(status: int, problem: Mapping[str, Any]) -> Recognised
 
 
 def code_of_older_field(reason: str) -> str:
-    """The code that today's nodes send for a wrong field, given an older node's reason for it."""
+    """Derives the error code for an invalid request field from the reason that an older node gives, which
+    sends no code."""
     if reason.startswith(_UNKNOWN_FIELD_OF_OLDER_NODES):
         return FieldCode.UNKNOWN_FIELD.value
     return FieldCode.INVALID_VALUE.value
@@ -73,12 +75,18 @@ def is_unknown_registry_route(problem: Mapping[str, Any]) -> bool:
 
 
 def code_of_registry_error(error_code: str, message: str) -> Recognised:
-    """The registry's own code, unless the message names the right that the caller lacks."""
+    """Returns the error code for a failure of the schema registry.
+
+    It is the registry's own code, unless the message names a right that the caller lacks.
+    """
     return _recognise(message, {FailureCode.RIGHT_MISSING: _RIGHT_MISSING}) or Recognised(error_code, {})
 
 
 def code_of_kafka_message(message: str) -> Recognised | None:
-    """Rivven's code for a broker's message in Kafka's protocol, or None if Kafka's code has to do."""
+    """Derives Rivven's error code from a broker's error message in Kafka's protocol.
+
+    Returns None if there is none more specific than Kafka's code.
+    """
     return _recognise(message, _MESSAGES_IN_KAFKAS_PROTOCOL)
 
 

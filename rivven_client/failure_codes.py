@@ -9,7 +9,10 @@ from enum import StrEnum
 
 
 class FailureCode(StrEnum):
-    """`ClientFailed.code` is a plain string, because it may also be Kafka's name or a newer node's code."""
+    """Rivven's own error codes, by which programs tell client failures apart.
+
+    `ClientFailed.code` is a plain string, because it may also be Kafka's name or a newer node's code.
+    """
 
     # The Admin API sends these.
     NO_SUCH_ROUTE = "NO_SUCH_ROUTE"

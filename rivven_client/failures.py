@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class FailureKind(Enum):
-    """Kinds of failure; the value is the hint that helps."""
+    """The kinds of client failures. The value of each is the hint that is shown to the user."""
 
     UNREACHABLE = "is the server running, and is the address right?"
     AUTHENTICATION = "check user name and password, and that the user exists"
@@ -78,7 +78,10 @@ class ClientFailed(Exception):
 
 
 class Unavailable(ClientFailed):
-    """Nothing was done. The same call may be made again, later."""
+    """The call failed without any effect, because the cluster is unavailable for now.
+
+    It may be repeated later.
+    """
 
 
 class NoQuorum(Unavailable):
@@ -167,7 +170,8 @@ def from_kafka_error(error: KafkaError, about: str = "") -> ClientFailed:
 
 
 def _classified(error: KafkaError, about: str) -> ClientFailed:
-    """Words the error's reason, and chooses its class and its kind."""
+    """Converts a librdkafka error to a client failure: rewords its reason, and chooses its exception class
+    and its kind."""
     from confluent_kafka import KafkaError
 
     code = error.code()

@@ -66,7 +66,7 @@ Model_ = TypeVar("Model_", bound="BaseModel")
 
 
 class Model(Generic[Model_]):
-    """JSON of one class of pydantic's models."""
+    """A value format that reads and writes JSON as instances of one pydantic model class."""
 
     def __init__(self, kind: type[Model_]) -> None:
         if not isinstance(kind, type) or not hasattr(kind, "model_validate_json"):

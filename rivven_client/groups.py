@@ -1,7 +1,5 @@
-"""Groups through the administration API: plain values in and out.
-
-librdkafka knows neither share groups nor streams groups, so those take the Admin API.
-"""
+"""Lists, describes and changes groups through Kafka's admin API, with plain values as arguments and
+results. librdkafka knows neither share groups nor streams groups, so those go through Rivven's Admin API."""
 
 from __future__ import annotations
 
@@ -74,7 +72,10 @@ class CountedOffsetInfo(OffsetInfo):
 
 @dataclass(frozen=True, slots=True)
 class JobsInfo:
-    """A share group's jobs by state, in the topics that the user may describe. None is unknown."""
+    """The number of a share group's jobs in each state, in the topics that the user may describe.
+
+    None means that a number is unknown.
+    """
 
     waiting: int | None
     delayed: int
@@ -230,7 +231,8 @@ def commit_offsets(connection: Connection, group: str, offsets: Mapping[TopicPar
 
 
 def positions(connection: Connection, group: str) -> tuple[dict[TopicPartitionKey, int], bool]:
-    """A group's committed offsets or start offsets, and whether it is known to be a share group."""
+    """Returns a consumer group's committed offsets or a share group's start offsets, and whether the group
+    is known to be a share group."""
     committed = {(part.topic, part.partition): part.offset for part in committed_offsets(connection, group)}
     # Consumer groups need no Admin API. If a share group is missed, the broker refuses a commit for it.
     with suppress(ClientFailed):
@@ -292,8 +294,11 @@ def delete_group(connection: Connection, group: str) -> None:
 def target_offsets(
     connection: Connection, topics: Sequence[str], *, to: str, value: int | None = None
 ) -> dict[TopicPartitionKey, int]:
-    """Offsets to reset topics to: `to` is earliest, latest, offset or time (`value`: offset, or ms since
-    1970)."""
+    """Returns the offsets to which a group is to be reset in these topics.
+
+    `to` is earliest, latest, offset or time, and `value` is that offset, or that time in milliseconds since
+    1970.
+    """
     from confluent_kafka.admin import OffsetSpec
 
     if to not in ("earliest", "latest", "offset", "time"):

@@ -18,8 +18,8 @@ from typing import Any
 
 @dataclass(frozen=True, slots=True)
 class Shown:
-    """What a server showed: the TLS version, and the dates between which its certificate and the authority
-    that signed it are both valid."""
+    """The result of a TLS handshake with a server: the TLS version, and the dates between which both its
+    certificate and the signing authority's are valid."""
 
     version: str
     begins: datetime

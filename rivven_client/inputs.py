@@ -25,11 +25,13 @@ class BlockOutcome(Enum):
     UNKNOWN = auto()
     """The commit got no response. The group's committed offsets will show the outcome."""
     INTERRUPTED = auto()
-    """A transaction aborted before `consumed()`, probably while processing this consumer's record."""
+    """The transaction was aborted before `consumed()` added this consumer to it, probably while one of the
+    consumer's records was being processed."""
 
 
 class ConsumerInput:
-    """The records of one consumer that are handed out and not committed."""
+    """Tracks the records that one consumer has delivered to the application but not yet committed, for
+    transactions."""
 
     def __init__(self) -> None:
         self.begins: dict[Place, int] = {}
@@ -37,22 +39,25 @@ class ConsumerInput:
         self.outcomes: deque[BlockOutcome] = deque()
         """The transaction outcomes that the consumer has not applied yet."""
         self.doubtful: dict[Place, int] = {}
-        """Offsets that a commit without an answer may have committed."""
+        """The offsets of a transaction whose commit got no answer, so that they may or may not be
+        committed."""
         self.offered: dict[Place, int] = {}
         """The offsets that were last given to a transaction."""
         self.offered_count = 0
         self.committed_count = 0
-        """How many records had been delivered at the last offer, and at the last commit or rewind."""
+        """The consumer's count of delivered records at two moments: when its offsets were last given to a
+        transaction, and at the last commit or rewind."""
         self.transactional = self.closed = False
         self.in_block = False
         self.used = False
-        """Whether the block that is about to commit has sent records."""
+        """Whether the transaction that is about to commit has sent any records."""
         self.since = 0.0
         """A lower bound on the time at which the uncommitted records were delivered."""
         self._lost_at = 0.0
         self._spoiled = False
         self._undone: BlockOutcome | None = None
-        """The outcome that last rewound the consumer while the application held records."""
+        """The transaction outcome that last rewound the consumer while the application still held
+        delivered records."""
 
     def join(self) -> None:
         """Notes that a transaction added this consumer. Automatic commits stop from now on."""
@@ -64,9 +69,11 @@ class ConsumerInput:
         self.outcomes.append(outcome)
 
     def check(self, began: float, failed_alone: float) -> None:
-        """Raises Unavailable if the transaction that started at `began` must not commit its offsets.
+        """Raises Unavailable if the transaction that started at `began` must not commit this consumer's
+        offsets.
 
-        `failed_alone` is when a transaction of the same producer last failed before it had added a consumer.
+        `failed_alone` is when a transaction of the same producer last failed before any consumer was added to
+        it.
         """
         holds = self.offered_count != self.committed_count
         if self._spoiled or self._lost_at > began:

@@ -1,4 +1,4 @@
-"""The settings of a properties file in librdkafka's names, whether it was written for that or for Java.
+"""Translates a client properties file, written for librdkafka or for Java, into librdkafka's settings.
 
 Reads the stores and the other files that the settings name. Errors are ValueErrors that hold no secret.
 """
@@ -13,7 +13,10 @@ from pathlib import Path
 from rivven_client.properties import LoginModule, Property, login_module, loose_login, properties
 
 STORE_BYTES_MAX = 16 << 20
-"""A store with every public authority has 200 KB. This stops a wrong path from filling memory."""
+"""The size limit of a key store or trust store, which stops a wrong path from filling memory.
+
+A store with every public authority has 200 KB.
+"""
 
 _OF_LIBRDKAFKA = re.compile(
     r"sasl\.(username|password|mechanisms|oauthbearer\.(method|config|client\.(id|secret)))"
@@ -56,7 +59,11 @@ _CONNECTING = re.compile(
 """Matches the connection settings of a Java application's file. The other settings are ignored."""
 
 _AGAINST_IDEMPOTENCE = ("acks", "retries", "max.in.flight.requests.per.connection")
-"""Dropped settings: some values disable idempotence in Java, but stop our idempotent librdkafka producers."""
+"""The Java producer settings that are dropped in translation.
+
+Some of their values only disable idempotence in Java, but would keep our idempotent librdkafka producers from
+starting.
+"""
 
 _NEVER_QUOTED = re.compile(r"bootstrap\.servers|security\.protocol|ssl\.\w+store\.type|sasl\.mechanisms?")
 _KNOWN_CLASSES = ("org.apache.kafka.", "io.strimzi.kafka.oauth.client.JaasClientOauthLoginCallbackHandler")
@@ -73,7 +80,8 @@ _OAUTH_OPTIONS = {
     "sasl.oauthbearer.scope": ("scope", "oauth.scope"),
     "sasl.oauthbearer.token.endpoint.url": ("oauth.token.endpoint.uri",),
 }
-"""Options of the login module, in Kafka's and in Strimzi's words."""
+"""Maps the options of an OAuth login module in `sasl.jaas.config`, in Kafka's and in Strimzi's spelling,
+to librdkafka's settings."""
 
 
 def settings_of(text: str, env: Mapping[str, str], read_text: Callable[[Path], str]) -> dict[str, str]:
@@ -214,7 +222,10 @@ def _store_type(given: Mapping[str, str], store: str) -> str:
 
 @contextmanager
 def _store(given: Mapping[str, str], store: str, *inline: str) -> Iterator[bytes]:
-    """The content of a store, from its file or its `inline` settings. Errors name the setting to look at."""
+    """Returns the content of a Java key store or trust store, from its file or from its `inline` settings.
+
+    Errors name the setting to look at.
+    """
     from rivven_client.key_stores import StoreError, WrongPassword
 
     _store_type(given, store)

@@ -60,20 +60,22 @@ Lost = Callable[[Job[Any]], None]
 TICK_S = 0.02
 POLL_S = 0.2
 IDLE_S = 30.0
-"""A member that is not needed for this long leaves the group."""
+"""How long a worker keeps a share consumer that it does not need, before that consumer leaves the group."""
 PAUSE_SHARE = 0.8
-"""Without notes, a failed job's pause ends within this fraction of the lock's duration.
+"""The fraction of a job's lock duration within which its retry pause must end, if the group cannot renew
+locks (no share.jobs.enable).
 
 That leaves time for the release to arrive before the lock expires.
 """
 QUICK_S = 2.0
-"""A job that runs longer than this, or than a quarter of its lock, is taken over by the notes.
+"""The running time after which `JobNotes` starts to renew a job's lock, unless a quarter of the lock duration
+is shorter.
 
-An accept that stays unconfirmed for as long is repeated in a note.
+`JobNotes` also resends a job's accept that has stayed unconfirmed for this long.
 """
 WARN_EVERY_S = 30.0
 RETRY_AFTER_S = 10.0
-"""The pause after a job's first failure, in a group that takes notes.
+"""The pause after a job's first failure, in a group with share.jobs.enable.
 
 Each pause doubles, so with a queue's ten deliveries they add up to 85 minutes.
 """
@@ -93,7 +95,7 @@ _log = logging.getLogger("rivven_client")
 
 
 class WorkerState:
-    """The settings, decoders and stop flags that all members of one worker share."""
+    """The settings, decoders and stop flags that all share consumers of one worker have in common."""
 
     def __init__(
         self, topics: Sequence[str], group: str, values: Format[Any], options: WorkerOptions, profile: Profile
@@ -123,7 +125,7 @@ class WorkerState:
         return min(first_s * 2.0 ** (deliveries - 1), PAUSE_S_MAX)
 
     def is_last(self, message: Message) -> bool:
-        """Whether a failure now would make the job a dead letter."""
+        """Whether this is the job's last allowed delivery, so that a failure would make it a dead letter."""
         if (deliveries := message.delivery_count() or 1) >= self.terms.deliveries_max:
             return True
         pause_s = self.pause_s(deliveries)
@@ -152,7 +154,7 @@ class WorkerState:
         self.stop()
 
     def warn(self, text: str, detail: object) -> None:
-        """Logs a lasting problem now and then."""
+        """Logs a warning about a lasting problem of the worker, but limits how often it is repeated."""
         if _now() - self._warned.get(text, -math.inf) > WARN_EVERY_S:
             self._warned[text] = _now()
             _log.warning("group %s: %s: %s", self.group, text, detail)
@@ -176,21 +178,22 @@ class WorkerState:
 
 
 class JobMember:
-    """A member of the group that fetches up to `size` jobs at a time."""
+    """One share consumer of a worker, which fetches up to `size` jobs at a time."""
 
     def __init__(self, state: WorkerState, size: int) -> None:
         self.state, self.size = state, size
         self.turn = threading.Event()
         self.fetching = False
-        """Whether slots are reserved for this member. After one poll, librdkafka fetches until it has
-        records.
+        """Whether some of the worker's concurrency slots are reserved for this share consumer's fetch.
+
+        After one poll, librdkafka goes on fetching until it has records.
         """
         self.idle = False
-        """Whether the member has no jobs, and waits for its next turn."""
+        """Whether this share consumer has no jobs, and waits until the worker lets it fetch again."""
         self.used = False
         """Whether the member has ever fetched a job."""
         self.retired = False
-        """Whether the member is to close, to make room for one of another size."""
+        """Whether this share consumer is to close, to make room for one with another fetch size."""
         self.refused = False
         """Whether the member is to close, because the group is full or its settings were refused."""
         self._connection = Connection(state.profile, program="rivven-client")
@@ -256,7 +259,10 @@ class JobMember:
         self.state.notes.keep(lock)
 
     def fetch(self) -> list[Message]:
-        """Waits for jobs. Returns none if the member is to close."""
+        """Waits for jobs from the broker and returns them.
+
+        Returns none if this share consumer is to close.
+        """
         from confluent_kafka import KafkaException
 
         connection = self._connection
@@ -299,7 +305,7 @@ class JobMember:
         self._repeat_accepts(_now() - self.state.quick_s)
 
     def rest(self) -> None:
-        """Waits for the member's next turn, or until it is no longer needed."""
+        """Waits until the worker lets this share consumer fetch again, or no longer needs it."""
         deadline = _now() + IDLE_S
         while True:
             self.commit()
@@ -320,13 +326,15 @@ class Holding:
         self._running: dict[int, tuple[Job[Any], Message]] = {}
         """The jobs whose handlers run, each with its record, by the `id` of the job."""
         self._pausing: list[tuple[float, Message]] = []
-        """The jobs that are to be released, each with the end of its pause. Infinity waits for the stop."""
-        self._locks: dict[int, JobLock] = {}
-        """The locks of the jobs that were handed to `JobNotes`, by the `id` of their messages."""
-        self._owed: list[tuple[Message, JobLock]] = []
-        """The jobs that were handed to `JobNotes`, but must still be acknowledged to librdkafka before it
-        fetches.
+        """The failed jobs that wait to be released for a retry, each with the end of its pause.
+
+        A job with an infinite pause is released when the worker stops.
         """
+        self._locks: dict[int, JobLock] = {}
+        """The locks of the jobs that `JobNotes` renews, by the `id` of their messages."""
+        self._owed: list[tuple[Message, JobLock]] = []
+        """The jobs whose locks `JobNotes` has taken over, but that librdkafka still needs acknowledged
+        before it fetches again."""
         self._outcomes: SimpleQueue[Outcome] = SimpleQueue()
         self._reporting = threading.Lock()
         self._freed: Callable[[], None] | None = None
@@ -344,7 +352,10 @@ class Holding:
         return min(len(self._running) + len(self._waiting), self._member.size)
 
     def step(self, may_release: Callable[[], bool]) -> bool:
-        """Starts and acknowledges what is due, and waits a moment. Returns whether the member is needed."""
+        """Starts and acknowledges the jobs that are due, and waits a moment.
+
+        Returns whether these jobs still need their share consumer.
+        """
         state = self._state
         if self._waiting and not state.abandoned and _now() > self._decode_at:
             self._start_waiting()
@@ -377,9 +388,10 @@ class Holding:
         return left
 
     def leave_member(self, freed: Callable[[], None]) -> int:
-        """Detaches the running jobs from the member, after the last `step`.
+        """Detaches the running jobs from their share consumer, after the last `step`, so that it can fetch
+        again.
 
-        Returns how many jobs run on. Each calls `freed` when it ends.
+        Returns how many jobs are still running. Each calls `freed` when it ends.
         """
         with self._reporting:
             while self._running and not self._outcomes.empty():
@@ -402,7 +414,7 @@ class Holding:
             self._lock_of(message).on_loss = partial(self._lost, job)
 
     def _lock_of(self, message: Message, ending: JobEnding | None = None) -> JobLock:
-        """Returns the job's lock, and hands the job to `JobNotes` if that has not happened yet."""
+        """Returns the job's lock, and has `JobNotes` take over its renewal if that has not happened yet."""
         assert self._state.notes is not None
         if new := (lock := self._locks.get(id(message))) is None:
             lock = self._locks[id(message)] = JobLock.of(message)
@@ -527,7 +539,7 @@ class Holding:
         self._owed = [each for each in self._owed if not self._pay(*each, until)]
 
     def _pay(self, message: Message, lock: JobLock, until: float) -> bool:
-        """Acknowledges to librdkafka, if it is time, a job that was handed to `JobNotes`.
+        """Acknowledges to librdkafka, once that is due, a job whose lock `JobNotes` has taken over.
 
         Returns whether it did.
         """

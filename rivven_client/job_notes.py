@@ -1,4 +1,5 @@
-"""A worker's notes to its group's coordinator, which renew and finish jobs without a member (ADR 0033).
+"""Renews the locks of a worker's jobs and reports their outcomes to the group coordinator, without a share
+consumer (ADR 0033).
 
 A *note* is a small JSON object that travels in the metadata of an offset commit. It either renews the lock of
 one delivery of a job, or is *final*: it accepts, releases or rejects the job. A note names its job's
@@ -45,7 +46,10 @@ PREFIX = "rivven-notes/1 "
 BATCH_CHARACTERS = 16_000
 CAUSE_CHARACTERS = 1_000
 RENEW_SHARE = 2 / 3
-"""A lock is renewed after this part of the group's lock duration, and then lasts four times that duration."""
+"""The fraction of the group's lock duration after which a job's lock is renewed.
+
+A renewed lock lasts four times the lock duration.
+"""
 ANSWER_S = 5.0
 """The longest wait for the coordinator, before librdkafka looks for the next one."""
 RETRY_S = 0.25
@@ -67,14 +71,15 @@ class JobEnding(NamedTuple):
 
 
 STOPPED = JobEnding("release", math.inf, "WorkerStopped")
-"""The ending of a job that a stop gives up.
+"""The outcome of a job that is abandoned because its worker stops.
 
-Its release waits until no member of the stopping worker could fetch the job again.
+The job is released only when none of that worker's share consumers could fetch it again.
 """
 
 
 def failed(verdict: Literal["release", "reject"], at: float, error: type, text: str) -> JobEnding:
-    """Makes the ending of a failed job, with the error's name and text cut to the broker's limits."""
+    """Builds the outcome (`JobEnding`) of a failed job, with the error's name and text cut to the broker's
+    limits."""
     name = re.sub(r"\W", "_", error.__name__, flags=re.ASCII)[:100]
     return JobEnding(verdict, at, name, text[:CAUSE_CHARACTERS].encode(errors="replace").decode())
 
@@ -170,7 +175,10 @@ class NoteLine:
         self._errors: dict[Place, KafkaError | None] = {}
 
     def tend(self) -> None:
-        """Connects, and takes up new certificates and tokens. Raises ClientFailed."""
+        """Connects to the broker if necessary, and reloads changed certificates and tokens.
+
+        Raises ClientFailed.
+        """
         if self._files.changed() or self._consumer is None:
             former, self._consumer = self._consumer, self._connection.consumer(self._settings)
             self._files.taken()
@@ -180,9 +188,9 @@ class NoteLine:
         self._consumer.poll(0)
 
     def ask(self, texts: dict[Place, str]) -> dict[Place, KafkaError | None]:
-        """Sends one text of notes for each partition, and returns each partition's error or None.
+        """Sends lock renewals or job outcomes to the coordinator, as one text for each partition.
 
-        Call `tend` first. Raises ClientFailed.
+        Returns each partition's error or None. Call `tend` first. Raises ClientFailed.
         """
         from confluent_kafka import TopicPartition
 
@@ -212,7 +220,11 @@ class NoteLine:
 
 
 class JobNotes:
-    """Renews the locks of jobs and sends their endings, on a thread of its own. Any thread may call it."""
+    """Renews the locks of running jobs and reports their outcomes to the group coordinator, on a thread of
+    its own.
+
+    Any thread may call it.
+    """
 
     def __init__(self, state: NotingWorker, line: NoteLine, may_release: Callable[[], bool]) -> None:
         self._state, self._line, self._may_release = state, line, may_release
@@ -274,7 +286,8 @@ class JobNotes:
             self._line.close()
 
     def _due(self, *, renewing: bool) -> list[_NoteBatch]:
-        """Returns the notes to send now: endings, first takeovers and, if `renewing`, renewals."""
+        """Returns the messages to send to the coordinator now: job outcomes, the first renewal of each new
+        lock and, if `renewing`, the periodic renewals."""
         now, state = _now(), self._state
         releasing = state.stopping and self._may_release()
         batches, filling = [], dict[tuple[object, ...], tuple[_NoteBatch, int]]()
@@ -303,7 +316,11 @@ class JobNotes:
         return batches
 
     def _send(self, batches: list[_NoteBatch]) -> None:
-        """Sends the batches, one per partition and request. Raises ClientFailed if some must be resent."""
+        """Sends batches of lock renewals and job outcomes to the coordinator, at most one for each partition
+        in a request.
+
+        Raises ClientFailed if some must be resent.
+        """
         failure = None
         while batches and not self._closed:
             asked, later = dict[Place, _NoteBatch](), []

@@ -35,19 +35,27 @@ _log = logging.getLogger("rivven_client")
 
 
 class LockExpired(Exception):
-    """The outcome of a delivery whose job has come again while it still runs."""
+    """The outcome of a job's delivery whose lock expired, so that the job was delivered again while its
+    handler still runs."""
 
 
 @dataclass(slots=True)
 class _JobRun:
     job: Job[Any]
-    """What the handler was called with."""
+    """The job as it was passed to the handler."""
     delivery: tuple[Job[Any], Report] | None
-    """The latest delivery, which gets the outcome. None while the job hangs."""
+    """The job's latest delivery, for which the handler's outcome is reported.
+
+    None once the job counts as hung.
+    """
     due: float
-    """When the run is given up or, if it has been, when it counts as hung."""
+    """The time at which the running job is cancelled for its time limit or, if it has been cancelled, at
+    which it counts as hung."""
     verdict: BaseException | None = None
-    """Why the job was given up. This is its outcome, whatever the handler does afterwards."""
+    """The reason why the worker gave up on the running job.
+
+    It is reported as the job's outcome, whatever the handler does afterwards.
+    """
 
 
 class JobRuns:
@@ -55,7 +63,10 @@ class JobRuns:
 
     def __init__(self, limit_s: float, start: Start, cancel: Cancel | None) -> None:
         self.hung = 0
-        """How many jobs were reported as failed, and still run. Each keeps its slot."""
+        """How many jobs were reported as failed although their handlers still run.
+
+        Each still counts against the worker's concurrency.
+        """
         self._limit_s, self._start, self._cancel = limit_s, start, cancel
         self._runs: dict[Hashable, _JobRun] = {}
         self._lock = threading.RLock()
@@ -77,7 +88,7 @@ class JobRuns:
             self._start(new, partial(self._ended, keys))
 
     def watch(self) -> None:
-        """Gives up the jobs that are past their time. Call it often."""
+        """Cancels the running jobs that have exceeded their time limit. Call it often."""
         with self._lock:
             now = _now()
             for run in [run for run in self._runs.values() if run.due <= now]:

@@ -39,11 +39,17 @@ from rivven_client.process import inherited, tell_of_fork
 
 MEMBERS_MAX = 64
 FETCH_MAX = 499
-"""The broker keeps to max.poll.records exactly only below the library's default of 500."""
+"""The most jobs that one share consumer fetches at a time.
+
+The broker obeys max.poll.records exactly only below librdkafka's default of 500.
+"""
 REFUSED_S = 5.0
-"""How long no member is added after one was refused."""
+"""How long a worker adds no share consumer after the group has refused one."""
 CLOSE_S = 10.0
-"""How long a stop waits for brokers. Locks that it could not release expire by themselves."""
+"""How long a stopping worker waits for the brokers.
+
+The locks of jobs that it could not release expire by themselves.
+"""
 EMPTY_S = 0.1
 """How often a worker that runs until its queue is empty asks for the backlog."""
 
@@ -52,7 +58,10 @@ _log = logging.getLogger("rivven_client")
 
 
 class JobSlots:
-    """Runs the members of one worker. `run` blocks, and the members' threads share the object."""
+    """Runs the share consumers of one worker, and divides the worker's concurrency among them.
+
+    `run` blocks, and the consumers' threads share this object.
+    """
 
     def __init__(
         self, topics: Sequence[str], group: str, handler: object, values: Format[Any], options: WorkerOptions
@@ -79,8 +88,9 @@ class JobSlots:
 
     @contextmanager
     def running(self, *signals: int) -> Iterator[None]:
-        """Surrounds the worker's only run. Each of `signals` that the program does not handle stops the
-        worker.
+        """A context manager around a worker's run, which may happen only once.
+
+        Inside it, each of `signals` that the program does not handle stops the worker.
         """
         if self._pid not in (None, os.getpid()):
             raise inherited("worker")
@@ -159,7 +169,8 @@ class JobSlots:
     def _stop_when_empty(self, connection: Connection) -> None:
         """Stops the worker once all jobs of its queue are finished.
 
-        Two equal answers are needed, because a job may queue another between the parts of one answer.
+        The broker must report the same end offsets twice, because a job may queue another while they are
+        being read.
         """
         state, before = self.state, None
         try:
@@ -181,7 +192,11 @@ class JobSlots:
             connection.close()
 
     def _hand_out(self) -> None:
-        """Reserves free slots for the member that fits them best, unless another waits for jobs already."""
+        """Reserves the worker's free concurrency slots for the share consumer whose fetch size fits them
+        best.
+
+        Does nothing if another consumer is already waiting for jobs.
+        """
         free = self._free - self.runs.hung
         if free <= 0 or self.state.stopping or any(each.fetching and each.used for each in self._members):
             return
@@ -204,7 +219,7 @@ class JobSlots:
             best.turn.set()
 
     def _serve(self, member: JobMember) -> None:
-        """The thread of one member."""
+        """Runs one share consumer on its thread: fetches jobs, starts them and acknowledges them."""
         try:
             with member:
                 self._began = True
@@ -253,9 +268,9 @@ class JobSlots:
             return member.fetching and not self.state.stopping
 
     def _may_release(self) -> bool:
-        """Whether a stopping worker may release its jobs: only once no member fetches.
+        """Whether a stopping worker may release its jobs: only once none of its share consumers fetches.
 
-        Such a member would get the released jobs again, and use up their deliveries.
+        Such a consumer would get the released jobs again, and use up their deliveries.
         """
         with self._lock:
             return not any(each.fetching for each in self._members)

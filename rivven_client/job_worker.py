@@ -56,7 +56,9 @@ class Worker(Generic[Value]):
         self._slots = JobSlots(topics, group, handler, values, options)
         self._handler = handler
         self._tasks: dict[int, asyncio.Task[None]] = {}
-        """The running jobs' tasks, by the `id` of the job. A task each keeps their context variables apart.
+        """The running jobs' tasks, by the `id` of the job.
+
+        Each job has its own task, which keeps their context variables apart.
         """
 
     async def run(self, *, until_empty: bool = False) -> None:

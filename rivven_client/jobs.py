@@ -1,4 +1,4 @@
-"""What a program sees of a work queue: a job, its rejection, and a worker's options."""
+"""The public types of a work queue: `Job`, the exception `Reject`, and a worker's options."""
 
 from __future__ import annotations
 
@@ -31,7 +31,8 @@ class Job(LoadedRecord[Value]):
 
     @property
     def identity(self) -> Hashable:
-        """Equal for all deliveries of one job, and for no other job."""
+        """A value that identifies the job: it is equal for all deliveries of one job, and differs between
+        jobs."""
         message = self._message  # A topic that was made anew, or an unclean election, reuses offsets.
         place = message.topic(), message.partition(), message.offset()
         return place, message.timestamp(), message.key(), message.value()
@@ -42,7 +43,10 @@ class Reject(Exception):
 
 
 class JobTimedOut(TimeoutError):
-    """The failure of a job past `time_limit_s`. `run` raises it once such jobs hang in all slots."""
+    """A job has run for longer than `time_limit_s`.
+
+    The worker's `run` raises it once all its concurrency is taken by such jobs that do not end.
+    """
 
 
 class WorkerOptions(Login, total=False):

@@ -25,12 +25,17 @@ Value = TypeVar("Value")
 Model = TypeVar("Model", bound="BaseModel")
 
 _BASE = "schema:///"
-"""What relative references are resolved against. Nothing is ever fetched."""
+"""The base URI against which a JSON Schema's relative references are resolved.
+
+Nothing is ever fetched from it.
+"""
 
 
 class JsonSchema(RegistryFormat[Value]):
-    """With a class of pydantic's, values are its instances. Otherwise they are what `json` takes and gives,
-    and must fit the schema both ways. Without any schema it only reads.
+    """The value format for JSON that is validated by a JSON Schema from the schema registry.
+
+    With a class of pydantic's, values are its instances. Otherwise they are what `json` takes and gives, and
+    must fit the schema both ways. Without any schema it only reads.
 
     `references` are further schemas by the name in `$ref`. Each is registered under its name, unless
     `reference_subjects` gives it another subject.

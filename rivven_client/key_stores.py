@@ -30,7 +30,7 @@ _CONVERT = "`keytool -importkeystore -srckeystore OLD -destkeystore NEW -deststo
 
 
 class StoreError(ValueError):
-    """A store cannot be used. The text says what to do and holds no secret."""
+    """A Java key store or trust store cannot be used. The message says what to do, and holds no secret."""
 
 
 class WrongPassword(StoreError):
@@ -89,7 +89,7 @@ def identity(content: bytes, password: str, key_password: str) -> ClientIdentity
 
 
 def encrypted_key(pem: str, password: str) -> str:
-    """The key of a `ClientIdentity` under a password."""
+    """Returns a client's private key as PEM, encrypted with a password."""
     key = serialization.load_pem_private_key(pem.encode(), None)
     return _key_as_pem(key, serialization.BestAvailableEncryption(password.encode()))
 
@@ -177,9 +177,10 @@ def _pkcs12(content: bytes, password: str) -> tuple[PrivateKeyTypes | None, list
 
 
 def _jks_entries(content: bytes, password: str) -> list[tuple[bytes, list[x509.Certificate]]]:
-    """Each entry's sealed key, which is empty for a trusted certificate, and its certificates.
+    """Parses a JKS store, and returns each entry's encrypted key and its certificates.
 
-    Only the keys are encrypted. Like Java, this checks the store's digest only when there is a password.
+    The key is empty for a trusted certificate. Like Java, this checks the store's digest only when there is a
+    password.
     """
     body, digest = content[:-_SHA1_BYTES], content[-_SHA1_BYTES:]
     if password and not hmac.compare_digest(digest, _sha1(password, _JKS_DIGEST_TEXT + body)):

@@ -16,11 +16,15 @@ from rivven_client.failures import ClientFailed, FailureKind, Refused
 HEADER_PREFIX = "__dlq.errors."
 ERROR_HEADER, CAUSE_HEADER = "rivven.dlq.error", "rivven.dlq.cause"
 LAST_OFFSET_HEADER = "rivven.dlq.last.offset"
-"""The header with the last offset of a range of vanished jobs. Other dead letters lack it."""
+"""The header of a dead letter that stands for a range of jobs whose records no longer exist.
+
+It has the last offset of that range.
+"""
 _OF_THE_BROKER = HEADER_PREFIX, "rivven.dlq."
 _DELAY_ERRORS = b"BeyondRetention", b"InvalidDelay"
 GAP_MAX = 1_000
-"""Reading this many records between two originals is cheaper than a new fetch."""
+"""The largest gap between the offsets of two dead letters' original records that is read through, which is
+cheaper than a new fetch."""
 REMEMBERED_MAX = 100_000
 CLOCK_SKEW_MS = 1_000
 
@@ -30,12 +34,15 @@ _Place = tuple[int, int]
 
 
 class Stuck(Refused):
-    """A dead letter is doubtful or cannot be sent back. The next redrive begins with it."""
+    """A dead letter cannot be sent back to its topic, or not without `force`.
+
+    The next redrive begins with it.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class LetterOutcome:
-    """What became of the letter at this partition and offset of the dead-letter topic."""
+    """What a redrive did with the dead letter at this partition and offset of the dead-letter topic."""
 
     partition: int
     offset: int
@@ -61,7 +68,10 @@ class LetterLogs(Protocol):
     """
 
     letters_at_once: int
-    """The position is stored after this many letters, so a killed run repeats at most these."""
+    """After how many dead letters a redrive stores its position.
+
+    A redrive that is killed repeats at most this many.
+    """
 
     async def require(self, topics: Mapping[str, set[str]], group: str) -> None:
         """Raises unless the caller has these operations on the topics, and READ on the group."""
@@ -76,7 +86,8 @@ class LetterLogs(Protocol):
         """Reads up to `limit` committed records of a partition, at the ascending `offsets`."""
 
     async def tombstones(self, topic: str, partition: int, offsets: range) -> dict[bytes, int]:
-        """The offset of each key's last tombstone, also behind an open transaction."""
+        """Returns the offset of each key's last tombstone, including those after the start of an open
+        transaction."""
 
     async def send(self, topic: str, partition: int, record: ReadRecord) -> None:
         """Writes and commits a record; partition -1 means any.
@@ -91,14 +102,16 @@ class LetterLogs(Protocol):
 
 
 def bookmark_of(group: str, topic: str) -> str:
-    """The share group that stores where the next run begins."""
+    """Returns the name of the share group whose start offsets store where the next redrive of dead letters
+    begins."""
     return f"{group}.redrive.{topic}"
 
 
 class LetterRun:
-    """One pass over the letters in `source` that exist at `begin`.
+    """One redrive: sends the dead letters that the topic `source` has at `begin` back to their original
+    topic.
 
-    `force` sends doubtful letters, and `skip` passes over those that would raise Stuck.
+    `force` also sends those that may be stale or erased, and `skip` passes over those that would raise Stuck.
     """
 
     def __init__(
@@ -110,11 +123,14 @@ class LetterRun:
         self._sent: set[_Place] = set()
         self._facts: Mapping[str, Any] = {}
         self._tombstones: dict[int, dict[bytes, int]] = {}
-        """The offset of the last tombstone, by partition and key, up to the offsets in `_searched`."""
+        """The offset of each key's last tombstone in the original topic, by partition and key.
+
+        It covers the offsets up to those in `_searched`.
+        """
         self._searched: dict[int, int] = {}
 
     async def begin(self) -> dict[int, range]:
-        """Checks rights and masks, and returns the offsets of the letters that are not yet sent back."""
+        """Checks rights and masks, and returns the offsets of the dead letters that are not yet sent back."""
         logs, topic, source = self._logs, self._topic, self._source
         if source == topic:
             raise ClientFailed(f"{topic} cannot be its own dead-letter topic", FailureKind.INVALID)
@@ -132,7 +148,10 @@ class LetterRun:
         }
 
     async def run(self, todo: Mapping[int, range], *, dry_run: bool) -> AsyncGenerator[LetterOutcome]:
-        """Handles each letter in `todo`. Close the generator, which stores the position."""
+        """Sends back each dead letter in `todo`, and yields its outcome.
+
+        Close the generator, which stores the position for the next redrive.
+        """
         logs = self._logs
         for partition, offsets in todo.items():
             position = offsets.start
@@ -193,7 +212,8 @@ class LetterRun:
         return Stuck(f"stopped at offset {at[1]} of {self._source}-{at[0]}: {reason}", FailureKind.INVALID)
 
     def _place(self, letter: ReadRecord) -> _Place | Result:
-        """Returns where the letter's record is in the topic, or why the letter is left alone."""
+        """Returns the partition and offset of a dead letter's original record, or the reason why the dead
+        letter is not sent back."""
         headers = dict(letter.headers or ())
         group, topic, *numbers = (
             headers.get(HEADER_PREFIX + name) or b"" for name in ("group", "topic", "partition", "offset")

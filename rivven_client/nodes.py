@@ -21,9 +21,10 @@ THREADS_MAX = 32
 
 
 class NodeFinder:
-    """Finds the nodes in `status`, which is the last answer that `api` got from ``GET /v1/cluster``.
+    """Finds the Admin API of each node of the cluster, so that all can be asked.
 
-    With `only`, just those are looked for. A single node is found like any other.
+    `status` is the last answer that `api` got from ``GET /v1/cluster``. With `only`, just those nodes are
+    looked for. It works for a single node too.
     """
 
     def __init__(self, api: AdminApi, status: Item, only: Collection[int] | None = None) -> None:
@@ -76,14 +77,18 @@ class NodeFinder:
         return answers
 
     def by_time(self, events: Mapping[int, Iterable[Item]]) -> list[Item]:
-        """The audit events of these nodes as one list. In a cluster each gets the member `node`."""
+        """Merges these nodes' audit events into one list, ordered by time.
+
+        In a cluster, each event gets the field `node`.
+        """
         return list(by_time(events, "node" if self.clustered else None))
 
 
 def by_time(trails: Mapping[Key, Iterable[Item]], label: str | None) -> Iterator[Item]:
-    """Merge audit trails. Each keeps its own order, even where its clock was set back.
+    """Merges several audit logs by time.
 
-    With a `label`, each event gets a member of that name with the key of its trail.
+    Each keeps its own order, even where its clock was set back. With a `label`, each event gets a field of
+    that name, which says which log it is from.
     """
 
     def labelled(key: Key) -> Iterable[Item]:

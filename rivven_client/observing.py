@@ -17,7 +17,7 @@ Partition = tuple[str, int]
 
 @dataclass(frozen=True, slots=True)
 class GroupLook:
-    """A group at one moment."""
+    """A sample of one consumer group's state and offsets."""
 
     state: str
     members: int
@@ -26,7 +26,7 @@ class GroupLook:
 
 @dataclass(frozen=True, slots=True)
 class ClusterSample:
-    """A cluster at one moment: `at` is in seconds of a clock that only goes forward."""
+    """A sample of a cluster's end offsets and groups. `at` is its time, in seconds of the monotonic clock."""
 
     at: float
     cluster_id: str
@@ -73,7 +73,7 @@ def look(connection: Connection, *, internal: bool = False) -> ClusterSample:
 
 
 def topic_rates(before: ClusterSample, now: ClusterSample) -> list[TopicRate]:
-    """Every topic, the busiest first."""
+    """Returns the produce rate of every topic between two samples, the busiest first."""
     topics: dict[str, list[Partition]] = {}
     for place in now.ends:
         topics.setdefault(place[0], []).append(place)

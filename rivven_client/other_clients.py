@@ -69,7 +69,8 @@ def _of_librdkafka(settings: Mapping[str, str]) -> dict[str, Any]:
 
 
 def _of_ours(settings: Mapping[str, str]) -> dict[str, Any]:
-    """The arguments of `Producer`, `Consumer` and the others (`credentials.Login`)."""
+    """Converts a profile to the login arguments of this package's `Producer`, `Consumer` and other clients
+    (`credentials.Login`)."""
     found: dict[str, Any] = {"servers": settings.get("bootstrap.servers", ""), "tls": False}
     if _protocol(settings).endswith("SSL"):
         if any(name.endswith(".pem") for name in settings):
@@ -90,7 +91,7 @@ def _of_ours(settings: Mapping[str, str]) -> dict[str, Any]:
 
 
 def _of_python(settings: Mapping[str, str]) -> dict[str, Any]:
-    """What aiokafka and kafka-python have in common."""
+    """Converts a profile to the connection arguments that aiokafka and kafka-python have in common."""
     found: dict[str, Any] = {
         "bootstrap_servers": settings.get("bootstrap.servers", ""),
         "security_protocol": _protocol(settings),

@@ -22,7 +22,7 @@ ASK_S = 0.5
 
 
 class Outage:
-    """The time without a connection of one client. Threads may share it."""
+    """Tracks for how long one client has had no connection to any broker. Threads may share it."""
 
     def __init__(self) -> None:
         self.since: float | None = None
@@ -45,7 +45,8 @@ class Outage:
 
     @property
     def certain(self) -> bool:
-        """Whether a probe has confirmed the outage by waiting its full time for a connection."""
+        """Whether the outage is confirmed: a metadata request has waited its full time without getting a
+        connection."""
         since = self.since
         return since is not None and self._confirmed - since >= 0.9 * ASK_S
 
@@ -63,7 +64,10 @@ class Outage:
         self._reached, self.since = True, None
 
     def ask(self, client: Consumer | Producer, topic: str | None, wait_s: float = ASK_S) -> bool:
-        """Probes with a metadata request. Returns whether any connection existed within `wait_s`."""
+        """Sends a metadata request to test for an outage.
+
+        Returns whether any broker was connected within `wait_s`.
+        """
         from confluent_kafka import KafkaError, KafkaException
 
         began = time.monotonic()

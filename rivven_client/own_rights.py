@@ -1,4 +1,5 @@
-"""Asks what the caller may do, so that an optional request is not sent only to be denied and audited.
+"""Asks the broker what the caller may do, so that an optional request is not sent only to be denied and
+audited.
 
 Where the broker does not tell, the request is sent and decides.
 """

@@ -5,11 +5,11 @@ from __future__ import annotations
 import time
 
 SHARE = 1 / 3
-"""How much of `max.poll.interval.ms` a batch is planned to take."""
+"""The fraction of `max.poll.interval.ms` that the application should need for one batch of records."""
 
 
 class Pace:
-    """How long a program took for each record of its last batch."""
+    """Sizes a consumer's next batch by how long the application took for each record of the last one."""
 
     def __init__(self, poll_interval_s: float) -> None:
         self._allowed_s = SHARE * poll_interval_s

@@ -26,7 +26,10 @@ class FieldsRefused(ValueError):
 
 
 class FoundField(NamedTuple):
-    """A chosen field: the text from `begin` to `end`, at a path that names each element of an array."""
+    """A JSON field that is chosen for encryption: its value is the text from `begin` to `end`.
+
+    Its path has the index of each array element on the way.
+    """
 
     begin: int
     end: int
@@ -34,10 +37,16 @@ class FoundField(NamedTuple):
 
 
 class Fields:
-    """Fields by their paths, JSON Pointers (RFC 6901) in which `*` is every element of an array."""
+    """The JSON fields of a payload that are to be encrypted.
+
+    They are given as JSON Pointers (RFC 6901), in which `*` means every element of an array.
+    """
 
     def __init__(self, paths: Iterable[str]) -> None:
-        """A path that ends in `?` may be missing. Raises FieldsRefused."""
+        """Takes the paths of the fields to encrypt.
+
+        A path that ends in `?` names an optional field. Raises FieldsRefused.
+        """
         given = tuple(paths)
         self.paths = tuple(sorted(path.removesuffix("?") for path in given))
         self.needed = frozenset(path for path in given if not path.endswith("?"))
@@ -110,7 +119,7 @@ class _Walk:
         """The chosen paths, or their parents, that the text lacks."""
 
     def space(self, at: int) -> int:
-        """The end of the white space at a position."""
+        """Returns the position after the white space that begins at this position of the JSON text."""
         found = _space.match(self._text, at)
         return found.end() if found is not None else at
 

@@ -1,6 +1,8 @@
-"""Sealed payloads (docs/secure/payloads.md): AES-256-GCM, and the header that names the key. Pure.
+"""The format of end-to-end encrypted record values (docs/secure/payloads.md): AES-256-GCM, and a header that
+names the key.
 
-Whoever calls brings data key and nonce. What an error says holds neither a key nor a payload.
+This module does no I/O: the caller supplies the data key and the nonce. Its errors contain neither a key nor
+a payload.
 """
 
 from __future__ import annotations
@@ -25,7 +27,10 @@ NONCE_BYTES: Final = 12
 TAG_BYTES: Final = 16
 
 _HEADER_BYTES_MAX: Final = 2 * BLOB_BYTES_MAX + KEY_ID_CHARACTERS_MAX + 65_536
-"""base64 of the largest wrapped key, its KEK's id, and paths of fields."""
+"""The size limit of the `rivven-payload` header.
+
+It has room for the largest wrapped key in base64, the id of its key encryption key, and the paths of fields.
+"""
 
 
 class PayloadError(Exception):
@@ -33,7 +38,7 @@ class PayloadError(Exception):
 
 
 class PayloadRefused(PayloadError):
-    """The payload cannot be sealed. The record or the settings must change."""
+    """A record's value cannot be encrypted. The record or the settings must change."""
 
 
 class PayloadNotSealed(PayloadError):

@@ -31,9 +31,10 @@ USES_MAX: Final = 1 << 30
 NIST SP 800-38D, section 8.3, allows 2^32, but forked processes share a key.
 """
 KEYS_MAX: Final = 1_000
-"""The size of each of the two data key caches: one for encryption, and one for decryption."""
+"""The most keys in each of the two caches of payload data keys: one for encryption, and one for
+decryption."""
 RETRY_SECONDS: Final = 60.0
-"""Pause between attempts to replace a key that may still be used."""
+"""The pause between attempts to rotate a data key, while the old key may still be used."""
 
 _KEY_ID_BYTES: Final = 8
 _log = logging.getLogger("rivven_client.payloads")
@@ -50,9 +51,10 @@ class _SealInUse:
 
 
 class PayloadKeys:
-    """The data keys of one process. Safe to use from several threads.
+    """Creates, unwraps and caches the data keys with which one process encrypts payloads.
 
-    `kek` names the wrapping KEK. `trusted` lists further KEK owners whose data keys are accepted.
+    `kek` names the key encryption key (KEK) that wraps them, and `trusted` lists further KEK owners whose
+    data keys are accepted. Threads may share it.
     """
 
     def __init__(
@@ -117,7 +119,7 @@ class PayloadKeys:
             return current.seal
 
     def _make(self, topic: str, uses: int = 0) -> PayloadSeal:
-        """A new data key, used from now on."""
+        """Creates a new data key for the topic, has the key provider wrap it, and uses it from now on."""
         data_key = os.urandom(KEY_BYTES)
         wrapped = self._provider.wrap(self._kek, data_key, _context(topic))
         try:
@@ -151,7 +153,10 @@ class PayloadKeys:
                 del self._renewals[topic]
 
     def rotate(self) -> None:
-        """New data keys for all topics, wrapped under the newest KEK. Raises KeyProviderError."""
+        """Replaces the data keys of all topics with new ones, wrapped by the newest key encryption key.
+
+        Raises KeyProviderError.
+        """
         with self._lock:
             topics = list(self._sealing)
         for topic in topics:
@@ -193,9 +198,10 @@ class PayloadKeys:
         return seal
 
     def _check_owner(self, topic: str, kek_id: str) -> None:
-        """Check that the KEK is ours.
+        """Checks that the key encryption key in a record's header belongs to a trusted owner.
 
-        The header's writer chose it, so a stranger's KEK that lets us unwrap proves nothing.
+        The record's writer chose that key, so a successful unwrap with a stranger's key would prove nothing
+        about the record.
         """
         owner = _owner(kek_id)
         if owner not in self._owners:

@@ -31,7 +31,7 @@ __all__ = ["PayloadDamaged", "PayloadError", "PayloadNotSealed", "PayloadRefused
 
 Header = tuple[str, str | bytes | None]
 Headers = Iterable[Header] | Mapping[str, str | bytes | None] | None
-"""What client libraries take and give: pairs, a dictionary, or None."""
+"""A record's headers in the forms that client libraries use: a list of pairs, a dictionary, or None."""
 
 
 class Payloads:
@@ -75,9 +75,9 @@ class Payloads:
         return header is None or self._keys.can_open(topic, header)
 
     def prepare(self, topic: str) -> None:
-        """Have a data key for `seal`. May wait for the provider, so a coroutine calls it on a thread.
+        """Gets a data key for the topic ready, so that `seal` does not block.
 
-        Raises KeyProviderError.
+        It may wait for the key provider, so a coroutine should call it on a thread. Raises KeyProviderError.
         """
         if not self._rules.plain(topic):
             self._keys.sealing(topic, 0)
@@ -85,9 +85,10 @@ class Payloads:
     def seal(
         self, topic: str, value: bytes | str | None, headers: Headers = None
     ) -> tuple[bytes | None, list[Header]]:
-        """Value and headers to send. A tombstone, which has no value, stays one.
+        """Encrypts a record's value, and returns the value and the headers to send.
 
-        Raises PayloadRefused for a record that cannot be sealed, and KeyProviderError without a data key.
+        A tombstone, which has no value, stays one. Raises PayloadRefused if the record cannot be encrypted,
+        and KeyProviderError if no data key can be had.
         """
         given = _pairs(headers)
         plain = value.encode() if isinstance(value, str) else value
@@ -134,9 +135,9 @@ class Payloads:
         )
 
     def rotate(self) -> None:
-        """Seal with new data keys from now on, wrapped by the newest KEK. Older records open as ever.
+        """Encrypts with new data keys from now on, wrapped by the newest key encryption key.
 
-        Waits for the provider; raises KeyProviderError.
+        Older records can still be decrypted. Waits for the key provider, and raises KeyProviderError.
         """
         self._keys.rotate()
 

@@ -51,18 +51,18 @@ def _with_weak_references(kind: type) -> type:
 
 
 def tell_of_fork(owner: Owner) -> None:
-    """Have `after_fork` called in every child."""
+    """Registers an object whose `after_fork` is called in every forked child process."""
     _owners.add(owner)
 
 
 def tell_of_exit(finishing: Finishing) -> None:
-    """Have `at_exit` called when this process ends."""
+    """Registers an object whose `at_exit` is called when this process ends."""
     _register_in_worker(os.getpid())
     _finishing.add(finishing)
 
 
 def inherited(what: str) -> Refused:
-    """The failure of a client that is used in a child."""
+    """Returns the error for a client that was created before a fork and is used in the child process."""
     return Refused(
         f"the {what} was made before this process was forked, and its threads stayed in the parent: "
         "make one in each process, after the fork",

@@ -32,12 +32,16 @@ SECRETS = frozenset(
         "admin.token",
     }
 )
-"""Settings that profiles.yaml holds as references only."""
+"""The secret settings, which profiles.yaml may hold only as references (`file:PATH` or `env:NAME`)."""
 _ADMIN = ("admin.url", "admin.token")
 """The Admin API's settings. They are kept from librdkafka, which refuses unknown settings."""
 
 TOKEN_URL = "sasl.oauthbearer.token.endpoint.url"  # noqa: S105
-"""As in Java, a `file:` URL names a token file. librdkafka cannot read one, so it is kept from that too."""
+"""The setting for the OAuth token endpoint.
+
+As in Java, a `file:` URL in it names a token file. librdkafka cannot read such a file, so that value is not
+passed to it.
+"""
 
 ADMIN_FILE = "admin.properties"
 """The file beside a properties file that holds its Admin API settings. The development server writes one."""
@@ -51,7 +55,10 @@ class ProfileError(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class Profile:
-    """Client settings under a name. `settings` are librdkafka's, secrets resolved."""
+    """A named set of connection and login settings for a client.
+
+    `settings` has librdkafka's names, with references to secrets already resolved.
+    """
 
     name: str
     settings: Mapping[str, str] = field(repr=False)
@@ -86,7 +93,10 @@ class Profile:
 
     @property
     def login(self) -> tuple[str, str]:
-        """The user and the realm of a name such as `alice@acme/prod`. Other names have an empty realm."""
+        """Splits the login's user name, such as `alice@acme/prod`, into the user and its tenant or namespace.
+
+        The second part is empty for a name without one.
+        """
         name = self.settings.get("sasl.username", "")
         user, _, realm = name.rpartition("@")
         return (user, realm) if user and _REALM.fullmatch(realm) else (name, "")
@@ -102,7 +112,11 @@ class Profile:
         )
 
     def in_realm(self, tenant: str | None, namespace: str | None) -> Profile:
-        """The same login for its tenant, or for the namespace `dev` or `acme/dev`. Raises ProfileError."""
+        """Returns a profile with the same login that acts in its whole tenant, or in a namespace such as
+        `dev` or `acme/dev`.
+
+        Raises ProfileError.
+        """
         if tenant is None and namespace is None:
             return self
         user, own = self.login
@@ -125,7 +139,8 @@ class Profile:
         return replace(self, settings=settings, realm=realm)
 
     def check_realm(self) -> None:
-        """Raises ProfileError if a connection to Kafka would end up elsewhere than in `realm`."""
+        """Raises ProfileError if this kind of login cannot connect over Kafka's protocol to the tenant or
+        namespace that was chosen (`realm`)."""
         if self.realm and self._mechanism != "OAUTHBEARER" and not self._by_password:
             raise ProfileError(
                 f"only a login by password or JWT can choose the tenant or namespace {self.realm}; this "
@@ -138,7 +153,7 @@ class Profile:
         return self.settings.get("bootstrap.servers", "")
 
     def with_servers(self, servers: str) -> Profile:
-        """The same settings for other brokers."""
+        """Returns a copy of the profile with other bootstrap servers."""
         return replace(self, settings={**self.settings, "bootstrap.servers": servers})
 
 
@@ -196,7 +211,10 @@ def stored_profile(
 
 
 def read_properties(path: Path) -> Profile:
-    """A properties file of librdkafka or of Java, whose names and stores are translated."""
+    """Reads a properties file of librdkafka or of Java as a client profile.
+
+    Java's setting names and key stores are translated.
+    """
     settings = read_pairs(path)
     beside = path.with_name(ADMIN_FILE)
     if not settings.keys() & set(_ADMIN) and beside.is_file():
@@ -290,7 +308,11 @@ def _resolved(path: Path, key: str, value: Any, env: Mapping[str, str]) -> str:
 
 
 def read_text(path: Path, otherwise: str = "utf-8") -> str:
-    """The text of a client file, in UTF-8, marked UTF-16 or else `otherwise`. Raises ProfileError."""
+    """Reads a client's settings file as UTF-8, as UTF-16 if it has a byte-order mark, or else in the encoding
+    `otherwise`.
+
+    Raises ProfileError.
+    """
     try:
         with path.open("rb") as file:
             content = file.read(FILE_BYTES_MAX + 1)

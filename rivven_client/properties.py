@@ -22,9 +22,10 @@ _JAAS_FLAGS = ("required", "requisite", "sufficient", "optional")
 
 
 class Property(NamedTuple):
-    """One setting of a file. `written` is its value with the escapes in it, which librdkafka does not know.
+    """One setting of a properties file.
 
-    It is None where the name stands alone.
+    `written` is its raw value, with the backslash escapes that Java resolves and librdkafka does not. It is
+    None if the line has only a name.
     """
 
     line: int
@@ -44,7 +45,10 @@ class LoginModule(NamedTuple):
 
 
 def properties(text: str) -> Iterator[Property]:
-    """The settings in the order of the text. Raises ValueError, which names a line and none of its text."""
+    """Parses a properties file, and returns its settings in order.
+
+    Raises ValueError, whose message has a line number but none of the file's text.
+    """
     for number, line in _logical_lines(text):
         pair = _PAIR.fullmatch(line)
         assert pair is not None  # A logical line does not end in a single backslash.
@@ -102,7 +106,8 @@ def login_module(text: str) -> LoginModule | None:
 
 
 def loose_login(text: str) -> LoginModule | None:
-    """User and password of a line that Java would refuse, such as one in quotes or with commas."""
+    """Extracts the user and the password from a malformed `sasl.jaas.config` value that Java would refuse,
+    such as one in quotes or with commas."""
     options = {name: _unquoted(value) for name, value in _JAAS_LOGIN.findall(text)}
     return LoginModule("", options) if options.keys() >= {"username", "password"} else None
 

@@ -29,7 +29,8 @@ def file_in(text: str, references: list[tuple[str, str]]) -> Any:
 
 
 def message_in(text: str, references: list[tuple[str, str]], indexes: tuple[int, ...]) -> Any:
-    """The descriptor of the message to which `indexes` lead."""
+    """Returns the descriptor of the Protobuf message type that a record's message `indexes` select in a
+    schema."""
     file, proto = file_in(text, references), FileDescriptorProto.FromString(b64decode(text))
     name, messages = proto.package, proto.message_type
     for index in indexes:
@@ -38,7 +39,10 @@ def message_in(text: str, references: list[tuple[str, str]], indexes: tuple[int,
 
 
 def _add_file(pool: Any, name: str, texts: dict[str, str], added: set[str]) -> None:
-    """Adds a file after those that it imports. Clients import some files without registering them."""
+    """Adds a Protobuf file to the descriptor pool, after the files that it imports.
+
+    Clients import some files without registering them.
+    """
     if name in texts:
         file = FileDescriptorProto.FromString(b64decode(texts[name]))
     elif found := re.fullmatch(r"google/(protobuf|type)/([a-z_]+)\.proto", name):

@@ -12,11 +12,15 @@ from rivven_client.schema_formats import OwnSchema, RegistryFormat, SchemaOption
 Generated = TypeVar("Generated")
 
 _BUILT_IN = ("confluent/", "google/protobuf/", "google/type/")
-"""Every registry knows these files."""
+"""The path prefixes of the Protobuf files that every schema registry knows, and that need not be
+registered."""
 
 
 class Protobuf(RegistryFormat[Generated]):
-    """Messages of one generated class. The files that it imports are registered under their names."""
+    """The value format for Protobuf messages of one generated class.
+
+    The files that its schema imports are registered under their names.
+    """
 
     TYPE = "PROTOBUF"
     FETCHED_AS = "serialized"

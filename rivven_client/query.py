@@ -30,7 +30,7 @@ class QueryOptions(Login, total=False):
 
     since: datetime | None
     until: datetime | None
-    """Records of exactly this time are excluded."""
+    """The end of the query's time range. Records with exactly this timestamp are excluded."""
     latest_per_key: bool
     raw: bool
     """Decode nothing: the record's value is the column `value`."""
@@ -87,7 +87,10 @@ class Query:
 
     @property
     def warnings(self) -> list[str]:
-        """Why the answer may be wrong, as the command says it. It is final once the result is read."""
+        """The reasons why the query's result may be wrong, worded as `rivven query` prints them.
+
+        The list is final once the result is read.
+        """
         return self._engine.warnings
 
     def __iter__(self) -> Iterator[pa.RecordBatch]:

@@ -33,9 +33,13 @@ _DELIVERIES = "share.delivery.count.limit"
 _DAY_MS = 86_400_000
 
 GROUP_SETTINGS = {_START: "earliest", _ISOLATION: "read_committed", JOBS: "true", _DELIVERIES: "10"}
-"""What a queue's group gets beside its dead-letter topic, unless it has a value of its own."""
+"""The default settings of a work queue's share group, apart from its dead-letter topic.
+
+A value that the group has already set stays.
+"""
 TOPIC_SETTINGS = {"cleanup.policy": "delete", "retention.ms": str(30 * _DAY_MS), "retention.bytes": "-1"}
-"""What both new topics get, whatever the broker's defaults are."""
+"""The settings that a new work queue's topic and dead-letter topic get, whatever the broker's defaults
+are."""
 
 _FOR_COPIES = ("encryption.enabled", "encryption.key", "max.message.bytes")
 """The settings that a dead-letter topic inherits from its queue. Otherwise it could not store copies of the
@@ -45,7 +49,8 @@ failed records.
 
 @dataclass(slots=True)
 class QueueReport:
-    """A queue's names, what `create_queue` has added or would add, and what the queue cannot promise."""
+    """The result of `create_queue`: the queue's names, the parts that were or would be added, and warnings
+    about guarantees that it lacks."""
 
     topic: str
     group: str
@@ -69,9 +74,10 @@ def create_queue(
     of_group: Mapping[str, str] | None = None,
     dry_run: bool = False,
 ) -> QueueReport:
-    """Adds the parts that a queue lacks. Existing topics stay, and only `of_group` replaces a value.
+    """Creates the parts that a work queue lacks: its topic, its dead-letter topic and its group's settings.
 
-    The broker checks each part before the first change. Raises ClientFailed, which names the parts made.
+    Existing topics stay as they are, and only `of_group` replaces an existing value. The broker checks each
+    part before the first change. Raises ClientFailed, which names the parts that were created.
     """
     report = _plan_group(connection, name, name if group is None else group, of_group or {})
     letters = report.dead_letter_topic
@@ -99,7 +105,8 @@ def create_queue(
 
 
 def dead_letter_prefix(connection: Connection) -> str:
-    """What dead-letter topics must begin with, or the default if the caller may not see that."""
+    """Returns the prefix that the broker requires of dead-letter topics' names, or the default if the
+    caller may not read that setting."""
     return broker_setting(connection, f"{DEAD_LETTER_TOPIC}.prefix") or "dlq."
 
 
@@ -175,7 +182,8 @@ def _plan_topic(
     *,
     takes_letters: bool = False,
 ) -> dict[str, str]:
-    """Returns the settings of the topic: all of an existing one, or those that a new one gets."""
+    """Returns the settings that a work queue's topic will have: all of an existing topic's, or those with
+    which a new one is created."""
     try:
         count = len(partition_numbers(connection, name))
     except Refused as refusal:
@@ -208,7 +216,11 @@ def _permitted(
     defaults: Mapping[str, str],
     given: Mapping[str, str],
 ) -> dict[str, str]:
-    """Validates a new topic. Defaults yield to a tenant's limits, which only the broker's refusals tell."""
+    """Has the broker validate a queue's new topic.
+
+    Default settings that exceed a tenant's limits are adjusted, and only the broker's refusals reveal those
+    limits.
+    """
     settings, yielding = {**defaults, **given}, defaults.keys() - given.keys()
     while True:
         try:
@@ -229,7 +241,8 @@ def _permitted(
 
 
 def _losses(name: str, what: str, found: Mapping[str, str], chosen: Mapping[str, str]) -> Iterator[str]:
-    """Yields each way in which a topic loses records sooner than promised, unless the caller chose it."""
+    """Yields a warning for each setting by which a queue's topic may lose records early, unless the caller
+    chose that setting."""
     policy = found["cleanup.policy"]
     if "compact" in policy:
         yield f"{name} is compacted, so it drops {what} whose key comes again (cleanup.policy={policy})"

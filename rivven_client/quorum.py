@@ -39,9 +39,10 @@ def view_of(connection: Connection) -> QuorumView:
 
 
 def current_admin(connection: Connection) -> AdminClient:
-    """The administration client, moved away from a controller that the other nodes have given up.
+    """Returns librdkafka's admin client, after reconnecting it if the other nodes no longer accept its
+    controller.
 
-    Such a node would answer from an old copy of the metadata, and hold a change until its time is over.
+    Such a node would answer from outdated metadata, and would hold a change until it times out.
     """
     if not connection.compared:
         view = view_of(connection)
@@ -97,7 +98,8 @@ def _results(connection: Connection, futures: Collection[Future[Any]], about: st
 
 
 def _view_elsewhere(connection: Connection, view: QuorumView, shunned: Collection[int]) -> QuorumView | None:
-    """The view of any other node, or None if none answers."""
+    """Returns the controller and the live nodes as any other node sees them, or None if no other node
+    answers."""
     servers = ",".join(address for node, address in view.nodes.items() if node not in shunned)
     if not servers:
         return None

@@ -1,4 +1,5 @@
-"""The calls of `Admin` about a tenant's policies and groupings, and about the caller."""
+"""The calls of `Admin` about a tenant's policies and role memberships, and about the caller's own
+identity."""
 
 from __future__ import annotations
 

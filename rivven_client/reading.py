@@ -97,7 +97,7 @@ _NOT_THE_RECORDS = (ProviderUnavailable, ClientFailed)
 and never skipped.
 """
 _BEGINNING = -2
-"""librdkafka's offset for the first record that a partition has."""
+"""The special offset with which librdkafka means the start of a partition."""
 
 _now = time.monotonic
 _log = logging.getLogger("rivven_client")
@@ -134,7 +134,7 @@ class BatchReading:
         self._acknowledged: dict[Place, int] = {}
         """The offsets whose commit the brokers have confirmed to this consumer."""
         self._carried: dict[Place, int] = {}
-        """The positions when partitions were lost or the client was replaced, until the next assignment."""
+        """The positions saved when partitions were lost or the client was replaced, until reassignment."""
         self._settings = _settings(group, options, self._by_itself, self._acknowledged)
         self._files = Watched(self._connection.files())
         self._payloads = options.get("payloads")
@@ -147,12 +147,12 @@ class BatchReading:
         self._last_batch = range(0)
         """The indexes of the records that were last handed out together."""
         self._sought: dict[Place, int] = {}
-        """Each seek's target until a record arrives from it; librdkafka's position lags until then."""
+        """Each seek's target offset, kept until a record arrives from it, as librdkafka's position lags."""
         self._sought_twice: dict[Place, int] = {}
         self._arriving: list[Place] = []
         """New partitions, which are passed to librdkafka once the `on_assigned` hook has returned."""
         self._before_fetch: list[TopicPartition] | None = None
-        """The positions for rebalance hooks, which run while librdkafka's position is ahead of the batch."""
+        """The positions before this fetch, for rebalance callbacks, during which librdkafka's are ahead."""
         self._paused: set[Place] = set()
         self._started: dict[Place, int] = {}
         """The start offsets that this consumer chose for partitions that have delivered no record yet."""
@@ -165,7 +165,7 @@ class BatchReading:
         """How many records of earlier batches the program has been given."""
         self._poll_at = self._waiting_since = self._reached_at = self._looked = self._describe_at = 0.0
         self._reported: float | None = None
-        """When the last raised outage began. `close` does not wait again for that outage to end."""
+        """When the last outage raised to the application began. `close` does not wait for it again."""
         self._pace = Pace(float(self._setting("max.poll.interval.ms", 300_000)) / 1000)
         self._gone: set[Place] = set()
         """Partitions that were revoked during the last call of librdkafka."""
@@ -219,8 +219,9 @@ class BatchReading:
     def batch(
         self, first: Record[Value], size: int, load: Callable[[bytes], Value] | None
     ) -> list[Record[Value]]:
-        """Returns `first` and the records after it, up to `size`. A bad value ends the batch, and the next
-        call raises BadValue.
+        """Returns `first` and the records after it, up to `size`.
+
+        A value that cannot be decoded ends the batch, and the next call raises BadValue.
         """
         found, size = [first], self._pace.size(size)
         if load is None and not self._unopened:  # No value can be bad, so all are taken at once.
@@ -446,10 +447,11 @@ class BatchReading:
 
     @property
     def _committer(self) -> Consumer:
-        """The client whose group gets this consumer's commits.
+        """Returns the librdkafka consumer whose group receives this consumer's offset commits.
 
-        All consumers without a group share NO_GROUP. One that commits all the same gets a group of its own,
-        or another's offsets would decide the outcome of its transaction.
+        Consumers without a group all share the placeholder NO_GROUP. One that commits all the same gets a
+        group of its own, because otherwise another consumer's offsets would decide the outcome of its
+        transaction.
         """
         client = self.client
         if self._group is not None or self._settings["group.id"] != NO_GROUP:

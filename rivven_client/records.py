@@ -1,4 +1,5 @@
-"""What producers and consumers hand out: where a record was written, and a record that was read."""
+"""The record types that clients return: `Sent` for a record that was written, and `Record` for one that
+was read."""
 
 from __future__ import annotations
 
@@ -20,8 +21,12 @@ UNREADABLE: Headers = [("", None)]
 """Stands for the headers of a record in which a header's name is not UTF-8. Compare it by identity."""
 
 _call_headers = methodcaller("headers")
-"""For such a name confluent-kafka sets an error and also returns a half-built list. Once Python has optimised
-a plain method call, it overlooks the error, and the list crashes the process."""
+"""Calls `headers()` on a confluent-kafka message in a way that always raises for a header name that is not
+UTF-8.
+
+For such a name the library sets an error and also returns a half-built list. Once Python has optimised a
+plain method call, it overlooks the error, and the list crashes the process.
+"""
 
 
 def raw_headers(message: Any) -> Any:
@@ -108,4 +113,7 @@ class Record(_Place, Generic[Value], gc=False):
 
 
 class LoadedRecord(Record[Value], gc=True):
-    """A record whose value was made by a format. A program may let such a value refer to its record."""
+    """A consumed record whose value was deserialized by a format.
+
+    Such a value may hold a reference back to its record.
+    """

@@ -1,4 +1,7 @@
-"""Sends a share group's dead letters back to their topic, as an ordinary client. `letters` decides."""
+"""Sends a share group's dead letters back to their topic, as an ordinary client.
+
+The module `letters` decides what is done with each.
+"""
 
 from __future__ import annotations
 
@@ -56,10 +59,13 @@ class Redrive:
         self._letters = LetterRun(self._logs, group, topic, source, force=force, skip=skip)
         self._todo = _at_once(self._letters.begin())
         self.waiting = sum(map(len, self._todo.values()))
-        """An upper bound of the number of letters."""
+        """An upper bound of the number of dead letters that are still to be sent back."""
 
     def run(self, *, dry_run: bool = False) -> Generator[LetterOutcome]:
-        """Handles each letter. Close the generator, which stores the position. Raises ClientFailed."""
+        """Sends back each dead letter, and yields its outcome.
+
+        Close the generator, which stores the position for the next redrive. Raises ClientFailed.
+        """
         outcomes = self._letters.run(self._todo, dry_run=dry_run)
         with closing(self._logs.connect(dry_run)):
             try:
@@ -70,7 +76,10 @@ class Redrive:
 
 
 def _at_once(step: Awaitable[T]) -> T:
-    """Runs a step without an event loop. It never suspends, because the calls of `_ClientLogs` block."""
+    """Runs a coroutine of the redrive to its end without an event loop.
+
+    It never suspends, because the calls of `_ClientLogs` block.
+    """
     try:
         next(step.__await__())
     except StopIteration as end:

@@ -16,7 +16,7 @@ from rivven_client.failures import ClientFailed, FailureKind, NoQuorum, WrongArg
 from rivven_client.profile import Profile
 
 Version = int | str
-"""A number, or "latest"."""
+"""A schema version: a number, or "latest"."""
 
 SCHEMAS_PER_PAGE = 30
 """The page size of schema listings, at which even the largest schemas fit into one response."""
@@ -41,7 +41,10 @@ def registry_path(*parts: str | int) -> str:
 
 
 def in_context(context: str, subject: str) -> str:
-    """The full name of a subject. One that names its context stays as it is."""
+    """Returns a schema subject's name qualified with a registry context.
+
+    A name that already has a context is returned unchanged.
+    """
     context = context.strip(":").removeprefix(".")
     return f":.{context}:{subject}" if context and not subject.startswith(":.") else subject
 
@@ -156,7 +159,7 @@ class RegistryApi(AdminApi):
         return removed if isinstance(removed, list) else [removed]
 
     def setting(self, kind: str, subject: str | None = None) -> Item:
-        """The `config` or `mode` that holds for a subject, or for the registry."""
+        """Returns the effective `config` or `mode` setting of a schema subject, or of the whole registry."""
         return dict(self.get(_setting_path(kind, subject), _flags(defaultToGlobal=True)))
 
     def change_setting(

@@ -19,7 +19,10 @@ from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.registry import RegistryApi, context_of, in_context, registry_path
 
 NOTES = "__rivven_import"
-"""The subject whose settings store the target's original modes, in case an import is killed."""
+"""The name of the subject in whose settings an import saves the target registry's original modes.
+
+They can then be restored even if the import is killed.
+"""
 
 _ALL = ":*:"
 """The scope name of the whole registry, as opposed to a subject or a context."""
@@ -42,7 +45,7 @@ Versions = dict[tuple[str, int], Item]
 
 
 class ForeignRegistry(RegistryApi):
-    """A registry whose routes begin at the path of the profile's URL."""
+    """A client of the schema registry to import from. Its routes begin at the path of the profile's URL."""
 
     def get(self, path: str, query: Query | None = None) -> Any:
         return super().get(urlsplit(self.url).path.rstrip("/") + path.removeprefix("/registry"), query)
@@ -70,12 +73,15 @@ class ImportPlan:
     to_delete: list[tuple[str, int]] = field(default_factory=list)
     settings: dict[str, Item] = field(default_factory=dict)
     modes: dict[str, str] = field(default_factory=dict)
-    """The target's modes that must give way to IMPORT for a while."""
+    """The target registry's modes that are set to IMPORT during the import, and restored afterwards."""
     conflicts: list[str] = field(default_factory=list)
 
 
 def plan_import(source: RegistryApi, target: RegistryApi, keep_settings: bool = False) -> ImportPlan:
-    """Compares the registries, and changes neither. Raises ClientFailed."""
+    """Compares the source and the target schema registry, and returns the plan of an import.
+
+    Neither registry is changed. Raises ClientFailed.
+    """
     with _reading(source):
         plan = ImportPlan(_references_first(_versions(source)))
         subjects = sorted({subject for subject, _ in plan.found})
@@ -110,7 +116,10 @@ def plan_import(source: RegistryApi, target: RegistryApi, keep_settings: bool = 
 
 
 def run_import(plan: ImportPlan, target: RegistryApi) -> list[str]:
-    """Carries out a plan without conflicts. Returns what the target has refused; the rest is copied."""
+    """Carries out a schema import whose plan has no conflicts.
+
+    Returns what the target registry has refused; everything else is copied.
+    """
     refused: list[str] = []
 
     @contextmanager

@@ -26,7 +26,8 @@ class RemoteCalls(Calls):
 
     @reads
     def remote_status(self) -> Item:
-        """The backup's `age_seconds`, the `keks` that a restore needs, and the node's `faults`."""
+        """Returns the state of the backup in object storage: its `age_seconds`, the key encryption keys
+        (`keks`) that a restore needs, and the node's `faults`."""
         return dict(rest.remote_status(self._patient()))
 
     @reads

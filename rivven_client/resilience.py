@@ -45,7 +45,7 @@ class Resilience:
 
     @property
     def state(self) -> str:
-        """closed, open or half-open."""
+        """The circuit breaker's state: closed, open or half-open."""
         return self._breaker.current_state
 
     @contextmanager

@@ -39,7 +39,7 @@ ATTEMPT_S = 10.0
 
 
 class ResilienceOptions(SendingOptions, total=False):
-    """What a resilient client takes beside the login and how records are sent."""
+    """The options of a resilient client, apart from those for the login and for sending records."""
 
     deadline_s: float
     """The deadline of every call in seconds, 30 by default."""
@@ -57,7 +57,7 @@ class ResilientOptions(ResilienceOptions, ProducerOptions, total=False):
 
 @dataclass(frozen=True, slots=True)
 class Stats:
-    """What a client has done since it was made."""
+    """The counters of a resilient client since it was created: sends, failures and retries."""
 
     sent: int = 0
     failed: int = 0
@@ -72,7 +72,7 @@ class Stats:
 
 
 class ResilientAdmin(BlockingAdmin):
-    """Administration whose reading calls are repeated until the deadline."""
+    """An `Admin` that retries its read-only calls until the deadline."""
 
     def __init__(self, resilience: Resilience, deadline_s: float, **login: Unpack[Login]) -> None:
         super().__init__(timeout_s=min(deadline_s, ATTEMPT_S), **login)
@@ -143,7 +143,7 @@ class Core:
             self._counts[name] += change
 
     def processing(self, record: Record[Any]) -> AbstractContextManager[None]:
-        """A span around what is done with a record."""
+        """Returns a tracing span for the processing of a consumed record."""
         return nullcontext() if self._tracing is None else self._tracing.processing(record)
 
     def stats(self) -> Stats:
@@ -152,7 +152,11 @@ class Core:
 
 
 class ResilientClient(Generic[Sendable]):
-    """Producing, consuming and administration over one login; belongs to one event loop."""
+    """An asyncio client for producing, consuming and administration, with deadlines, safe retries and a
+    circuit breaker.
+
+    It belongs to one event loop.
+    """
 
     @overload
     def __init__(self: ResilientClient[bytes | str], **options: Unpack[ResilienceOptions]) -> None: ...
@@ -164,7 +168,7 @@ class ResilientClient(Generic[Sendable]):
         self._core = Core({"values": values, **options})
         self._producer: Producer[Sendable] = Producer(**self._core.producer_options)
         self.admin = Admin.over(self._core.admin)
-        """Administration; calls that only read are repeated."""
+        """The client's `Admin`, which retries its read-only calls."""
 
     async def __aenter__(self) -> Self:
         return self

@@ -47,7 +47,7 @@ class Get(RestCall[*Given]):
 
 
 class GetAll(RestCall[*Given]):
-    """Yields every item of a list, page by page."""
+    """An Admin API route that lists resources. Calling it yields every item, fetching page after page."""
 
     def __call__(
         self, api: AdminApi, *given: *Given, query: Mapping[str, str | int] | None = None, realm: str = ""

@@ -40,7 +40,10 @@ class SchemaOptions(TypedDict, total=False):
     """What every format with a schema takes."""
 
     subject: str
-    """`{topic}-value` by default. Confluent's other names are `{record}` and `{topic}-{record}`."""
+    """The template for the name of the schema subject, `{topic}-value` by default.
+
+    Confluent's other naming strategies are `{record}` and `{topic}-{record}`.
+    """
     register: bool
     """Whether a missing schema is registered. With False, the subject must have it already."""
     normalize: bool
@@ -49,7 +52,8 @@ class SchemaOptions(TypedDict, total=False):
 
 
 class OwnSchema(NamedTuple):
-    """A schema that a format writes with, or one that it refers to under `name`."""
+    """A schema that the application gave a value format to write with, or one that such a schema refers to
+    under `name`."""
 
     text: str
     references: tuple[OwnSchema, ...] = ()
@@ -88,7 +92,11 @@ class RegistryFormat(ABC, Generic[Value]):
         """The function that reads the payloads of a writer's schema."""
 
     def for_topic(self, topic: str, *, key: bool = False, **login: Unpack[Login]) -> Format[Value]:
-        """A plain format for one topic's keys or values. Its calls may wait for the registry."""
+        """Binds this schema format to one topic's keys or values, and returns a format with `dump` and
+        `load`.
+
+        Its calls may wait for the schema registry.
+        """
         check_options(login, Login)
         return self.for_profile(topic, profile_for(login), DEFAULT_TIMEOUT_S, "key" if key else "value")
 
@@ -103,11 +111,17 @@ class RegistryFormat(ABC, Generic[Value]):
         return SchemaCodec(self, profile)
 
     def dump(self, value: Value) -> bytes:
-        """Always raises WrongArgument: the schema id needs a topic and a login. See `for_topic`."""
+        """Exists only to satisfy `Format`.
+
+        Always raises WrongArgument: the schema id needs a topic and a login. See `for_topic`.
+        """
         raise WrongArgument(_ALONE)
 
     def load(self, content: bytes) -> Value:
-        """Always raises WrongArgument: the schema id needs a topic and a login. See `for_topic`."""
+        """Exists only to satisfy `Format`.
+
+        Always raises WrongArgument: the schema id needs a topic and a login. See `for_topic`.
+        """
         raise WrongArgument(_ALONE)
 
 
@@ -115,7 +129,11 @@ _ALONE = "give a format with a schema to a client as `values`, or call its `for_
 
 
 class SchemaCodec(Generic[Value]):
-    """A format with a registry. Threads may share it."""
+    """Encodes and decodes record values with a schema format, and fetches and registers its schemas in the
+    registry.
+
+    Threads may share it.
+    """
 
     def __init__(
         self,
@@ -282,7 +300,10 @@ class _OfTopic(Generic[Value]):
 
 
 def library(module: str, extra: str) -> Any:
-    """Import what a format needs. Raises WrongArgument with the line that installs the extra."""
+    """Wraps the import of a schema format's optional library.
+
+    If that is missing, it raises WrongArgument with the command that installs it.
+    """
     try:
         with importing(extra, CLIENT_PACKAGES):
             return import_module(module)

@@ -1,7 +1,7 @@
-"""How a record names its schema, as in Confluent's serializers. Pure.
+"""Reads the schema id in a record's key or value, as Confluent's serializers write it.
 
-The mark is a zero and an id of four bytes, or a one and a GUID. It stands before the payload, or in a header.
-In Protobuf the indexes of the message follow it, and count as the beginning of the payload here.
+The id is a zero byte and a four-byte number, or a one byte and a GUID. It stands before the payload, or in a
+header. In Protobuf the message indexes follow it, and this module counts them as part of the payload.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ _MARK_BYTES = {b"\0": 5, b"\1": 17}
 
 
 def id_header(part: str) -> str:
-    """The name of the header for the `key` or the `value`."""
+    """Returns the name of the record header that holds the schema id of the `key` or the `value`."""
     return f"__{part}_schema_id"
 
 

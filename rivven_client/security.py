@@ -52,7 +52,11 @@ class UserInfo:
 
 @checked
 def create_rules(connection: Connection, rules: Sequence[Rule], *, doubtful: bool = False) -> None:
-    """Creates ACLs, or none if one can never match, unless `doubtful`. One that exists is no error."""
+    """Creates ACLs.
+
+    If one of them can never match, none is created, unless `doubtful` allows that. An ACL that exists already
+    is no error.
+    """
     bindings = [_binding(rule) for rule in rules]
     if not doubtful:
         for rule in rules:

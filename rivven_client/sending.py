@@ -56,10 +56,13 @@ Answer = Callable[[Any, Any], None]
 ANY_PARTITION = -1
 
 LOOK_EVERY_S = 1.0
-"""How often refused logins and changed certificates are looked for."""
+"""How often a producer checks for refused logins and changed certificates."""
 
 TURN_EVERY = 256
-"""A pipeline polls delivery reports after this many records, since it waits for none until it is full."""
+"""After how many records a pipelined producer polls for delivery reports.
+
+Otherwise it would poll only when its pipeline is full.
+"""
 
 REFUSED_LOOKS = 3
 """After this many consecutive checks with a refused login and no delivery, pending records fail."""
@@ -78,7 +81,10 @@ Headers = Sequence[tuple[str, bytes | str | None]] | Mapping[str, bytes | str | 
 _log = logging.getLogger("rivven_client")
 
 _holding: set[Sender] = set()
-"""Senders with records that librdkafka does not have yet. The garbage collector must not take them."""
+"""The senders that still hold records not yet passed to librdkafka.
+
+This set keeps the garbage collector from freeing them.
+"""
 
 _WRONG = (TypeError, ValueError, OverflowError)
 """What librdkafka's bindings raise for a wrong argument."""
@@ -117,7 +123,8 @@ class ProducerOptions(SendingOptions, total=False):
     """`SendingOptions` together with the format of the values."""
 
     values: Format[Any]
-    """What values are: bytes if nothing is said, `TEXT`, `JSON`, `Model(...)`, `Avro(...)` and so on."""
+    """The format in which values are serialized: bytes by default, or `TEXT`, `JSON`, `Model(...)`,
+    `Avro(...)` and so on."""
 
 
 def producer_settings(options: ProducerOptions, transactional_id: str | None) -> dict[str, Any]:
@@ -159,7 +166,10 @@ class Sender:
         self._registering: tuple[str, Future[bytes]] | None = None
         """The topic whose schema id a background thread is fetching, and the future of that id."""
         self._unregistered: dict[str, ClientFailed] = {}
-        """Schema look-up failures by topic. One fails all waiting records, so none waits again."""
+        """The failed look-ups of schema ids, by topic.
+
+        One failure fails all of the topic's waiting records, so that they do not each wait for the registry.
+        """
         self._payloads = options.get("payloads")
         self._asked: tuple[str, Future[None]] | None = None
         """The topic whose data key a background thread is preparing, and its future."""
@@ -178,7 +188,8 @@ class Sender:
         self._refused = 0
         self._looked = time.monotonic()
         self._free = False
-        """Whether records may go straight to librdkafka."""
+        """Whether new records may be passed straight to librdkafka, without waiting in the sender's own
+        queue."""
         self.transactional = "transactional.id" in self._settings
         self._admits = not self.transactional
         self.sent_in_block = False
@@ -186,17 +197,21 @@ class Sender:
         """Whether a broker refused a transactional record. That leaves a gap in the sequence numbers, which
         would fail the next transaction."""
         self.first_failure: ClientFailed | None = None
-        """The first record failure of the last transaction, or since `report_losses`."""
+        """The first failure of a record in the last transaction, or since `report_losses` began."""
         self._failures = 0
         self.untold = 0
         """The number of pipeline failures that have not been reported to the application."""
         self.closed = self.forked = False
         self._topic: str | None = None
-        """The first topic that was sent to. Probes use it, since the user may describe it."""
+        """The first topic that this producer sent to.
+
+        The metadata requests that test the connection name it, because the user may describe it.
+        """
         self._asking: Future[None] | None = None
         self._idle_at = time.monotonic()
         self._unsent: tuple[float | None, float] = None, math.inf
-        """An outage's start, and the time after which queued records are known to be unsent."""
+        """The start of the current outage, and the time from which queued records are known not to have
+        reached a broker."""
         tell_of_fork(self)
         tell_of_exit(self)
 
@@ -255,7 +270,8 @@ class Sender:
 
     @property
     def refusal(self) -> ClientFailed | None:
-        """The login or certificate that a broker has refused since the last answer."""
+        """The failure of a login or certificate that a broker has refused since the last successful
+        answer, if any."""
         return self._connection.refusal()
 
     def __len__(self) -> int:
@@ -265,7 +281,10 @@ class Sender:
     def begin(
         self, topic: str, value: Any, key: bytes | str | None, options: Mapping[str, Any], answer: Answer
     ) -> None:
-        """Send a record; `options` are those of `record_options`. Raises what the format raises."""
+        """Queues a record for sending, without blocking.
+
+        `options` come from `record_options`. Errors of the value format are raised.
+        """
         try:
             content = value if self._dump is None or value is None else self._dump(value)
         except Exception as error:
@@ -608,7 +627,7 @@ def _check_record(topic: str, value: object, key: object, options: Mapping[str, 
 def record_options(
     headers: Headers | None, partition: int | None, timestamp_ms: int | None, delay: float | timedelta | None
 ) -> Mapping[str, Any]:
-    """What confluent-kafka's `produce` takes beside topic, value and key."""
+    """Builds the arguments that confluent-kafka's `produce` takes apart from topic, value and key."""
     if headers is None and partition is None and timestamp_ms is None and delay is None:
         return NO_OPTIONS
     found: dict[str, Any] = {}
@@ -629,7 +648,7 @@ OnFailure = Callable[[ClientFailed, Record[bytes]], object]
 
 
 def check_pipeline(in_flight: int, on_failure: OnFailure | None) -> None:
-    """Raise WrongArgument for what a pipelined client cannot work with."""
+    """Raises WrongArgument if the options of a pipelined producer are invalid."""
     check("in_flight", in_flight, float)
     check("on_failure", on_failure, OnFailure | None)
     if in_flight < 1:

@@ -22,7 +22,10 @@ class SharingCalls(Calls):
 
     @changes
     def export_topic(self, topic: str, *, to: str, unmask: Iterable[str] = ()) -> Item:
-        """Let the namespace `to`, such as `zeta/prod`, import a topic, without the masks in `unmask`."""
+        """Lets the namespace `to`, such as `zeta/prod`, import a topic.
+
+        The masks named in `unmask` do not apply to its readers.
+        """
         rules = [unmask] if isinstance(unmask, str) else list(unmask)
         body = {"topic": topic, "to": to} | ({"unmask": rules} if rules else {})
         return dict(rest.create_export(self.api, body=body))

@@ -29,12 +29,18 @@ class SourceCalls(Calls):
 
     @changes
     def forget_source(self, name: str) -> None:
-        """Take a retired source off the list and out of the metrics. One that still runs comes back."""
+        """Removes a retired data source from the broker's list and metrics.
+
+        A source that still runs reappears with its next report.
+        """
         forget_source(self.api, name)
 
     @changes
     def report_source(self, name: str, report: Mapping[str, Any]) -> None:
-        """For a runner: `report` has at least `runner` and `state`. Texts are cut at 1,000 characters."""
+        """Reports a data source's state to the broker, as `rivven connect` does.
+
+        `report` has at least `runner` and `state`. Texts are cut at 1,000 characters.
+        """
         body = {
             key: value.encode(errors="replace").decode()[:_CHARACTERS] if isinstance(value, str) else value
             for key, value in report.items()

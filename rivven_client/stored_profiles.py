@@ -25,7 +25,8 @@ _PRIVATE = 0o600
 
 @dataclass(frozen=True, slots=True)
 class StoredProfile:
-    """A profile as it is written: secrets are references."""
+    """A client profile as it is written in profiles.yaml, where secrets are references such as
+    `file:PATH`."""
 
     name: str
     default: bool
@@ -115,7 +116,10 @@ def _files_named(profiles: Iterable[Any]) -> list[tuple[str, Path]]:
 
 
 def store_secret(path: Path, profile: str, setting: str, secret: str) -> str:
-    """Keep the secret of a setting beside the file, for its owner alone; returns the reference to it."""
+    """Stores a secret setting in its own file beside profiles.yaml, which only its owner may read.
+
+    Returns the `file:` reference to it.
+    """
     place = path.with_name(f"{profile}.{setting}").absolute()
     _replace(place, f"{secret}\n", _PRIVATE)
     return f"file:{place}"
@@ -126,7 +130,10 @@ def _text(path: Path) -> str:
 
 
 def _checked(path: Path, changed: str, expected: Mapping[str, Any]) -> str:
-    """Returns `changed` if it parses to `expected`, or else, as for flow style, a fresh YAML dump."""
+    """Returns the edited text of profiles.yaml (`changed`) if it parses to `expected`.
+
+    Otherwise, as for a file in flow style, it returns a fresh YAML dump of `expected`.
+    """
     import yaml
 
     try:

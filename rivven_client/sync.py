@@ -1,4 +1,5 @@
-"""The same clients for programs without an event loop: every call waits for its answer.
+"""The blocking producers, consumer, worker and other clients, for programs without an event loop. Every call
+waits for its answer.
 
 with Producer(servers="broker:9093", auth=("shop", "...")) as producer:
     producer.send("orders", b"one")
@@ -465,7 +466,8 @@ class Worker(Generic[Value]):
 
 
 class ResilientClient(Generic[Sendable]):
-    """Producing, consuming and administration over one login."""
+    """A blocking client for producing, consuming and administration, with deadlines, safe retries and a
+    circuit breaker."""
 
     @overload
     def __init__(self: ResilientClient[bytes | str], **options: Unpack[ResilienceOptions]) -> None: ...
@@ -477,7 +479,7 @@ class ResilientClient(Generic[Sendable]):
         self._core = Core({"values": values, **options})
         self._producer: Producer[Sendable] = Producer(**self._core.producer_options)
         self.admin: Admin = self._core.admin
-        """Administration; calls that only read are repeated."""
+        """The client's `Admin`, which retries its read-only calls."""
         self.processing = self._core.processing
 
     def __enter__(self) -> Self:

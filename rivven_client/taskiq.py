@@ -37,10 +37,16 @@ with importing("taskiq", CLIENT_PACKAGES):
     from taskiq.receiver import Receiver
 
 SERIES = "0.13."
-"""The releases of Taskiq whose order of hooks this module knows. With another, jobs might be lost."""
+"""The Taskiq releases that this module supports, because it knows the order of their hooks.
+
+With another release, jobs might be lost.
+"""
 CONCURRENCY = 10
 PAUSES_S = (0.5, 1, 2, 4, 8)
-"""Between the attempts to reach the cache of results. Together they outlast a change of leader."""
+"""The pauses between attempts to reach the cache of task results.
+
+Together they outlast a change of leader.
+"""
 SHUTDOWN_S = 5.0
 
 _SENDING = {
@@ -136,7 +142,10 @@ class RivvenBroker(taskiq.AsyncBroker):
                 await producer.close()
 
     async def listen(self) -> AsyncGenerator[bytes | AckableMessage, None]:
-        """Yields jobs to Taskiq's worker. Once that stops listening, the jobs get `stop_timeout_s` to end."""
+        """Yields jobs to Taskiq's worker.
+
+        When Taskiq stops listening, the running jobs get `stop_timeout_s` to end.
+        """
         inbox: asyncio.Queue[_TaskRun | None] = asyncio.Queue()
         worker = _TaskWorker(self, self._outcomes, inbox.put_nowait)
         working = asyncio.create_task(worker.serve())
@@ -186,7 +195,7 @@ class _TaskRun:
         self.executed = self.saved = self.accepted = self.given_up = False
 
     def is_final(self, error: BaseException) -> bool:
-        """Whether no delivery follows this failure."""
+        """Whether the job will not be delivered again after this failure."""
         return self.is_last() or self.accepted or isinstance(error, (Reject, TaskRejectedError))
 
     def _ack(self) -> None:
@@ -259,7 +268,10 @@ class _Outcomes(taskiq.TaskiqMiddleware):
 
 
 class _TaskWorker(Worker[bytes]):
-    """A worker whose handler has Taskiq run the job. `begin` passes a job on, without waiting."""
+    """A work queue's worker whose handler lets Taskiq run each job.
+
+    `begin` passes a job to Taskiq, without waiting.
+    """
 
     def __init__(
         self, broker: RivvenBroker, outcomes: _Outcomes, begin: Callable[[_TaskRun], None] | None = None
@@ -298,7 +310,8 @@ class _TaskWorker(Worker[bytes]):
             self._outcomes.expected.clear()
 
     async def serve(self) -> None:
-        """Works for `taskiq worker`, or for a program that calls `taskiq.api.run_receiver_task`."""
+        """Runs the worker on behalf of the command `taskiq worker`, or of a program that calls
+        `taskiq.api.run_receiver_task`."""
         supervised = multiprocessing.current_process().name.startswith("worker-")
         try:
             await self.work()
@@ -378,7 +391,10 @@ class _TaskWorker(Worker[bytes]):
 
 
 class _CachedResults(taskiq.AsyncResultBackend[Any]):
-    """Results and progress in a cache. Without one, reads fail: Taskiq's default would invent a success."""
+    """Taskiq's result backend, which stores task results and progress in a Rivven cache.
+
+    If no cache is configured, reads fail, because Taskiq's default backend would report a success.
+    """
 
     def __init__(self, broker: RivvenBroker, name: str | None) -> None:
         self._broker, self._name = broker, name

@@ -13,7 +13,7 @@ from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
 
 GivenQuotas = Mapping[str, float | str | None]
-"""Bytes may have a unit, as in "1TB". None removes a quota."""
+"""A tenant's or namespace's quotas by name. A size may have a unit, as in "1TB", and None removes a quota."""
 
 
 END_SECONDS = 130.0
@@ -139,7 +139,10 @@ class TenantCalls(Calls):
         audit_days: int | None = None,
         audit_bytes: int | None = None,
     ) -> Item:
-        """Change a tenant's quotas, networks, regions or the limits of its trail. What is not named stays."""
+        """Change a tenant's quotas, networks, regions or the retention limits of its audit log.
+
+        Settings that are not named stay unchanged.
+        """
         body = {
             "quotas": dict(quotas or {}),
             "key_rotation_days": key_rotation_days,
@@ -224,7 +227,7 @@ class TenantCalls(Calls):
     def exchange_token(
         self, tenant: str, *, requested: Sequence[str] = (), resources: Sequence[str] = ()
     ) -> Item:
-        """Get a short, narrower `access_token` for this client's credential."""
+        """Exchanges this client's credential for a short-lived `access_token` with fewer rights."""
         body = {"requested": list(requested), "resources": list(resources)}
         return dict(rest.exchange_token(self.api, tenant, body=body))
 

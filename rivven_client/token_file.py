@@ -39,8 +39,11 @@ def read_jwt(path: str) -> tuple[str, float]:
 
 
 def following(path: str) -> Callable[[], tuple[str, float]]:
-    """The source of JWTs for one librdkafka client. Raises ClientFailed, which the source never does:
-    while the file is of no use it repeats the last JWT, and the broker judges that."""
+    """Returns the callback that gives one librdkafka client the current JWT from a token file.
+
+    This function raises ClientFailed, but the callback never does: while the file is unusable it repeats the
+    last JWT, and the broker decides whether that is still valid.
+    """
     last = read_jwt(path)[0]
 
     def source() -> tuple[str, float]:

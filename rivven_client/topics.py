@@ -1,4 +1,7 @@
-"""Topics and the cluster through the administration API: plain values in and out."""
+"""Lists, describes and changes topics through Kafka's admin API, with plain values as arguments and results.
+
+It also describes the cluster.
+"""
 
 from __future__ import annotations
 
@@ -149,7 +152,7 @@ def add_partitions(connection: Connection, name: str, total: int) -> None:
 def alter_topic(
     connection: Connection, name: str, settings: Mapping[str, str], removed: Sequence[str]
 ) -> None:
-    """Set and remove settings of a topic; what is not named stays."""
+    """Sets and removes settings of a topic. Settings that are not named stay unchanged."""
     from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource
 
     entries = [

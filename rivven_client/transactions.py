@@ -35,7 +35,10 @@ if TYPE_CHECKING:
 
 SLICE_S = 1.0
 OFFSETS_SLICE_S = 5.0
-"""Offsets are sent anew in each slice, so a slice must be long enough for a slow broker's answer."""
+"""The timeout of one attempt to send a consumer's offsets to a transaction.
+
+Each attempt sends them anew, so it must be long enough for a slow broker's answer.
+"""
 
 TRANSACTION_S_MAX = 60.0
 """How long one transaction step is retried. This is librdkafka's default transaction timeout."""
@@ -93,9 +96,10 @@ class _MustAbort(Unavailable):
 
 
 class ProducerTransactions:
-    """The transactions of one `transactional.id`, one after the other. Raises ClientFailed.
+    """Runs the transactions of one `transactional.id`, one after the other.
 
-    `serve` lets the sender's answers and errors be served, for so many seconds at most.
+    `serve` is a function that polls the producer's delivery reports and errors, for at most the given
+    seconds. Methods raise ClientFailed.
     """
 
     def __init__(self, sender: Sender, serve: Callable[[float], object]) -> None:
@@ -110,7 +114,8 @@ class ProducerTransactions:
         self._block: Transaction | None = None
         self._known: WeakSet[ConsumerInput] = WeakSet()
         self._failed_alone = 0.0
-        """When a transaction last failed before it had added a consumer."""
+        """The time at which a transaction last failed before any consumer was added to it with
+        `consumed()`."""
         self.closing = False
 
     def enter(self) -> Transaction:
@@ -124,7 +129,10 @@ class ProducerTransactions:
         return self._block
 
     def begin(self, transaction: Transaction) -> None:
-        """Settle the last transaction and start one. The first call fences older producers."""
+        """Finishes the previous transaction if it is still pending, and begins a new one.
+
+        The first call fences older producers with the same transactional id.
+        """
         if transaction.left:
             return
         self._serve(0)
@@ -188,7 +196,8 @@ class ProducerTransactions:
                     self._take_the_id(SETTLE_S)
 
     def leave(self, transaction: Transaction, outcome: BlockOutcome) -> None:
-        """End the block, and tell its consumers what became of their records."""
+        """Ends the `with` block of a transaction, and tells the consumers that were added to it whether
+        their offsets were committed."""
         self._sender.close_block()
         transaction.left, self._block = True, None
         if outcome is BlockOutcome.ABORTED and not transaction.inputs:
@@ -219,9 +228,9 @@ class ProducerTransactions:
                 self._settle(0 if self._sender.cut_off else SETTLE_S)
 
     def explained(self, error: BaseException) -> BaseException:
-        """The error that an aborted block raises.
+        """Returns the error to raise for an aborted transaction.
 
-        If the producer is fenced, it says so instead of naming a consequence.
+        If the producer was fenced, the error says that, instead of the failure that the fencing caused.
         """
         if self._fenced is not None and isinstance(error, ClientFailed):
             return self._refusal()
@@ -336,7 +345,11 @@ class ProducerTransactions:
         return _MustAbort(f"the transaction is aborted and may be run again: {error.str()}", FailureKind.BUSY)
 
     def _fatal(self, error: KafkaError) -> ClientFailed:
-        """Handles a fatal error. An initialized client is not replaced: that would fence its successor."""
+        """Handles a fatal error of the transactional producer.
+
+        A client whose transactions were initialized is not replaced, because a new one would fence the
+        producer that took over the id.
+        """
         self._sender.ended = True
         if self._ready:
             self._fenced, self._owed = error.str(), None
@@ -360,7 +373,11 @@ def outcome_of(failure: BaseException) -> BlockOutcome:
 
 
 def _passes(error: KafkaError) -> bool:
-    """Whether an error is transient. A timed-out init has the last response's code, such as loading."""
+    """Whether a transaction's error is transient.
+
+    If `init_transactions` times out, the error has the code of the last response, such as "coordinator
+    loading".
+    """
     return bool(error.retriable()) or error.name() in _NOT_YET
 
 

@@ -1,4 +1,5 @@
-"""The calls of `Admin` about transforms: those of a deployer, and those of a runner."""
+"""The `Admin` calls for Wasm transforms: those that deploy and manage them, and those that `rivven
+connect` makes to run them."""
 
 from __future__ import annotations
 
@@ -64,7 +65,8 @@ class TransformCalls(Calls):
 
     @reads
     def transform_assignments(self, runner: str) -> list[Item]:
-        """For a runner: lists the transforms to run, each with `name`, `serial` and signed `statement`.
+        """Lists the transforms that a `rivven connect` runner is to run, each with `name`, `serial` and
+        signed `statement`.
 
         The call also renews the runner's tokens.
         """
@@ -72,7 +74,10 @@ class TransformCalls(Calls):
 
     @changes
     def transform_credential(self, name: str, serial: int, runner: str) -> Item:
-        """For a runner: the `token` of a deployment. This revokes the runner's earlier one."""
+        """Returns the `token` with which a `rivven connect` runner logs in for a transform's deployment.
+
+        This revokes the runner's earlier token for it.
+        """
         return dict(rest.transform_credential(self.api, name, body={"serial": serial, "runner": runner}))
 
     @changes
@@ -87,7 +92,10 @@ class TransformCalls(Calls):
         offset: int | None = None,
         regression: bool = False,
     ) -> None:
-        """For a runner: `event` is started, committed, waiting, failed or dead_letter."""
+        """Reports a transform's state from a `rivven connect` runner to the broker.
+
+        `event` is started, committed, waiting, failed or dead_letter.
+        """
         body = {"serial": serial, "runner": runner, "event": event, "reason": reason}
         if regression:  # Older nodes refuse the key.
             body["regression"] = True
@@ -95,7 +103,10 @@ class TransformCalls(Calls):
 
     @changes
     def send_transform_logs(self, name: str, serial: int, runner: str, lines: Sequence[str]) -> None:
-        """For a runner: the last 200 lines are sent, and of each the first 1,000 bytes."""
+        """Sends a transform's log lines from a `rivven connect` runner to the broker.
+
+        Only the last 200 lines are sent, and of each the first 1,000 bytes.
+        """
         cut = [
             line.encode(errors="replace")[:_CHARACTERS].decode(errors="ignore") for line in lines[-_LINES:]
         ]

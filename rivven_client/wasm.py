@@ -10,14 +10,20 @@ from rivven_client.calls import Calls, Item, awaited, changes, reads
 from rivven_client.failures import ClientFailed, FailureKind
 
 SENT_BYTES_MAX = 17 << 20
-"""The most bytes of a module that are uploaded. The broker already refuses and audits a file of this size."""
+"""The most bytes of a Wasm module that are uploaded.
+
+More need not be sent, because the broker refuses and audits a file of this size.
+"""
 
 PIECE_BYTES = 512 << 10
 IMPORT_SECONDS = 60.0
 
 
 class WasmKey(NamedTuple):
-    """The module-signing key that the cluster reports. A runner trusts only the key pinned in its file."""
+    """The cluster's public key for Wasm modules, as the Admin API reports it.
+
+    `rivven connect` does not trust this answer, but only the key pinned in its configuration.
+    """
 
     key_id: str
     pem: str
@@ -41,7 +47,10 @@ def digests_of(api: AdminApi, name: str, version: int | None) -> list[str]:
 class WasmCalls(Calls):
     @reads
     def wasm_key(self) -> WasmKey:
-        """The public key that runners pin, and the statements that lead to it from earlier keys."""
+        """Returns the cluster's public key for Wasm modules, which `rivven connect` pins.
+
+        The answer also has the signed statements by which each earlier key named its successor.
+        """
         found = rest.wasm_key(self.api)
         return WasmKey(*(found[name] for name in WasmKey._fields))
 
@@ -52,7 +61,10 @@ class WasmCalls(Calls):
 
     @changes
     def trust_wasm_vendor(self, pem: str, name: str = "") -> Item:
-        """Trust a public Ed25519 key. The answer has its `key_id`."""
+        """Trusts a vendor's public Ed25519 key, so that Wasm modules signed with it may be imported.
+
+        The answer has its `key_id`.
+        """
         return dict(rest.trust_vendor(self.api, pem, name))
 
     @changes
@@ -94,7 +106,10 @@ class WasmCalls(Calls):
 
     @changes
     def revoke_wasm_module(self, name: str, version: int, reason: str = "") -> Item:
-        """Revoke a module's code for ever, under any name. The answer also has the `unheard_nodes`."""
+        """Revoke a module's code for ever, under any name.
+
+        The answer's `unheard_nodes` are the nodes that have not confirmed this.
+        """
         api = self.api
         [digest] = digests_of(api, name, version)
         answer = rest.revoke_module(api, digest, reason)

@@ -14,14 +14,13 @@ class Watched:
         self._seen = self._found = self._now()
 
     def changed(self) -> bool:
-        """Whether all files exist and any has changed since the last `taken`."""
+        """Whether all watched files exist, and any of them has changed since `taken` was last called."""
         self._found = self._now()
         return self._found != self._seen and None not in self._found
 
     def taken(self) -> None:
-        """Records the files' state at the last call of `changed` as read, so that only later changes
-        count.
-        """
+        """Marks the files as read in the state that the last call of `changed` saw, so that only later
+        changes count."""
         self._seen = self._found
 
     def _now(self) -> list[tuple[int, int, int] | None]:

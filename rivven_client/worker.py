@@ -68,7 +68,11 @@ class ClientWorker:
         return answer.result()
 
     def wait_for(self, hook: Coroutine[Any, Any, Any], loop: asyncio.AbstractEventLoop) -> None:
-        """Runs `hook` on the event loop, and serves its calls meanwhile. Call it on the worker thread."""
+        """Runs a callback (`hook`) on the event loop and waits for it, while still serving the calls that it
+        makes to this worker.
+
+        Call it on the worker thread.
+        """
         done = asyncio.run_coroutine_threadsafe(hook, loop)
         done.add_done_callback(lambda _: self._calls.put(None))
         self._serve()

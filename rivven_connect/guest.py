@@ -28,7 +28,10 @@ Reason = Literal["trap", "fuel", "memory", "output", "time", "exit", "record"]
 
 START_FUEL = 200_000_000
 STRIDE = 16
-"""The number of cheap records that share one record's fuel budget, because each refill calls into Python."""
+"""How many records share one refill of Wasm fuel while the records are cheap to process.
+
+Refilling for each record would cost a call into Python.
+"""
 RUNS_MAX = 5
 """The most instance starts and batch runs in one `Guest.transform` call. Each has the full time budget."""
 STACK_BYTES = 512 << 10
@@ -49,8 +52,10 @@ _NO_MEMORY = re.compile(rb"memory allocation of \d+ bytes failed|fatal error: ou
 
 @dataclass(frozen=True)
 class Budgets:
-    """A guest's resource limits. `fuel` is per record, plus as much per KiB. The others apply to a whole
-    batch as to a single record, so batching never lets a record exceed them.
+    """The resource limits of a transform's Wasm module.
+
+    `fuel` is granted for each record, and again for each KiB of it. The other limits are the same for a whole
+    batch as for a single record, so batching never lets a record exceed them.
     """
 
     fuel: int = 20_000_000
@@ -71,7 +76,10 @@ class ModuleRefused(GuestError):
 
 
 class GuestFailed(GuestError):
-    """The guest failed on a batch, which yields no output. `index` identifies the input it read last."""
+    """The Wasm module failed on a batch of records, which therefore yields no output.
+
+    `index` is the position of the input record that it read last.
+    """
 
     def __init__(self, reason: Reason, message: str, index: int | None = None) -> None:
         super().__init__(message)
@@ -79,7 +87,10 @@ class GuestFailed(GuestError):
 
 
 class Guest:
-    """A compiled module and its running instance. Not thread-safe. Creating it may raise ModuleRefused."""
+    """A transform's compiled Wasm module (the guest) and its running instance.
+
+    Not thread-safe. Creating it may raise ModuleRefused.
+    """
 
     def __init__(
         self,
@@ -120,8 +131,11 @@ class Guest:
             raise
 
     def _run_on_new_instance(self, lone: Sequence[Input]) -> list[Output]:
-        """Retries one record: the old instance may have leaked, or been due for garbage collection. The new
-        one gets extra fuel for lazy initialisation; if it uses any, a rerun checks the record's own cost.
+        """Retries one record on a new instance of the Wasm module, because the old instance may have leaked
+        memory or been due for garbage collection.
+
+        The new one gets extra fuel for lazy initialisation. If it uses any, another run checks the record's
+        own cost.
         """
         outputs = self._run(lone, START_FUEL)
         if self._started().fuel_left() < START_FUEL:
@@ -193,7 +207,10 @@ def _cause(error: Exception) -> str:
 
 
 class _Code:
-    """The compiled guest and helper modules, on a private engine: an epoch tick interrupts a whole engine."""
+    """The compiled code of a transform's Wasm module and its helper modules.
+
+    It has a wasmtime engine of its own, because the epoch tick that ends a run interrupts a whole engine.
+    """
 
     def __init__(self, module: bytes) -> None:
         config = wasmtime.Config()
@@ -265,7 +282,8 @@ class _Instance:
         self._refills: Iterator[int] = iter(())
         self._filled = self._cheap_fuel = 0
         self._cheap = True
-        """True while the records so far were so cheap that STRIDE of them need half a record's fuel."""
+        """Whether the records so far needed so little Wasm fuel that STRIDE of them fit into half of one
+        record's budget."""
         self._store = store = wasmtime.Store(code.engine)
         store.set_fuel(START_FUEL)
         store.set_epoch_deadline(1)

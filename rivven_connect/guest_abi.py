@@ -96,7 +96,10 @@ class GuestInput(NamedTuple):
 
 
 class Output(NamedTuple):
-    """A record that a guest wrote. `source` indexes the input read last, whose timestamp it inherits."""
+    """A record that a Wasm module has written.
+
+    `source` is the index of the input record that it read last, whose timestamp the output inherits.
+    """
 
     topic: str
     key: bytes | None
@@ -107,7 +110,11 @@ class Output(NamedTuple):
 
 
 class InputBatch(NamedTuple):
-    """An encoded batch. `data` goes into the adapter's memory; `read_batch_header` serves the rest."""
+    """A batch of input records, encoded for a Wasm module.
+
+    `data` is copied into the adapter's memory, and the other fields are returned by the host function
+    `read_batch_header`.
+    """
 
     data: bytes
     header: tuple[int, ...]

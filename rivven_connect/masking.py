@@ -68,7 +68,11 @@ class Masking:
         return self._values.converter(spot, form)
 
     def in_key(self, table: str, column: str, form: ValueForm) -> Convert:
-        """Returns a key column's converter. Masked values become tokens, or compaction would merge rows."""
+        """Returns the function that converts and masks a key column's values.
+
+        A masked value becomes a distinct token, because with equal keys compaction would merge different
+        rows.
+        """
         spot = self._keys.spot(column)
         masked = self._keys.converter(spot, form)
         if masked is form.convert:
@@ -153,7 +157,10 @@ def _step(column: str) -> str:
 
 
 def _has(form: ValueForm, steps: list[str]) -> bool:
-    """Whether a JSON pointer's `steps` can reach into this type. False for text, which may not be JSON."""
+    """Whether the JSON pointer with these `steps` can select something inside a column of this type.
+
+    False for text, which may not be JSON.
+    """
     if steps and form.item is not None:
         return (steps[0] == "*" or steps[0].isdigit()) and _has(form.item, steps[1:])
     return not steps or form.content == "document"

@@ -68,7 +68,10 @@ class SignedDeployment(GuestClaims, frozen=True):
     start_offsets: list[int] = []
     """The end offsets of the input topic (`input_id`) when it was deployed with `--start latest`."""
     previous: GuestClaims | None = None
-    """The last working deployment. Set only while this one has a dead-letter topic and has not succeeded."""
+    """The transform's last working deployment, to compare a failing record with.
+
+    It is set only while this deployment has a dead-letter topic and has not yet succeeded.
+    """
 
 
 class _RunnerState(Struct):
@@ -79,7 +82,11 @@ class _RunnerState(Struct):
 
 
 class Pins:
-    """A runner's trusted keys and serial numbers. Thread-safe. Each runner locks its own state file."""
+    """The signing keys that a `rivven connect` runner trusts, and the newest deployment serial number that it
+    has seen of each transform.
+
+    Thread-safe. Each runner locks its own state file.
+    """
 
     def __init__(self, trust: TransformTrust, realm: str) -> None:
         """Loads the pinned cluster key and the runner's state file. Raises ConfigError.
@@ -110,7 +117,8 @@ class Pins:
         """The runner's id. It survives restarts, so a new process fences the old one's transaction."""
 
     def learn(self, successions: list[str]) -> None:
-        """Stores the key successions that chain from a trusted key, since the cluster may forget them."""
+        """Stores the signed statements by which a trusted cluster key names its successor, because the
+        cluster may forget them."""
         with self._lock:
             for statement in successions:
                 if len(follow(keys := self._keys(), [statement])) > len(keys):

@@ -59,7 +59,8 @@ RECORDS_MAX: Final = 2 * BATCH
 QUICK_S: Final = 5.0
 """If a full transaction took less than this, the next may have twice as many records."""
 SETTLED_S: Final = 3.0
-"""After an error, an idle transform counts as running again once it has been in its group for this long."""
+"""How long an idle transform must be back in its consumer group after an error, before it is reported as
+running again."""
 INPUT_CHECK_S: Final = 2.0
 """How often an idle transform checks whether its input topic was deleted and recreated."""
 
@@ -101,7 +102,8 @@ class _Final(Exception):
 
 
 class _ReadAgain(Exception):
-    """The clients must be recreated at once, because the marker for withheld records has changed."""
+    """The transform must recreate its Kafka clients at once, because it has changed the marker by which it
+    recognises records that a mask withholds."""
 
 
 @contextmanager
@@ -126,7 +128,11 @@ def _guarded(guest: Guest, claims: GuestClaims, inputs: list[Input]) -> list[Out
 
 
 def run_transform(order: Message, stop: threading.Event, say: Callable[[Message], None]) -> None:
-    """Runs a transform until `stop`. `say` gets `logs`, and reports: an `event` with a `word` and `text`."""
+    """Runs one transform until `stop` is set.
+
+    It passes the module's `logs` and its reports to `say`. A report is an `event` with a reason code (`word`)
+    and a `text`.
+    """
     job = msgspec.convert(order["deployment"], SignedDeployment)
     try:
         guest = _compiled(job, order.pop("code"), order["compile_s"])
@@ -156,14 +162,21 @@ class TransformLoop:
         self._previous: Guest | None = None
         self._first_input_id = job.input_id
         self._size = RECORDS_MAX
-        """The most records per transaction. It adapts, or under a quota every attempt could time out."""
+        """The most records in one transaction.
+
+        The number adapts to how long transactions take, because under a quota every attempt could otherwise
+        time out.
+        """
         self._joined_at: float | None = None
         self._mark = os.urandom(8).hex()
-        """The marker that the broker delivers in place of a record that a mask withholds. DescribeGroups
-        reveals it.
+        """The random marker that the broker delivers to this transform in place of a record that a mask
+        withholds.
+
+        It is no secret, because DescribeGroups shows it.
         """
         self._doubted: dict[int, int] = {}
-        """By partition, the offset of the last record that carried the withheld marker."""
+        """For each partition, the offset of the last record that seemed to be withheld by a mask, because
+        it carried the marker `_mark`."""
         self._group: Any = None
         self._offsets: dict[int, int] = {}
         self._refusal: ClientFailed | None = None
@@ -310,7 +323,12 @@ class TransformLoop:
                 self._say({"logs": logs})
 
     def _give_up(self, record: Record[bytes], fault: _Fault) -> Message:
-        """Writes a bad record as a dead letter and returns the report, or raises _Final or _ReadAgain."""
+        """Handles a record that the transform cannot process: writes it as a dead letter, and returns the
+        report for the broker.
+
+        Raises _Final if the deployment must stop instead, and _ReadAgain if the record must be read again
+        first.
+        """
         if fault.word == "withheld" and self._doubted.get(record.partition) != record.offset:
             # A producer may have forged the marker. Re-read with a new one, which no stored record can have.
             self._doubted[record.partition], self._mark = record.offset, os.urandom(8).hex()
@@ -334,8 +352,10 @@ class TransformLoop:
         return report
 
     def _is_regression(self, record: Record[bytes], fault: _Fault) -> bool:
-        """Whether no record has succeeded yet, and the previous deployment can process this one. That
-        deployment's outputs and logs are discarded.
+        """Whether a failing record shows that the new deployment is broken: it has processed no record yet,
+        and the previous deployment can process this one.
+
+        The previous deployment's outputs and logs are discarded.
         """
         job, previous = self._job, self._job.previous
         if previous is None or not self._order.get("previous_code"):

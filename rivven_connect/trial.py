@@ -21,7 +21,7 @@ from rivven_shared.wasm_signatures import SignatureRefused, follow, public_key
 class TrialLine(NamedTuple):
     part: str
     result: str
-    """ok, warning or failed."""
+    """The outcome of one check of `rivven connect --check`: ok, warning or failed."""
     text: str
 
 

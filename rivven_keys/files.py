@@ -18,7 +18,10 @@ from rivven_shared.modes import WRITE, open_to_others
 
 Buffer = bytes | bytearray | memoryview
 OpenMode = Literal["read", "write", "create", "new"]
-"""read: existing, read only. write: existing. create: existing or new. new: must not exist."""
+"""How a file is opened.
+
+`read` and `write` need an existing file, `create` makes it if it is missing, and `new` needs it not to exist.
+"""
 
 OPEN_FLAGS: Final = {
     "read": os.O_RDONLY,

@@ -46,7 +46,10 @@ def encode(magic: bytes, version: int, payload: bytes | bytearray, flags: int = 
 
 
 def decode(path: str, content: bytes, magic: bytes, version: int) -> tuple[int, bytes]:
-    """Returns (flags, payload). Raises FramedFileDamaged, or FormatTooNew above `version`."""
+    """Decodes a framed file's bytes, and returns (flags, payload).
+
+    Raises FramedFileDamaged, or FormatTooNew if the file's format is newer than `version`.
+    """
     if len(content) < _head.size + _crc.size:
         raise FramedFileDamaged(
             path, f"the file has {len(content)} bytes, fewer than its frame (header and checksum) needs"

@@ -38,12 +38,15 @@ from rivven_keys.settling import Settling
 from rivven_shared.clock import Clock, SystemClock
 
 PAGES: Final = 100
-"""Most pages of versions that `describe` reads. Each has up to 1,000."""
+"""The most pages of key versions that `describe` reads from Cloud KMS. Each has up to 1,000 versions."""
 
 PRIMARY_SETTLE_SECONDS: Final = 86_400.0
 """How long after a rotation an older primary version counts as a stale read. Google states several hours."""
 READS_PER_MINUTE: Final = 20
-"""Beyond this rate, as when many topics are created, `current_id` reuses a read for `REUSE_SECONDS`."""
+"""The rate of reads from Cloud KMS above which `current_id` reuses an answer for `REUSE_SECONDS`.
+
+It is reached when many topics are created at once.
+"""
 REUSE_SECONDS: Final = 10.0
 
 _ID: Final = re.compile(rf"(?P<key>{GCP_KEY.pattern}){GCP_VERSIONS}(?P<number>[1-9][0-9]{{0,8}})", re.ASCII)
@@ -55,19 +58,26 @@ _STATES: Final[dict[str, KekState]] = {
 
 
 class GcpKmsProvider:
-    """A `KeyProvider` and its lifecycle over Google Cloud KMS. Safe to use from several threads."""
+    """The key provider for Google Cloud KMS, which wraps keys and can rotate and destroy its own.
+
+    Threads may share it.
+    """
 
     name = "kms"
 
     def __init__(
         self, config: GcpKmsSettings, clock: Clock | None = None, *, earlier_changes: bool = False
     ) -> None:
-        """Does not connect yet. For `earlier_changes`, see `Settling`."""
+        """Creates the Cloud KMS provider without connecting yet.
+
+        `earlier_changes` means that another process may have changed keys just before (see `Settling`).
+        """
         self._key = config.key_id
         self._session = GcpSession(config)
         self._clock = clock or SystemClock()
         self._made: dict[str, tuple[str, float]] = {}
-        """By key: the version that this process has made primary, and until when the service may lag."""
+        """For each key, the version that this process has made primary, and the time until which Cloud KMS
+        may still report an older one."""
         self._last_primary: dict[str, tuple[str, float]] = {}
         """By key: the primary version at the last read, and the time of that read."""
         self._read_at = deque([float("-inf")] * READS_PER_MINUTE, READS_PER_MINUTE)
@@ -157,7 +167,10 @@ class GcpKmsProvider:
         return key_id
 
     def destroy(self, key_id: str) -> Destruction:
-        """Schedule the destruction. Until the key's own waiting period has passed, it can be undone."""
+        """Schedules the destruction of a key version in Cloud KMS.
+
+        It can be undone until the key's own waiting period has passed.
+        """
         version = self._confirmed(key_id)
         if _state(version) in ("enabled", "disabled"):
             try:
@@ -251,7 +264,10 @@ class GcpKmsProvider:
     def _call(
         self, name: str, verb: str = "", body: dict[str, Any] | None = None, *, path: str = ""
     ) -> dict[str, Any]:
-        """Sends a request about a key or version. After a recent change, "not found" is transient."""
+        """Sends a request about a key or key version to Cloud KMS.
+
+        Shortly after a change of the key, "not found" is reported as a transient failure.
+        """
         target = (path or name) + verb
         if not self._settling.recent(name):
             return self._session.call(target, body)

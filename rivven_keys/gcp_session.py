@@ -47,7 +47,7 @@ class GcpSession:
     """An authenticated connection. Safe to use from several threads and after a fork."""
 
     def __init__(self, config: GcpKmsSettings) -> None:
-        """Does not load credentials yet."""
+        """Creates a session with Google Cloud KMS. Credentials are loaded at the first request."""
         self._config = config
         self._url = f"{(config.endpoint_url or ENDPOINT).rstrip('/')}/v1/"
         self._credentials: Any = None
@@ -67,7 +67,10 @@ class GcpSession:
     def call(
         self, path: str, body: dict[str, Any] | None = None, *, repeatable: bool = True
     ) -> dict[str, Any]:
-        """GET, or POST with a `body`. `repeatable` means idempotent. Raises KeyProviderError."""
+        """Sends a GET request to Cloud KMS, or a POST if there is a `body`.
+
+        `repeatable` means that the request is idempotent. Raises KeyProviderError.
+        """
         if self._pid != os.getpid():  # Parent and child would read each other's answers.
             self._begin()
         if repeatable:
@@ -164,7 +167,10 @@ def _account(reference: SecretReference) -> Any:
 
 
 def _refusal(path: str, code: int, answer: object) -> KeyProviderError:
-    """Translate an error into ours. Only the service's own NOT_FOUND counts, never the 404 of a proxy."""
+    """Converts an error response of Cloud KMS into a KeyProviderError.
+
+    Only the service's own NOT_FOUND means that a key is gone, and never the 404 of a proxy.
+    """
     error = answer.get("error") if isinstance(answer, dict) else None
     if not isinstance(error, dict) or not re.fullmatch(r"[A-Z_]{1,32}", str(error.get("status"))):
         return ProviderUnavailable(

@@ -23,7 +23,7 @@ VERSION: Final = 1
 """The format version in the frame of every key file."""
 
 KEY_FILE_BYTES_MAX: Final = 4 << 20
-"""The size limit of a key file. A keyring of ten thousand KEKs takes a quarter of it."""
+"""The size limit of a key file. A keyring of ten thousand key encryption keys takes a quarter of it."""
 
 _FOR_EVER: Final = frozenset({errno.EACCES, errno.EPERM, errno.ENOTDIR, errno.EISDIR, errno.ELOOP})
 _head = Struct(">4sH")

@@ -30,9 +30,13 @@ Limit (Keys of encrypted storage): keys of a keyring file. Refusal: 422.
 """
 
 PASSES, MEMORY_KIB, LANES = 3, 65_536, 4
-"""The Argon2id costs, from RFC 9106 section 4's second recommendation. They take about 0.1 s per start."""
+"""The Argon2id costs for deriving a key from a keyring's passphrase, from the second recommendation in RFC
+9106, section 4.
+
+They take about 0.1 s for each start.
+"""
 _COSTS_MAX: Final = (100, 1 << 20, 64)
-"""The highest costs that a file may ask for: a gibibyte of memory and seconds of work."""
+"""The highest Argon2id costs that a keyring file may ask for: a gibibyte of memory and seconds of work."""
 
 _NAME: Final = re.compile(r"[A-Za-z0-9._-]{0,128}")
 _count = Struct(">I")
@@ -78,24 +82,27 @@ class PassphraseCosts:
 
 
 class Keyring:
-    """The KEKs of a file. Changes are made to the object; its owner stores it."""
+    """The key encryption keys (KEKs) of one keyring file, in memory.
+
+    Its methods change only this object, and the caller writes it to the file.
+    """
 
     def __init__(self, keks: Iterable[Kek] = ()) -> None:
         self._keks = list(keks)
 
     def current(self, name: str) -> Kek:
-        """The current KEK of a name. Raises KeyGone when the name has none."""
+        """Returns the current key encryption key with this name. Raises KeyGone if there is none."""
         for kek in reversed(self._keks):
             if kek.name == name and not kek.destroyed:
                 return kek
         raise KeyGone(f"the keyring has no key {name!r}" if name else "the keyring has no key")
 
     def find(self, key_id: str) -> Kek | None:
-        """A KEK by its id, destroyed ones too."""
+        """Returns the key encryption key with this id, even if it was destroyed."""
         return next((kek for kek in self._keks if kek.key_id == key_id), None)
 
     def of(self, name: str) -> list[Kek]:
-        """The KEKs of a name, oldest first."""
+        """Returns all key encryption keys with this name, oldest first."""
         return [kek for kek in self._keks if kek.name == name]
 
     def add(self, name: str, key: bytearray, now_ms: int, suffix: str) -> Kek:

@@ -51,7 +51,7 @@ from rivven_shared.extras import CLIENT_PACKAGES, importing
 
 MAGIC: Final = b"RVKR"
 SEALED: Final = 1
-"""Flag of a keyring with a passphrase."""
+"""The flag in a keyring file's header that says that the keyring is encrypted with a passphrase."""
 KEYRING_NAME: Final = "keyring"
 _SUFFIX_BYTES: Final = 4
 """Random part of a KEK's id."""
@@ -64,7 +64,10 @@ class KeyringAway(KeyGone):
 
 
 class KeyringFile:
-    """A `KeyProvider` and its lifecycle over one file. Safe to use from several threads."""
+    """The key provider that keeps its key encryption keys in one local file, and can rotate and destroy them.
+
+    Threads may share it.
+    """
 
     name = "file"
 
@@ -76,8 +79,11 @@ class KeyringFile:
         entropy: Entropy = os.urandom,
         now_ms: Callable[[], int] | None = None,
     ) -> None:
-        """`passphrase` is called only when the file must be opened, so that the passphrase is not kept in
-        memory."""
+        """Creates the provider for a keyring file.
+
+        The function `passphrase` is called only when the file must be decrypted, so that the passphrase is
+        not kept in memory.
+        """
         self._files = files
         self._path = path
         self._passphrase = passphrase

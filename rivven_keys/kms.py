@@ -61,8 +61,10 @@ HISTORY_MAX: Final = 256
 
 _ALIAS: Final = "alias/"
 _FOLLOWS: Final = re.compile(r"follows (arn:[\w-]+:kms:[\w-]+:\d{12}:key/[\w-]+)$")
-"""The description of a key that `rotate` made ends with its predecessor, because KMS keeps no history of
-aliases."""
+"""Matches the end of a KMS key's description, where `rotate` records the key that it replaced.
+
+KMS itself keeps no history of an alias.
+"""
 
 _MISMATCHES: Final = frozenset({"InvalidCiphertextException", "IncorrectKeyException"})
 _GONE: Final = frozenset({"NotFoundException"})
@@ -102,15 +104,21 @@ _log = logging.getLogger("rivven.keys.kms")
 
 
 class KmsProvider:
-    """A `KeyProvider` and its lifecycle over AWS KMS. Safe to use from several threads."""
+    """The key provider for AWS KMS, which wraps keys and can rotate and destroy its own.
+
+    Threads may share it.
+    """
 
     name = "kms"
 
     def __init__(
         self, config: KmsSettings, clock: Clock | None = None, *, earlier_changes: bool = False
     ) -> None:
-        """Does not connect yet: credentials and region are resolved at the first call. For `earlier_changes`,
-        see `Settling`."""
+        """Creates the AWS KMS provider without connecting yet: credentials and region are resolved at the
+        first call.
+
+        `earlier_changes` means that another process may have changed keys just before (see `Settling`).
+        """
         self._config = config
         self._key = config.key_id
         self._clock = clock or SystemClock()
@@ -211,7 +219,8 @@ class KmsProvider:
         return new_arn
 
     def _left_over(self, alias: str) -> str | None:
-        """The key left by a failed rotation, unless its owner has removed it since."""
+        """Returns the KMS key that a failed rotation created and that can be reused, unless its owner has
+        removed it since."""
         arn = self._unused.get(alias)
         return arn if arn is not None and _state(self._metadata(arn)) == "enabled" else None
 
@@ -262,7 +271,8 @@ class KmsProvider:
         return Destruction(False, _ms(answer.get("DeletionDate")))
 
     def state(self, key_id: str) -> KekState:
-        """Returns a KEK's state. "Not found" means destroyed, but only if the key would be visible."""
+        """Returns the state of a key in AWS KMS. "Not found" counts as destroyed only if KMS would show
+        the key to these credentials."""
         self._check_ours(key_id, self._reference())
         try:
             found = _state(self._confirmed_metadata(key_id))

@@ -33,7 +33,10 @@ CONNECTIONS_MAX: Final = 16
 ROLE_SESSION_NAME: Final = "rivven"
 
 EXPIRED: Final = ("ExpiredToken", "ExpiredTokenException")
-"""Error codes after which a session is opened anew, because the SDK keeps credentials that name no expiry."""
+"""The AWS error codes for expired credentials.
+
+After one, the session is opened anew, because the SDK never refreshes credentials that have no expiry time.
+"""
 
 ARN: Final = re.compile(r"arn:[\w-]+:kms:(?P<region>[\w-]+):(?P<account>\d{12}):(?P<resource>[\w:/.-]+)$")
 """Matches the ARN of a key or an alias."""
@@ -58,7 +61,10 @@ def shared_files() -> list[str]:
 
 
 def credentials_version(config: KmsSettings, files: list[str]) -> int:
-    """A number that changes with the credentials, which a session reads only once. Raises ValueError."""
+    """Returns a number that changes whenever the AWS credentials do.
+
+    A session reads them only once, so it must then be replaced. Raises ValueError.
+    """
     references = (config.access_key_id, config.secret_access_key, config.external_id)
     contents: list[str | bytes] = [each.reveal() for each in references if each is not None]
     if config.access_key_id is None:

@@ -55,14 +55,20 @@ class _TokenKey(NamedTuple):
 
 
 class Pkcs11Provider:
-    """A `KeyProvider` and its lifecycle over a PKCS#11 token. Safe to use from threads and after a fork."""
+    """The key provider for a PKCS#11 token, which wraps keys and can rotate and destroy its own.
+
+    It is safe to use from threads and after a fork.
+    """
 
     name = "pkcs11"
 
     def __init__(
         self, config: Pkcs11Settings, clock: Clock | None = None, *, earlier_changes: bool = False
     ) -> None:
-        """Does not load the PKCS#11 module yet. For `earlier_changes`, see `Settling`."""
+        """Creates the PKCS#11 provider without loading the vendor's module yet.
+
+        `earlier_changes` means that another process may have changed keys just before (see `Settling`).
+        """
         self._config = config
         self._clock = clock or SystemClock()
         self._settling = Settling(self._clock, config.timeout_secs, earlier_changes=earlier_changes)
@@ -156,7 +162,10 @@ class Pkcs11Provider:
         return Destruction(complete=True)
 
     def state(self, key_id: str) -> KekState:
-        """Returns a KEK's state. A missing version is destroyed only if the search finds a later one."""
+        """Returns the state of a key version in the PKCS#11 token.
+
+        A missing version counts as destroyed only if the token shows a later one.
+        """
         label, number = _split(key_id)
         try:
             versions = self._with_versions(label, list)

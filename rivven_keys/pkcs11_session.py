@@ -54,7 +54,11 @@ T = TypeVar("T")
 
 
 class NothingVisible(KeyGone):
-    """A search found no key. A session that has lost its login gets the same answer as for a missing key."""
+    """A search in the PKCS#11 token found no key.
+
+    That does not prove that the key is missing, because a session that has lost its login gets the same
+    answer.
+    """
 
 
 class _TokenSessions:

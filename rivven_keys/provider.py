@@ -17,15 +17,20 @@ from uuid import UUID
 from rivven_shared.errors import ErrorCode, StorageFailed
 
 ENTRY_POINTS: Final = "rivven.key_providers"
-"""Entry point group: a factory that takes the section `storage.encryption` and returns a `BuiltInProvider`
-(or, for a package, at least a `KeyProvider`)."""
+"""The entry point group under which packages register key providers.
+
+Each entry is a factory that takes the section `storage.encryption`, and returns a `BuiltInProvider` or at
+least a `KeyProvider`.
+"""
 
 PLAIN_BYTES_MAX: Final = 4096
 """The largest key that can be wrapped, which is the limit of AWS KMS."""
 
 BLOB_BYTES_MAX: Final = 16_384
-"""Largest wrapped key that is stored: KMS answers at most 6,144 bytes, transit servers base64 of little more
-than the plain bytes."""
+"""The size limit of a wrapped key.
+
+KMS returns at most 6,144 bytes, and Vault the base64 of little more than the plain key.
+"""
 
 KEY_ID_CHARACTERS_MAX: Final = 2_048
 """Longest id of a KEK: a KMS ARN has at most 2,048 characters."""
@@ -74,7 +79,10 @@ class WrappedKey(NamedTuple):
     provider: str
     """Name of the provider, as in `storage.encryption.key_source`."""
     key_id: str
-    """The resolved id of the version of the KEK: "k3" in a keyring, a key's ARN, "name:v3" in transit."""
+    """The id of the exact version of the key encryption key that wrapped this key.
+
+    It is "k3" in a keyring, an ARN in AWS KMS, and "name:v3" in Vault.
+    """
     blob: bytes
 
 
@@ -145,7 +153,10 @@ def check_opens(provider: KeyProvider, wrapped: WrappedKey, plain: bytes, contex
 
 
 class KeyLifecycle(Protocol):
-    """What `rivven keys` needs of a provider; every built-in one has it."""
+    """The operations with which `rivven keys` rotates, lists and destroys a provider's key encryption keys.
+
+    Every built-in provider has them.
+    """
 
     def rotate(self, key: str) -> str:
         """Durably create a new current version or KEK, and return its id. Raises KeyProviderError."""
@@ -189,5 +200,8 @@ class KeyContext:
         return {"cluster": self.cluster, "purpose": "metadata"}
 
     def topic(self, topic_id: UUID) -> dict[str, str]:
-        """The context of the keys of one incarnation of a topic."""
+        """Returns the encryption context for the keys of one topic.
+
+        A topic that is recreated under the same name gets another.
+        """
         return {"cluster": self.cluster, "purpose": "topic", "topic": str(topic_id)}

@@ -13,7 +13,10 @@ from typing import Any
 from rivven_shared.owners import why_failed
 
 SECRET_BYTES_MAX = 65_536  # a password or key file; anything larger is the wrong file
-"""Limit (Configuration): file of a secret, in bytes. Refusal: exit code 3; the error names file and key."""
+"""The size limit of a file that holds a secret.
+
+Limit (Configuration): file of a secret, in bytes. Refusal: exit code 3; the error names file and key.
+"""
 
 
 class SecretReference:

@@ -69,7 +69,8 @@ class KmsSettings:
 
 @dataclass(frozen=True, slots=True)
 class VaultAuth:
-    """How to log in: by `token`, by `role_id` and `secret_id`, or as a pod by `role`."""
+    """The settings for logging in to Vault: by `token`, by `role_id` and `secret_id` (AppRole), or as a
+    Kubernetes pod by `role`."""
 
     method: Literal["token", "approle", "kubernetes"] = "token"
     token: SecretReference | None = None

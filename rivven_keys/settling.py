@@ -14,9 +14,9 @@ from rivven_keys.provider import KeyGone
 from rivven_shared.clock import Clock
 
 SETTLE_SECONDS: Final = 600.0
-"""How long after a change "not found" proves nothing.
+"""How long after a change of a key the key service may still wrongly answer "not found".
 
-AWS states seconds for most changes, minutes for some.
+AWS states seconds for most changes, and minutes for some.
 """
 
 PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX = 0.1, 1.0
@@ -29,7 +29,11 @@ T = TypeVar("T")
 
 
 class Settling:
-    """Tracks the keys that this process has changed or seen. Safe to use from several threads."""
+    """Tracks the keys that this process has recently changed or seen, to decide when a key service's "not
+    found" can be trusted.
+
+    Threads may share it.
+    """
 
     def __init__(self, clock: Clock, patience_s: float, *, earlier_changes: bool) -> None:
         """`patience_s` is how long a call waits for a key to appear. With `earlier_changes` another process

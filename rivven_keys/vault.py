@@ -64,11 +64,14 @@ class TransitKey(NamedTuple):
     """The oldest version that may encrypt; 0 means only the newest."""
     created_ms: dict[int, int]
     usable: bool
-    """False while the key is deleted but can still be restored."""
+    """Whether the Vault key can be used. False while it is deleted but can still be restored."""
 
 
 class VaultProvider:
-    """A `KeyProvider` and its lifecycle over a transit engine. Safe to use from several threads."""
+    """The key provider for Vault's transit engine, which wraps keys and can rotate and destroy its own.
+
+    Threads may share it.
+    """
 
     name = "vault"
 
@@ -80,7 +83,10 @@ class VaultProvider:
         *,
         earlier_changes: bool = False,
     ) -> None:
-        """Does not connect yet. For `earlier_changes`, see `Settling`."""
+        """Creates the Vault provider without connecting yet.
+
+        `earlier_changes` means that another process may have changed keys just before (see `Settling`).
+        """
         self._mount = config.mount.strip("/")
         self._key = config.key
         self._session = session or VaultSession(config)

@@ -72,7 +72,7 @@ class VaultSession:
     """An authenticated connection. Safe to use from several threads."""
 
     def __init__(self, config: VaultSettings, clock: Clock | None = None) -> None:
-        """Does not connect or log in yet."""
+        """Creates a session with Vault. It connects and logs in at the first request."""
         self._config = config
         self._clock = clock or SystemClock()
         self._lock = threading.Lock()
@@ -95,7 +95,10 @@ class VaultSession:
         return self._authenticated("get", path, None, ATTEMPTS)
 
     def post(self, path: str, body: Mapping[str, object], *, repeatable: bool = True) -> dict[str, Any]:
-        """Like `get`. `repeatable` means that the request is idempotent."""
+        """Sends an authenticated POST to Vault, and returns the response's `data`.
+
+        `repeatable` means that the request is idempotent. Raises KeyProviderError.
+        """
         return self._authenticated("post", path, body, ATTEMPTS if repeatable else 1)
 
     def close(self) -> None:

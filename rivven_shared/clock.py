@@ -1,6 +1,7 @@
 """The `Clock` interface and its system implementation.
 
-Pure code takes the time as a value; only drivers hold a Clock. It has three readings, each for one purpose:
+Pure code takes the time as a value; only the code that does I/O holds a Clock. It has three readings, each
+for one purpose:
 
 - `monotonic` measures every duration: sessions, timeouts, locks, pauses, rates.
 - `now_ms` dates things, and judges credentials.
@@ -17,16 +18,18 @@ from typing import Protocol
 
 
 class Clock(Protocol):
-    """The source of time for drivers."""
+    """The source of time for code that does I/O. Tests and simulations replace it."""
 
     def now_ms(self) -> int:
         """Wall clock, milliseconds since the Unix epoch."""
         ...
 
     def expiry_ms(self) -> int:
-        """A date that has certainly been reached. It is `now_ms` while the time is beyond doubt, and
-        otherwise earlier: it may stand still, go back, or be 0. Never store it, and never wait for it
-        with a timer that assumes that it runs."""
+        """Returns the time by which expiry and retention are decided: a date that has certainly been reached.
+
+        It equals `now_ms` while the wall clock is trusted, and is otherwise earlier: it may stand still, go
+        back, or be 0. Never store it, and never wait for it with a timer that assumes that it runs.
+        """
         ...
 
     def monotonic(self) -> float:
@@ -35,7 +38,10 @@ class Clock(Protocol):
 
 
 class SystemClock:
-    """The machine's clocks, taken at their word. A running broker has an `AgreedClock` instead."""
+    """A `Clock` that reads the machine's clocks without checking them.
+
+    A running broker has an `AgreedClock` instead.
+    """
 
     def now_ms(self) -> int:
         return time.time_ns() // 1_000_000

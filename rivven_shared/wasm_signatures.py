@@ -27,13 +27,22 @@ MODULE_BYTES_MAX: Final = 16 << 20
 Limit (Admin API): code of a Wasm module, in bytes. Refusal: 413 or 422.
 """
 SIGNATURE_BYTES_MAX: Final = 1_024
-"""Limit (Admin API): a signature of a Wasm module, in bytes. Refusal: 422."""
+"""The size limit of one signature in a Wasm module.
+
+Limit (Admin API): a signature of a Wasm module, in bytes. Refusal: 422.
+"""
 
 FILE_BYTES_MAX: Final = MODULE_BYTES_MAX + 2 * SIGNATURE_BYTES_MAX
-"""Limit (Admin API): a Wasm module with its signatures, in bytes. Refusal: 413."""
+"""The size limit of a Wasm module's file, including its signatures.
+
+Limit (Admin API): a Wasm module with its signatures, in bytes. Refusal: 413.
+"""
 
 SECTIONS_MAX: Final = 1_000
-"""Limit (Admin API): sections of a Wasm module. Refusal: 422."""
+"""The most sections that a Wasm module may have.
+
+Limit (Admin API): sections of a Wasm module. Refusal: 422.
+"""
 
 TOO_LARGE: Final = f"the module is larger than {MODULE_BYTES_MAX >> 20} MiB"
 
@@ -94,7 +103,8 @@ def public_key(pem: bytes | str) -> bytes:
 def _has_small_order(key: bytes) -> bool:
     """Whether an Ed25519 key has small order: anybody can sign for it, yet OpenSSL accepts it.
 
-    The last factor finds the points of order 8."""
+    The last factor in the test is zero for the points of order 8.
+    """
     y = int.from_bytes(key, "little") % 2**255
     return y * (y**2 - 1) * (121665 * y**4 - 121666 * (2 * y**2 - 1)) % _PRIME == 0
 
@@ -194,7 +204,10 @@ def countersignature(
 
 
 def verify_module(data: bytes, keys: Iterable[bytes], cluster_id: str, realm: str) -> SignedModule:
-    """Verifies a module's countersignature with the cluster's `keys`. `realm` is empty in the root."""
+    """Verifies that the cluster has countersigned a Wasm module with one of its `keys`.
+
+    `realm` is the tenant or namespace for which it must be signed, and is empty outside tenants.
+    """
     parts = split(data)
     if not parts.of_cluster:
         raise SignatureRefused("the module is not countersigned by a cluster")
@@ -226,7 +239,7 @@ def _check_name(name: object, version: object) -> None:
 
 
 def section(name: bytes, statement: str) -> bytes:
-    """Encodes a statement as a Wasm custom section."""
+    """Encodes a signed statement as a custom section of a Wasm module."""
     content = _leb128(len(name)) + name + statement.encode("latin-1")
     return b"\0" + _leb128(len(content)) + content
 

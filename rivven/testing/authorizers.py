@@ -9,7 +9,10 @@ from rivven.types import Operation, ResourceType
 
 
 class DenyAll:
-    """Refuses every action; a sweep over the API table runs under it."""
+    """An authorizer that refuses every action.
+
+    A test runs every API under it, to check that each one asks for authorization.
+    """
 
     def authorize(self, subject: Subject, actions: Sequence[Action]) -> list[Decision]:
         return [Decision.deny("DenyAll")] * len(actions)

@@ -41,7 +41,8 @@ class FakeBucket:
         self.lose = 0.0
         """The chance that a call gets no answer. Half of these calls have their effect."""
         self.delay = 0.0
-        """The chance that a write or deletion gets no answer, and arrives up to twenty calls later."""
+        """The probability that a write or deletion gets no answer, and takes effect up to twenty calls
+        later."""
         self.flowing = asyncio.Event()
         """An event that a test clears to make all calls to the bucket hang, and sets to let them go on."""
         self.flowing.set()

@@ -27,7 +27,10 @@ class FaultHandle:
 
     @property
     def met(self) -> int:
-        """How many requests the fault has affected. The count stays once the fault has ended."""
+        """How many requests the injected fault has affected.
+
+        The count stays available after the fault has ended.
+        """
         if self._number is not None:
             self._remember(self._order("met", fault=self._number))
         return self._met
@@ -57,7 +60,7 @@ class FaultsOnDemand(ABC):
         """Sends a control command to the broker process, and returns its response."""
 
     def fails(self, api: str, error: str, times: int | None = None) -> FaultHandle:
-        """Requests of this API are refused with this error, the next `times` of them or all."""
+        """Makes the broker refuse requests of this API with this error: the next `times` of them, or all."""
         if times is not None and times < 1:
             raise ValueError(f"times must be at least 1, not {times}; leave it out to fail every request")
         return FaultHandle(self._order, "error", api=_api(api), amount=_error(error), times=times)
@@ -85,8 +88,10 @@ class FaultsOnDemand(ABC):
         return FaultHandle(self._order, "unreachable")
 
     def silent(self) -> FaultHandle:
-        """Connections stay open and nothing is answered any more, as when a cable is pulled. They are closed
-        at the end of the fault."""
+        """Makes the broker stop answering while its connections stay open, as when a cable is pulled.
+
+        They are closed when the fault ends.
+        """
         return FaultHandle(self._order, "silence")
 
     def full_disk(self) -> FaultHandle:

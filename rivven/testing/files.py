@@ -54,7 +54,9 @@ class CrashFiles:
         """Folders that cannot be entered, each with the error that this gives, such as EACCES or EIO."""
         self.operations = 0
         self.cut_power_at: int | None = None
-        """Raise PowerCut at the operation with this number (operations that change the disk count, from 1).
+        """The number of the operation at which a simulated power failure raises PowerCut.
+
+        Operations that change the disk are counted, from 1.
         """
         self.powered = True
         self.syncfs = True

@@ -10,7 +10,10 @@ from enum import StrEnum
 
 
 class FaultKind(StrEnum):
-    """The kinds of faults. A comment beside a kind explains its `FaultInForce.amount`."""
+    """The kinds of faults that a test can inject into a broker.
+
+    A comment beside a kind explains its `FaultInForce.amount`.
+    """
 
     ERROR = "error"  # the code that requests are refused with
     DELAY = "delay"  # seconds that answers are late

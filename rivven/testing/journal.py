@@ -32,7 +32,10 @@ class MemoryJournal(Journal):
         self._compaction_bound = compaction_bound
 
     def for_another_node(self) -> MemoryJournal:
-        """The same journal as another node sees it: what either node commits is handed out to both."""
+        """Returns a view of this journal for another simulated node.
+
+        Records that either node commits are delivered to both.
+        """
         other = MemoryJournal(self.records, manual=self._manual, compaction_bound=self._compaction_bound)
         other.committed_index = self.committed_index
         other._nodes = self._nodes

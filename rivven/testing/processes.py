@@ -46,7 +46,10 @@ def _end_launcher(process: subprocess.Popen[bytes], requests: socket.socket) -> 
 
 
 _launchers = weakref.WeakValueDictionary[int, _Launcher]()
-"""The processes that fork test brokers, by their owner's pid: a forked test must not use its parent's."""
+"""The processes that fork test brokers, by the pid of the process that started each.
+
+A forked test process must not use its parent's.
+"""
 
 
 def running_launcher(log: Path | None = None) -> _Launcher:

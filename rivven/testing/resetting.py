@@ -106,7 +106,8 @@ TAKEN_BACK: Mapping[type, Callable[[Any], Iterator[Any]]] = {
     DataRules: lambda own: iter([PutDataRules((), "reset", own.revision)] if own.rules else []),
     Subjects: _of_subjects,
 }
-"""For each section of the metadata that clients can change, the commands that restore its initial state."""
+"""For each section of the cluster metadata that clients can change, the function that yields the commands
+to restore its initial state."""
 
 _IN_REALMS = (Acls, Tokens, DataRules, Subjects, QuotaFamily)
 
@@ -216,6 +217,9 @@ class Resetting:
 
 
 def _machines(coordinator: Coordinator[Any]) -> list[Any]:
-    """Returns each shard's speculative state machine, which also has the members still joining."""
+    """Returns the state machine of each coordinator shard, including its uncommitted changes.
+
+    So members that are still joining a group are seen too.
+    """
     runners: list[Runner[Any]] = [shard.runner for _, shard in sorted(coordinator._shards.items())]
     return [runner._speculative for runner in runners]

@@ -39,7 +39,7 @@ class StaticSegmentKeys:
         """Does nothing, because all keys are in memory."""
 
     def create(self, topic_id: UUID, partition: int) -> tuple[SegmentHeader, Sealer]:
-        """Header and sealer of a new segment. Raises KeyUnavailable."""
+        """Returns the header and the encryptor for a new encrypted segment. Raises KeyUnavailable."""
         self._check()
         if topic_id not in self._topics:
             self.renew(topic_id)
@@ -56,7 +56,7 @@ class StaticSegmentKeys:
         return header._replace(wrapped_key=bytes(wrapped)), DataKey(data_key, self.algorithm)
 
     def sealer(self, header: SegmentHeader) -> Sealer:
-        """The sealer of an existing segment. Raises KeyUnavailable, FrameRefused."""
+        """Returns the encryptor of an existing segment. Raises KeyUnavailable, FrameRefused."""
         return DataKey(self.export(header), header.algorithm)
 
     def export(self, header: SegmentHeader) -> bytes:

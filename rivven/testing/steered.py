@@ -127,7 +127,10 @@ class SteeredBroker(Broker):
         return {"met": found.met}
 
     async def _have_room(self) -> None:
-        """Waits until the log accepts records again, prompting the broker's once-a-second check."""
+        """Waits, after a full-disk fault, until the log accepts records again.
+
+        It triggers the broker's check of free space, which otherwise runs once a second.
+        """
         directory = self.services.storage.directory
         assert directory is not None
         async with _in_time("the disk has no room"):
@@ -230,7 +233,7 @@ class SteeredBroker(Broker):
         return {}
 
     async def _token(self, user: str, seconds: float) -> dict[str, Any]:
-        """A token with which `user` can log in for so long."""
+        """Creates an API token with which `user` can log in for the given number of seconds."""
         owner, life_ms, tokens = Principal("User", user), round(seconds * 1000), self.services.tokens
         name, _, selected = user.rpartition("@")
         if realm := self.services.realms.of(

@@ -36,8 +36,10 @@ class StepWorker:
 
 
 class StepThreads:
-    """Implements `workers.threads.Threads`. Without `random_` the order is: loop first, then workers in
-    turn."""
+    """Simulates the broker's event loop and worker threads (`workers.threads.Threads`) in one thread.
+
+    Without `random_`, the loop runs first, and then the workers in turn.
+    """
 
     def __init__(self, random_: random.Random | None = None) -> None:
         self._random = random_

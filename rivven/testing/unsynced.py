@@ -65,7 +65,7 @@ class Inode:
         self.forget()
 
     def settle(self) -> None:
-        """Take the current content as what is on the disk."""
+        """Marks the simulated file's current content as durable."""
         self.stable = bytes(self.content)
         self.forget()
 

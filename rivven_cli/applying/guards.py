@@ -1,4 +1,5 @@
-"""Checks of a whole apply plan: exceeded quotas, removal of the last administrator, lifted denials."""
+"""Checks a whole plan of `rivven apply`: that it exceeds no quota, leaves an administrator, and removes no
+deny ACL unnoticed."""
 
 from __future__ import annotations
 
@@ -22,7 +23,7 @@ class RightsView(NamedTuple):
 
     users: dict[str, Members]
     roles: dict[str, set[str]]
-    """By user or group principal: the principals of its roles."""
+    """The roles of each user or group, all written as principals."""
     granted: set[str]
     """The principals that may alter the cluster."""
     denied: set[str]
@@ -42,7 +43,10 @@ class RightsView(NamedTuple):
 
 
 def _view(things: Things, site: ApplySite) -> RightsView:
-    """Builds the `RightsView` of `things`. Namespace roles and ACLs make nobody a tenant administrator."""
+    """Collects the users, role memberships and cluster rights among the resources `things`.
+
+    Roles and ACLs of a namespace are left out, because they make nobody a tenant's administrator.
+    """
     view = RightsView({}, {}, set(), set())
     for key, members in things.items():
         if key.kind == "user" and members.get("enabled", True):
@@ -68,7 +72,10 @@ def _view(things: Things, site: ApplySite) -> RightsView:
 
 
 def guard_rights(site: ApplySite, changes: Iterable[PlannedChange]) -> None:
-    """Raises ValueError if no administrator would remain. Sets `needs` on changes that lift a denial."""
+    """Checks a plan's changes to rights, and raises ValueError if no administrator would remain.
+
+    A change that frees somebody from a deny ACL is marked as needing --allow-delete.
+    """
     changes = [
         each
         for each in changes
@@ -152,7 +159,10 @@ def _mark_lifted_denials(
 
 
 def guard_quotas(site: ApplySite, planned: Mapping[ThingKey, PlannedChange]) -> None:
-    """Raises ValueError if the planned additions exceed a quota. Deletions run later, so free no room."""
+    """Raises ValueError if the resources that a plan adds would exceed a tenant's or namespace's quota.
+
+    Planned deletions free no room, because they run after the additions.
+    """
     added: dict[str, Counter[str]] = {}
     for (kind, realm, _), change in planned.items():
         if realm and change.wanted and kind in ("topic", "queue", "user", "namespace"):

@@ -25,7 +25,10 @@ HANDLERS: tuple[type[Handler], ...] = (
     UserHandler,
     BridgeHandler,
 )
-"""Resources are created in this order and deleted in reverse. So a topic never exists without its masks and
-deny ACLs, nor a user without its quotas."""
+"""The handlers of `rivven apply`, one for each kind of resource.
+
+Resources are created in this order and deleted in reverse. So a topic never exists without its masks and deny
+ACLs, nor a user without its quotas.
+"""
 
 SECTIONS = {handler.section: handler for handler in HANDLERS if handler.section}

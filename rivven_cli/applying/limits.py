@@ -150,7 +150,10 @@ class RuleHandler(Handler):
 
 
 def warn_of_missing_topics(site: ApplySite, wanted: Mapping[ThingKey, WantedThing]) -> None:
-    """Warns of each data rule whose topic neither exists nor is in the files: a misspelt one stays open."""
+    """Warns of each data rule whose topic neither exists nor is in the files.
+
+    If the name is misspelt, the intended topic stays unprotected.
+    """
     named = [
         (thing, topic)
         for key, thing in wanted.items()

@@ -18,7 +18,8 @@ _MS_PER_UNIT = {"ms": 1, "minutes": 60_000, "hours": 3_600_000}
 def losing_settings(
     site: ApplySite, key: ThingKey, before: Mapping[str, str], after: Mapping[str, str]
 ) -> list[str]:
-    """Returns the settings by which a topic may lose records, if its own settings become `after`."""
+    """Returns the topic settings whose change may delete records, if the settings set on the topic become
+    `after`."""
     if all(before.get(name) == after.get(name) for name in (*_KEEPING, TIERED)):
         return []
     old = topics.topic_settings(site.connection(key.realm), key.name)[1]

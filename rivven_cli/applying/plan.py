@@ -31,14 +31,15 @@ class ApplyPlan:
         self.wanted = self._wanted(entries)
         self.revision = 0
         self.marks: dict[ThingKey, str] = {}
-        """By resource: the state of its ownership label in this apply set."""
+        """For each resource, the state of the label that records that this named apply set (--name) owns
+        it."""
         self.existing: set[ThingKey] = set()
         if name is not None:  # Read the labels first, so that any later step of another apply is detected.
             self._read_marks()
         made = [key for key, state in self.marks.items() if state == "made" and key not in self.wanted]
         planned = self._compared(made if prune else [])
         self.kept = [] if prune else made
-        """The resources that --prune would delete."""
+        """The resources that the files no longer declare. They stay unless --prune is given."""
         for change in planned.values():
             with self._about(change.key):
                 self.handlers[change.key.kind].check(change, planned)
@@ -104,7 +105,10 @@ class ApplyPlan:
                     )
 
     def _ordered(self, planned: dict[ThingKey, PlannedChange]) -> list[PlannedChange]:
-        """Sorts the changes for execution. The caller's own rights and user go last: the apply needs them."""
+        """Sorts the planned changes into the order of execution.
+
+        Changes to the caller's own rights and user go last, because the other changes need those rights.
+        """
         me, own = f"User:{self.site.user}", set[ThingKey]()
         for key in [key for key, change in planned.items() if change.before is not None]:
             role, _, member = key.name.partition(" ")

@@ -37,7 +37,10 @@ _INTERNAL = RESERVED_TOPICS | {
     "__strimzi_store_topic",
     "__strimzi-topic-operator-kstreams-topic-store-changelog",
 }
-"""Strimzi's older topic operator makes a `KafkaTopic` for every topic, also for the broker's and its own."""
+"""Matches the internal topics that `rivven apply` skips in Strimzi's documents.
+
+Strimzi's older topic operator makes a `KafkaTopic` for every topic, also for the broker's and its own.
+"""
 
 StrimziOperation = Literal[
     "Read", "Write", "Create", "Delete", "Alter", "Describe",
@@ -46,7 +49,7 @@ StrimziOperation = Literal[
 
 
 class StrimziPart(FileEntry, frozen=True, kw_only=True, rename="camel"):
-    """A mapping whose keys are in camel case."""
+    """The base of the parts of a Strimzi document, whose keys are written in camel case."""
 
 
 class StrimziMetadata(StrimziPart, frozen=True, kw_only=True):
@@ -148,14 +151,21 @@ _WHOLE = ("kind",)
 
 
 class StrimziReader:
-    """Converts the documents of one apply. `secrets` holds Kubernetes Secrets as files, NAME/KEY."""
+    """Converts Strimzi's Kubernetes documents into entries for one run of `rivven apply`.
+
+    `secrets` is a directory that holds Kubernetes Secrets as files, NAME/KEY.
+    """
 
     def __init__(self, secrets: Path | None) -> None:
         self._secrets = secrets
         self._clusters: set[str] = set()
 
     def entries(self, document: Any) -> Iterator[StrimziEntry]:
-        """Yields each entry with its section and the keys that lead to it. Raises EntryFault."""
+        """Converts one Strimzi document, and yields each resulting entry with its section of the apply file
+        and its key path in the document.
+
+        Raises EntryFault.
+        """
         name, spec = document.metadata.name, document.spec
         if isinstance(spec, StrimziTopicSpec) and (topic := spec.topic_name or name) in _INTERNAL:
             warn(f"skipped the KafkaTopic for {topic}, which is an internal topic")

@@ -8,7 +8,7 @@ from rivven_client.failures import ClientFailed, FailureKind, WrongArgument
 from rivven_client.registry import RegistryApi
 
 SUBJECT_SETTINGS = {"compatibility": "compatibilityLevel", "policy": "compatibilityPolicy"}
-"""The registry's name of each setting that a file can hold."""
+"""Maps each subject setting of an apply file to its name in the schema registry."""
 
 _DEFAULTS = {"compatibility": "BACKWARD", "policy": "STRICT"}
 

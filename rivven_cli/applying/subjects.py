@@ -68,18 +68,21 @@ class SubjectEntry(VersionEntry, frozen=True, kw_only=True):
 
 @dataclass
 class DeclaredVersion:
-    """A version that a file declares or refers to. `number` is None until the registry has it."""
+    """A schema version that an apply file declares or refers to.
+
+    `number` is its version number in the registry, or None while it is not registered.
+    """
 
     subject: str
     entry: VersionEntry
     source: SchemaSource
     number: int | None = field(default=None, compare=False)
     targets: list[DeclaredVersion] | None = field(default=None, compare=False)
-    """What `entry.references` name, once they are resolved."""
+    """The schema versions that this version's references point to, once they are resolved."""
 
     @property
     def waits_for(self) -> set[str]:
-        """The subjects that do not have a referenced version yet."""
+        """The subjects that must first get a new schema version, because this version refers to it."""
         return {each.subject for each in self.targets or () if each.number is None}
 
     def body(self) -> Members:
@@ -98,7 +101,10 @@ class SubjectHandler(Handler):
         self._live: dict[str, list[int]] = {}
         self._configs: dict[str, Members] = {}
         self._needs: dict[str, set[str]] = {}
-        """By changed subject: the subjects that are registered before it, and deleted after it."""
+        """For each changed schema subject, the subjects that it refers to.
+
+        They are registered before it, and deleted after it.
+        """
         self._places: dict[str, int] = {}
 
     @property
@@ -151,7 +157,8 @@ class SubjectHandler(Handler):
         wanted.members["versions"] = len(live) + numbers.count(None)
 
     def _resolved(self, version: DeclaredVersion, chain: tuple[DeclaredVersion, ...]) -> DeclaredVersion:
-        """Resolves a version's references, and looks it up in its subject."""
+        """Resolves the references of a declared schema version, and looks up whether the registry has that
+        version already."""
         if version.targets is not None:
             return version
         if version in chain or len(chain) > _CHAIN_MAX:
@@ -235,7 +242,10 @@ class SubjectHandler(Handler):
     def _objections(
         self, version: DeclaredVersion, before: list[DeclaredVersion], settings: Members
     ) -> list[str]:
-        """Checks a version that the registry cannot check yet, as it depends on this apply's changes."""
+        """Checks a new schema version's compatibility locally.
+
+        The registry cannot check it yet, because it depends on other changes of the same `rivven apply`.
+        """
         subject, new = version.subject, version.source
         level, functions = (
             "NONE" if version.entry.breaking else settings["compatibility"],

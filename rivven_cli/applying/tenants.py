@@ -73,7 +73,10 @@ _TRAIL_DEFAULTS = {name: getattr(Tenant(""), name) for name in ("audit_days", "a
 
 
 def _body(change: PlannedChange) -> Members:
-    """Returns the request body of a change. Removed quotas are null, since the routes keep omitted ones."""
+    """Returns the Admin API request body that changes a tenant or namespace.
+
+    A removed quota is sent as null, because the API keeps a quota that is omitted.
+    """
     body = change.differing
     if "quotas" in body:
         body["quotas"] = dict.fromkeys((change.before or {}).get("quotas", ())) | body["quotas"]

@@ -28,7 +28,10 @@ Amount = str | int | float
 
 
 class ThingKey(NamedTuple):
-    """Identifies a resource. Its `str` names the ownership label; `realm` is its tenant or namespace."""
+    """Identifies one resource of `rivven apply` by its kind, its tenant or namespace (`realm`), and its name.
+
+    As a string, it is the name of the label that records which apply set owns the resource.
+    """
 
     kind: str
     realm: str
@@ -40,7 +43,10 @@ class ThingKey(NamedTuple):
 
 @dataclass
 class WantedThing:
-    """A resource as an apply file declares it. `password` is outside `members`, so that no diff shows it."""
+    """A resource as an apply file declares it.
+
+    Its `password` is kept apart from its attributes (`members`), so that no diff shows it.
+    """
 
     key: ThingKey
     members: Members
@@ -58,7 +64,10 @@ class PlannedChange:
     before: Members | None
     wanted: WantedThing | None
     needs: str = ""
-    """The kind that --allow-delete must name to permit this change; empty if none is needed."""
+    """The kind of resource that the user must name in --allow-delete to permit this change.
+
+    Empty if the change needs no such permission.
+    """
     note: str = ""
 
     @property
@@ -91,7 +100,8 @@ class ApplySite:
         self.tenant = self.realm.partition("/")[0]
         self.namespace = f"{self.realm}/default" if self.realm and "/" not in self.realm else self.realm
         self.logins: dict[str, tuple[str, str | None]] = {}
-        """By tenant: the login of the administrator that the operator's file names or this apply creates."""
+        """The login of each tenant's administrator, if the operator's apply file names that user or
+        creates it."""
         self._connections = {self.namespace: session.connection}
         self._granted: set[tuple[str, str, str]] = set()
 
@@ -124,7 +134,7 @@ class ApplySite:
 
 
 class EntryFault(ValueError):
-    """A fault in a document, with the keys that lead to it."""
+    """An error in a document of an apply file, with the path of keys that leads to the wrong value."""
 
     def __init__(self, path: tuple[str | int, ...], reason: str) -> None:
         self.path, self.reason = path, reason
@@ -168,7 +178,7 @@ class Handler(ABC):
 
     kind: ClassVar[str]
     section: ClassVar[str]
-    """The key of the list in the file."""
+    """The top-level key of an apply file under which this kind of resource is listed, such as `topics`."""
     entry: ClassVar[type[FileEntry]]
     together: ClassVar[int] = 1
     """The maximum number of changes in one request."""
@@ -186,21 +196,33 @@ class Handler(ABC):
 
     @abstractmethod
     def present(self, keys: Collection[ThingKey] | None) -> dict[ThingKey, Members]:
-        """Returns the existing resources, at least those in `keys`; with None, all exportable ones."""
+        """Returns the resources of this kind that exist in the cluster, at least those in `keys`.
+
+        If `keys` is None, it returns all that can be exported.
+        """
 
     def complete(self, wanted: WantedThing, before: Members | None) -> None:  # noqa: B027 - few need it
         """Adds to `wanted` the attributes that depend on the resource's current state, `before`."""
 
     @abstractmethod
     def check(self, change: PlannedChange, planned: Mapping[ThingKey, PlannedChange]) -> None:
-        """Raises if the change would fail, and sets its `needs` and `note`. Does not alter the cluster."""
+        """Validates a planned change without altering the cluster, and raises if it would fail.
+
+        It also sets the change's `note`, and in `needs` whether --allow-delete is required.
+        """
 
     @abstractmethod
     def make(self, changes: Sequence[PlannedChange]) -> None:
-        """Applies up to `together` changes, all with the same action, to the cluster."""
+        """Carries out a group of planned changes on the cluster.
+
+        They all have the same action, and there are at most `together` of them.
+        """
 
     def review(self, changes: Sequence[PlannedChange]) -> None:  # noqa: B027 - few need it
-        """Shows the warnings of `make` in a dry run or when nothing changes. Does not alter the cluster."""
+        """Shows the warnings that applying these resources would give, without altering the cluster.
+
+        It is called for a dry run, or when nothing changes.
+        """
 
     def exported(self) -> list[Members]:
         return [{"name": key.name, **filled(members)} for key, members in sorted(self.present(None).items())]
@@ -209,7 +231,10 @@ class Handler(ABC):
         return key.name
 
     def place(self, key: ThingKey) -> int:
-        """Within a kind, resources with a lower place are created earlier, and deleted later."""
+        """Returns a resource's rank among those of its kind.
+
+        Lower ranks are created earlier, and deleted later.
+        """
         return 0
 
 

@@ -59,7 +59,10 @@ class TopicEntry(FileEntry, frozen=True, kw_only=True):
 
 
 class StreamTopicEntry(TopicEntry, frozen=True, kw_only=True):
-    """The topic of a `Stream` document, which can set only a few settings and leaves the others unchanged."""
+    """The topic entry converted from a `felix.io/v1` `Stream` document.
+
+    It can set only a few topic settings, and leaves the others unchanged.
+    """
 
 
 class TopicHandler(Handler):

@@ -1,4 +1,5 @@
-"""`rivven audit`: verify, tail, search, export, report - of audit files, or of the nodes' trails."""
+"""`rivven audit`: verifies, tails, searches, exports and reports on audit logs, from local files or from
+running nodes."""
 
 from __future__ import annotations
 
@@ -241,7 +242,8 @@ def tail(
 
 
 def _last_events(paths: list[str], wanted: EventFilter, count: int) -> tuple[list[dict[str, Any]], int]:
-    """A trail's last wanted events, oldest first, and the sequence number up to which it was read."""
+    """Returns an audit log's last matching events, oldest first, and the sequence number up to which the
+    log was read."""
     from rivven.audit.event_reader import EventFilter, events_backwards
     from rivven.log.files import OsFiles
 
@@ -454,7 +456,7 @@ def _downloaded(
 def _searched(
     session: CliSession, files: tuple[Path, ...], filters: dict[str, str | None]
 ) -> Iterator[dict[str, Any]]:
-    """The wanted events of the files, or of the tenant's trail, merged by time."""
+    """Returns the matching audit events of the given files, or of the tenant's audit log, merged by time."""
     from rivven_client.nodes import by_time
 
     wanted = _wanted(_conditions(filters))
@@ -477,12 +479,18 @@ def _events(paths: list[str], wanted: EventFilter) -> Iterator[dict[str, Any]]:
 
 
 def _label(trails: dict[str, list[str]]) -> str | None:
-    """Returns the key under which events name their trail, or None if there is only one trail."""
+    """Returns the name of the field that is added to each printed event to tell which audit log it is from.
+
+    None if there is only one log.
+    """
     return "trail" if len(trails) > 1 else None
 
 
 def _trails(given: tuple[Path, ...]) -> dict[str, list[str]]:
-    """Returns the files of each audit trail. Warns if another broker process's trail was not named."""
+    """Returns the files of each audit log that the command was given.
+
+    Warns if the same broker has further processes whose logs were not given.
+    """
     from rivven.audit.trails import trails_of
     from rivven.log.files import OsFiles
 

@@ -17,16 +17,22 @@ from typing import Any, BinaryIO, cast
 Event = dict[str, Any]
 
 FOLLOW_SECONDS = 0.5
-"""Interval between polls of the file."""
+"""The interval at which a followed audit log file is polled for new events."""
 
 READ_BYTES = 1 << 20
 
 STEP_BACK_BYTES = 1 << 18
-"""How far before the file's end the first read begins. Every line is shorter than this."""
+"""How far before the end of an audit log file the search for the last printed event begins.
+
+Every line is shorter than this.
+"""
 
 
 def following(path: Path, last: int) -> Iterator[Event]:
-    """Yields the events after sequence `last`, for ever. `path` is the log's current file. Raises OSError."""
+    """Yields the events of an audit log after the sequence number `last`, and waits for new ones for ever.
+
+    `path` is the log's current file. Raises OSError.
+    """
     return following_all({"": (path, last)}, None)
 
 
@@ -69,7 +75,10 @@ def _replaced(path: Path, file: BinaryIO) -> bool:
 
 
 def _read(file: BinaryIO) -> Iterator[Event]:
-    """The events from the file's position on; an unfinished line is left for the next time."""
+    """Yields the audit events from the file's current position on.
+
+    An incomplete last line is left for the next call.
+    """
     from rivven.audit.event_reader import parse
 
     rest = b""
@@ -83,7 +92,7 @@ def _read(file: BinaryIO) -> Iterator[Event]:
 
 
 def _next_file(path: Path, last: int) -> BinaryIO:
-    """The oldest file of the log that begins after the line `last`."""
+    """Returns the oldest file of an audit log whose first event comes after the sequence number `last`."""
     while True:
         found = _after(path, last)
         try:
@@ -97,7 +106,10 @@ def _next_file(path: Path, last: int) -> BinaryIO:
 
 
 def _begin(path: Path, last: int) -> BinaryIO:
-    """Opens the file that holds sequence `last`, at or before that line. The log may rotate meanwhile."""
+    """Opens the audit log file that holds the sequence number `last`, positioned at or before that line.
+
+    The log may rotate meanwhile.
+    """
     while True:
         rotated = _rotated(path)
         before = [found for found in rotated if _first_of(found) <= last]
@@ -130,7 +142,8 @@ def _begins_by(file: BinaryIO, last: int) -> bool:
 
 
 def _seek_before(file: BinaryIO, last: int) -> None:
-    """Goes back from the file's end, in growing steps, until no event after `last` lies before it."""
+    """Seeks back from the end of an audit log file, in growing steps, until all events after the sequence
+    number `last` lie ahead."""
     end = file.seek(0, os.SEEK_END)
     back = STEP_BACK_BYTES
     while back < end:

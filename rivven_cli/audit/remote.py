@@ -31,7 +31,7 @@ VERIFY_SECONDS = 120.0
 
 
 class RemoteSearch(NamedTuple):
-    """What a command wants of running nodes: the newest `limit` events that meet the conditions."""
+    """A search in the audit logs of running nodes, for the newest `limit` events that meet the conditions."""
 
     conditions: dict[str, str]
     limit: int
@@ -94,7 +94,8 @@ def remote_events(
 
 
 def verify_remote(session: CliSession, only: tuple[int, ...], output: str) -> int:
-    """Have each node check its own chain, show the results, and return the exit code."""
+    """Has each node verify the hash chain of its own audit log, shows the results, and returns the exit
+    code."""
     nodes = _nodes(session.patient_admin(VERIFY_SECONDS), only)
     reports = nodes.ask(lambda _, admin: rest.verify_audit(admin))
     trails = [{"node": node, "intact": not report["findings"], **report} for node, report in reports.items()]

@@ -89,9 +89,9 @@ def _text(value: Any) -> str:
 
 
 def _tables(report: Item) -> Iterator[tuple[str, Sequence[Item]]]:
-    """Yields the name and rows of each report section.
+    """Yields the name and the rows of each section of the access report.
 
-    One that was left out is skipped, lest it seem empty.
+    A section that could not be compiled is skipped, so that it does not seem empty.
     """
     for name in _TABLES:
         if report[name] or (report[name] is not None and name != "left_out"):

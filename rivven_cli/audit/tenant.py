@@ -1,4 +1,4 @@
-"""A tenant's own audit trail, through the Admin API. Every function raises ClientFailed."""
+"""Reads a tenant's own audit log through the Admin API. Every function raises ClientFailed."""
 
 from __future__ import annotations
 
@@ -39,10 +39,10 @@ def is_tenant(session: CliSession) -> bool:
 def download(
     admin: AdminApi, directory: Path, only: tuple[int, ...] = (), since: str = ""
 ) -> tuple[list[Path], bool]:
-    """Write `node-ID/audit.log` and `signing.pub` for each node. Also raises OSError.
+    """Downloads a tenant's audit logs, as `node-ID/audit.log` and `signing.pub` for each node.
 
-    Returns those directories, and whether the trail still has its first lines. With `since`, most older lines
-    are left out.
+    Returns those directories, and whether the logs still have their first lines. With `since`, most older
+    lines are left out. Raises ClientFailed and OSError.
     """
     from rivven.audit.tenant_verify import Repeats, pem_of
 

@@ -119,7 +119,10 @@ def rotate(session: CliSession, token_: str, overlap: int, dry_run: bool, output
 
 
 def _find(session: CliSession, wanted: str) -> dict[str, Any]:
-    """The one active token of this id, name or text; raises CommandFailed."""
+    """Returns the active API token that has the given id, name or secret text.
+
+    Raises CommandFailed unless there is exactly one.
+    """
     active = [token for token in rest.list_tokens(session.admin) if token["state"] == "active"]
     if all(token["name"] != wanted for token in active) or hide_secrets(wanted) != wanted:
         wanted = id_in(wanted)

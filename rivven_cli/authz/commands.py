@@ -1,6 +1,6 @@
-"""`rivven authz`: why somebody may or may not do something, over the Admin API.
+"""`rivven authz`: explains why somebody may or may not do something, by asking the Admin API.
 
-`test` and `replay`, which need no broker, are in `authz_try`.
+The subcommands `test` and `replay`, which need no broker, are in `trials`.
 """
 
 from __future__ import annotations

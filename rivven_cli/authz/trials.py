@@ -231,7 +231,10 @@ def _candidate(
     schema: Path | None,
     no_roles: FileRoles | None = None,
 ) -> Candidate:
-    """Loads the ACLs, roles and policies to try. `no_roles` replaces a missing roles file; None: unknown."""
+    """Loads the ACLs, roles and policies that are to be tried offline.
+
+    `no_roles` is used if no roles file is given, and None means that the roles are unknown.
+    """
     from rivven.rights.trial import Candidate
 
     if policies is None and rbac is None and acls is None:

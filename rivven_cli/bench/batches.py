@@ -22,7 +22,7 @@ _ERROR_BYTES = 512
 
 
 class _Message(ctypes.Structure):
-    """`rd_kafka_message_t`."""
+    """The ctypes layout of librdkafka's C struct `rd_kafka_message_t`."""
 
     _fields_ = [
         ("err", c_int),
@@ -176,7 +176,7 @@ class BatchProducer(_Client):
             self._wait(_lib.rd_kafka_flush)
 
     def _wait(self, wait: Any) -> None:
-        """Wait for the next acknowledgement, if one is due."""
+        """Waits for the broker's next acknowledgement, if any record is still unacknowledged."""
         before, deadline = self.acknowledged, time.monotonic() + self._timeout_s
         while self.sent > self.acknowledged == before:
             wait(self.handle, 1)

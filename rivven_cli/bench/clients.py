@@ -54,7 +54,8 @@ class Throughput:
 
 @dataclass(frozen=True, slots=True)
 class Latency:
-    """Milliseconds from when each record was due until it was acknowledged, and until a consumer had it."""
+    """A latency benchmark's results: the milliseconds from each record's scheduled send time until it was
+    acknowledged, and until a consumer received it."""
 
     acknowledged_ms: tuple[float, ...]
     received_ms: tuple[float, ...]
@@ -63,7 +64,10 @@ class Latency:
 def produce(
     connection: Connection, topic: str, *, size: int, seconds: float, compression: str, progress: Progress
 ) -> Throughput:
-    """Write as fast as possible. Counted are records acknowledged by all replicas, after a warm-up."""
+    """Measures produce throughput by writing as fast as possible.
+
+    It counts the records that all replicas have acknowledged, after a warm-up.
+    """
     rates = []
     with _producer(connection, topic, size, compression) as producer:
         producer.write(1)
@@ -91,8 +95,11 @@ def fill(connection: Connection, topic: str, *, size: int, count: int, progress:
 
 
 def fetch(connection: Connection, topic: str, *, count: int, progress: Progress) -> Throughput:
-    """Read the first `count` records of a topic, or all if it has fewer, once to warm up and then PARTS
-    times. Counted is from the first record's arrival to the last one's."""
+    """Measures fetch throughput by reading the first `count` records of a topic, or all if it has fewer.
+
+    They are read once to warm up, and then PARTS times. Each read is timed from the first record's arrival to
+    the last one's.
+    """
     starts = target_offsets(connection, [topic], to="earliest")
     ends = target_offsets(connection, [topic], to="latest")
     count = min(count, sum(ends[place] - starts[place] for place in starts))
@@ -121,9 +128,9 @@ def latency(
 
 
 def back_to_back(connection: Connection, topic: str, size: int) -> Callable[[float], list[float]]:
-    """A function that, for some seconds, writes each record as soon as the one before is acknowledged.
+    """Provides a function that measures produce latency with one record in flight at a time.
 
-    It returns the seconds that each took.
+    That function runs for a given number of seconds, and returns each record's latency in seconds.
     """
     value = _records(size)[0]
     reported: dict[KafkaError | None, Message] = {}
@@ -177,7 +184,8 @@ def _mean_size(connection: Connection, topic: str, count: int, progress: Progres
 
 
 def _consumer(connection: Connection, topic: str, place: str) -> Consumer:
-    """A consumer of all partitions, from their `earliest` or `latest` record on."""
+    """Returns a consumer of all partitions of the topic, which starts at their `earliest` or `latest`
+    offset."""
     from confluent_kafka import TopicPartition
 
     consumer = connection.consumer({"group.id": NO_GROUP, "enable.auto.commit": False})

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 BUSY_CORES = 0.9
 """If the client uses more cores than this, the client itself may be the bottleneck."""
 THOUSANDTHS = (500, 900, 990, 999)
-"""The percentiles shown."""
+"""The latency percentiles that the benchmark shows, in thousandths."""
 
 
 _topic = click.option(

@@ -1,4 +1,5 @@
-"""Thousands of clients in one thread, each a socket that repeats one request. Raises ClientFailed.
+"""Simulates thousands of clients in one thread for `rivven bench`, each a socket that repeats one request.
+Raises ClientFailed.
 
 A client library needs threads for each connection, and would use more processor time than the broker. Here a
 request is encoded once, and an answer is decoded only if it differs from the last good one.
@@ -32,7 +33,7 @@ _SPARE_FILES = 256
 
 
 class Crowd:
-    """Connections to the leaders of a topic's partitions, one partition each. Close it after use."""
+    """Many benchmark connections, each to the leader of one partition of a topic. Close it after use."""
 
     def __init__(self, settings: Mapping[str, str], topic: str, timeout_s: float = 60) -> None:
         self._topic, self._timeout_s = topic, timeout_s
@@ -105,7 +106,10 @@ class Crowd:
         return durations
 
     def _checked(self, link: SocketLink, answer: bytes) -> bytes:
-        """Raise the error in an answer, or return the part of it that every good answer repeats."""
+        """Checks a broker's response, and raises the error in it, if any.
+
+        Returns the bytes that every successful response repeats, so that later responses need not be decoded.
+        """
         decoded = link.decode(answer)
         if link.api is ApiKey.PRODUCE:
             self._refuse(decoded.responses[0].partition_responses[0].error_code)

@@ -18,7 +18,8 @@ from rivven_client import rest
 CLOCKS_APART_MS = 2_000
 """The clock skew above which the status warns. The measured skew includes a heartbeat's travel time."""
 WITNESS_MS = 60_000
-"""This machine's clock confirms a node's if they are at most this far apart."""
+"""The largest difference at which `rivven cluster trust-clock` takes a node's clock to agree with this
+machine's."""
 
 
 @click.command("trust-clock")

@@ -1,4 +1,4 @@
-"""`rivven cluster`: the group, and the commands that change a running cluster."""
+"""`rivven cluster`: the click group, and the subcommands that change a running cluster."""
 
 from __future__ import annotations
 
@@ -113,7 +113,10 @@ def drain(
 
 
 def _with_further(found: dict[str, Any], node: int) -> dict[str, Any]:
-    """Returns a node's status, with the replicas of its machine's other processes, which drain with it."""
+    """Returns a node's status, with the replicas of the other broker processes on its machine added.
+
+    Those processes are drained together with the node.
+    """
     meant = [each for each in found["nodes"] if node in (each["id"], each.get("beside"))]
     return node_in(found, node) | {key: sum(each[key] for each in meant) for key in ("copies", "stranded")}
 

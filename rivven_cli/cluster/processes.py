@@ -46,7 +46,10 @@ class _Node:
             self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)  # noqa: S603 - our own command
 
     def look(self, restart_after: float, *, quiet: bool) -> None:
-        """Prints new log events, and restarts an exited node unless it failed, as it would fail again."""
+        """Prints the node's new log events, and restarts its process if that has exited.
+
+        A process that has failed is not restarted, because it would fail again.
+        """
         code = self.process.poll()
         if code is not None or not quiet:
             self._show_log()
@@ -87,7 +90,10 @@ class _Node:
 
 
 def run_nodes(directories: list[Path], welcome: list[str], restart_after: float) -> None:
-    """Return after a signal, once all nodes have ended. Raises CommandFailed if they cannot start."""
+    """Runs the development cluster's nodes until a signal arrives, and returns once all have ended.
+
+    Raises CommandFailed if they cannot start.
+    """
     signals: list[int] = []
     nodes: list[_Node] = []
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):

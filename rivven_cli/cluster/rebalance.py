@@ -19,7 +19,7 @@ from rivven_client.failures import ClientFailed, FailureKind
 
 PLAN_ATTEMPTS = 3
 RETURN_SECONDS = 30.0
-"""How long the last moves wait for a node that is down. A restart takes less."""
+"""How long a rebalance's last replica moves wait for a node that is down. A restart of a node takes less."""
 
 throttle_option = click.option(
     "--throttle",

@@ -121,9 +121,10 @@ def _check_room(found: Status, staying: list[dict[str, Any]]) -> None:
 
 
 def _go_on(session: CliSession, found: Status, leaving: list[dict[str, Any]], marked: set[int]) -> None:
-    """Takes the next drain or removal step. All leaving nodes drain at once, so no replica moves to one.
+    """Takes the next step of shrinking the cluster: drains the leaving nodes, or removes one.
 
-    If replicas are stranded, only the drains in `marked`, which this command began, are undone.
+    All of them drain at once, so that no replica moves to another leaving node. If replicas have no node to
+    go to, only the drains that this command began (`marked`) are undone.
     """
     copies = sum(node["copies"] for node in leaving)
     if unmarked := [node for node in leaving if not node["draining"]]:

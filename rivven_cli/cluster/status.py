@@ -26,7 +26,7 @@ Status = dict[str, Any]
 POLL_SECONDS = 0.25
 NAMES_SHOWN = 5
 STALLING_MS = 2_000
-"""Syncs that take this long can cost a node its quorum."""
+"""The disk sync time from which the status warns, because such syncs can cost a node its quorum."""
 FOLLOWING_LEVEL = 9
 """From this cluster level on, the replicas of internal topics adapt to the set of voters."""
 
@@ -148,7 +148,10 @@ def fetch(session: CliSession) -> Status:
 
 
 def _others(session: CliSession, found: Status) -> NodeFinder | None:
-    """Queries the nodes that this node cannot reach. Only they know whether they run and have a quorum."""
+    """Asks the nodes that the answering node cannot reach for their own status.
+
+    Only they know whether they run and have a quorum.
+    """
     from rivven_client.nodes import NodeFinder
 
     if not found["quorum"]:
@@ -190,7 +193,10 @@ def is_passing(failure: ClientFailed) -> bool:
 
 
 def watch(session: CliSession, within: float | None) -> Iterator[Status]:
-    """Yield the status again and again, also across restarts and elections. Raises CommandFailed."""
+    """Polls the cluster's status and yields each answer, also across restarts and elections.
+
+    Raises CommandFailed.
+    """
     began = said_at = time.monotonic()
     said = ""
     while True:
@@ -219,7 +225,10 @@ def watch(session: CliSession, within: float | None) -> Iterator[Status]:
 
 
 def advice(found: Status, others: NodeFinder | None = None) -> Iterator[tuple[str, str]]:
-    """Each problem with the next step, the most urgent first. `others` are the nodes that were asked too."""
+    """Yields each problem of the cluster with the operator's next step, the most urgent first.
+
+    `others` are the unreachable nodes that were asked directly.
+    """
     nodes = found["nodes"]
     full = [
         (

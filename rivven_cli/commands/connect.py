@@ -1,4 +1,4 @@
-"""`rivven connect`."""
+"""`rivven connect`: runs transforms and sources, or checks their configuration."""
 
 from __future__ import annotations
 

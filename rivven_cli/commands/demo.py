@@ -77,7 +77,8 @@ def demo(session: CliSession, force: bool, output: str) -> None:
 
 
 def _development_directory(profile: Profile) -> Path | None:
-    """Returns the folder `dev` of a development broker if the profile trusts only its authority."""
+    """Returns the folder `dev` of a development broker, if the client profile trusts only that broker's
+    certificate authority."""
     authority = Path(profile.settings.get("ssl.ca.location", ""))
     encrypted = profile.settings.get("security.protocol", "").upper() == "SASL_SSL"
     if encrypted and authority.match("dev/ca.crt") and authority.with_name("ca.key").is_file():
@@ -100,7 +101,7 @@ def _existing(admin: Admin) -> set[str]:
 
 
 def _create_readers(admin: Admin, existing: set[str]) -> dict[str, tuple[str, str]]:
-    """Returns the user name and the new password of each reader."""
+    """Creates the demo's users that read the masked topic, and returns each one's name and new password."""
     logins = {}
     for reader, permissions in READERS.items():
         name, password = f"demo-{reader}", generated_password()
@@ -114,7 +115,7 @@ def _create_readers(admin: Admin, existing: set[str]) -> dict[str, tuple[str, st
 
 
 def _create_tenants(admin: Admin, existing: set[str]) -> dict[str, tuple[str, str]]:
-    """Returns the user name and the new password of each tenant's administrator."""
+    """Creates the demo's tenants, and returns the user name and new password of each one's administrator."""
     logins = {}
     for tenant in TENANTS:
         name = f"demo-{tenant}"

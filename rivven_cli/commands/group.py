@@ -364,7 +364,10 @@ def redrive(
 
 
 def _deferred_stops() -> list[int]:
-    """Collects Ctrl-C and SIGTERM, so that a run ends between two letters. A second one ends it at once."""
+    """Collects Ctrl-C and SIGTERM, so that a redrive stops between two dead letters.
+
+    A second signal ends it at once.
+    """
     stops: list[int] = []
 
     def note(number: int, _frame: object) -> None:

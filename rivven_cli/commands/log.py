@@ -92,7 +92,8 @@ def verify(path: Path, output: str) -> int:
 
 
 def _placed(path: Path) -> Path:
-    """The path, made absolute if it does not show the data directory that a partition or segment lies in."""
+    """Returns the path of a partition or segment, made absolute if it does not include the data directory
+    above it."""
     absolute = Path(os.path.abspath(path))
     return absolute if "partitions" in absolute.parts[-3:-1] and "partitions" not in path.parts else path
 
@@ -210,7 +211,8 @@ def _name_further(path: Path) -> None:
 
 
 class _Remaining(NamedTuple):
-    """Damage that a repair cannot give up, and what the operator can do about it."""
+    """Damage to a log that `rivven log repair` cannot mend by discarding data, and what the operator can
+    do about it."""
 
     problem: str
     hint: str
@@ -247,9 +249,8 @@ def _fail_with(remaining: list[_Remaining]) -> NoReturn:
 
 
 def _losses(found: Repair, losses: list[Loss]) -> dict[str, Any]:
-    """Describes the data that a repair gives up, including what damage to the write-ahead log may have
-    lost.
-    """
+    """Describes the data that a log repair would discard, including what damage to the write-ahead log may
+    have lost."""
     frames = [] if found.wal is None else found.wal.frames
     damage = [] if found.wal is None else found.wal.damage
     empty = dict.fromkeys(("path", "position", "bytes", "first_offset", "last_offset", "reason"))

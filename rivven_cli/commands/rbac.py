@@ -1,4 +1,4 @@
-"""`rivven rbac`: a tenant's policies and groupings, for its administrators and their delegates."""
+"""`rivven rbac`: a tenant's policies and role memberships, for its administrators and their delegates."""
 
 from __future__ import annotations
 

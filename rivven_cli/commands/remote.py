@@ -31,7 +31,11 @@ def _time(milliseconds: int | None) -> str | None:
 
 @contextmanager
 def _needing_a_bucket() -> Iterator[None]:
-    """Gives the "no storage.remote" error its own hint, since the usual not-found hint is about a name."""
+    """Wraps a call that needs remote storage, and gives the broker's "no storage.remote" error a fitting
+    hint.
+
+    The usual hint for "not found" is about a mistyped name.
+    """
     try:
         yield
     except ClientFailed as failure:

@@ -77,7 +77,7 @@ def _row(live: dict[str, Any]) -> dict[str, Any]:
 
 
 def _principal(text: str) -> str:
-    """``user:x``, ``User:x`` or ``x`` as the broker writes it."""
+    """Converts ``user:x``, ``User:x`` or ``x`` to the principal as the broker writes it."""
     kind, colon, name = text.partition(":")
     return f"User:{name}" if colon and kind.lower() == "user" else f"User:{text}"
 

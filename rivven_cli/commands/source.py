@@ -1,4 +1,4 @@
-"""`rivven source`: what the runners report of their sources."""
+"""`rivven source`: shows the state of the data sources that `rivven connect` processes report."""
 
 from __future__ import annotations
 

@@ -29,7 +29,7 @@ TABLES = {
 }
 _NUMBERS = {"partitions", "records_per_s", "end", "members", "lag", "connections"}
 _AROUND_TABLES = 12
-"""Lines of a screen that are headings and space."""
+"""How many lines of the `rivven top` screen are taken by headings and blank lines."""
 
 
 @click.command()

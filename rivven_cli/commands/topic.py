@@ -29,7 +29,10 @@ from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.profile import ProfileError
 
 READERS_SECONDS = 5.0
-"""How long `delete` looks for groups. A coordinator that is down must not hold a deletion up."""
+"""How long `rivven topic delete` looks for consumer groups that read the topic.
+
+A coordinator that is down must not hold up the deletion.
+"""
 _OF_ONE_TOPIC = (FailureKind.EXISTS, FailureKind.INVALID, FailureKind.DENIED)
 
 _to_option = click.option(

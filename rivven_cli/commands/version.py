@@ -1,4 +1,4 @@
-"""`rivven version`."""
+"""`rivven version`: prints the version of Rivven."""
 
 from __future__ import annotations
 

@@ -155,7 +155,7 @@ def _start(from_beginning: bool, offset: int | None, since: int | None) -> Start
 
 
 def _shower(output: str, form: str | None, keys: bool, headers: bool) -> Callable[[Received, Ids], None]:
-    """Return the function that prints a record."""
+    """Returns the function that prints a consumed record in the chosen output format."""
     if form is not None:
         made = RecordFormat(form, escaped=sys.stdout.isatty())
         return lambda record, _: _write(made(record))
@@ -206,7 +206,10 @@ def _write(content: bytes) -> None:
 
 
 def _facts(record: Received) -> dict[str, Any]:
-    """Everything about a record; bytes that are not UTF-8 stand as base64 under NAME_base64."""
+    """Returns all fields of a consumed record, for JSON or YAML output.
+
+    Bytes that are not UTF-8 are given in base64, under NAME_base64.
+    """
     return {
         "topic": record.topic,
         "partition": record.partition,

@@ -23,7 +23,7 @@ _JSON_PARTS = ("versions", "configuration", "settings", "health", "loggers", "st
 
 
 def check_target(file: str) -> None:
-    """Refuses an unusable target before any node is asked."""
+    """Refuses an unusable output file for the support bundle, before any node is asked."""
     if file == "-":
         if sys.stdout.isatty():
             raise click.UsageError("--file - writes an archive: redirect it to a file.")
@@ -32,7 +32,10 @@ def check_target(file: str) -> None:
 
 
 def gather(nodes: DebugNodes, now: datetime) -> tuple[dict[str, Any], dict[str, bytes]]:
-    """Returns the summary, and the archive's files by name. Raises ClientFailed if the caller is denied."""
+    """Collects a support bundle from the nodes, and returns its summary and its files by name.
+
+    Raises ClientFailed if the caller is denied.
+    """
     from rivven import __version__
 
     answers, failures = nodes.ask(rest.diagnostics)
@@ -71,7 +74,10 @@ def gather(nodes: DebugNodes, now: datetime) -> tuple[dict[str, Any], dict[str, 
 
 
 def write(file: str, files: Mapping[str, bytes], now: datetime) -> None:
-    """Writes a new file that only its owner may read, and leaves none after a failure."""
+    """Writes the support bundle to a new file that only its owner may read.
+
+    After a failure no file is left.
+    """
     try:
         if file == "-":
             _pack(sys.stdout.buffer, files, now)

@@ -119,7 +119,10 @@ def _levels(
     shown: tuple[str, ...],
     output: str,
 ) -> None:
-    """Makes the change, if any, and prints the loggers `shown`, or all. Fails if a node was missed."""
+    """Changes a log level on the nodes if asked to, and prints the loggers in `shown`, or all.
+
+    Fails if a node did not answer.
+    """
     from rivven_cli.debug.nodes import DebugNodes
 
     found = DebugNodes(session, nodes)

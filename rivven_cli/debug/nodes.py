@@ -36,11 +36,12 @@ class DebugNodes:
         self.ids = sorted(set(only) or {first, *self.members})
 
     def ask(self, call: Callable[[AdminApi, int], Any]) -> Results:
-        """Makes the call for each node, with its id."""
+        """Calls the given function once for each node, with that node's id, and collects the answers and
+        failures."""
         return together({node: partial(self._ask, node, call) for node in self.ids})
 
     def ask_directly(self, nodes: Collection[int], question: Callable[[AdminApi], Any]) -> Results:
-        """Asks those of `nodes` whose own Admin API answers."""
+        """Calls each of `nodes` at its own Admin API address, and not through another node."""
         return together({node: partial(question, api) for node, api in self._apis.items() if node in nodes})
 
     def _ask(self, node: int, call: Callable[[AdminApi, int], Any]) -> Any:

@@ -234,9 +234,10 @@ def _round_trip(connection: Connection, topic: str, report: CheckReport, refusal
 
 
 def _refused(tried: str, failure: ClientFailed, refusal: str) -> CheckFinding:
-    """Turns a failure of the test record into a check result.
+    """Turns a failure to produce or consume the test record into a check result.
 
-    A denial gets `refusal`, FAILED only with --topic.
+    If access was denied, the result is `refusal`, which is FAILED only when the user named the topic with
+    --topic.
     """
     if failure.kind is FailureKind.DENIED:
         needed = "the user needs produce and consume on this topic; `rivven authz describe` lists its rights"

@@ -14,7 +14,8 @@ if TYPE_CHECKING:
     from rivven_client.nodes import NodeFinder
 
 SHARED_FROM_FILES = 2
-"""The number of files per sync round from which a write-ahead log saves syncs, and so is worth advising."""
+"""How many files a node must sync at once, on average, before the doctor advises a write-ahead log, which
+saves syncs."""
 
 _VOLUME = "use a volume with syncs of 1 to 2 ms, 3,000 writes a second, and three times the load's MB/s"
 _WAL_CURES = {
@@ -49,7 +50,7 @@ def disk_findings(session: CliSession, find_nodes: Callable[[], NodeFinder]) -> 
 
 
 def disk_finding(status: Mapping[str, Any]) -> CheckFinding:
-    """Judges a node by its own answer to ``GET /v1/cluster``."""
+    """Judges a node's disk sync times, from the node's own answer to ``GET /v1/cluster``."""
     tried = f"syncs of node {status['node_id']}"
     for own in status.get("nodes", ()):
         if own["id"] == status["node_id"] and own.get("disk") == "hanging":

@@ -18,7 +18,7 @@ from rivven_shared.rule_names import (
 )
 
 NAMED_MAX = 100
-"""The most findings of one kind."""
+"""The most findings that `rivven doctor` prints for one kind of access rule."""
 
 Doubted = Iterator[tuple[str, str]]
 """Descriptions of ACLs, roles or token scopes, each with the reason why it can never match, or "" if it

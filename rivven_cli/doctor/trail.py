@@ -1,4 +1,5 @@
-"""The checks of `rivven doctor` for audit trails: their size, and live tokens, which 0.4.0 wrote there."""
+"""The checks of `rivven doctor` for audit logs: their size, and whether they contain tokens that are still
+valid, which 0.4.0 wrote there."""
 
 from __future__ import annotations
 
@@ -29,7 +30,7 @@ _CURES = {
 
 
 def space_findings(session: CliSession, find_nodes: Callable[[], NodeFinder]) -> Iterator[CheckFinding]:
-    """Warns of each node whose trail threatens to fill its volume."""
+    """Yields a warning for each node whose audit log threatens to fill its volume."""
     from rivven_client.own_rights import may
 
     if not session.connection.profile.admin_url:
@@ -52,7 +53,11 @@ def space_findings(session: CliSession, find_nodes: Callable[[], NodeFinder]) ->
 
 
 def trail_findings(session: CliSession, find_nodes: Callable[[], NodeFinder]) -> Iterator[CheckFinding]:
-    """Searches all nodes' trails, or the tenant's. It yields nothing for a profile without the Admin API."""
+    """Searches the audit logs of all nodes, or the tenant's, for tokens that are still valid, and yields the
+    findings.
+
+    It yields nothing for a profile without the Admin API.
+    """
     from rivven_client.own_rights import may
 
     if not session.connection.profile.admin_url:
@@ -87,7 +92,10 @@ def trail_findings(session: CliSession, find_nodes: Callable[[], NodeFinder]) ->
 
 
 def _search(deadline: float, _node: int, admin: AdminApi) -> tuple[set[tuple[str, str, str]], bool]:
-    """The kind, name and tenant of each live token in one trail, and whether all of it was searched."""
+    """Searches one audit log for tokens that are still valid.
+
+    Returns each token's kind, name and tenant, and whether the whole log was searched.
+    """
     found: set[tuple[str, str, str]] = set()
     after = ""
     while True:

@@ -1,4 +1,5 @@
-"""`rivven erase`: finds people's records in the client, orders their erasure, and follows the orders."""
+"""`rivven erase`: finds people's records in the client, asks the broker to erase them, and shows the
+progress of these erasure orders."""
 
 from __future__ import annotations
 
@@ -170,7 +171,10 @@ def _order(
 
 
 def _tried(session: CliSession, plan: ErasureFindings, ticket: str, dry_run: bool) -> bool:
-    """Asks the broker whether it would take the plan. For a dry run, a refusal is only a warning."""
+    """Asks the broker whether it would accept the planned erasure orders.
+
+    In a dry run, a refusal is only a warning.
+    """
     from rivven_client.erasure.calls import try_orders
 
     try:
@@ -208,7 +212,10 @@ def _reading() -> Iterator[Any]:
 
 
 def _show_plan(plan: ErasureFindings, output: str) -> dict[str, Any]:
-    """Prints the table and the warnings, and returns the plan for JSON."""
+    """Prints the records that an erasure would remove as a table, with its warnings.
+
+    Returns the same plan for JSON output.
+    """
     rows: list[dict[str, Any]] = [
         {
             "topic": each.topic,

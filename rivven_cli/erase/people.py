@@ -1,4 +1,5 @@
-"""The options that name people, and the lists of identifiers that they read."""
+"""The options of `rivven erase` that name the people to erase, and the files of identifiers that they
+read."""
 
 from __future__ import annotations
 
@@ -113,9 +114,9 @@ def _listed(name: str) -> list[str]:
 
 
 def identifiers_in(content: bytes, name: str) -> list[str]:
-    """Reads a list with one identifier on each line.
+    """Reads a file that lists people to erase, with one identifier on each line.
 
-    A line that may not mean what it says raises UsageError, unless it is quoted.
+    Raises UsageError for a line that may not be meant as an identifier, unless it is quoted.
     """
     if len(content) > LIST_BYTES_MAX:
         raise click.UsageError(f"{name} is larger than {LIST_BYTES_MAX >> 20} MiB.")

@@ -1,4 +1,5 @@
-"""`rivven keys`: init, list, rotate, rewrap, reencrypt, start-over, shred, and what certificates need.
+"""`rivven keys`: init, list, rotate, rewrap, reencrypt, start-over, shred, and the commands for certificates
+of erasure.
 
 `init` and `verify-certificate` work without a broker; the others ask the Admin API.
 """

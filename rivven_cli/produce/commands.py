@@ -223,7 +223,10 @@ def _encoders(
 
 
 def records_of_files(files: tuple[Path, ...], as_json: bool, separator: str | None) -> Iterator[list[Record]]:
-    """The lines of files or of standard input as `produce` reads them, each as `bulk.record` returns it."""
+    """Reads records from files or standard input, one for each line, as `rivven produce` does.
+
+    Each has the form that `bulk.record` returns.
+    """
     from rivven_client.bulk import ANY_PARTITION, record
 
     if separator == "" or (as_json and separator is not None):

@@ -1,4 +1,5 @@
-"""JSON and CSV documents as records: noticing them among lines, and reading them piece by piece."""
+"""Reads JSON and CSV documents piece by piece as records for `rivven produce`, and warns if line-based
+input looks like such a document."""
 
 from __future__ import annotations
 
@@ -91,7 +92,8 @@ def _separator(header: str) -> str:
 
 
 class _JsonText:
-    """The part of a JSON text that has arrived and is not yet written."""
+    """Splits JSON input into values as it arrives, and buffers the text of a value that is still
+    incomplete."""
 
     def __init__(self) -> None:
         self.rest = ""
@@ -101,7 +103,10 @@ class _JsonText:
         """
 
     def values(self, *, ended: bool) -> Iterator[bytes]:
-        """Yields the complete values on one line each, with their own spelling. Raises ValueError."""
+        """Yields each complete JSON value in the input so far as one line, without re-encoding it.
+
+        Raises ValueError.
+        """
         text, at = self.rest, 0
         while (space := _SPACE.match(text, at)) and (at := space.end()) < len(text):
             match self.state, text[at]:
@@ -177,7 +182,10 @@ class _Table:
         self.size = 0
 
     def take(self, line: str) -> bytes | None:
-        """Returns the object of the row that this line ends, if any. Raises ValueError or csv.Error."""
+        """Takes one line of CSV, and returns the JSON object of the row that the line completes, if any.
+
+        Raises ValueError or csv.Error.
+        """
         if "\0" in line:  # UTF-16 without a byte-order mark
             raise UnicodeError
         if not self.begun and not line.strip(" \t\x1a"):

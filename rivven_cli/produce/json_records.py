@@ -1,4 +1,4 @@
-"""Records as `rivven consume -o json` prints them, read back."""
+"""Parses JSON lines, in the form that `rivven consume -o json` prints, back into records."""
 
 from __future__ import annotations
 

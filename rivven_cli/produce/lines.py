@@ -1,4 +1,5 @@
-"""Lines of standard input and of files, many at a time, as shells and editors write them."""
+"""Reads lines from standard input and files in blocks, in the encodings and line endings that shells and
+editors write."""
 
 from __future__ import annotations
 
@@ -49,7 +50,10 @@ _DOUBTS: dict[str, Callable[[bytes], object]] = {
     ),
     "the end-of-file mark of DOS (Ctrl-Z) is written too: remove it": lambda text: text.endswith(b"\x1a\n"),
 }
-"""Content that may be unintended, and how to find it in lines that are each enclosed in line feeds."""
+"""The kinds of suspicious input that `rivven produce` warns of, each with the way to detect it.
+
+The detection runs on text in which every line has a line feed before and after it.
+"""
 
 
 def with_warnings(blocks: Iterator[list[bytes]], name: str) -> Iterator[list[bytes]]:

@@ -54,7 +54,10 @@ def _csv_cell(text: str | None, numeric: bool) -> str:
 
 
 def _objects(batch: pa.RecordBatch) -> str:
-    """The rows as JSON objects, with commas. DuckDB writes NaN and Infinity, which JSON has only as text."""
+    """Renders a batch of query rows as JSON objects, separated by commas.
+
+    NaN and Infinity become strings, because JSON has no numbers for them.
+    """
     names = [f"{json_text(name)}: " for name in batch.schema.names]
     members = (
         [name + (text or "null") for name, text in zip(names, row, strict=True)] for row in _rows(batch)

@@ -109,7 +109,10 @@ _lift_option = click.option(
 )
 
 _Send = Callable[[int | None, Sequence[str], bool], dict[str, Any]]
-"""Makes a change, given the revision that must be in force, the masks to lift, and whether to dry-run."""
+"""A function that sends a change of the data rules to the broker.
+
+It takes the revision that must be current, the masks that may be removed, and whether it is a dry run.
+"""
 
 
 def _change(
@@ -145,7 +148,10 @@ def _change(
 def _ask_before_lifting(
     send: _Send, revision: int | None, lift: Sequence[str]
 ) -> tuple[int | None, Sequence[str]]:
-    """Dry-runs the change and asks before lifting masks. Returns the previewed revision and those masks."""
+    """Tries a change of the data rules in a dry run, and asks the user to confirm if it would remove masks.
+
+    Returns the revision that was tried, and those masks.
+    """
     from rivven_client.data_rules import lacks_member
 
     try:

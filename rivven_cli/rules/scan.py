@@ -1,4 +1,4 @@
-"""`rivven rules scan`: the personal data that a topic holds already."""
+"""`rivven rules scan`: searches a topic's existing records for personal data."""
 
 from __future__ import annotations
 

@@ -222,7 +222,10 @@ def check(
 
 
 def _missing_subject(session: CliSession, subject: str) -> str:
-    """Says that there is no such subject, or returns "". The registry calls any schema compatible with it."""
+    """Returns a message if the schema subject does not exist, and otherwise "".
+
+    The check is needed because the registry calls any schema compatible with a missing subject.
+    """
     try:
         session.registry.versions(subject)
     except ClientFailed as failure:
@@ -390,7 +393,10 @@ def _named(context: str, subject: str) -> str:
 
 
 def _scope(context: str, subject: str | None) -> str | None:
-    """Qualifies the subject. Rejects "", as from an unset variable, which would mean the whole registry."""
+    """Returns a schema subject's full name, with its context.
+
+    It refuses an empty name, as from an unset shell variable, which would mean the whole registry.
+    """
     if subject == "":
         raise click.UsageError("SUBJECT must not be empty.")
     return _named(context, subject or "") or None

@@ -10,7 +10,10 @@ from pathlib import Path
 import click
 
 FILE_BYTES_MAX = 4 << 20
-"""Far above what the registry takes, even in UTF-32; stops a wrong path from filling memory."""
+"""The size limit of a schema file, which stops a wrong path from filling memory.
+
+It is far above what the registry accepts, even in UTF-32.
+"""
 
 _TYPES = {".avsc": "AVRO", ".avro": "AVRO", ".proto": "PROTOBUF", ".json": "JSON", ".jsonschema": "JSON"}
 _MARKS = {

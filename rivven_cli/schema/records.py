@@ -77,7 +77,10 @@ class SchemaDecoder:
         """The last registry or setup failure that prevented decoding. Malformed records do not set it."""
 
     def __call__(self, record: Received, parts: Iterable[str]) -> tuple[Received, dict[str, int | str]]:
-        """The record with JSON for the `key` and `value` that were decoded, and the ids of their schemas."""
+        """Decodes a record's key and value to JSON, where they carry a schema id.
+
+        Returns the changed record, and the ids of the schemas that were used.
+        """
         ids: dict[str, int | str] = {}
         for part in parts:
             if (found := self._decoded(record, part)) is not None:
@@ -132,7 +135,10 @@ class SchemaDecoder:
 
 
 Encode = Callable[[bytes, str], bytes]
-"""Takes the JSON of a key or value, and its place in the input. Raises UsageError."""
+"""A function that encodes a key or value from JSON.
+
+It also takes the input's file and line, for errors. Raises UsageError.
+"""
 
 
 class RecordEncoders:
@@ -144,7 +150,10 @@ class RecordEncoders:
         self._by_id = lru_cache(SOURCES_KEPT)(self._fetch)
 
     def choose(self, part: str, subject: str | None, version: int | None) -> None:
-        """Encode every `key` or `value` by a version of this subject, by default the topic's own."""
+        """Chooses the schema with which every key, or every value, is encoded.
+
+        It is a version of this subject, by default of the topic's own subject.
+        """
         from rivven_client.registry import in_context
 
         subject = in_context(self._context, subject or f"{self._topic}-{part}")

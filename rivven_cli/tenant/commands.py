@@ -379,7 +379,10 @@ def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
 
 
 def _confirm_on_a_terminal(question: str, yes: bool) -> None:
-    """Like `confirm`, but a script without --yes gets only a warning: released versions let it pass."""
+    """Asks the user to confirm, if there is a terminal.
+
+    A script without --yes gets only a warning, because released versions did not require that flag here.
+    """
     if yes or sys.stdin.isatty():
         confirm(question, yes)
     else:
@@ -409,7 +412,10 @@ def _let_in(
     output: str,
     options: dict[str, Any],
 ) -> Mapping[str, Any]:
-    """Sends a tenant's administrators, as the options name them, with `post`, and prints how they log in."""
+    """Sets a tenant's administrators, as the command's options name them, and prints how they log in.
+
+    `post` sends the request.
+    """
     directory = options.pop("directory")
     body = _admins(**options)
     if directory is not None:

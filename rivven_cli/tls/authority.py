@@ -1,4 +1,5 @@
-"""`rivven tls init-ca`, `issue` and `crl`: an authority of files, for who has none. Needs no server.
+"""`rivven tls init-ca`, `issue` and `crl`: a certificate authority kept in files, for users who have none.
+Needs no server.
 
     pki/  ca.crt  ca.key  <name>.crt  <name>.key        keys mode 0600, certificates 0644
 
@@ -289,7 +290,7 @@ def crl(
 def _authority(
     directory: Path, ca_path: Path | None, ca_key_path: Path | None, passphrase_file: Path | None
 ) -> Authority:
-    """Load the authority that signs. Raises CommandFailed."""
+    """Loads the certificate and key of the certificate authority from its files. Raises CommandFailed."""
     from rivven.core.private_files import PrivateFileError, read_bounded, read_private
 
     ca_path, ca_key_path = ca_path or directory / "ca.crt", ca_key_path or directory / "ca.key"

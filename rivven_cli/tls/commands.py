@@ -1,4 +1,7 @@
-"""`rivven tls`: the group, and principal-test. None of its commands needs a server."""
+"""`rivven tls`: the click group, and the subcommand `principal-test`.
+
+None of its subcommands needs a server.
+"""
 
 from __future__ import annotations
 

@@ -148,7 +148,7 @@ def verify_config(file: Path, trust: Path | None, within: float, output: str) ->
 
 
 def stamp(moment: datetime) -> str:
-    """A time in UTC, to the second."""
+    """Formats a time in UTC, to the second."""
     return moment.strftime("%Y-%m-%dT%H:%M:%SZ")
 
 

@@ -96,7 +96,10 @@ def _inputs(blocks: Iterable[list[Any]]) -> Iterator[Input]:
 
 
 def _show(guest: Guest, record: Input, form: str) -> None:
-    """Transforms one record as its own batch, as a runner does to isolate a failure. Prints the output."""
+    """Runs the Wasm module on one record as a batch of its own, and prints the output.
+
+    `rivven connect` does the same to isolate a failing record.
+    """
     from rivven_connect.guest import GuestError
 
     try:

@@ -109,7 +109,10 @@ class ErasureCalls(Calls):
 
     @changes
     def cancel_erasure(self, order: str, *, abandon: bool = False) -> Item:
-        """Cancels an order that waits. `abandon` ends one that has started, without a certificate."""
+        """Cancels an erasure order that has not started yet.
+
+        With `abandon`, it ends one that has started, which then gets no certificate.
+        """
         return dict(rest.cancel_erasure(self.api, order, abandon))
 
     @changes
@@ -134,7 +137,7 @@ class ErasureCalls(Calls):
 
     @reads
     def erasure_key(self) -> str:
-        """The public key that verifies the certificates of orders, as PEM."""
+        """Returns the public key that verifies the certificates of erasure orders, as PEM."""
         return str(rest.erasure_key(self.api)["pem"])
 
 

@@ -27,18 +27,27 @@ _Schema = tuple[str, str, list[tuple[str, str]]]
 
 
 class Unsearchable(ValueError):
-    """A part of a record cannot be searched. The text never quotes it."""
+    """A record's key, value or header cannot be searched for the people to erase.
+
+    The message never quotes the record.
+    """
 
 
 class SubjectDecoder:
-    """Decodes the keys, or the values, of one topic. `wanted` are the steps of the paths that are sought."""
+    """Decodes the keys, or the values, of one topic with their registered schemas, for an erasure search.
+
+    `wanted` are the field names in the paths that are searched.
+    """
 
     def __init__(self, connection: Connection, subject: str, wanted: set[str]) -> None:
         self._connection, self._subject, self._wanted = connection, subject, wanted
         self._schemas: dict[SchemaId, _Schema | str] = {}
         self._loaders: dict[tuple[SchemaId, tuple[int, ...]], Callable[[bytes], Any] | None] = {}
         self._names: dict[tuple[Any, ...], set[str]] = {}
-        """All names of a field: by record and name in Avro, by message, number and type in Protobuf."""
+        """All names that a field has had in any schema version.
+
+        A field is identified by record and name in Avro, and by message, number and type in Protobuf.
+        """
         self._has_history = False
 
     @cached_property
@@ -58,7 +67,8 @@ class SubjectDecoder:
             return None if failure.kind is FailureKind.DENIED else []
 
     def expects(self, schema_id: SchemaId) -> bool:
-        """Whether this schema id is already loaded, or the topic's subject may have schemas.
+        """Whether a key that seems to start with this schema id should be decoded: the id is already loaded,
+        or the topic's subject may have schemas.
 
         The check sends the registry no part of a record, not even the id.
         """
@@ -171,7 +181,10 @@ class SubjectDecoder:
         )
 
     def _plain(self, message: Any) -> Any:
-        """Turns a Protobuf message into plain values. Unset fields are left out: a default names nobody."""
+        """Turns a Protobuf message into plain Python values.
+
+        Unset fields are left out, so that a default value is not taken for a person's identifier.
+        """
         if (described := getattr(message, "DESCRIPTOR", None)) is None:
             return message
         if described.file.name == "google/protobuf/wrappers.proto":

@@ -1,4 +1,4 @@
-"""Decides whether a record of one topic names one of the people."""
+"""Decides whether a record contains the identifier of one of the people whose data is to be erased."""
 
 from __future__ import annotations
 
@@ -25,7 +25,8 @@ SEALED = "its producer has encrypted the value"
 class RecordMatcher:
     """Tests the records of one topic for the identifiers of the people to erase.
 
-    It also notes which sought places no record had, because a mistyped name finds nothing too.
+    It also notes which of the searched fields and headers no record had, because a mistyped name finds
+    nothing too.
     """
 
     def __init__(
@@ -42,7 +43,7 @@ class RecordMatcher:
             for subject, part in (("key", "key field"), ("value", "field"))
         )
         self.found: set[str] = set()
-        """The identifiers that a record has named."""
+        """The identifiers of the people to erase that were found in at least one record."""
         self._seen: set[int] = set()
         self._writer: SchemaId | None = None
         self._lacking = Counter[SchemaId | None]()
@@ -50,9 +51,9 @@ class RecordMatcher:
         self._having: set[SchemaId | None] = set()
 
     def matches(self, key: bytes | None, value: bytes | None, headers: Headers) -> bool:
-        """Whether the record names one of the people.
+        """Whether the record contains the identifier of one of the people to erase.
 
-        Raises Unsearchable if nothing matches and a place could not be searched.
+        Raises Unsearchable if nothing matches, but a key, field or header could not be searched.
         """
         matched, doubt, has_field = False, "", False
         # The value is decoded on first need, and kept here. A match does not end the loop, because `found`

@@ -28,7 +28,7 @@ _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|[0-9a-f]{32}", re
 _HEX = re.compile(r"([0-9a-f]{2}){12,}", re.IGNORECASE)
 _PRINTABLE = re.compile(rb"[ -~]*")
 _WRAPPERS = frozenset(("string", "int", "long", "bytes", "$oid", "$numberLong", "$numberInt", "$uuid"))
-"""Avro's unions and MongoDB's types, as they are written in JSON."""
+"""The member names with which Avro's unions and MongoDB's types wrap a plain value in JSON."""
 
 
 def _number(text: str) -> str | None:
@@ -58,7 +58,10 @@ def json_in(content: bytes | str) -> Any:
 
 
 def values_in(node: Any, path: str) -> Iterator[Any]:
-    """The plain values at a dotted path. A list stands for its items, and a text may hold more JSON."""
+    """Yields the plain values at a dotted field path in a decoded record.
+
+    The items of lists are searched too, and so is JSON inside a string.
+    """
     if isinstance(node, list):
         rest = path[2:] if path[:2] in ("*", "*.") else None
         for item in node:
@@ -170,7 +173,11 @@ class People:
         return place
 
     def check_ticket(self, ticket: str) -> None:
-        """Raises WrongArgument if the ticket has an identifier. A short one counts only as a whole word."""
+        """Raises WrongArgument if an erasure order's ticket text contains a person's identifier, which the
+        broker would store.
+
+        A short identifier counts only as a whole word.
+        """
         folded = ticket.casefold()
         for each in {text.casefold() for place in self.places for text in place.texts}:
             if each in folded and (

@@ -1,4 +1,7 @@
-"""What a search has found, and the orders that it becomes. Neither holds an identifier."""
+"""The results of a search for people's records, and the erasure orders that are made from them.
+
+Neither holds a person's identifier.
+"""
 
 from __future__ import annotations
 
@@ -12,17 +15,17 @@ from typing import Any
 from rivven_client.erasure.people import People
 
 ORDER_OFFSETS, ORDER_PARTITIONS, ORDER_TOPICS, ORDER_COPIES = 20_000, 5_000, 100, 50
-"""The broker's limits for one order."""
+"""The broker's limits for one erasure order: the most offsets, partitions, topics and known copies."""
 ORDER_BYTES = 900_000
-"""The room for partitions and offsets in a body of 1 MiB."""
+"""The bytes available for partitions and offsets in an erasure order's request body, which may have 1 MiB."""
 _PARTITION_BYTES, _COPY_CHARACTERS = 130, 200
 
 
 @dataclass(slots=True)
 class PartitionMatches:
-    """The matches in one partition, whose offsets from `start` to before `end` were all searched.
+    """The records that an erasure search has matched in one partition.
 
-    The arrays have one entry for each match.
+    The offsets from `start` to before `end` were all searched, and the arrays have one entry for each match.
     """
 
     start: int
@@ -41,7 +44,10 @@ class PartitionMatches:
 
 @dataclass(slots=True)
 class TopicMatches:
-    """The result for one topic. `followed` marks a dead-letter topic that the search has added."""
+    """The result of an erasure search for one topic.
+
+    `followed` marks a dead-letter topic that the search has added by itself.
+    """
 
     topic: str
     topic_id: str
@@ -50,7 +56,10 @@ class TopicMatches:
     followed: bool = False
     searched: int = 0
     undecodable: dict[str, tuple[int, int, int]] = field(default_factory=dict)
-    """By reason: the number of records, and the partition and offset of the first."""
+    """The records that could not be searched.
+
+    For each reason it has their number, and the partition and offset of the first.
+    """
 
     @property
     def records(self) -> int:
@@ -63,7 +72,10 @@ class TopicMatches:
 
 @dataclass(slots=True)
 class ErasureFindings:
-    """The result of a search. `undecodable` says what becomes of the records that could not be searched."""
+    """The result of a search for people's records.
+
+    `undecodable` says what is done with the records that could not be searched.
+    """
 
     people: People = field(repr=False)
     undecodable: str

@@ -45,7 +45,10 @@ if TYPE_CHECKING:
     from rivven_client.payloads import Payloads
 
 MATCHES_MAX = 200_000
-"""The most matches of one search, which fill ten orders. More suggests a wrong selector."""
+"""The most records that one erasure search may match, which fill ten erasure orders.
+
+More matches suggest a wrong field or identifier.
+"""
 REASONS_MAX = 20
 
 _ORIGINS = [
@@ -100,7 +103,8 @@ class RecordSearch:
         self._matches = 0
 
     def _begin(self, topic: str, *, followed: bool = False) -> TopicMatches:
-        """Checks that a topic can be searched, notes its warnings, and fixes its ranges of offsets."""
+        """Prepares the search of one topic: checks that it can be searched, notes warnings about it, and
+        fixes the offset ranges to read."""
         connection, warnings = self._connection, self.plan.warnings
         topic_id, masks = topic_id_of(connection, topic), masks_of(connection, topic)
         if masks["on_read"]:
@@ -273,7 +277,8 @@ def _checksum(key: bytes | None, value: bytes | None) -> int:
 
 
 def _replaced(place: SoughtPlace, masks: dict[str, Any]) -> bool:
-    """Whether a mask on write may have replaced the identifier at `place` before it was stored."""
+    """Whether a mask on write may have replaced the identifier in this key, field or header before the
+    record was stored."""
     if not masks["on_write"] and not masks["on_detection"]:
         return False
     if (columns := masks["columns"]) is None or columns["texts"]:

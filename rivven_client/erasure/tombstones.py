@@ -48,7 +48,7 @@ By it a later run recognises a tombstone whose listed record was compacted away.
 """
 
 _Key = tuple[int, bytes]
-"""A partition and a key."""
+"""Identifies a record key in a compacted topic, by its partition and its bytes."""
 
 
 class _Newest(NamedTuple):
@@ -62,28 +62,32 @@ class _Newest(NamedTuple):
 
 @dataclass(slots=True)
 class _TopicKeys:
-    """What a run knows about the listed keys of one compacted topic."""
+    """The keys of one compacted topic that an erasure order's records have, and the state of each key's
+    newest record."""
 
     listed: dict[str, Any]
     """The topic's entry in the erasure order."""
     matcher: RecordMatcher | None
     offsets: dict[int, dict[int, int]]
-    """The timestamps of the listed records, by partition and offset."""
+    """The timestamps of the records that the erasure order lists, by partition and offset."""
     positions: dict[int, int] = field(default_factory=dict)
     keys: dict[_Key, list[Any]] = field(default_factory=dict)
-    """The keys of the listed records, each with the header that names its schema."""
+    """The keys of the records that the erasure order lists, each with the header that names its schema."""
     newest: dict[_Key, _Newest] = field(default_factory=dict)
     gone: dict[int, int] = field(default_factory=dict)
-    """How many listed records of each partition are compacted away."""
+    """For each partition, how many of the records that the erasure order lists were already removed by
+    compaction."""
     marked: Counter[int] = field(default_factory=Counter)
     """For each partition, how many tombstones were recognised only by `ORDER_HEADER`."""
     written: int = 0
     overtaken: int = 0
 
     def takes_mark(self, partition: int) -> bool:
-        """Whether one more tombstone with `ORDER_HEADER` may count in this partition.
+        """Whether one more tombstone in this partition may be credited to the erasure order by its
+        `ORDER_HEADER` alone.
 
-        Any producer can write that header, so only one counts for each listed record that is gone.
+        Any producer can write that header, so only one counts for each record of the order that compaction
+        has removed.
         """
         takes = self.marked[partition] < self.gone[partition]
         self.marked[partition] += takes
@@ -94,9 +98,10 @@ class _TopicKeys:
 
 
 class TombstoneRun:
-    """`check` finds each key's newest record, and `write` acts on it. All calls raise ClientFailed.
+    """Writes the tombstones for one erasure order's compacted topics.
 
-    With `people`, a newer value of a listed key is erased too if it matches.
+    `check` finds the newest record of each key to erase, and `write` writes the tombstones. With `people`, a
+    newer value of such a key is erased too if it matches. All calls raise ClientFailed.
     """
 
     def __init__(
@@ -116,7 +121,10 @@ class TombstoneRun:
                 f"erasure order {order} has no compacted topic, and needs no tombstones", FailureKind.INVALID
             )
         self._deleted = [each["topic"] for each in listed if not self._exists(each)]
-        """The order's topics that are gone. They must not hold up the others."""
+        """The erasure order's topics that have been deleted.
+
+        They must not hold up the tombstones of the others.
+        """
         for topic in (each for each in listed if each["topic"] not in self._deleted):
             matcher = RecordMatcher(connection, topic["topic"], people, payloads, context) if people else None
             offsets = {
@@ -136,9 +144,9 @@ class TombstoneRun:
             return False
 
     def _ask(self) -> None:
-        """Asks in a dry run whether the order takes tombstones now. Raises ClientFailed if not.
+        """Asks the broker in a dry run whether tombstones may be written for the erasure order now.
 
-        The broker refuses during the order's waiting time, and for an order that is held or cancelled.
+        Raises ClientFailed if not: during the order's waiting time, or if the order is held or cancelled.
         """
         rest.report_tombstones(self._api.dry_run(), self._order, body=self._body())
 
@@ -156,7 +164,8 @@ class TombstoneRun:
         return self.summary()
 
     def write(self) -> dict[str, Any]:
-        """Writes the tombstones, tells the broker of all that there are, and returns the order."""
+        """Writes the missing tombstones, reports all of the erasure order's tombstones to the broker, and
+        returns the order."""
         self._ask()  # The user may have taken long to confirm.
         for topic in self._topics:
             name = topic.listed["topic"]
@@ -183,7 +192,11 @@ class TombstoneRun:
         return dict(rest.report_tombstones(self._api, self._order, body=self._body()))
 
     def summary(self) -> list[dict[str, Any]]:
-        """For each topic, counts of keys. `gone` counts the listed records whose key is no longer known."""
+        """Returns for each topic how many keys are in each state.
+
+        `gone` counts the erasure order's records that compaction has removed, whose keys are therefore
+        unknown.
+        """
         nothing = dict.fromkeys(("due", "written", "tombstones", "gone", "overtaken"), 0)
         why = "was deleted; the order waits until you purge it, or restore it under this name"
         deleted = [{"topic": n, **nothing, "newer": [], "warnings": [f"{n} {why}"]} for n in self._deleted]

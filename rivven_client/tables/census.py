@@ -1,4 +1,7 @@
-"""Counts what kinds of values each field has, which a column's type does not tell."""
+"""Counts which kinds of values each field of a topic's records holds, for SQL queries.
+
+A column's type alone does not tell that.
+"""
 
 from __future__ import annotations
 
@@ -31,19 +34,23 @@ _ZEROS, _DATE_SHAPE = str.maketrans("123456789", "000000000"), "0000-00-00"
 
 @dataclass
 class FieldTally:
-    """The values of one field. Those in a list count for the list's field, one step deeper."""
+    """The counts of the kinds of values in one field of a topic's records.
+
+    The items of a list are counted as a nested field of that list.
+    """
 
     counts: dict[str, int] = field(default_factory=dict)
     firsts: dict[str, tuple[int, int]] = field(default_factory=dict)
-    """The partition and the offset of each kind's first record."""
+    """For each kind of value in this field, the partition and offset of the first record that had it."""
     blank: bool = True
-    """Whether each value is what a mask leaves by default: zero, false or asterisks."""
+    """Whether all values of this field look masked: zero, false or asterisks, which is what a mask writes
+    by default."""
     forms: set[tuple[str, timedelta | None]] = field(default_factory=set)
     """A sample of the text formats and UTC offsets of the field's times. If all times share one format and
     offset, they sort correctly as text.
     """
     shifted: bool = False
-    """Whether a time has another offset than UTC."""
+    """Whether any time value in this field has a UTC offset other than zero."""
 
     def add(self, kind: str, records: list[Any]) -> None:
         if records:

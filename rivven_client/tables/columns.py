@@ -21,12 +21,18 @@ from pyarrow import types
 
 Type: TypeAlias = pa.DataType
 Path: TypeAlias = tuple[str, ...]
-"""The steps to a field, of which the first is the part of the record: key, value or headers."""
+"""The path of names that leads to a field of a record.
+
+The first is the part of the record: key, value or headers.
+"""
 ITEMS = "\0"
-"""The step to the items of a list."""
+"""The element of a field path that stands for the items of a list."""
 
 FIELDS_MAX = 1000
-"""An object with more fields, nested ones included, is JSON. Producers must not decide a reader's memory."""
+"""The most fields, nested ones included, of an object that becomes a struct column.
+
+A larger object becomes a JSON column, so that producers cannot decide how much memory a query needs.
+"""
 DEPTH_MAX = 16
 DIGITS_MAX = 38
 """The precision of DuckDB's widest decimal."""
@@ -55,7 +61,10 @@ def decoded_json(content: bytes) -> Any:
 
 
 def values_at(objects: list[Any], name: Any) -> list[Any]:
-    """Each object's value of a field, or None. Most fields are in all objects, which is faster."""
+    """Returns the value of one field in each of these objects, with None where an object lacks it.
+
+    It is fastest if all objects have the field, which is the usual case.
+    """
     try:
         return list(map(itemgetter(name), objects))
     except KeyError:
@@ -67,7 +76,7 @@ def fields_of(kind: Type) -> dict[str, Type]:
 
 
 def struct(fields: Iterable[tuple[str, Type]]) -> Type:
-    """A struct, or JSON as soon as the fields are too many."""
+    """Returns the Arrow struct type with these fields, or the JSON type if there are more than FIELDS_MAX."""
     kept, width = [], 0
     for name, kind in fields:
         kept.append((name, kind))
@@ -85,7 +94,7 @@ def decimal(digits: int, scale: int) -> Type:
 
 
 def merged(one: Type, other: Type) -> Type:
-    """The narrowest type that holds the values of both."""
+    """Returns the narrowest Arrow type that can hold the values of both given types."""
     both = one, other
     if one == other or UNKNOWN in both:
         return other if one == UNKNOWN else one
@@ -112,7 +121,7 @@ def merged(one: Type, other: Type) -> Type:
 
 
 def widened(kind: Type, values: list[Any], depth: int = 0) -> Type:
-    """`kind`, widened so that it also holds these values of JSON."""
+    """Returns the Arrow type `kind`, widened so that it can also hold these decoded JSON values."""
     classes = set(map(type, values))
     for found in classes - {NoneType}:
         if kind == JSON or depth > DEPTH_MAX:
@@ -123,7 +132,7 @@ def widened(kind: Type, values: list[Any], depth: int = 0) -> Type:
 
 
 def _type_of(values: list[Any], expected: Type, depth: int) -> Type:
-    """The type of values of one class."""
+    """Returns the Arrow type for decoded JSON values that are all of one Python class."""
     found = type(values[0])
     if found is dict:
         names, known = dict.fromkeys(chain.from_iterable(values)), fields_of(expected)

@@ -1,4 +1,5 @@
-"""Runs one statement in a DuckDB that reaches nothing but its topics and its spill folder."""
+"""Runs one SQL statement in a DuckDB that has access only to the statement's topics and to its own folder
+for temporary files."""
 
 from __future__ import annotations
 
@@ -31,7 +32,7 @@ BATCH_ROWS = 2048
 THREAD_BYTES = 128 << 20
 """The memory that a thread of DuckDB needs to sort or group on disk."""
 CLOSE_S = 30.0
-"""How long closing waits for a call that takes no notice of interrupts."""
+"""How long closing a query waits for a DuckDB call that ignores interrupts."""
 _CLOSED = {
     "autoinstall_known_extensions": False,
     "autoload_known_extensions": False,
@@ -80,7 +81,8 @@ class QueryEngine:
         self._result: Any = None
         self.schema: pa.Schema = None
         self.types: list[str] = []
-        """DuckDB's types of the result's columns, before `each` is applied."""
+        """DuckDB's types of the result's columns, before the expression `each` of `start` is applied to
+        them."""
 
     @property
     def left_out(self) -> list[LeftOut]:
@@ -164,8 +166,9 @@ class QueryEngine:
         return syntax.sql(tree) if plan.rewrite(syntax, tree) else sql, sql
 
     def _attempt(self, plan: QueryPlan, texts: tuple[str, str], parameters: Sequence[Any], each: str) -> None:
-        """Tries each `Typing` of the time fields in turn, and runs the statement with the first that DuckDB
-        accepts.
+        """Runs the SQL statement in the first way that DuckDB accepts.
+
+        The ways (`Typing`) differ in how text fields that hold times are typed.
         """
         tried, failures = [], []
         for plan.typing in Typing:

@@ -1,4 +1,7 @@
-"""The type that a JSON Schema declares. What it leaves open is found in the records."""
+"""Derives the Arrow type of a topic's values from their JSON Schema.
+
+Types that the schema leaves open are inferred from the records.
+"""
 
 from __future__ import annotations
 

@@ -6,7 +6,10 @@ from msgspec import Struct
 
 
 class LeftOut(Struct):
-    """The records that a query has left out. It is true if there are any, and its text is a warning."""
+    """Counts the records that a query could not use.
+
+    The object is truthy if there are any, and its `str` is a warning for the user.
+    """
 
     topic: str
     withheld: int = 0
@@ -15,7 +18,7 @@ class LeftOut(Struct):
     vanished: int = 0
     """Records that compaction, an erasure or a new mask took away while the query ran."""
     first: str = ""
-    """The place of the first undecodable record, and the reason."""
+    """The partition and offset of the first record that could not be decoded, and the reason."""
 
     def add_undecodable(self, partition: int, offset: int, reason: str) -> None:
         self.undecodable += 1

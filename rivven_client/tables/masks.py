@@ -1,4 +1,4 @@
-"""What a reader can learn of a topic's masks, and the marks that DESCRIBE shows for them."""
+"""Finds out which of a topic's columns are masked, and labels them in the output of SQL's DESCRIBE."""
 
 from __future__ import annotations
 

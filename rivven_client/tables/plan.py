@@ -1,4 +1,4 @@
-"""Fits a statement and its tables to each other, and says where the answer may still mislead.
+"""Decides which text fields an SQL statement treats as times, and warns where the result may still mislead.
 
 An ISO time in JSON stays the text that was written, and gets a cast where the statement compares it or
 computes with it. Where no cast can be written and the text could mislead, its column becomes a time.
@@ -36,7 +36,11 @@ _FAMILIES = dict.fromkeys((*_TIMES, census.ODD_TIME), census.TEXT) | {census.NAN
 
 
 class Typing(Enum):
-    """The ways to run a statement, best first. Names do not reveal every use, so DuckDB may refuse one."""
+    """The ways of typing a statement's text fields that hold times, best first.
+
+    They are tried in turn, because the statement's analysis may miss a use of a field, and DuckDB then
+    refuses it.
+    """
 
     CASTS = auto()
     COLUMNS = auto()
@@ -47,7 +51,7 @@ class Typing(Enum):
 
 
 class TableField(NamedTuple):
-    """A column, or something within it. `names` is its path as SQL writes it."""
+    """A column of a topic's table, or a field nested in one. `names` is its path as SQL writes it."""
 
     table: TopicTable
     path: Path
@@ -60,7 +64,7 @@ class TableField(NamedTuple):
 
     @property
     def is_time(self) -> bool:
-        """Whether it is text, and known to hold nothing but times."""
+        """Whether this field has the type text, and all its values are known to be times."""
         kinds = self.tally.counts.keys()
         return self.type == TEXT and self.table.is_surveyed(self.path) and bool(kinds) and kinds <= _TIMES
 
@@ -82,7 +86,8 @@ def fields_of(table: TopicTable) -> Iterator[TableField]:
 
 
 def _loose_fields(known: list[TableField]) -> Iterator[TableField]:
-    """Yields the fields that the census has found inside maps and JSON columns."""
+    """Yields the fields that were seen in the records inside map and JSON columns, whose types do not list
+    them."""
     holders = {(f.table, f.path): f for f in known if f.type == JSON or pa.types.is_map(f.type)}
     for table in dict.fromkeys(table for table, _ in holders):
         for path in list(table.census.tallies):
@@ -108,7 +113,8 @@ class QueryPlan:
         self._uses, self._tables = uses, tables
         self._fields = [field for table in tables for field in fields_of(table)]
         self._casts: list[tuple[Use, list[TableField]]] = []
-        """The uses that get a cast, each with the fields that it may mean."""
+        """The places in the SQL statement where a name gets a cast to a time, each with the fields that
+        the name may refer to."""
         self._hows = self._find_hows(self._fields, self._casts)
         self._times = {(each.table, each.path) for each in self._fields if each.is_time}
         self.typing = Typing.CASTS
@@ -166,7 +172,7 @@ class QueryPlan:
         return self.typing is Typing.COLUMNS and bool(hows) and not hows & AS_TEXT
 
     def types(self, table: TopicTable) -> dict[Path, Type]:
-        """The fields that get another type than text."""
+        """Returns the text fields whose columns get another type for this statement, each with that type."""
         found, fields = {}, {each.path: each for each in self._fields if each.table is table}
         nulls = self.typing is not Typing.TEXT
         for path, field in fields.items():
@@ -205,7 +211,8 @@ class QueryPlan:
         return bool(changed)
 
     def _null_uses(self) -> Iterator[Use]:
-        """The computations with a field that is always null, or with something within it."""
+        """Returns the places where the SQL statement computes with a field that is null in all records, or
+        with a field nested in it."""
         nulls = {each.names[-1].lower() for each in self._fields if each.type == UNKNOWN}
         for use in self._uses.all:
             if use.how is How.COMPUTED and nulls.intersection(use.path):

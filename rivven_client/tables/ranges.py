@@ -25,9 +25,10 @@ OnProgress = Callable[[str, int, int], object]
 BATCH_RECORDS, BATCH_BYTES = 8192, 4 << 20
 POLL_S = 0.05
 FETCH_BYTES = range(2 << 10, 256 << 10)
-"""The stored bytes of one fetch. librdkafka inflates all of them at once, so a read begins with few."""
+"""The limit of one fetch, in compressed bytes. librdkafka decompresses a whole fetch at once, so a read
+begins with a small limit."""
 MESSAGE_BYTES = 400
-"""What librdkafka needs for a record beside its key, value and headers."""
+"""The memory that librdkafka needs for a record, in addition to its key, value and headers."""
 UNMASKED_READER = "rivven-unmasked"
 """The broker refuses a reader with this client id instead of masking its records."""
 _SETTINGS = {
@@ -63,14 +64,18 @@ class _Received(msgspec.Struct):
 
 
 class _Appetite:
-    """How much a consumer of one topic may fetch and queue, so that it inflates to about BATCH_BYTES."""
+    """Sizes the fetches and the queue of a query's consumer, so that the decompressed records take about
+    BATCH_BYTES of memory."""
 
     def __init__(self) -> None:
         self.fetched, self.queued = FETCH_BYTES.start, 1000
         self._ratio, self._beside = 1.0, MESSAGE_BYTES
 
     def record_bytes(self, messages: list[Any]) -> int:
-        """The mean size in memory. Keys and headers are sampled, since they cost time."""
+        """The mean size of a record in memory.
+
+        The sizes of keys and headers are only sampled, because measuring them costs time.
+        """
         sample = messages[:: len(messages) // 4 + 1]
         parts = [each.key() for each in sample]
         parts += [part for each in sample for pair in raw_headers(each) or () for part in pair]
@@ -173,7 +178,10 @@ class RangeReader:
                 self._check(topic, heard)
 
     def _check(self, topic: str, heard: float) -> None:
-        """Waits longer than `Connection.check` would, so that a query outlasts a change of leader."""
+        """Raises if the connection to the brokers has failed.
+
+        It waits longer than `Connection.check` would, so that a query outlasts a change of leader.
+        """
         connection = self.connection
         quiet_s = time.monotonic() - max(heard, connection.throttled_until)
         if connection.refusal() or quiet_s > connection.timeout_s:

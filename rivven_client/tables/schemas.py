@@ -1,4 +1,4 @@
-"""The registered schemas that the keys, or the values, of one topic name."""
+"""Fetches the registered schemas of one topic's keys or values, and decodes them for SQL queries."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class TopicSchemas:
     def __init__(self, connection: Connection, subject: str) -> None:
         self._connection, self._subject = connection, subject
         self._schemas: dict[SchemaId, _Registered | str] = {}
-        """Each schema, or why it is missing."""
+        """The fetched schemas by id, or for each one that could not be fetched, the reason."""
         self._writers: dict[_Writer, _Registered] = {}
         self._loaders: dict[_Writer, Callable[[bytes], Any]] = {}
         self._latest: SchemaId | None = None
@@ -83,7 +83,8 @@ class TopicSchemas:
         return complete
 
     def note_latest(self) -> None:
-        """Adds the subject's latest version, which perhaps no record has yet."""
+        """Adds the latest schema of the topic's subject to those that define the columns, even if no
+        record uses it yet."""
         try:
             self._latest = latest = self._registry.version(self._subject)["id"]
         except ClientFailed as failure:

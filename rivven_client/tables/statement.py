@@ -13,7 +13,8 @@ _PLAIN = {"type", "modifiers", "select_list", "from_table", "aggregate_handling"
 
 
 class Peek(NamedTuple):
-    """`SELECT columns FROM topic LIMIT rows`, which any few records answer."""
+    """A statement of the simple form `SELECT columns FROM topic LIMIT rows`, which can be answered from
+    any few records."""
 
     rows: int
     columns: set[str]
@@ -80,7 +81,7 @@ def _peek(node: dict[str, Any]) -> Peek | None:
 
 
 def _is_star(node: dict[str, Any]) -> bool:
-    """Whether it is a bare `*`, without EXCLUDE, REPLACE or a pattern."""
+    """Whether a node of the SQL syntax tree is a bare `*`, without EXCLUDE, REPLACE or a pattern."""
     return node["type"] == "STAR" and not any(
         isinstance(each, list | dict) and each for each in node.values()
     )

@@ -1,4 +1,5 @@
-"""DuckDB's syntax trees, in the form that it can turn into SQL again."""
+"""Reads and rewrites DuckDB's syntax trees of SQL statements, in the form that DuckDB can turn back into
+SQL."""
 
 from __future__ import annotations
 
@@ -23,7 +24,10 @@ def nodes(tree: Any) -> Iterator[Node]:
 
 
 def replace(node: Node, other: Node) -> None:
-    """Changes the node in place, so that its parent need not be known. It keeps its alias."""
+    """Replaces a node of an SQL syntax tree in place, so that its parent need not be known.
+
+    The node keeps its alias.
+    """
     other = other | {"alias": node["alias"]}
     node.clear()
     node.update(other)

@@ -36,9 +36,13 @@ from rivven_client.tables.statement import Peek
 from rivven_client.tables.uses import How, Uses
 
 MARKED_READER, WITHHELD_HEADER = "rivven-transform-", "rivven.withheld"
-"""A client id of this prefix and a random mark gets a placeholder with that mark for each withheld record."""
+"""How a query counts the records that a mask withholds.
+
+To a client id made of this prefix and a random token, the broker sends a placeholder for each such record,
+with the token in this header.
+"""
 SAMPLE = 1000
-"""How many records give the columns when a query needs few of them, or none."""
+"""How many records are read to find a topic's columns, when a query needs only a few rows or none."""
 
 _OWN = ("_key", "_partition", "_offset", "_time", "_headers", "_rivven_gone")
 _ID_COLUMNS = {"_schema_id": "value", "_key_schema_id": "key"}
@@ -51,7 +55,7 @@ _strict_object = msgspec.json.Decoder(dict).decode
 
 
 class TableOptions(NamedTuple):
-    """Which records are rows, and how they are decoded."""
+    """The options that say which records of a topic become rows of its table, and how they are decoded."""
 
     since_ms: int | None = None
     until_ms: int | None = None
@@ -84,7 +88,10 @@ class TopicTable:
         self.count = 0
         self._json = UNKNOWN
         self._binary: set[str] = set()
-        """Which of key, value and headers have been something other than UTF-8."""
+        """The parts of a record (key, value, headers) in which bytes that are not UTF-8 were seen.
+
+        Their columns are binary.
+        """
         self._has_values = self._has_ids = self._has_sealed = False
         self._plain_keys = options.raw or not reader.connection.profile.admin_url
         self._scans: list[Generator[pa.RecordBatch, None, None]] = []
@@ -99,7 +106,10 @@ class TopicTable:
         return path[0] == "value" and self._values.all_json
 
     def survey(self, peek: Peek | None) -> None:
-        """Finds the columns and the offsets to scan, and counts the withheld records."""
+        """Reads the topic a first time, to find its columns and the offsets to scan.
+
+        It also counts the records that a mask withholds.
+        """
         mark, ranges = secrets.token_hex(8), self._from(self._options.since_ms)
         placeholder, doing = [(WITHHELD_HEADER, mark.encode())], f"{self.topic} (columns)"
         with closing(self._read(ranges, doing, mark)) as batches:
@@ -257,7 +267,8 @@ class TopicTable:
         self.retype({})
 
     def retype(self, chosen: Mapping[Path, Type]) -> None:
-        """Gives these fields other types, and all others their own."""
+        """Overrides the column types of these fields, and resets all other fields to the types found in
+        the records."""
         *values, key, headers = (
             (name, columns.settled(kind, path, chosen)) for path, (name, kind) in self.roots.items()
         )
@@ -376,7 +387,10 @@ def _object(content: bytes) -> dict[str, Any]:
 
 
 def _objects(contents: list[Any], headers: list[Any]) -> list[Any] | None:
-    """Decodes all values at once if each is a JSON object without a schema id, and otherwise returns None."""
+    """Decodes a batch of record values at once, if each is a JSON object without a schema id.
+
+    Otherwise returns None.
+    """
     if _ID_HEADERS.isdisjoint(name for pairs in filter(None, headers) for name, _ in pairs):
         with suppress(*_NOT_JSON):
             return list(map(_strict_object, contents))

@@ -1,4 +1,7 @@
-"""Finds how a statement uses each name. It goes by names alone, and so may find too much."""
+"""Finds how an SQL statement uses each column or field name.
+
+It goes by names alone, and so may report uses that belong to another table's field.
+"""
 
 from __future__ import annotations
 
@@ -75,17 +78,19 @@ class Uses:
         self.describes = [each for each in nodes(tree) if each.get("show_type") == "DESCRIBE"]
         self.all: list[Use] = []
         self.aliases: dict[str, list[Path]] = {}
-        """The names that the statement makes, each with the paths of which it is another name."""
+        """The aliases that the SQL statement defines, each with the paths of the fields that it stands
+        for."""
         self.starred: set[str] = set()
-        """The tables of which a star takes the columns."""
+        """The tables whose columns the SQL statement selects with `*`."""
         self.positions: set[tuple[str, str]] = set()
         """The table and the number in each `SELECT * FROM table ORDER BY number`."""
         self._defined = {e["key"].lower() for n in nodes(tree) for e in n.get("cte_map", {}).get("map", ())}
         self.opposites: dict[int, list[Path]] = {}
-        """The names in each comparison, by the `id` of its operands."""
+        """The column names in each comparison of the SQL statement, by the `id` of the comparison's
+        operand nodes."""
         self._joined: list[str] = []
         self._calls: dict[int, Node] = {}
-        """The statement's calls, by the `id` of each of their operands."""
+        """The function calls in the SQL statement, by the `id` of each of their operand nodes."""
         self._query(tree["statements"][0]["node"], How.SHOWN)
         self.all += [Use((name,), How.OPAQUE if name in self.aliases else How.KEYED) for name in self._joined]
         self.names = {name for use in self.all for name in use.path}
@@ -172,7 +177,10 @@ class Uses:
             self._note_aliases([alias] if alias else [], before)
 
     def _note_aliases(self, names: Sequence[str], before: int) -> None:
-        """Records `names` as aliases of the fields that the uses in `all[before:]` pass on."""
+        """Records `names` as aliases of the fields that an SQL expression passes on unchanged.
+
+        The expression's uses of fields are those in `all[before:]`.
+        """
         same = [use.path for use in self.all[before:] if use.how in _HANDED_ON]
         for name in names:
             self.aliases.setdefault(name.lower(), []).extend(same)
@@ -310,7 +318,8 @@ class Uses:
             self._within(operands, How.CUT if self._needs_text(node) else How.COMPUTED)
 
     def _needs_text(self, call: Node) -> bool:
-        """Whether DuckDB takes the call with a text as its first variable, but not with a time."""
+        """Whether DuckDB accepts this function call if its first non-constant operand is a string, but
+        refuses it if that is a time."""
         variable = any(map(_may_be_time, _operands(call)))
         return variable and self._binds(call, "NULL::VARCHAR") and not self._binds(call, "NULL::TIMESTAMPTZ")
 
@@ -352,7 +361,8 @@ def _text(node: Node) -> str | None:
 
 
 def _whole_table(select: Node) -> str:
-    """The name in `SELECT * FROM name`, if the star has all its columns, in their order."""
+    """Returns the table's name if the query is `SELECT * FROM name`, and its `*` yields all columns in
+    their order."""
     (star, *others), table = select["select_list"], select["from_table"]
     plain = star["class"] == "STAR" and not any(isinstance(v, list | dict) and v for v in star.values())
     return (

@@ -79,13 +79,21 @@ class NewRunNeeded(Exception):
 
 
 class Capture:
-    """One run of a source. `replication` holds its advisory lock; `catalog` is an ordinary connection."""
+    """One run of a PostgreSQL source, which snapshots tables and streams their changes until it fails or
+    stops.
+
+    `replication` is the connection that holds the source's advisory lock, and `catalog` is an ordinary
+    connection.
+    """
 
     _followed: FollowedTables
     _look: CatalogLook
     """The most recent reading of the database's catalog."""
     _due: CatalogLook | None
-    """The catalog reading to check for missed changes once the stream has reached its LSN."""
+    """A reading of PostgreSQL's catalog that waits to be checked for changes that the stream omits.
+
+    The check runs once the stream has reached the reading's LSN.
+    """
     _stream: ChangeStream
 
     def __init__(
@@ -118,7 +126,10 @@ class Capture:
         """For each table in `_writers`, the place, type and known labels of each enum column."""
         self._warned: list[str] = []
         self._suspects: set[str] | None = None
-        """While refused changes are being retried: their ids. Only they are sent; nothing is committed."""
+        """The ids of the changes that the broker refused in the last run, while they are being retried.
+
+        During that retry only they are sent, and nothing is committed.
+        """
         self._in_snapshot = False
         self._uncommitted = 0
         """How many rows or changes the open Kafka transaction holds."""
@@ -131,7 +142,10 @@ class Capture:
         self._reached = 0
         """The LSN that the stream has reached. At first it may be before the stored position."""
         self._expected: tuple[int, int, int] | None = None
-        """The transaction that the stream must replay first. If another comes, the database was restored."""
+        """The database transaction that the replication stream must replay first.
+
+        If another comes first, the database was restored from a backup.
+        """
         self._last_commit: int | None = None
 
     def prepare(self, primary: Primary) -> None:
@@ -245,7 +259,11 @@ class Capture:
         self._due = self._due or look
 
     def _snapshot(self, tables: list[SourceTable], *, streaming: bool = False) -> None:
-        """Snapshots `tables`. If `streaming`, first sends the changes up to the snapshot, to skip none."""
+        """Writes a snapshot of `tables` to their topics.
+
+        If the source is already `streaming`, it first sends the changes up to the snapshot's LSN, so that
+        none is skipped.
+        """
         for table in tables:
             self._check_fits(table)
         self._status.enter("snapshot")
@@ -269,7 +287,8 @@ class Capture:
 
     @contextmanager
     def _beside(self, snapshot: Snapshot, streaming: bool) -> Iterator[None]:
-        """Keeps the unread stream alive during the block, and ends the snapshot if it blocks a migration."""
+        """Wraps a snapshot: keeps the replication stream alive while nobody reads it, and ends the
+        snapshot if its locks block a schema migration."""
         done = Event()
 
         def beat() -> None:
@@ -286,7 +305,10 @@ class Capture:
 
     @contextmanager
     def _noting_refusals(self, where: str) -> Iterator[None]:
-        """Stores the ids of refused rows, so that the next run tries them before resending all others."""
+        """Wraps the sending of rows, and stores the ids of those that the broker refuses.
+
+        The next run tries them first, before it resends all the others.
+        """
         try:
             yield
         except RowsRefused as refused:
@@ -405,7 +427,11 @@ class Capture:
         return self._reached >= lsn and (self._transaction is None or not self._seen)
 
     def _step(self) -> bool:
-        """Handles one message, then commits and confirms the LSN if due. Returns whether it confirmed."""
+        """Handles one message of the replication stream.
+
+        If it is time, it then commits to Kafka and confirms the LSN to PostgreSQL. Returns whether it
+        confirmed.
+        """
         if self._stop.is_set():
             raise StopRequested
         message = self._stream.read(COMMIT_S / 4 if self._uncommitted else 0.25)
@@ -474,7 +500,11 @@ class Capture:
             self._position.lsn, self._position.changes = lsn, 0
 
     def _is_new(self) -> bool:
-        """Counts a change, and returns False if it was sent before. A split transaction is replayed whole."""
+        """Counts a change of the current database transaction, and returns False if an earlier run has sent
+        it.
+
+        PostgreSQL replays a whole transaction, even if a part of it is already in Kafka.
+        """
         self._seen += 1
         if self._seen <= self._position.changes or self._reached < self._position.lsn:
             return False

@@ -170,10 +170,16 @@ _WITH_HOLES = re.compile(r"SQL_ASCII|WIN\d+|LATIN3|ISO_8859_[678]")
 _log = get_logger("rivven.connect")
 
 _environment = Lock()
-"""Serialises connecting, which hides the PG* variables: another thread's password may be in one of them."""
+"""The lock that lets only one thread connect to PostgreSQL at a time.
+
+Connecting hides the PG* environment variables, and another thread's password may be in one of them.
+"""
 
 _uncut: dict[Database, tuple[PostgresSettings, socket.socket]] = {}
-"""The open connections, each with a copy of its socket, because libpq may close its own at any time."""
+"""The open PostgreSQL connections that `cut_connections` can shut down.
+
+Each has a duplicate of its socket, because libpq may close its own at any time.
+"""
 _cutting = Lock()
 
 _ESCAPE = re.compile(r"\\(.)")
@@ -194,7 +200,8 @@ class Leaf(NamedTuple):
     links: list[int]
     """The ids of the transactions that attached this partition and its ancestors."""
     commands: list[int]
-    """For each transaction in `links`, the command id (`cmin`) of the attachment."""
+    """For each transaction that attached this partition or an ancestor (`links`), PostgreSQL's command id
+    (`cmin`) of that statement."""
 
 
 class _KeyIndex(NamedTuple):
@@ -222,7 +229,10 @@ class UserTypes(NamedTuple):
     """The enums and composite types of a table, whose definitions decide how its stored values read."""
 
     parts: dict[int, dict[int, str]]
-    """By type, a version of each label by its OID. A composite type has one part, 0, for all attributes."""
+    """For each enum type, a version of each of its labels, by the label's OID.
+
+    A composite type has a single entry, 0, for all its attributes.
+    """
     labels: dict[int, set[str]]
     """The labels of each column type that is an enum, or a domain over one."""
 
@@ -251,7 +261,8 @@ class SourceTable(NamedTuple):
     toast: int
     """The OID of the TOAST table, if any. A rewrite by ALTER TABLE changes it, and VACUUM FULL does not."""
     attributes: str
-    """A fingerprint that changes with `toast`, and whenever a column is added or altered."""
+    """A fingerprint of the table's columns, which changes whenever a column is added or altered, or the
+    TOAST table changes."""
     types: UserTypes
     lacking_identity: list[str]
     """The partitions that lack the table's replica identity, which ALTER TABLE does not pass on to them."""
@@ -392,7 +403,7 @@ def _cut(*databases: Database) -> None:
 class Database:
     """One connection to PostgreSQL in autocommit mode: a statement commits unless it follows a BEGIN.
 
-    A `brief` one is cut ANSWER_S after its login.
+    A `brief` connection is shut down ANSWER_S seconds after its login.
     """
 
     def __init__(self, settings: PostgresSettings, *, replication: bool = False, brief: bool = False) -> None:
@@ -440,7 +451,11 @@ class Database:
         _cut(self)
 
     def cancel(self) -> None:
-        """Cancels the running statement, unless the connection is cut: a frozen server never confirms."""
+        """Cancels the running SQL statement.
+
+        It does not try once the connection's socket was shut down, because a frozen server would never
+        answer.
+        """
         if self in _uncut:
             self.connection.cancel()
 
@@ -548,7 +563,10 @@ class Database:
         return next((Publication(*row) for row in self.ask(_PUBLICATION, name)), None)
 
     def published(self, publication: str, *, truncates: bool = True) -> dict[str, bool] | None:
-        """By published table, whether all its changes are published. None if the publication is missing."""
+        """Returns the tables in a PostgreSQL publication, each with whether all its changes are published.
+
+        None if the publication does not exist.
+        """
         if (found := self.publication(publication)) is None:
             return None
         operations = found.publishes(truncates=truncates)
@@ -595,9 +613,8 @@ class Database:
         return bool(self.ask(_LISTED, oid, publication))
 
     def empty(self, files: dict[int, int]) -> set[int]:
-        """Returns the OIDs of the relations that have no page and still have the data file given in
-        `files`.
-        """
+        """Returns the OIDs of the tables and partitions that are empty on disk, and still have the data
+        file that `files` gives for them."""
         return {oid for (oid,) in self.ask(_EMPTY, list(files), list(files.values()))} if files else set()
 
     def horizon(self) -> int:
@@ -657,7 +674,10 @@ class Database:
         *,
         only_key: bool = False,
     ) -> None:
-        """Calls `take` with each row's `ctid` and its values in text form. `places` selects `ctid`s."""
+        """Reads a table's rows, and calls `take` with each row's `ctid` and its values as text.
+
+        `places` limits the read to those `ctid`s.
+        """
         codec = self.codec
 
         def write(line: bytes) -> None:

@@ -122,7 +122,10 @@ class Envelope:
         return [(key, self._dumped("d", before, None), []), (key, None, [])]
 
     def has_key(self, row: Row | None) -> bool:
-        """Whether the row has all key columns: one may have been null or outside the replica identity."""
+        """Whether a row has a value for every key column.
+
+        One may be missing because it was null, or not in the table's replica identity.
+        """
         return row is None or all(row[field.place] is not None for field in self._keys)
 
     def key_if_any(self, row: Row | None) -> bytes | None:

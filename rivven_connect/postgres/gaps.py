@@ -76,7 +76,8 @@ def _was_not_altered(
 def unstreamed_change(
     database: Database, table: SourceTable, followed: FollowedTable, publication: str, *, skip_truncates: bool
 ) -> str | None:
-    """Returns why the topic may no longer match the table's rows, or None if there is no such reason.
+    """Returns why a table's topic may no longer match its rows, because of a change that the replication
+    stream omits, or else None.
 
     The stream must have reached the moment at which `table` was read, so that its TRUNCATEs are known.
     Removing a partition counts as truncating it.

@@ -25,7 +25,7 @@ class Primary(NamedTuple):
     timeline: int = 0
     started: str = ""
     rival: str | None = None
-    """Another host that takes writes too, on an earlier timeline."""
+    """Another PostgreSQL host that also accepts writes, but on an earlier timeline."""
 
 
 def primary_of(settings: PostgresSettings) -> Primary:

@@ -91,7 +91,8 @@ def check_origin(stored: SourcePosition | None, origin: Origin, topic: str) -> S
 
 
 def _doubt(stored: SourcePosition, origin: Origin) -> str | None:
-    """Returns why the source cannot go on from `stored` on the timeline of `origin`, or None if it can."""
+    """Returns why a source cannot continue from its `stored` position on this PostgreSQL server's
+    timeline, or None if it can."""
     host, slot = origin.primary.host, origin.slot
     if slot is None or not slot.get("failover"):
         return (

@@ -57,16 +57,21 @@ class FollowedTable(msgspec.Struct):
     masked: dict[int, str] = {}
     """The names of the columns that `MaskField` selects, by their `attnum`."""
     known: set[str] = set()
-    """Every column name that the catalog has shown since the table first had a masked column."""
+    """All column names that the table has had since a mask first applied to one of its columns."""
     topic: str = ""
     membership: str = ""
     """The fingerprint of the table's place in the publication, from `Database.membership`."""
     constraint: int = 0
     """The OID of the primary key."""
     leaves: dict[int, tuple[int, list[int]]] | None = None
-    """By OID, each `Leaf`'s `file` and `links`. `file` is 0 for a partition known only from the stream."""
+    """The table's partitions, or the table itself, by OID: each with its data file and the transactions that
+    attached it.
+
+    The file is 0 for a partition that is known only from the replication stream.
+    """
     horizon: int = 0
-    """All transactions with lower ids had ended when `leaves` was read."""
+    """A PostgreSQL transaction id below which all transactions had ended when the table's partitions
+    (`leaves`) were read from the catalog."""
     truncated: list[int] = []
     """The ids of the most recent transactions whose TRUNCATE of this table was seen in the stream."""
     stale: str = ""
@@ -80,7 +85,8 @@ class FollowedTable(msgspec.Struct):
     unused: set[int] = set()
     """The partitions that were seen empty, and of which the stream has had no change since."""
     types: dict[int, tuple[int, str]] = {}
-    """By enum or composite type, the highest OID of its parts, and a fingerprint of the parts up to it."""
+    """A fingerprint of each enum or composite type that the table uses: the highest OID of its labels, and
+    a hash of the labels up to that OID."""
 
 
 class SourcePosition(msgspec.Struct):
@@ -96,16 +102,26 @@ class SourcePosition(msgspec.Struct):
     last: tuple[int, int, int] | None = None
     """The commit LSN, commit time and id of the last database transaction that was read."""
     outlasted: dict[str, int] = {}
-    """By table, the transaction timeout that its snapshot exceeded. Retries would only fill the topic."""
+    """For each table whose snapshot did not fit into one Kafka transaction, the transaction timeout that it
+    exceeded.
+
+    The snapshot is not retried with that timeout, which would only fill the topic with aborted records.
+    """
     tables: dict[str, FollowedTable] = {}
     masked: list[str] = []
     """The fields of `MaskField`, including those whose columns have since been renamed or dropped."""
     suspects: dict[str, list[str]] = {}
-    """The ids of refused rows, which the next run tries first: by table for a snapshot, else under ""."""
+    """The ids of the rows that the broker refused, which the next run tries first.
+
+    They are keyed by table for a snapshot, and by "" for streamed changes.
+    """
     history: list[tuple[int, int]] = []
     """The ancestors of the timeline in `origin`, each with the LSN at which the next one forked from it."""
     snapshot_lsn: int | None = None
-    """No snapshot that reached the topics has read beyond this LSN. None in older positions."""
+    """The highest LSN as of which any snapshot was written to the topics.
+
+    None in positions that older versions stored.
+    """
 
 
 class TableTopics(NamedTuple):

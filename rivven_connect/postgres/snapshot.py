@@ -95,12 +95,16 @@ class Snapshot:
         self._origin = (self.lsn, None, time_ns() // 1000, "true")
 
     def give_way(self, catalog: Database) -> None:
-        """Ends the snapshot if it blocks a migration, behind which the application's queries would queue."""
+        """Ends the snapshot if its locks block a schema migration, because the application's queries would
+        queue behind that migration."""
         if catalog.end_if_blocking(self._pid):
             _log.warning("the source gives up a snapshot for which a migration waits, and takes it later")
 
     def rehearse(self, table: SourceTable, writer: TableWriter, suspects: list[str]) -> None:
-        """A dry run of `copy`: raises the same RowsRefused, without filling the topic with aborted rows."""
+        """Reads a table as its snapshot (`copy`) would, but sends nothing.
+
+        It raises the same RowsRefused, without filling the topic with aborted records.
+        """
         self._reader.read(
             table, lambda mark, row: writer.write(mark, "r", None, row, *self._origin), suspects
         )

@@ -1,4 +1,7 @@
-"""Names the settings that a source needs of a database with standbys. The checks are read-only."""
+"""Checks the PostgreSQL settings that a source needs to survive a failover to a standby.
+
+The checks are read-only.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,10 @@ select exists (select from pg_replication_slots where slot_type = 'physical')
 
 
 def standing_in(database: Database) -> list[str]:
-    """Returns a warning if PostgreSQL counts the source as a synchronous standby. No client can decline."""
+    """Returns a warning if PostgreSQL counts the source's replication connection as a synchronous standby.
+
+    A client cannot opt out of that.
+    """
     names = re.findall(r'"(?:[^"]|"")*"|[^\s,()"]+', database.setting("synchronous_standby_names") or "")
     if not {"*", APPLICATION} & {name.strip('"').lower() for name in names}:
         return []

@@ -84,7 +84,10 @@ class FollowedTables:
         return CatalogLook(found, memberships, horizon, catalog.log_end())
 
     def _withdraw_harmful(self) -> None:
-        """Unpublishes tables that lost their replica identity, so that UPDATE and DELETE keep working."""
+        """Removes the tables that have lost their replica identity from the publication.
+
+        Otherwise PostgreSQL would refuse the application's UPDATE and DELETE on them.
+        """
         catalog, publication = self._catalog, self._catalog.publication(self._publication)
         if self._settings.publication is not None or publication is None or not publication.owned:
             return
@@ -127,7 +130,10 @@ class FollowedTables:
         position.masked = [*gone, *self._fields]
 
     def take_requests(self, look: CatalogLook) -> None:
-        """Schedules a snapshot for each new `resnapshot` label, once, even if runners' configs alternate."""
+        """Schedules a new snapshot for each table that has a new label in the setting `resnapshot`.
+
+        Each label counts once, even if runners with different configurations take turns.
+        """
         for table in look.found.tables:
             followed, label = self._position.tables.get(table.name), self._settings.request_for(table.name)
             if followed and label is not None and label not in followed.requests:
@@ -135,7 +141,11 @@ class FollowedTables:
                 followed.stale, followed.complete = "`resnapshot` asks for it", False
 
     def compare(self, look: CatalogLook) -> None:
-        """Compares `look` with the stored tables, before the stream has reached it. Raises SourceStopped."""
+        """Compares a new reading of the catalog (`look`) with the stored state of the tables.
+
+        It finds the changes that can be judged before the replication stream has reached that reading. Raises
+        SourceStopped.
+        """
         never = self._settings.snapshot == "never"
         for table in look.found.tables:
             followed = self._position.tables.get(table.name)
@@ -178,7 +188,10 @@ class FollowedTables:
             self.mark_stale(table.name, "an enum's label was renamed")
 
     def find_gaps(self, look: CatalogLook) -> None:
-        """Marks the tables stale that changed outside the stream. The stream must have reached `look`."""
+        """Marks for a new snapshot the tables whose rows changed without a message in the replication stream.
+
+        The stream must have reached the catalog reading `look`.
+        """
         if self._settings.snapshot == "never":
             return  # Only a snapshot could repair a gap.
         for table in look.found.tables:
@@ -238,15 +251,17 @@ class FollowedTables:
             followed.known.update(table.names.values())
 
     def envelope(self, table: SourceTable) -> Envelope:
-        """Returns the envelope that converts the table's snapshot rows to records."""
+        """Returns the `Envelope`, which converts the table's snapshot rows to records in Debezium's
+        format."""
         return self._envelope(table, table.columns, self._masking)
 
     def envelope_then(
         self, table: SourceTable, replica_identity: bytes, columns: list[Column], txid: int
     ) -> Envelope | None:
-        """Returns the envelope for changes with the stream's `columns`, which may be older than `table`.
+        """Returns the `Envelope` that converts streamed changes to records, for the `columns` that the table
+        had at their time.
 
-        Returns None if the key at that time is unknown. A new snapshot then replaces these changes.
+        Returns None if the table's key at that time is unknown. A new snapshot then replaces these changes.
         """
         followed = self._position.tables[table.name]
         key = _key_then(table, followed.key, replica_identity, columns, txid)
@@ -280,7 +295,10 @@ class FollowedTables:
 def _key_then(
     table: SourceTable, last: list[str], replica_identity: bytes, columns: list[Column], txid: int
 ) -> list[str] | None:
-    """Infers the key columns of a change in the transaction `txid`. `last` is the previous change's key."""
+    """Infers which columns formed a table's key when the transaction `txid` changed it.
+
+    `last` is the key of the previous change.
+    """
     identity = [column.name for column in columns if column.identity]
     made_by = table.constraint[1]
     after_migration = not made_by or 0 < (txid - made_by) % (1 << 32) < 1 << 31

@@ -69,7 +69,10 @@ class Damaged(str):
 
 class Type(NamedTuple):
     name: str = ""
-    """The name of a base type, else empty, because a user's enum could also be named `date`."""
+    """The name of a PostgreSQL base type.
+
+    It is empty for other types, because a user's enum could also be named `date`.
+    """
     base: int = 0
     base_modifier: int = -1
     item: int = 0

@@ -21,7 +21,10 @@ Say = Callable[[dict[str, Any]], None]
 
 @contextmanager
 def watched(name: str, settings: PostgresSettings, say: Say) -> Iterator[SourceStatus]:
-    """Reports the yielded status in the background. The lag is measured even while the source is stuck."""
+    """Yields a source's status object, and reports it to the runner from a background thread.
+
+    That thread also measures the replication lag, even while the source is stuck.
+    """
     status, ended = SourceStatus(), Event()
     measuring = Thread(target=_measure, args=(name, settings, status, ended, say), daemon=True)
     Thread(target=_tell, args=(status, ended, say), daemon=True).start()

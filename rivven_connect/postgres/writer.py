@@ -19,7 +19,11 @@ _log = get_logger("rivven.connect")
 
 
 class TableWriter:
-    """Sends a table's rows. `mark` is a row's id for retries; `origin` is passed to `Envelope.records`."""
+    """Sends one table's rows and changes to its topic.
+
+    In its methods, `mark` is an id by which a refused row is found again for a retry, and `origin` is passed
+    to `Envelope.records`.
+    """
 
     def __init__(self, envelope: Envelope, topics: TableTopics, outbox: Outbox) -> None:
         self.envelope, self.topics, self._outbox = envelope, topics, outbox
@@ -57,7 +61,10 @@ class TableWriter:
             ) from None
 
     def _rest(self, op: str, before: Row | None, after: Row | None, *origin: Any) -> list[Change]:
-        """Returns a bad change's records without the old row's values, so a fix or delete still arrives."""
+        """Returns the records for a change that could not be converted, leaving out the old row's values.
+
+        So an update that corrects a bad row, or its deletion, still reaches the topic.
+        """
         if before is None or not self.envelope.keyed:
             return []
         before = self.envelope.only_key(before)
