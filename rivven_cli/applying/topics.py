@@ -75,15 +75,12 @@ class TopicHandler(Handler):
         """The namespaces that are known to exist."""
 
     def wanted(self, entry: TopicEntry, folder: Path) -> Iterator[WantedThing]:
-        site, name = self.site, entry.name
-        if problem := "the name is the broker's" if name in RESERVED_TOPICS else name_problem(name):
+        name = entry.name
+        if name in RESERVED_TOPICS:
+            raise ValueError("the name is reserved for one of the broker's own topics")
+        if problem := name_problem(name):
             raise ValueError(problem)
-        realm = entry.namespace or site.namespace
-        realm = f"{site.tenant}/{realm}" if site.tenant and "/" not in realm else realm
-        if realm and "/" not in realm:
-            raise ValueError("a namespace must be written TENANT/NAME")
-        if site.tenant and not realm.startswith(f"{site.tenant}/"):
-            raise ValueError(f"the topic is in {realm}, and you are logged in to the tenant {site.tenant}")
+        realm = self._namespace_of(entry)
         if (other := self._names.setdefault((realm, collision_key(name)), name)) != name:
             raise ValueError(f"the topic's name collides with {other}, because . and _ count as the same")
         members = entry.given("partitions", "replicas")
@@ -91,8 +88,21 @@ class TopicHandler(Handler):
             raise ValueError("replicas is another name of replication_factor: give one of them")
         if entry.config is not None:
             members["config"] = {key: setting_text(key, value) for key, value in entry.config.items()}
+        # A `Stream` document can set only a few settings, so they are merged into those that the topic has.
         more = {"merged": isinstance(entry, StreamTopicEntry)}
         yield WantedThing(ThingKey(self.kind, realm, name), members, more=more)
+
+    def _namespace_of(self, entry: TopicEntry) -> str:
+        """Returns the topic's namespace as TENANT/NAME, or "" outside tenants. Raises ValueError."""
+        site = self.site
+        realm = entry.namespace or site.namespace
+        if site.tenant and "/" not in realm:
+            realm = f"{site.tenant}/{realm}"
+        if realm and "/" not in realm:
+            raise ValueError("a namespace must be written TENANT/NAME")
+        if site.tenant and not realm.startswith(f"{site.tenant}/"):
+            raise ValueError(f"the topic is in {realm}, and you are logged in to the tenant {site.tenant}")
+        return realm
 
     def present(self, keys: Collection[ThingKey] | None) -> dict[ThingKey, Members]:
         site, found = self.site, {}

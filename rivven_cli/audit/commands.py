@@ -125,6 +125,7 @@ def verify(
     """
     remote = _is_remote(remote, files, only)
     if _of_tenant(session, files, remote):
+        # A tenant's trail is downloaded and verified here. Retention may have removed its first lines.
         files, whole = _fetched(session, only)
         partial = partial or not whole
     elif remote:
@@ -138,6 +139,12 @@ def verify(
     wanted = [found for head in heads for found in _heads(head)]
     results = _verified(trails, keys, wanted, not partial)
     intact = all(facts["intact"] for facts in results.values())
+    _show_verified(output, results, intact=intact)
+    return Exit.OK if intact else Exit.STORAGE
+
+
+def _show_verified(output: str, results: dict[str, dict[str, Any]], *, intact: bool) -> None:
+    """Prints the result of verifying each audit trail. A trail's name is shown only if there are several."""
     named = [{"trail": name, **facts} if len(results) > 1 else facts for name, facts in results.items()]
     if output != "table":
         show_one(output, {"intact": intact, "trails": named} if len(named) > 1 else named[0])
@@ -150,7 +157,6 @@ def verify(
                 show_rows(output, findings, ("file", "line", "reason"))
             if facts is not named[-1]:
                 click.echo()
-    return Exit.OK if intact else Exit.STORAGE
 
 
 def _verified(
@@ -165,7 +171,9 @@ def _verified(
 
     if len(keys) not in (0, 1, len(trails)):
         raise click.UsageError(f"Give --key once, or once for each of the audit logs {', '.join(trails)}.")
-    keys, checked = keys * len(trails) if len(keys) == 1 else keys, {}
+    if len(keys) == 1:
+        keys *= len(trails)
+    checked = {}
     for place, (name, paths) in enumerate(trails.items()):
         beside = (Path(path).with_name("signing.pub") for path in paths)
         key = keys[place] if keys else next(filter(Path.exists, beside), None)
@@ -174,6 +182,8 @@ def _verified(
             checked[name] = key, verifier.verify(paths, whole=whole)
         except (OSError, ValueError) as error:
             raise CommandFailed(str(error), "", Exit.STORAGE) from None
+    # Each trail was searched for all hashes, but a hash belongs to only one. So a finding about a missing
+    # hash is dropped if another trail has that hash.
     present = {head for _, report in checked.values() for head in report.hashes}
     results = {}
     for name, (key, report) in checked.items():
@@ -357,6 +367,7 @@ def report(
         raise click.UsageError(f"{failure.reason}.") from None
     if (keys or partial) and not files:
         raise click.UsageError("--key and --partial can only be used with FILES.")
+    # The output files are checked first, because reading and verifying the trails can take long.
     for file in filter(None, (csv_file, html_file)):
         if file.exists() or csv_file == html_file:
             raise CommandFailed(f"{file} exists already, or is named twice", "name another file", Exit.EXISTS)
@@ -374,6 +385,7 @@ def report(
         show_one("json" if as_json else output, found)
     else:
         shown.show_report(found)
+    # Any other verdict means that a trail could not be read or checked.
     return {"intact": Exit.OK, "broken": Exit.STORAGE}.get(found["verdict"], Exit.UNREACHABLE)
 
 

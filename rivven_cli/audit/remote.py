@@ -101,16 +101,7 @@ def verify_remote(session: CliSession, only: tuple[int, ...], output: str) -> in
     trails = [{"node": node, "intact": not report["findings"], **report} for node, report in reports.items()]
     intact = all(trail["intact"] for trail in trails)
     if output == "table":
-        show_rows(
-            output, trails, ("node", "intact", "files", "lines", "checkpoints", "dropped_events", "head")
-        )
-        for trail in trails:
-            if trail.get("removed"):
-                click.echo(f"removed on node {trail['node']}: {cell(trail['removed'])}")
-        if not intact:
-            click.echo()
-            findings = [{"node": trail["node"], **found} for trail in trails for found in trail["findings"]]
-            show_rows(output, findings, ("node", "file", "line", "reason"))
+        _print_verified(trails)
     else:
         missing = [
             {"node": node, "reason": failure.reason} for node, failure in sorted(nodes.missing.items())
@@ -122,7 +113,21 @@ def verify_remote(session: CliSession, only: tuple[int, ...], output: str) -> in
                 f"node {trail['node']} has checked only its newest files; verify the others without --remote"
             )
     _say_missing(nodes, set())
-    return Exit.STORAGE if not intact else Exit.UNREACHABLE if nodes.missing else Exit.OK
+    if not intact:  # Damage that was found matters more than a node that could not be asked.
+        return Exit.STORAGE
+    return Exit.UNREACHABLE if nodes.missing else Exit.OK
+
+
+def _print_verified(trails: list[dict[str, Any]]) -> None:
+    """Prints a table with each node's result of verifying its audit trail, and one with the findings."""
+    show_rows("table", trails, ("node", "intact", "files", "lines", "checkpoints", "dropped_events", "head"))
+    for trail in trails:
+        if trail.get("removed"):
+            click.echo(f"removed on node {trail['node']}: {cell(trail['removed'])}")
+    findings = [{"node": trail["node"], **found} for trail in trails for found in trail["findings"]]
+    if findings:
+        click.echo()
+        show_rows("table", findings, ("node", "file", "line", "reason"))
 
 
 def _nodes(admin: AdminApi, only: tuple[int, ...]) -> NodeFinder:

@@ -203,19 +203,28 @@ def _print_explanation(answer: dict[str, Any]) -> None:
         if answer[name]:
             click.echo(visible(f"  {name}: {', '.join(answer[name])}"))
     for operation in answer["operations"]:
-        word = "allowed" if operation["allowed"] else "denied"
-        click.echo(visible(f"  {operation['operation']}: {word}: {operation['reason']}"))
-        for verdict in operation["verdicts"]:
-            click.echo(visible(f"    {verdict['engine']}: {verdict['verdict']}: {verdict['reason']}"))
-        for denial in operation["denials"]:
-            click.echo(visible(f"    in the way: {denial['engine']}: {denial['reason']}"))
-        for remedy in operation["remedies"]:
-            click.echo(visible(f"    would allow it: {remedy['command']}"))
-        if note := operation.get("note") or operation.get("warning"):
-            click.echo(visible(f"    {note}"))
-        for following in operation.get("next", ()):
-            lead = f"    next, to {following['purpose']}"
-            for denial in following["denials"]:
-                click.echo(visible(f"{lead}: in the way: {denial['engine']}: {denial['reason']}"))
-            for remedy in following["remedies"]:
-                click.echo(visible(f"{lead}: {remedy['command']}"))
+        _print_operation(operation)
+
+
+def _print_operation(operation: dict[str, Any]) -> None:
+    """Prints why one operation is allowed or denied, and the commands that would allow it.
+
+    The same is printed for the operations that a client may try next, so that one grant is not followed by
+    the next denial.
+    """
+    word = "allowed" if operation["allowed"] else "denied"
+    click.echo(visible(f"  {operation['operation']}: {word}: {operation['reason']}"))
+    for verdict in operation["verdicts"]:
+        click.echo(visible(f"    {verdict['engine']}: {verdict['verdict']}: {verdict['reason']}"))
+    for denial in operation["denials"]:
+        click.echo(visible(f"    in the way: {denial['engine']}: {denial['reason']}"))
+    for remedy in operation["remedies"]:
+        click.echo(visible(f"    would allow it: {remedy['command']}"))
+    if note := operation.get("note") or operation.get("warning"):
+        click.echo(visible(f"    {note}"))
+    for following in operation.get("next", ()):
+        lead = f"    next, to {following['purpose']}"
+        for denial in following["denials"]:
+            click.echo(visible(f"{lead}: in the way: {denial['engine']}: {denial['reason']}"))
+        for remedy in following["remedies"]:
+            click.echo(visible(f"{lead}: {remedy['command']}"))

@@ -118,6 +118,15 @@ def status(session: CliSession, wait: bool, nodes: int | None, within: float | N
     if output != "table":
         show_one(output, found | {"advice": notes})
         return
+    show_one(output, _summary(found))
+    click.echo()
+    show_rows(output, [_row(node, found["leader"]) for node in found["nodes"]], _COLUMNS)
+    for note in notes:
+        click.echo(f"\n{visible(note['problem'])}\n  next: {visible(note['next'])}")
+
+
+def _summary(found: Status) -> dict[str, Any]:
+    """Returns the facts about the whole cluster that are printed above the table of nodes."""
     facts = {key: found[key] for key in ("cluster_id", "whole", "level", "partitions")}
     if found.get("bears_losses") is not None:
         facts["bears_losses"] = found["bears_losses"]
@@ -125,11 +134,7 @@ def status(session: CliSession, wait: bool, nodes: int | None, within: float | N
             facts["topics_that_bear_fewer"] = listed(**found["bear_fewer"])
     if (balance := found.get("balance")) and balance["state"] != "off":
         facts["balance"] = balance["state"]
-    show_one(output, facts)
-    click.echo()
-    show_rows(output, [_row(node, found["leader"]) for node in found["nodes"]], _COLUMNS)
-    for note in notes:
-        click.echo(f"\n{visible(note['problem'])}\n  next: {visible(note['next'])}")
+    return facts
 
 
 def _whole(session: CliSession, nodes: int, within: float | None) -> Status:

@@ -137,13 +137,14 @@ def _check_start(loaded: Config) -> None:
 
 def _flat(value: Any, path: str = "") -> list[tuple[str, str]]:
     """Turns a nested configuration into rows of a dotted key and its value as text."""
+    # An empty mapping or list still gets a row, with an empty value, so that its key is shown.
     if isinstance(value, dict) and value:
         return [
             row for key, inner in value.items() for row in _flat(inner, f"{path}.{key}" if path else str(key))
         ]
     if isinstance(value, list) and value and isinstance(value[0], dict):
         return [row for index, inner in enumerate(value) for row in _flat(inner, f"{path}[{index}]")]
-    if isinstance(value, bool):
+    if isinstance(value, bool):  # Spelled as in YAML, not as in Python.
         return [(path, "true" if value else "false")]
     if isinstance(value, list):
         return [(path, ", ".join(map(str, value)))]

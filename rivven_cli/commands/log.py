@@ -162,6 +162,7 @@ def repair(
             facts = _losses(found, found.losses(position))
             facts |= {"removed_bytes": found.cut_bytes if remove_cut else 0, "log_start": log_start}
             risky = _risky_steps(facts)
+            # Only the risky steps need a confirmation: a start would replay the write-ahead log as well.
             steps = risky if found.wal is None else ["replay the write-ahead log", *risky]
             remaining = _beyond_repair(found, path)
             if not steps:
@@ -169,15 +170,7 @@ def repair(
                     _fail_with(remaining)
                 done(output, "Nothing is damaged or missing.", facts)
                 return
-            if output == "table" and (rows := [*facts["given_up"], *facts["may_be_lost"]]):
-                show_rows(output, rows, ("path", "position", "first_offset", "last_offset", "reason"))
-            for reason in facts["replayed_despite"]:
-                warn(reason)
-            _warn_of(remaining)
-            if facts["given_up"] and not found.fenced and found.is_member:
-                warn(
-                    "in a cluster, give up only what no other replica has: a start copies a damaged one anew"
-                )
+            _show_losses(output, found, facts, remaining)
             if dry_run:
                 would(output, ", ".join(steps), facts)
                 return
@@ -196,6 +189,17 @@ def repair(
     except (OSError, ValueError, RivvenError) as error:
         reason = error.message if isinstance(error, RivvenError) else _reason(error, path)
         raise CommandFailed(reason, "", Exit.STORAGE) from None
+
+
+def _show_losses(output: str, found: Repair, facts: dict[str, Any], remaining: list[_Remaining]) -> None:
+    """Prints what a repair would give up, and warns of the damage that it passes over or cannot mend."""
+    if output == "table" and (rows := [*facts["given_up"], *facts["may_be_lost"]]):
+        show_rows(output, rows, ("path", "position", "first_offset", "last_offset", "reason"))
+    for reason in facts["replayed_despite"]:
+        warn(reason)
+    _warn_of(remaining)
+    if facts["given_up"] and not found.fenced and found.is_member:
+        warn("in a cluster, give up only what no other replica has: a start copies a damaged one anew")
 
 
 def _name_further(path: Path) -> None:
@@ -331,6 +335,7 @@ def dump(paths: tuple[Path, ...], records: bool, output: str) -> int:
     if records:
         click.echo("rivven: records are shown as they are stored; masks on read do not apply", err=True)
     damaged = False
+    # The write-ahead log is replayed in memory, once for all segments of a data directory.
     views: dict[Path, ReplayedFiles | None] = {}
     for path in paths:
         try:
@@ -344,7 +349,7 @@ def dump(paths: tuple[Path, ...], records: bool, output: str) -> int:
             for batch in dump_segment(view or OsFiles(), str(segment if view else path), records=records):
                 damaged = damaged or not batch.crc_matches
                 _print(output, {"file": str(path), **_batch(batch, records)})
-        except BatchDamaged as error:
+        except BatchDamaged as error:  # The remaining files are still printed.
             damaged = True
             click.echo(f"rivven: {path}: position {error.position}: {error.reason}", err=True)
         except OSError as error:

@@ -62,8 +62,10 @@ def trail_findings(session: CliSession, find_nodes: Callable[[], NodeFinder]) ->
 
     if not session.connection.profile.admin_url:
         return
-    search, missing = partial(_search, time.monotonic() + session.timeout_s), {}
+    search = partial(_search, time.monotonic() + session.timeout_s)
+    missing = {}
     try:
+        # The right is asked for first, because a denied search would itself be audited.
         if not may(session.connection, "alter", "cluster"):
             raise ClientFailed(
                 "only an administrator may search the audit trail for these events", FailureKind.DENIED
@@ -87,6 +89,7 @@ def trail_findings(session: CliSession, find_nodes: Callable[[], NodeFinder]) ->
         what, cure = (text.format(name) for text in _CURES[kind])
         whose = f", as an administrator of the tenant {tenant}" if tenant and not own else ""
         yield CheckFinding("audit", _TRIED, WARNING, what, cure + whose)
+    # "None" is only true if every trail was searched to its beginning.
     if not (exposed or missing or partly):
         yield CheckFinding("audit", _TRIED, found="none")
 

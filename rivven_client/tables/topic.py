@@ -248,6 +248,8 @@ class TopicTable:
     def _settle(self) -> None:
         """Fixes the names and types of the table's columns, from the keys and values that were seen."""
         asks = self._reader.connection.profile.admin_url and not self._options.raw
+        # The registry's latest schema may have fields that no record has yet, and an empty topic has no
+        # other source of columns. Values without schema ids do not follow it.
         if asks and (self._has_ids or not self._has_values):
             self._values.note_latest()
         self._keys.settle()
@@ -255,6 +257,7 @@ class TopicTable:
         key, value, header = (pa.binary() if p in self._binary else TEXT for p in ("key", "value", "headers"))
         kind = columns.merged(self._values.type, self._json)
         self._raw = kind == UNKNOWN and not (self._has_ids or self._has_sealed)
+        # Each field of a structured value becomes a column. Any other value is the single column `value`.
         self._fields = columns.fields_of(kind)
         named = self._fields or {"value": value if self._raw else kind}
         key = key if self._plain_keys else self._keys.type
@@ -262,6 +265,7 @@ class TopicTable:
         names = columns.distinct(named, _OWN)
         self.roots = dict(zip(paths, zip(names, named.values(), strict=True), strict=True))
         self.roots |= {("key",): ("_key", key), ("headers",): ("_headers", pa.map_(TEXT, header))}
+        # A column of schema ids exists only on request, so that `*` leaves it out, and never hides a field.
         wanted = self._uses.names | ({"_schema_id"} if self._uses.describes and self._has_ids else set())
         self._id_columns = [name for name in _ID_COLUMNS if name in wanted - set(map(str.lower, names))]
         self.retype({})

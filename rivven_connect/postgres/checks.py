@@ -38,18 +38,7 @@ def check_database(name: str, settings: PostgresSettings, masking: Masking, data
         _check_relatives(table, names, settings)
         if settings.snapshot != "never":
             database.check_readable(table)
-        if table.partitioned and not table.key:
-            warnings.append(
-                f"{table.name} has no primary key: give each new partition REPLICA IDENTITY FULL, or "
-                "PostgreSQL refuses UPDATE and DELETE on it"
-            )
-        if lacking := table.lacking_identity:
-            more = f" and {len(lacking) - _PARTITIONS_NAMED} more" if lacking[_PARTITIONS_NAMED:] else ""
-            warnings.append(
-                f"the replica identity of {table.name} does not reach its partitions "
-                f"{', '.join(lacking[:_PARTITIONS_NAMED])}{more}, so their changes lack old values; set it "
-                f"on each, or run for each: ALTER TABLE {lacking[0]} REPLICA IDENTITY FULL"
-            )
+        warnings += _partition_warnings(table)
     warnings += standing_in(database)
     for key in ("resnapshot", "skip_bad_rows"):
         warnings += [
@@ -61,6 +50,24 @@ def check_database(name: str, settings: PostgresSettings, masking: Masking, data
         raise SourceStopped(f"MaskField names {', '.join(unknown)}, which no table has; correct `fields`")
     topics = _topics(name, settings, names)
     return Findings(tables, topics, *_check_publication(name, settings, tables, database), warnings)
+
+
+def _partition_warnings(table: SourceTable) -> list[str]:
+    """Returns warnings about a table whose partitions lack, or may come to lack, a replica identity."""
+    warnings = []
+    if table.partitioned and not table.key:
+        warnings.append(
+            f"{table.name} has no primary key: give each new partition REPLICA IDENTITY FULL, or "
+            "PostgreSQL refuses UPDATE and DELETE on it"
+        )
+    if lacking := table.lacking_identity:
+        more = f" and {len(lacking) - _PARTITIONS_NAMED} more" if lacking[_PARTITIONS_NAMED:] else ""
+        warnings.append(
+            f"the replica identity of {table.name} does not reach its partitions "
+            f"{', '.join(lacking[:_PARTITIONS_NAMED])}{more}, so their changes lack old values; set it "
+            f"on each, or run for each: ALTER TABLE {lacking[0]} REPLICA IDENTITY FULL"
+        )
+    return warnings
 
 
 def _check_server(database: Database) -> None:
