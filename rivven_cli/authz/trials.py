@@ -239,7 +239,7 @@ def _candidate(
 
     if policies is None and rbac is None and acls is None:
         raise click.UsageError(
-            "Name the access rules to try: --policies DIR, --rbac FILE, --acls FILE, or several."
+            "Name the policies, roles or ACLs to try: --policies DIR, --rbac FILE, --acls FILE, or several."
         )
     if rbac is not None and roles is not None:
         raise click.UsageError("--rbac and --roles exclude each other: give one of them.")

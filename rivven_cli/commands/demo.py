@@ -55,14 +55,16 @@ def demo(session: CliSession, force: bool, output: str) -> None:
     development = _development_directory(operator)
     if development is None and not force:
         reason = f"{operator.servers} is not a development broker"
-        raise CommandFailed(reason, "start one with `make run`, or add --force", Exit.REFUSED)
+        raise CommandFailed(
+            reason, "start a development broker with `make run`, or add --force", Exit.REFUSED
+        )
     directory = Path("rivven-demo") if development is None else development / "demo"
     with Admin(given=operator, timeout_s=session.timeout_s) as admin:
         existing = _existing(admin)
         repeated = any(role["description"] == OWNERSHIP_LABEL for role in admin.roles())
         if existing and not repeated and not force:
             reason = f"the demo's names are in use: {', '.join(sorted(existing))}"
-            raise CommandFailed(reason, "--force takes them over", Exit.EXISTS)
+            raise CommandFailed(reason, "add --force to let the demo take over these names", Exit.EXISTS)
         logins = _create_readers(admin, existing) | _create_tenants(admin, existing)
         files = {name: directory / f"{name}.properties" for name in logins}
         for name, login in logins.items():

@@ -162,7 +162,7 @@ def test_payload_data_key_cache_is_bounded(world: World) -> None:
 def test_data_key_is_bound_to_one_topic(world: World) -> None:
     seal = world.process().sealing("t", 1)
     with pytest.raises(
-        PayloadDamaged, match=r"^other: a payload's data key was wrapped for another .* not open"
+        PayloadDamaged, match=r"^other: a payload's data key was wrapped for another .* cannot be unwrapped"
     ):
         world.process().opening("other", seal.header)
 

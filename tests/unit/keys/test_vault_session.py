@@ -79,7 +79,7 @@ def test_refused_vault_login_gives_a_one_line_error(
     with pytest.raises(KeyRefused, match=f"auth/{method}/login: the login was refused") as caught:
         connect(method).get(KEY)
     assert not leaks(["not-the-secret", "not.the.token"], {"error": f"{caught.value!r}"})
-    with pytest.raises(KeyRefused, match="auth/elsewhere/login: Vault has no auth method mounted"):
+    with pytest.raises(KeyRefused, match="auth/elsewhere/login: Vault has nothing mounted at this path"):
         connect(method, auth={"mount": "elsewhere"}).get(KEY)
 
 
