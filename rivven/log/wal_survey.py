@@ -248,7 +248,7 @@ def _with_witness(
     found = _joined(pair)
     found.witness = witness
     if asked is not None and asked.log_id == witness.log_id:
-        _check_reach(pair, witness._replace(synced=max(witness.synced, asked.synced)), found)
+        _check_reach(pair, witness._replace(synced=max(witness.synced, asked.synced)), found, asked.needless)
         # If the files are an earlier copy, these frames could undo a cut. Otherwise they only cost time.
         found.frames = [frame for frame in found.frames if frame.number > asked.needless]
         return found
@@ -389,9 +389,12 @@ def _joined(pair: Sequence[_ScannedFile]) -> WalSurvey:
     return found
 
 
-def _check_reach(pair: list[_ScannedFile], witness: Witness, found: WalSurvey) -> None:
+def _check_reach(pair: list[_ScannedFile], witness: Witness, found: WalSurvey, needless: int = 0) -> None:
     """Checks that no frame is missing: they must begin right after those that need no replay, and reach the
     last one that `log-witness` lists as synced.
+
+    `durable-ends` says that the frames up to `needless` need no replay. A header may hide those without
+    calling them retired, if a full disk has cut its write short after the new salt.
     """
     in_headers = max((each.header.retired for each in pair if each.header is not None), default=0)
     retired = max(in_headers, witness.retired)
@@ -404,11 +407,12 @@ def _check_reach(pair: list[_ScannedFile], witness: Witness, found: WalSurvey) -
         reason = f"the file is from an earlier moment: the frames up to {retired} have been retired since"
         found.damage.insert(0, WalDamage(WalProblem.FOREIGN, path, 0, reason))
         return
-    if found.frames and found.frames[0].number > retired + 1 and not found.damage:
+    needless = max(needless, retired)
+    if found.frames and found.frames[0].number > needless + 1 and not found.damage:
         older = next(each for each in pair if each.path != found.frames[0].path)
-        reason = f"frame {retired + 1} is missing or damaged"
+        reason = f"frame {needless + 1} is missing or damaged"
         found.damage.append(WalDamage(WalProblem.LOST_FRAMES, older.path, PAGE_BYTES, reason))
-    last = found.frames[-1].number if found.frames else retired
+    last = found.frames[-1].number if found.frames else needless
     if last < witness.synced:
         reason = f"the frames end with number {last}, but {witness.synced} was synced and may be acknowledged"
         found.damage.append(WalDamage(WalProblem.LOST_END, *_end_of(pair, found), reason))

@@ -21,7 +21,7 @@ from rivven.log.retention import delete_records_before
 from rivven.log.wal import LAP_SECONDS
 from rivven.log.wal_format import PAGE_BYTES, SALT_BYTES, WAL_MAGIC, WAL_VERSION, decode_header
 from rivven.log.wal_survey import survey
-from rivven.testing.files import CrashFiles, PowerCut
+from rivven.testing.files import CrashFiles, Fault, PowerCut
 from tests.unit.log.harness import DIRECTORY, ROOT, TOPIC, Broker, batch_of, broker
 from tests.unit.log.logged import (
     ENDS,
@@ -156,6 +156,23 @@ def test_lost_frames_of_the_older_wal_file_are_detected_although_the_newer_is_in
         files = b.stop(clean=False)
     files.put(WAL_PATHS[0], files.content(WAL_PATHS[0])[:PAGE_BYTES].ljust(FILE_BYTES, b"\0"))
     refusal(files, f"wal-0, position {PAGE_BYTES}: frame 1 is missing")
+
+
+def test_wal_header_that_got_only_its_new_salt_on_a_full_disk_is_no_loss() -> None:
+    with logging_broker() as b:
+        b.commit(batch_of(b"synced"))
+        want_wal(b)
+        b.commit(batch_of(b"first lap"))
+        wal, salt_end = b.log.context.wal, len(framed_file.encode(WAL_MAGIC, WAL_VERSION, bytes(SALT_BYTES)))
+        wal._lap_ticks = LAP_SECONDS
+        wal._wake()
+        b.files.faults.append(Fault("write", errno.ENOSPC, WAL_PATHS[0], written=salt_end))
+        b.append(batch_of(b"second lap"))
+        while b.files.faults or b.log.durable_end < 3:
+            assert b.threads.step()
+        files = b.stop(clean=False)
+    with broker(files) as b:
+        assert len(b.read_all()) == 3
 
 
 def test_wal_of_a_newer_version_is_refused_as_newer() -> None:
