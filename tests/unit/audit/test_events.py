@@ -83,6 +83,10 @@ def test_every_audited_action_and_resource_can_be_parsed_back(kind: ResourceType
 
 
 def test_invalid_audited_action_or_resource_is_refused_by_the_parser() -> None:
-    for action, resource in (("fly", "topic:x"), ("produce", "planet:x"), ("", "")):
-        with pytest.raises(ValueError, match="no "):
+    for action, resource, reason in (
+        ("fly", "topic:x", "is not a known operation"),
+        ("produce", "planet:x", "names no type of resource"),
+        ("", "", "names no type of resource"),
+    ):
+        with pytest.raises(ValueError, match=reason):
             operation_of(action, resource)

@@ -27,7 +27,7 @@ async def change(node: Node, *secrets: str) -> None:
     "text", ["hunter2", ascii_letters[:40], "changeme" * 8, "A" * 44, ascii_letters + "!", "ä" * 50]
 )
 async def test_weak_cluster_secret_is_refused_without_being_shown(nodes: Nodes, text: str) -> None:
-    with pytest.raises(StartFailed, match=r"^cluster\.secret: too weak.*$") as caught:
+    with pytest.raises(StartFailed, match=r"^cluster\.secret: the cluster secret is too weak.*$") as caught:
         nodes.start(1, text)
     assert text not in caught.value.reason + caught.value.hint
 
@@ -106,7 +106,7 @@ async def test_invalid_change_of_the_cluster_secret_is_reported_and_not_applied(
     one.configure(B)
     await one.reports("in one step")
     one.configure(A, "short")
-    await one.reports("cluster.accepted_secret: too weak")
+    await one.reports("cluster.accepted_secret: the cluster secret is too weak")
     one.path.write_text(f"cluster: {{secret: '{B}'}}")
     await one.reports("the section cluster is missing or wrong")
     assert one.links.secret_ids == (Secret(A).id,)
