@@ -20,6 +20,7 @@ Terms
 from __future__ import annotations
 
 import bisect
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -61,7 +62,9 @@ from rivven.records.unreadable import RecordsUnreadable
 
 PARTITIONS_NAME = "partitions"
 FINDINGS_MAX = 10_000
-"""Findings kept in a report; a file that is garbage would give millions."""
+"""The most hints in a report, and also the most findings of damage. A file that is garbage would give
+millions.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,6 +88,8 @@ class LogReport:
     records: int = 0
     size_bytes: int = 0
     findings: list[LogFinding] = field(default_factory=list)
+    _counts: Counter[bool] = field(default_factory=Counter, init=False, repr=False)
+    """How many findings `add` has kept, by their `damage`."""
 
     @property
     def damaged(self) -> bool:
@@ -92,7 +97,9 @@ class LogReport:
         return any(finding.damage for finding in self.findings)
 
     def add(self, path: str, position: int | None, reason: str, *, damage: bool = False) -> None:
-        if len(self.findings) < FINDINGS_MAX:
+        """Keeps a finding. Hints and damage are limited separately, so that hints never hide damage."""
+        if self._counts[damage] < FINDINGS_MAX:
+            self._counts[damage] += 1
             self.findings.append(LogFinding(path, position, reason, damage))
 
 

@@ -58,6 +58,21 @@ def test_log_verify_checks_a_read_only_directory_and_says_that_it_is_not_locked(
     assert verify(ReadOnlyFiles(files), ROOT).damaged
 
 
+def test_log_verify_reports_damage_that_follows_the_maximum_number_of_hints(
+    files: CrashFiles, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("rivven.log.offline.verify.FINDINGS_MAX", 1)
+    segments = [f"{DIRECTORY}/{name}" for name in files.list(DIRECTORY) if name.endswith(".log")]
+    for path in segments:
+        files.put(path, files.content(path)[:-1])
+
+    # A read-only directory gives a hint before any segment is read.
+    report = verify(ReadOnlyFiles(files), ROOT)
+
+    assert report.damaged
+    assert [finding.damage for finding in report.findings] == [False, True]
+
+
 @pytest.mark.parametrize("path", [ROOT, DIRECTORY, SEGMENT])
 def test_log_verify_reports_every_flipped_bit_as_damage_at_its_batch(files: CrashFiles, path: str) -> None:
     content = files.content(SEGMENT)
