@@ -537,7 +537,7 @@ def test_blocked_postgres_snapshot_reports_what_it_waits_for(shop):
 
 
 @pytest.mark.nightly
-def test_automatic_postgres_snapshot_yields_to_a_migration(shop, monkeypatch):
+def test_automatic_postgres_snapshot_does_not_block_an_alter_table(shop, monkeypatch):
     shop.sql(ROWS)
     shop.stream()
     shop.sql("alter table orders rename id to number")

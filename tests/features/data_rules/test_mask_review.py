@@ -149,7 +149,7 @@ def test_applying_a_mask_warns_of_existing_records_that_it_would_withhold(broker
     assert warning.startswith("it withholds") and "cannot become a token" in warning
 
 
-def test_mask_check_warns_of_exceptions_inside_json_strings_and_handles_schema_metadata_tags(
+def test_mask_rule_gets_a_warning_if_it_exempts_part_of_a_string_or_breaks_a_tagged_fields_schema(
     broker, kafka, registry
 ):
     topic = kafka.create_topic()

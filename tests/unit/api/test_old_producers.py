@@ -239,7 +239,7 @@ async def test_retention_expires_the_producers_of_one_large_log_per_event_loop_t
     assert await most_in_one_turn(lambda: -remembered(plane), expiring) == PRODUCERS
 
 
-async def test_user_at_the_producer_limit_triggers_eviction_from_only_one_large_partition_per_request(
+async def test_idle_producers_are_evicted_one_partition_at_a_time_when_a_user_is_at_the_limit(
     monkeypatch: Any,
 ) -> None:
     monkeypatch.setattr("rivven.api.producer_shares.ENTRIES_MAX", PARTITIONS * PRODUCERS * 10 // 9 + 1)

@@ -186,7 +186,7 @@ def test_audit_report_does_not_call_a_login_unused_if_its_session_was_open_durin
         assert [row["state"] for row in found[section]] == ["unused", "unused", "cannot tell"]
 
 
-def test_audit_report_bounds_the_number_of_names_invented_by_a_client(monkeypatch):
+def test_access_report_keeps_a_limited_number_of_resource_names_and_says_it_is_incomplete(monkeypatch):
     monkeypatch.setattr(audit_uses, "_NAMES_KEPT", 3)
     trail = MadeUp()
     for number in range(5):

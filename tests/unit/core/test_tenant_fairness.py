@@ -43,7 +43,7 @@ def test_one_user_cannot_take_its_tenants_entire_share_of_a_resource_pool():
 
 
 @pytest.mark.parametrize(("others", "share"), [([LONE], 5000), ([LONE, ROOT], 4998)])
-def test_tenant_gets_at_most_half_or_an_equal_share_of_a_resource_pool_used_by_others(others, share):
+def test_tenant_cannot_fill_a_shared_resource_pool_beyond_its_fair_share(others, share):
     ledger = Ledger()
     for who in others:
         ledger.add(who)

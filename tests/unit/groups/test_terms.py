@@ -129,7 +129,7 @@ async def test_topic_recreated_during_the_offsets_load_inherits_no_offsets(shard
     assert not shard.groups.committed_offsets("g")
 
 
-async def test_topic_deletion_removes_no_offsets_from_a_coordinator_shard_loaded_afterwards(shard):
+async def test_offset_cleanup_for_a_deleted_topic_skips_a_coordinator_elected_after_the_deletion(shard):
     waiting = await shard.waiting(COMMIT)
     shard.elect(2)
     with pytest.raises(NotCoordinator):

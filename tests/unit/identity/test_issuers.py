@@ -45,7 +45,7 @@ def test_identities_end_when_their_issuer_is_removed_or_reconfigured() -> None:
     assert issuers.problem_of(issued_by(issuers, ONE)) is None
 
 
-def test_non_jwt_credentials_do_not_depend_on_issuers() -> None:
+def test_non_jwt_credential_stays_valid_when_no_jwt_issuer_is_configured() -> None:
     assert Issuers().problem_of(NO_CREDENTIAL) is None
     assert Issuers().problem_of(Credential("certificate", issuer="https://one.example")) is None
 

@@ -115,7 +115,7 @@ async def test_no_plaintext_segment_starts_while_the_disk_is_scanned_to_mark_a_t
         assert keys.may_begin_plain(other)
 
 
-async def test_failed_disk_scan_for_the_encrypted_only_flag_does_not_block_plaintext_segments(
+async def test_topic_may_still_write_unencrypted_segments_if_the_scan_of_its_files_fails(
     world: World,
 ) -> None:
     async with world.broker() as keys:

@@ -25,7 +25,7 @@ def test_protocol_fields_use_only_known_kinds_of_resource_name():
 
 
 @pytest.mark.parametrize(("kind", "entity"), [(2, "topicName"), (32, "groupId"), (4, NO_NAME), (99, NO_NAME)])
-def test_resource_type_field_decides_whether_a_request_name_is_a_topic_or_group_name(kind, entity):
+def test_describe_configs_resource_name_is_classified_by_its_resource_type(kind, entity):
     resource = m.DescribeConfigsRequest.DescribeConfigsResource(resource_type=kind, resource_name="x")
     assert list(own_names(resource, None, 4)) == [(entity, "x")]
 

@@ -78,7 +78,9 @@ class TestPaths:
         assert reason(trust(Authority("three")), shown) == "no authority of ca_path issued it"
         assert reason(trust(two), shown) is None
 
-    def test_path_search_limits_the_number_of_signature_checks(self, monkeypatch: pytest.MonkeyPatch) -> None:
+    def test_client_certificate_is_distrusted_if_finding_its_ca_takes_too_many_signature_checks(
+        self, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
         root = Authority()
         leaf = root.issue()
         monkeypatch.setattr(tls_trust, "SIGNATURES_MAX", 3)
