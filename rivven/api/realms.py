@@ -1,5 +1,5 @@
-"""Holds the logins and authorizers of each tenant and namespace (a *realm*), from their first use until its
-deletion (ADR 0024).
+"""Holds the logins and authorizers of each tenant and namespace, from their first use until its deletion
+(ADR 0024).
 
 A broker without tenants has only an empty `LiveRealms`. It imports the code that builds a realm when the
 first tenant appears.

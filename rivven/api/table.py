@@ -242,5 +242,6 @@ def _check_names(row: Row) -> None:
     required = {rule.resource_type for rule in row.rules if isinstance(rule, Require)}
     if named - ruled and ResourceType.CLUSTER not in required:
         raise ValueError(
-            f"the request {row.key.name} names resources that none of its authorisation rules covers"
+            f"the API {row.key.name} cannot be registered: its request has resource names that none of its"
+            " authorisation rules covers; declare an Each rule for every kind of name"
         )

@@ -28,7 +28,9 @@ from rivven.keys.key_operations import KeyOperations
 
 
 class NodeKeys:
-    """The key-related steps of a cluster node's start."""
+    """Sets up encryption at rest when a cluster node starts: registers the node's key-encryption keys in the
+    metadata (`claim`), and starts its part in cluster-wide key operations (`serve`).
+    """
 
     def __init__(
         self,

@@ -1,11 +1,8 @@
-"""Purges deleted topics that can still be restored (*kept* topics): after their grace period, or earlier if
-partitions or disk space run short (ADR 0031).
+"""Purges (removes for good) the deleted topics that can still be restored, which are called *kept*: after
+their grace period, or earlier if partitions or disk space run short (ADR 0031).
 
 The controller watches the time and the partitions, and each node its own disk, for which it purges only its
 own replicas. All that they need is in the metadata, so a restart or a fail-over loses nothing.
-
-A *kept* topic is a deleted one whose data is retained so that it can be restored. Purging removes it for
-good.
 """
 
 from __future__ import annotations

@@ -35,7 +35,9 @@ each later line.
 """
 
 UNSIGNED_MAX: Final = 3 * CHECKPOINT_LINES
-"""The most unsigned lines in a row: CHECKPOINT_LINES, plus slack for one batch and a crash."""
+"""The number of consecutive audit lines without a signature at which verification reports a problem. A broker
+signs every CHECKPOINT_LINES lines, but one large write or a crash can delay the signature.
+"""
 UNSIGNED_SECONDS_MAX: Final = 5 * PERIOD_SECONDS
 """The longest time without a signature. The trail signs every minute, even if the clock jumps."""
 NOTHING_SIGNED: Final = (

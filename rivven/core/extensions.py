@@ -49,11 +49,15 @@ class Extensions:
             for part in attribute.split("."):
                 found = getattr(found, part)
         except MissingExtra as error:
-            raise UnknownExtension(f"{self._group} {name!r}: {error}") from error
+            raise UnknownExtension(
+                f"the {self._group} extension {name!r} cannot be loaded: {error}"
+            ) from error
         except ImportError as error:
             extra = self._extras.get(name)
             hint = how_to_install(extra) if extra else f"{target} cannot be imported"
-            raise UnknownExtension(f"{self._group} {name!r}: {error}; {hint}") from error
+            raise UnknownExtension(
+                f"the {self._group} extension {name!r} cannot be loaded: {error}; {hint}"
+            ) from error
         except AttributeError as error:
             raise UnknownExtension(
                 f"{self._group} {name!r}: its implementation {target} does not exist"

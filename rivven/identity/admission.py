@@ -176,7 +176,10 @@ class Admission:
         peer = peer_of(host)
         held = self._per_peer.get(peer, 0)
         if held == 0:
-            raise ValueError(f"a connection of {peer} cannot be released, because none was admitted")
+            raise ValueError(
+                f"the connection limiter cannot release a connection from {peer}, because none was admitted;"
+                " call release() only once for each admitted connection"
+            )
         if held == 1:
             del self._per_peer[peer]
         else:

@@ -62,7 +62,9 @@ class StoreCopies:
         if not self.backs_up:
             return
         if self.upload is None:
-            raise StorageFailed("the key store must be uploaded first, and the backup has not started yet")
+            raise StorageFailed(
+                "the key store must be uploaded first, and the backup has not started yet; try again shortly"
+            )
         await self.upload()
 
 

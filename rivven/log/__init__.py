@@ -1,5 +1,5 @@
-"""The log on disk: segments, indexes, group commit, recovery and retention. It knows nothing of clients or of
-topics' names.
+"""The log on disk: segments, indexes, commit rounds, recovery and retention. It knows nothing of clients or
+of topics' names.
 
 Begin with `directory`, which opens a data directory, and with `partition_log`, which is one partition in it.
 Importing this package names its worker jobs, without importing their modules.

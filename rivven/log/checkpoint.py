@@ -2,8 +2,8 @@
 
 Terms
 -----
-- A *commit round* (or *group commit*) syncs the pending writes of the whole directory together, on the
-  *commit thread*. It calls each member's `begin_sync`, and later `synced` or `sync_failed`.
+- A *commit round* syncs the pending writes of the whole directory together, on the *commit thread*. It calls
+  each member's `begin_sync`, and later `synced` or `sync_failed`.
 - A log's *durable end* is the offset below which it is synced. Its *recovery point* is the offset below which
   its indexes are synced too, so that recovery need not scan there.
 - The *write-ahead log* holds copies of recent appends, in numbered *frames*, which a start replays.
@@ -204,8 +204,8 @@ class CheckpointManager:
         self._waiting: list[Waiter] = []
         self._served: list[Waiter] = []
         self._no_space: OSError | None = None
-        """The disk-full error that kept this group commit from writing the checkpoint. The commit thread sets
-        it before the group commit ends.
+        """The disk-full error that kept this commit round from writing the checkpoint. The commit thread sets
+        it before the commit round ends.
         """
         self._timer: Cancellable | None = None
         self._changed = False
@@ -213,7 +213,7 @@ class CheckpointManager:
         self.table = table
 
     def attach(self, committer: Committer) -> None:
-        """Write checkpoints as part of this committer's group commits from now on."""
+        """Write checkpoints as part of this committer's commit rounds from now on."""
         self._committer = committer
 
     def note(self, log: CheckpointedLog) -> None:
@@ -543,7 +543,7 @@ class DurableEnds:
         return lambda: self._write(content, start)
 
     def sync(self) -> None:
-        """Sync the entries that group commits have written to `durable-ends` so far. Any thread may call.
+        """Sync the entries that commit rounds have written to `durable-ends` so far. Any thread may call.
         Raises OSError.
         """
         self._file.sync()

@@ -15,8 +15,8 @@ Code relies on that order: an empty job on a thread waits for all jobs that were
 
 Terms
 -----
-- A *commit round* (or *group commit*) syncs the pending writes of a whole data directory together, on the
-  *commit thread*. Rounds run one after the other.
+- A *commit round* syncs the pending writes of a whole data directory together, on the *commit thread*. Rounds
+  run one after the other.
 - *Sealed* means encrypted, and *plain* means not encrypted.
 - A file is *dirty* while it has unsynced bytes. It is *pinned* if it is kept open until its sync, so that the
   sync reports any write error.

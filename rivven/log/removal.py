@@ -5,8 +5,8 @@ removal. Its files are removed later, in the background, and a start finishes wh
 
 Terms
 -----
-- A *commit round* (or *group commit*) syncs the pending writes of a whole data directory together, on the
-  *commit thread*. Rounds run one after the other.
+- A *commit round* syncs the pending writes of a whole data directory together, on the *commit thread*. Rounds
+  run one after the other.
 - The *write-ahead log* holds copies of recent appends, which a start replays after a crash. A *lap* is a
   numbered period of it, and is *forgotten* once its copies are gone.
 
@@ -48,7 +48,7 @@ class DirectoryNames:
         self._rounds = 0
         """The number of commit rounds that have synced the directory names, or have failed to."""
         self.new: set[str] = set()
-        """The new partition directories whose content no group commit has begun to sync."""
+        """The new partition directories whose content no commit round has begun to sync."""
 
     def begin_sync(self, plan: SyncPlan) -> None:
         new, self.new = self.new, set()
@@ -61,7 +61,7 @@ class DirectoryNames:
         self._rounds += 1
 
     async def durable(self, context: LogContext) -> None:
-        """Waits until the group commit that syncs these directory names has succeeded or failed."""
+        """Waits until the commit round that syncs these directory names has succeeded or failed."""
         rounds = self._rounds
         context.committer.mark_dirty(self)
         while self._rounds == rounds:

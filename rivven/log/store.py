@@ -15,8 +15,8 @@ the gaps that compaction leaves, and the ranges that an operator has *given up* 
 
 Further terms
 -------------
-- The *checkpoint* is the directory's file with each partition's offsets. A *commit round* (or *group commit*)
-  syncs the pending writes of the whole directory together.
+- The *checkpoint* is the directory's file with each partition's offsets. A *commit round* syncs the pending
+  writes of the whole directory together.
 - The *write-ahead log* holds copies of recent appends, which a start replays. A *lap* is a numbered period of
   it, and is *forgotten* once its copies are gone.
 - *Sealed* means encrypted, and *plain* means not encrypted.
@@ -160,7 +160,7 @@ class LoadedLog:
         failed.
         """
         self.directory_dirty = False
-        """Whether a file was created or removed, so that the next group commit must sync the directory."""
+        """Whether a file was created or removed, so that the next commit round must sync the directory."""
         self.finishing: list[FullSegment] = []
         """The full segments that are not completely written yet, in offset order."""
         self.positions: dict[int, tuple[Segment, int]] = {}

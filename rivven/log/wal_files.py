@@ -12,8 +12,8 @@ Terms
 - A frame is *retired* once its segments are synced, so that no start needs to replay it.
 - The *witness* is the file `log-witness`. It says whether the write-ahead log is *live* (must be replayed),
   and which frames were synced.
-- A *commit round* (or *group commit*) syncs the pending writes of a whole data directory together, on the
-  *commit thread*. Rounds run one after the other.
+- A *commit round* syncs the pending writes of a whole data directory together, on the *commit thread*. Rounds
+  run one after the other.
 """
 
 from __future__ import annotations
@@ -185,7 +185,7 @@ class LoggedFile(NamedTuple):
 
 
 def sync_group(committer: Committer, group: Sequence[LoggedFile]) -> None:
-    """Syncs several segment files on another thread, while group commits go on."""
+    """Syncs several segment files on another thread, while commit rounds go on."""
     start_write_back([each.pinned for each in group])
     for each in group:
         if (file := each.open()) is not None:

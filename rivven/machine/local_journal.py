@@ -7,8 +7,8 @@ Terms
 -----
 - One append is one *frame*, which has a checksum, so an append is atomic.
 - Each frame holds the *durable end*: the position up to which the file was synced when the frame was written.
-- A *commit round* (or *group commit*) syncs the pending writes of the whole data directory together, on the
-  *commit thread*. It calls `begin_sync`, and later `synced` or `sync_failed`.
+- A *commit round* syncs the pending writes of the whole data directory together, on the *commit thread*. It
+  calls `begin_sync`, and later `synced` or `sync_failed`.
 - A *mark* is an empty frame after each commit and each rewrite. It only repeats the new durable end.
 
 Threads
@@ -72,7 +72,7 @@ _Append = tuple[Sequence[JournalRecord], asyncio.Future[int]]
 
 
 class LocalJournal(Journal):
-    """A state machine's journal in one local file, made durable by group commits. It belongs to the event
+    """A state machine's journal in one local file, made durable by commit rounds. It belongs to the event
     loop.
 
     `path` is a file in the directory that the committer serves. With a `key`, everything written is
@@ -251,7 +251,7 @@ class LocalJournal(Journal):
     # -- appending -------------------------------------------------------------------------------------------
 
     def append(self, records: Sequence[JournalRecord]) -> asyncio.Future[int]:
-        """Queues an entry for the next group commit, as `Journal.append` describes. Raises JournalFailed when
+        """Queues an entry for the next commit round, as `Journal.append` describes. Raises JournalFailed when
         the directory is offline or cannot keep up.
         """
         if self._failure is not None:
@@ -282,7 +282,9 @@ class LocalJournal(Journal):
         return self._failure is not None
 
     def begin_sync(self, plan: SyncPlan) -> None:
-        """Has the commit round write all pending appends."""
+        """Adds a job to `plan` that writes all queued journal entries. The committer calls this when it
+        begins a commit round, in which the directory's pending writes are synced together.
+        """
         if self._switching or not self._pending:
             return
         payloads = [payload for payload, _ in self._pending]

@@ -312,8 +312,8 @@ class RaftMember:
             self._take(self._node.ready())
 
     def _take(self, ready: Ready) -> None:
-        """Act on the engine's output: send what may leave now, apply committed entries, and start the
-        write.
+        """Handles one output of the Raft engine: sends the messages that need not wait for the disk, applies
+        the committed entries, and starts to write the new state to the journal.
         """
         write = self._next_write
         write.add(ready)

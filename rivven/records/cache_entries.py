@@ -64,9 +64,11 @@ def is_small(data: bytes) -> bool:
 def cache_keys(
     data: bytes, start: int, aborted: list[tuple[int, int]], ttl_ms: int | None, now_ms: int = INT64_MAX
 ) -> tuple[list[tuple[bytes, int, int]], int]:
-    """Returns (digest, offset, expiry) of each key from `start` on, oldest first, and the next offset.
+    """Lists the keys in the record batches `data` of a cache's topic, from the offset `start` on.
 
-    A deletion has the expiry 0. `aborted` has (first offset, producer id) of the aborted transactions.
+    Returns a list, and the offset at which to continue reading. For each key's newest record the list has
+    (hash of the key, offset, expiry time), in offset order. A tombstone has the expiry time 0. Records of
+    aborted transactions are skipped: `aborted` has (first offset, producer id) of each.
     """
     batches = list(iterate_batches(data))
     following, inflated = batches[-1][1].last_offset + 1, 0

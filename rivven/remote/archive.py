@@ -56,8 +56,7 @@ class Archive:
         self.keys = keys
         self.folder = f"{topic_folder(topic_id, era)}{partition}/"
         self.head = ManifestHead(self.folder)
-        """The manifest's root object (head) as last read or written. Its counter is 0 before the first
-        read."""
+        """The manifest's head as last read or written. Its counter is 0 before the first read."""
         self._etag: str | None = None
 
     @property
@@ -86,25 +85,25 @@ class Archive:
                 got = await self.store.bucket.get(key, 0, MANIFEST_BYTES_MAX)
             except Missing:
                 if self.head.counter:
-                    raise Missing("the head (root object) of the partition's manifest has vanished") from None
+                    raise Missing("the head object of the partition's manifest has vanished") from None
                 self._check(None)
                 return False
             head = decode_head(self.folder, await self.keys.verify(got.data))
             if head.counter < self.head.counter:
-                raise Altered("the head (root object) of the manifest was replaced by an earlier version")
+                raise Altered("the head object of the manifest was replaced by an earlier version")
             self._check(head)
         self.head = head
         self._etag = got.etag
         return True
 
     def _check(self, found: ManifestHead | None) -> None:
-        """A hook that validates the manifest's root object after loading. Writers override it to reject a
-        manifest that they must not extend.
+        """A hook that validates the manifest's head after loading. Writers override it to reject a manifest
+        that they must not extend.
         """
 
     async def raise_generation(self, generation: int) -> None:
-        """Fences the manifest's writers from before a restore, by raising the cluster generation in its root
-        object. A partition without a manifest gets an empty one.
+        """Fences the manifest's writers from before a restore, by raising the cluster generation in its head.
+        A partition without a manifest gets an empty one.
         """
         for _ in range(ATTEMPTS_MAX):
             await self.load()
@@ -120,8 +119,8 @@ class Archive:
         raise Conflict(f"the manifest {self.folder}{HEAD_NAME} keeps changing: another node still writes it")
 
     async def pieces(self, offset: int = 0, timestamp: int | None = None) -> AsyncIterator[Piece]:
-        """Yields the uploaded objects (pieces) that end after `offset`, in order, except those wholly older
-        than `timestamp`.
+        """Yields the uploaded pieces that end after `offset`, in order, except those wholly older than
+        `timestamp`.
         """
         head = self.head
         for span in from_offset((*head.pages, *head.pieces), offset):
@@ -131,13 +130,13 @@ class Archive:
                         yield piece
 
     async def piece_at(self, offset: int) -> Piece | None:
-        """Returns the manifest entry of the first uploaded object (piece) that ends after an offset."""
+        """Returns the manifest entry of the first uploaded piece that ends after an offset."""
         span = self._span_at(offset)
         return None if span is None else from_offset(await self.entries(span), offset)[0]
 
     def listed(self, offset: int) -> Piece | None:
-        """Returns the first uploaded object (piece) that ends after an offset, without a request to the
-        bucket. None if the manifest page is not cached.
+        """Returns the first uploaded piece that ends after an offset, without a request to the bucket. None
+        if the manifest page is not cached.
         """
         span = self._span_at(offset)
         if not isinstance(span, Page):
@@ -167,8 +166,8 @@ class Archive:
         return pages[0] if pages else next(iter(pieces), None)
 
     async def entries(self, span: ManifestEntry) -> Sequence[Piece]:
-        """Returns the uploaded objects (pieces) that a manifest entry covers: those listed in a page, or the
-        single piece.
+        """Returns the uploaded pieces that a manifest entry covers: those listed in a page, or the single
+        piece.
         """
         if isinstance(span, Piece):
             return (span,)
@@ -183,8 +182,8 @@ class Archive:
         )
 
     async def download(self, piece: Piece) -> tuple[memoryview, Footer]:
-        """Downloads a whole uploaded object (piece), bypassing the caches. Returns its checksummed batches
-        and its footer.
+        """Downloads a whole uploaded piece, bypassing the caches. Returns its checksummed batches and its
+        footer.
         """
         key = self.key(piece)
         with self.store.reporting("reading pieces", key):

@@ -1,4 +1,4 @@
-"""Downloads and caches byte ranges of one partition's uploaded objects, for `reader`. It runs on the event
+"""Downloads and caches byte ranges of one partition's uploaded pieces, for `reader`. It runs on the event
 loop.
 
 Terms
@@ -50,7 +50,7 @@ _end = attrgetter("end")
 
 @dataclass(slots=True, eq=False)
 class Extent:
-    """A downloaded and cached byte range of an uploaded object. Its batches cover the offsets from `start` to
+    """A downloaded and cached byte range of an uploaded piece. Its batches cover the offsets from `start` to
     before `end`, though some offsets may have no batch.
     """
 
@@ -58,13 +58,13 @@ class Extent:
     end: int
     piece: Piece
     origin: int
-    """The byte position in the uploaded object at which `data` begins."""
+    """The byte position in the uploaded piece at which `data` begins."""
     data: memoryview
     blocks: tuple[Block, ...]
     aborted: list[Aborted]
     following: list[int]
     """The offsets at which the next one or two read-ahead downloads begin. None lies beyond the start of the
-    next uploaded object.
+    next uploaded piece.
     """
     room: Room
     resume_offset: int = -1
@@ -271,7 +271,7 @@ class Extents:
 
 
 def _blocks_around(footer: Footer, offset: int, width: int) -> tuple[int, int]:
-    """Chooses which checksummed blocks of an uploaded object to download for `offset`, about `width` bytes.
+    """Chooses which checksummed blocks of an uploaded piece to download for `offset`, about `width` bytes.
     Returns the number of the first block, and of the block after the last.
     """
     numbers = range(len(footer.blocks))

@@ -74,12 +74,12 @@ class HeadWriter(Archive):
         """
         self._writer = store.random_bytes(8).hex()
         self._current = False
-        """True if the cached root of the manifest (`head`) was written by this writer, and no write has
+        """True if the cached head of the manifest was written by this writer, and no write has
         failed since.
         """
         self._refusals = 0
-        """How often in a row the server refused a write of the manifest's root object although its ETag had
-        not changed.
+        """How often in a row the server refused a write of the manifest's head although its ETag had not
+        changed.
         """
         self._swept = False
         """True if this writer's last comparison of manifest and bucket found no object missing, and nothing
@@ -101,14 +101,14 @@ class HeadWriter(Archive):
                 pass
 
     async def rewrite_head(self) -> None:
-        """Writes the manifest's root object again, so that the newest key signs it."""
+        """Writes the manifest's head again, so that the newest key signs it."""
         async with self._changing():
             await self._write(self.head)
 
     @asynccontextmanager
     async def _changing(self) -> AsyncIterator[None]:
-        """Holds the lock for one change of the manifest, after making sure that the cached root object is
-        current and this writer's own.
+        """Holds the lock for one change of the manifest, after making sure that the cached head is current
+        and this writer's own.
         """
         async with self._lock, self.store.changing:
             self._check_open()
@@ -123,8 +123,8 @@ class HeadWriter(Archive):
             yield
 
     async def _take(self) -> None:
-        """Reads the manifest's root object, and writes this writer's id into it unless it is there already.
-        That fences earlier leaders.
+        """Reads the manifest's head, and writes this writer's id into it unless it is there already. That
+        fences earlier leaders.
         """
         exists = await self.load()
         if self.head.writer != self._writer:
@@ -158,8 +158,8 @@ class HeadWriter(Archive):
             raise Fenced(f"a leader of epoch {found.epoch} has taken the partition's manifest")
 
     async def _write(self, head: ManifestHead) -> None:
-        """Replaces the manifest's root object by a conditional write, which succeeds only if the bucket still
-        has the version that was read last.
+        """Replaces the manifest's head by a conditional write, which succeeds only if the bucket still has
+        the version that was read last.
         """
         counter = self.head.counter + 1
         generation = self.store.check_writable().generation
@@ -201,8 +201,8 @@ class HeadWriter(Archive):
             raise
 
     async def _replace(self, start: int, end: int, new: Sequence[Piece], /, **changes: Any) -> None:
-        """Replaces the manifest's uploaded objects (pieces) within the offsets `start..end` by `new`, in one
-        write of its root object. `changes` are further fields of the root object to set with that write.
+        """Replaces the manifest's uploaded pieces within the offsets `start..end` by `new`, in one write of
+        its head. `changes` are further fields of the head to set with that write.
         """
         head = self.head
 

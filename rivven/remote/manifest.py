@@ -33,8 +33,8 @@ HEAD_MAGIC = b"RVRH"
 PAGE_MAGIC = b"RVRP"
 HEAD_NAME = "head"
 MANIFEST_BYTES_MAX = 32 << 20
-"""The most bytes read of a manifest's root object, one of its pages, or an uploaded object's footer. A root
-of this size lists a petabyte.
+"""The most bytes read of a manifest's head, one of its pages, or an uploaded piece's footer. A head of this
+size lists a petabyte.
 """
 
 Count = Annotated[int, Meta(ge=0, le=2**63 - 1)]
@@ -53,11 +53,11 @@ class ManifestEntry(Struct, frozen=True, array_like=True, gc=False):
     max_timestamp: int
     name: Name
     digest: bytes
-    """The SHA-256 of a manifest page, or of the footer of an uploaded object with batches."""
+    """The SHA-256 of a manifest page, or of the footer of an uploaded piece with batches."""
 
 
 class Piece(ManifestEntry, frozen=True, array_like=True, gc=False):
-    """The manifest's entry for one uploaded object, which holds complete batches of one segment. Its offsets
+    """The manifest's entry for one uploaded piece, which holds complete batches of one segment. Its offsets
     may have gaps, and its first batch may begin before `base_offset`.
     """
 
@@ -77,8 +77,8 @@ class Piece(ManifestEntry, frozen=True, array_like=True, gc=False):
 
 
 class Page(ManifestEntry, frozen=True, array_like=True, gc=False):
-    """The manifest's entry for a page: an immutable object that lists older uploaded objects, so that the
-    manifest's root object stays small.
+    """The manifest's entry for a page: an immutable object that lists older uploaded pieces, so that the
+    manifest's head stays small.
     """
 
 
@@ -86,8 +86,8 @@ S = TypeVar("S", bound=ManifestEntry)
 
 
 class ManifestHead(Struct, frozen=True, array_like=True):
-    """The root object of a partition's manifest. It lists index pages and then uploaded objects (pieces),
-    which cover the offsets `start..end` without gaps. The first may begin before `start`.
+    """The head of a partition's manifest. It lists index pages and then uploaded pieces, which cover the
+    offsets `start..end` without gaps. The first may begin before `start`.
     """
 
     folder: str
@@ -98,7 +98,7 @@ class ManifestHead(Struct, frozen=True, array_like=True):
     """
     epoch: Count = 0
     counter: Count = 0
-    """Incremented by every write, so no two versions of the manifest's root object have the same ETag."""
+    """Incremented by every write, so no two versions of the manifest's head have the same ETag."""
     writer: str = ""
     """The random id of the leader that wrote the manifest, new for each leadership. The leader epoch is not
     enough, because a single node keeps it across restarts.
@@ -170,7 +170,7 @@ def encode_head(head: ManifestHead) -> bytes:
 
 
 def decode_head(folder: str, content: bytes) -> ManifestHead:
-    """Decodes and validates the root object of the manifest under the key prefix `folder`. Raises Altered."""
+    """Decodes and validates the head of the manifest under the key prefix `folder`. Raises Altered."""
     key = folder + HEAD_NAME
     head = unpack(key, content, HEAD_MAGIC, ManifestHead)
     if head.folder != folder:
@@ -191,8 +191,8 @@ def decode_head(folder: str, content: bytes) -> ManifestHead:
 
 
 def encode_page(name: str, pieces: Sequence[Piece]) -> tuple[Page, bytes]:
-    """Encodes a manifest page that lists these uploaded objects. Returns the entry that refers to the page
-    from the manifest's root, and the page's bytes.
+    """Encodes a manifest page that lists these uploaded pieces. Returns the entry that refers to the page
+    from the manifest's head, and the page's bytes.
     """
     content = pack(PAGE_MAGIC, pieces)
     offsets = pieces[0].base_offset, pieces[-1].end_offset

@@ -33,11 +33,11 @@ from rivven.remote.manifest import Count, Piece, pack, unpack
 
 FOOTER_MAGIC = b"RVRF"
 BLOCK_BYTES = 64 << 10
-"""The target size of a checksummed block of an uploaded object. A block ends with the first batch that brings
+"""The target size of a checksummed block of an uploaded piece. A block ends with the first batch that brings
 it to this size.
 """
 ENDED = -1
-"""Stands in place of a producer's epoch in an uploaded object's footer, if its last batch there ends a
+"""Stands in place of a producer's epoch in an uploaded piece's footer, if its last batch there ends a
 transaction.
 """
 _CHECKED_FROM = 21
@@ -45,7 +45,7 @@ _CHECKED_FROM = 21
 
 
 class Block(NamedTuple):
-    """Consecutive batches of an uploaded object that have one CRC. A block begins where the previous one
+    """Consecutive batches of an uploaded piece that have one CRC. A block begins where the previous block
     ends.
     """
 
@@ -58,20 +58,20 @@ class Block(NamedTuple):
 
 
 class Footer(Struct, frozen=True, array_like=True):
-    """The end of an uploaded object: the checksummed blocks of its batches, and their transactions."""
+    """The end of an uploaded piece: the checksummed blocks of its batches, and their transactions."""
 
     blocks: tuple[Block, ...]
     aborted: tuple[Aborted, ...]
-    """Every aborted transaction that overlaps the uploaded object, sorted. Its abort marker may lie in a
-    later object.
+    """Every aborted transaction that overlaps the uploaded piece, sorted. Its abort marker may lie in a later
+    piece.
     """
     wrong_timestamps: bool = False
     """True if the object's batch headers may state a wrong maximum timestamp, so that a search by time must
     read the records. Each block then carries the maximum of the whole segment.
     """
     transactions: dict[int, int] = {}
-    """For each transactional producer id: the epoch of its last batch in the uploaded object, or ENDED if
-    that batch is a commit or abort marker.
+    """For each transactional producer id: the epoch of its last batch in the uploaded piece, or ENDED if that
+    batch is a commit or abort marker.
     """
 
     def block_of(self, offset: int) -> int:
@@ -158,7 +158,7 @@ def describe(
 
 
 def decode_footer(key: str, piece: Piece, content: bytes) -> Footer:
-    """Decodes an uploaded object's footer, and checks it against the object's manifest entry. Raises
+    """Decodes an uploaded piece's footer, and checks it against the piece's manifest entry. Raises
     Altered.
     """
     footer = unpack(key, content, FOOTER_MAGIC, Footer, piece.digest)

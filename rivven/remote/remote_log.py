@@ -41,7 +41,7 @@ LARGE_BYTES = 1 << 20
 """An upload of at least this size waits for one of the node's `LARGE_UPLOADS_MAX` slots, to bound memory."""
 
 Resealed = tuple[Buffer, bytes, int]
-"""The new content of an uploaded object that is rewritten: its stored batches, its segment header for the
+"""The new content of an uploaded piece that is rewritten: its stored batches, its segment header for the
 manifest, and its byte position.
 """
 
@@ -82,7 +82,7 @@ class RemoteLog(HeadWriter):
         exist.
         """
         self._oldest: tuple[ManifestHead, Piece | None] | None = None
-        """The oldest uploaded object, with the version of the manifest in which it was looked up."""
+        """The oldest uploaded piece, with the version of the manifest in which it was looked up."""
         self._upload_times: dict[str, int] = {}
         """By object key: the upload time of objects whose records have no timestamps. Retention uses it as
         their age.
@@ -111,8 +111,8 @@ class RemoteLog(HeadWriter):
     # -- consistency of the local and the remote log ---------------------------------------------------------
 
     async def load(self) -> bool:
-        """Reads the manifest's root object. Until this leader has taken the manifest over, it also compares
-        the last uploaded batch with the local one.
+        """Reads the manifest's head. Until this leader has taken the manifest over, it also compares the last
+        uploaded batch with the local one.
         """
         exists = await super().load()
         if not self.taken and (uploaded := self.head.last_batch) is not None:
@@ -153,7 +153,7 @@ class RemoteLog(HeadWriter):
             self._check(self.head)
 
     async def cut_back(self) -> None:
-        """Drops from the manifest the uploaded objects that diverge from the local log.
+        """Drops from the manifest the uploaded pieces that diverge from the local log.
 
         Call it only if the local log has all of the partition's records.
         """
@@ -272,8 +272,8 @@ class RemoteLog(HeadWriter):
         change: Callable[[Piece, memoryview], Awaitable[Resealed | None]],
         offset: int = 0,
     ) -> Piece | None:
-        """Rewrites one uploaded object (piece): the first from `offset` on for which `wanted` is true.
-        `change` gives its new batches, or None to leave it.
+        """Rewrites one uploaded piece: the first from `offset` on for which `wanted` is true. `change` gives
+        its new batches, or None to leave it.
 
         Returns the piece that the manifest lists there now, or None if no piece is wanted.
         """
@@ -308,7 +308,7 @@ class RemoteLog(HeadWriter):
     # -- the log start offset --------------------------------------------------------------------------------
 
     async def advance_start(self, offset: int) -> None:
-        """Saves a new log start offset in the manifest, and drops the uploaded objects below it. The offset
+        """Saves a new log start offset in the manifest, and drops the uploaded pieces below it. The offset
         must not exceed the high watermark. If the uploaded data ends below it, uploads continue from it.
         """
         self._asked_start = max(self._asked_start, offset)
@@ -370,8 +370,8 @@ class RemoteLog(HeadWriter):
         return start
 
     async def _time_of(self, piece: Piece) -> int:
-        """Returns an uploaded object's largest record timestamp, or its upload time if its records have
-        none.
+        """Returns an uploaded piece's largest record timestamp, or its upload time if its records have no
+        timestamps.
         """
         if piece.max_timestamp >= 0:
             return piece.max_timestamp

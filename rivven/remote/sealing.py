@@ -42,12 +42,12 @@ class PieceKeys(Protocol):
         """Returns the encoded manifest head in its stored form, signed if the partition has keys."""
 
     async def verify(self, stored: bytes) -> bytes:
-        """Checks and strips the signature of a manifest's root object. Raises Altered if it is wrong, or
-        required but absent.
+        """Checks and strips the signature of a manifest's head. Raises Altered if it is wrong, or required
+        but absent.
         """
 
     def sealer(self, header: SegmentHeader) -> Sealer:
-        """Returns the cipher that decrypts an uploaded object with this encryption header. Never blocks. May
+        """Returns the cipher that decrypts an uploaded piece with this encryption header. Never blocks. May
         raise FrameRefused.
         """
 
@@ -78,20 +78,20 @@ def signed(content: bytes, topic_id: UUID, partition: int, key_id: bytes, tag: T
 
 
 def signer_of(stored: bytes) -> bytes | None:
-    """The id of the key that a manifest's root object claims to be signed with, or None if it is unsigned."""
+    """The id of the key that a manifest's head claims to be signed with, or None if it is unsigned."""
     return stored[len(_MAGIC) : _TAG_AT] if stored.startswith(_MAGIC) else None
 
 
 def unchecked(stored: bytes) -> bytes:
-    """Strips the signature from a manifest's root object without verifying it, for callers that have no keys
-    and only report.
+    """Strips the signature from a manifest's head without verifying it, for callers that have no keys and
+    only report.
     """
     return stored if signer_of(stored) is None else stored[_HEAD_AT:]
 
 
 def checked(stored: bytes, topic_id: UUID, partition: int, tag: Tag) -> bytes:
-    """Verifies the signature of a manifest's root object and returns its content. `tag` must use the key that
-    the signature names. Raises Altered.
+    """Verifies the signature of a manifest's head and returns its content. `tag` must use the key that the
+    signature names. Raises Altered.
     """
     content = stored[_HEAD_AT:]
     if not hmac.compare_digest(signed(content, topic_id, partition, signer_of(stored) or b"", tag), stored):

@@ -7,8 +7,10 @@ A running node may change the bucket only while three things hold (`writable`):
    old cluster after a restore.
 3. The fence has admitted this node. That keeps out old copies and clones of the same cluster.
 
-Every write and deletion of data passes this class, which asks the fence first and reports errors as faults.
-It belongs to the event loop.
+Every write and deletion of data passes this class, which reports errors as faults. It first calls the fence's
+`permit`, which checks all three conditions. Two writers are exempt, because they establish the conditions:
+`claim`, which needs only the probe, and a restore, whose store has no fence. The class belongs to the event
+loop.
 
 The *prefix* is the part of the bucket that this cluster uses, and the *generation* counts its restores. A
 *fault* is a lasting problem that raises an alert (`faults`). A *piece* is an uploaded object with batches and
@@ -63,7 +65,7 @@ class ForeignPrefix(BucketError):
 
 
 class NotWritable(BucketError):
-    """This node may not write to the bucket now: the prefix is unclaimed, the bucket's self-test has not
+    """This node may not write to the bucket now: the prefix is unclaimed, the bucket's probe has not
     passed, or the guard against stale copies of the cluster refuses. Each cause is reported as its own fault.
     """
 
@@ -92,7 +94,10 @@ class WriteFence(Protocol):
     superseded: bool
     """True if another copy of this cluster, such as a cloned disk, has since written to the bucket."""
 
-    async def permit(self, change: BucketChange) -> None: ...
+    async def permit(self, change: BucketChange) -> None:
+        """Returns once `change` may be sent. Raises NotWritable unless the store is `writable`, both before
+        and after any wait.
+        """
 
 
 class OwnerMark(Struct, frozen=True):
@@ -105,9 +110,9 @@ class OwnerMark(Struct, frozen=True):
 
 class Sizes(NamedTuple):
     piece_bytes: int = 64 << 20
-    """The maximum size of an uploaded object. Only one that consists of a single batch can be larger."""
+    """The maximum size of an uploaded piece. Only one that consists of a single batch can be larger."""
     page_pieces: int = 128
-    """The number of uploaded objects in a full manifest page, and the most that the manifest's root lists
+    """The number of uploaded pieces in a full manifest page, and the most that the manifest's head lists
     directly.
     """
 
@@ -173,7 +178,9 @@ class RemoteStore:
 
     def check_writable(self) -> OwnerMark:
         if self.owner is None or not self.writable:
-            raise NotWritable("this node may not write to the bucket")
+            raise NotWritable(
+                "this node may not write to the bucket now; `rivven remote status` shows the bucket's faults"
+            )
         return self.owner
 
     async def check_owner(self, cluster_id: str, generation: int) -> tuple[OwnerMark | None, str | None]:
@@ -205,7 +212,10 @@ class RemoteStore:
                 break
             # The prefix is unclaimed, or has an earlier generation of this cluster.
             if not self.permitted():
-                raise NotWritable("the bucket has not passed its probe of reads and writes yet")
+                raise NotWritable(
+                    "the bucket has not passed its probe of reads and writes yet;"
+                    " if this lasts, check storage.remote and the bucket's permissions"
+                )
             try:
                 await self._put_if(OWNER_KEY, msgspec.json.encode(mine), etag)
             except Conflict:

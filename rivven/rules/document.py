@@ -100,7 +100,8 @@ def _rule(document: Mapping[str, Any]) -> DataRule:
         document["name"], tuple(document["topics"]), _config(TYPES[document["type"]], document["config"])
     )
     for where, reason in _faults(rule):
-        raise RuleFault(f"config{where and '.'}{where}", reason)
+        path = f"config.{where}" if where else "config"
+        raise RuleFault(path, reason)
     return rule
 
 

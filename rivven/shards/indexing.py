@@ -72,10 +72,11 @@ class Indexer:
         last_offset: int,
         size_bytes: int,
     ) -> None:
-        """Updates the live records with a committed batch, and starts an index if one is due. Batches come in
-        offset order.
+        """Notes the newest offset of each key in a committed batch of the coordinator's log, and starts to
+        write an index of those offsets if one is due. Batches come in offset order.
 
-        `part` is the producer of a transactional batch, the marker that ends its transaction, or None.
+        `part` says how the batch takes part in a transaction: it is the producer for transactional records,
+        the marker for the end of a transaction, and None outside a transaction.
         """
         live = self._live
         for offset, (key, value) in enumerate(records, last_offset + 1 - len(records)):

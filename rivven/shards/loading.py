@@ -62,7 +62,9 @@ USUAL_RECORD_BYTES = 128
 """The assumed size of a record, to estimate how many bytes one read needs for the indexed records nearby."""
 
 FIRST_WINDOW = 16
-"""The search for an index begins with this many offsets at the log's end, and widens fourfold."""
+"""How many offsets at the end of a coordinator's log are searched first for the newest index record, which
+lists the records that a load needs. Each further step backwards searches four times as many.
+"""
 
 HEADERS_CACHED = 4_096
 """The most distinct sets of record headers that a load keeps in parsed form."""

@@ -115,7 +115,7 @@ class Broker(FaultsOnDemand):
         if sys.platform == "win32":
             raise BrokerFailed(NEEDS_WSL)
         if self._process is not None:
-            raise RuntimeError("the broker runs already")
+            raise RuntimeError("the broker runs already; stop it before starting it again")
         self._directory = Path(tempfile.mkdtemp(prefix="rivven-testing-"))
         self._end = weakref.finalize(self, shutil.rmtree, self._directory, ignore_errors=True)
         try:

@@ -295,7 +295,9 @@ def _as_clients_see_it(section: _Section, trust: Path) -> Iterator[TlsFinding]:
     except ssl.SSLError:  # is an OSError too
         raise CertificateFileError(f"{trust}: holds no PEM certificates") from None
     except OSError as error:
-        raise CertificateFileError(f"{trust}: {why_failed(error)}") from None
+        raise CertificateFileError(
+            f"{trust}: the file of trusted CA certificates cannot be read: {why_failed(error)}"
+        ) from None
     trusting.verify_flags |= ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN
     trusting.hostname_checks_common_name = False
     for host in dict.fromkeys(section.required):

@@ -116,7 +116,7 @@ class RecordMatcher:
             ):
                 yield node
         except Unsearchable as error:
-            raise Unsearchable(f"the key: {error}") from None
+            raise Unsearchable(f"the record's key cannot be searched: {error}") from None
         except ValueError:
             raise Unsearchable("the key is not JSON, and has no schema id") from None
 

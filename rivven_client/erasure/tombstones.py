@@ -66,7 +66,8 @@ class _TopicKeys:
     newest record."""
 
     listed: dict[str, Any]
-    """The topic's entry in the erasure order."""
+    """This topic's part of the erasure order (the request to remove records): the topic's name, its id, and
+    the partitions with records to remove."""
     matcher: RecordMatcher | None
     offsets: dict[int, dict[int, int]]
     """The timestamps of the records that the erasure order lists, by partition and offset."""

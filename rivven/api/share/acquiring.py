@@ -85,9 +85,11 @@ class Acquisition:
             this_turn().again()
 
     async def _in_turn(self, deadline: float, all_topics: bool) -> None:
-        """Wait for the group's earlier fetches on this node, then try to acquire from the pending partitions.
+        """Acquires records for this ShareFetch, once the share group's earlier fetches on this node are done.
 
-        With `all_topics`, the session's topics without a pending partition are authorised too.
+        It tries only the session's partitions that may have records to deliver (`session.pending`), and
+        checks the client's permission for their topics. With `all_topics`, it checks the permission for every
+        topic of the session.
         """
         loop, answer, request = asyncio.get_running_loop(), self._answer, self._request
         session, line = self._session, self._session.line

@@ -57,7 +57,8 @@ class ProcessRole(NamedTuple):
         for node_id in node_ids(own, self.wanted):
             if (node := nodes.by_id.get(node_id)) and node.software and node.machine != own:
                 raise StartFailed(
-                    f"a process needs the node id {node_id}, which another machine has",
-                    f"start fewer processes; machines with ids below {ID_STEP} never collide",
+                    f"one of this broker's --processes needs the node id {node_id},"
+                    " but a node on another machine has that id",
+                    f"lower --processes; the ids cannot collide if every node.id is below {ID_STEP}",
                     ExitCode.CLUSTER,
                 )

@@ -73,6 +73,8 @@ class ChangePropagation:
                 await self._log.runner.reached(decoded(request, int))
         except TimeoutError:
             raise RivvenError(
-                "this node has not applied the requested metadata change in time", ErrorCode.REQUEST_TIMED_OUT
+                "this node has not applied the requested metadata change in time;"
+                " try again, or ask another node",
+                ErrorCode.REQUEST_TIMED_OUT,
             ) from None
         return []

@@ -335,7 +335,9 @@ def _register(draft: _Draft, command: RegisterNode) -> int:
         raise RivvenError(f"node {node.node_id} was replaced", ErrorCode.DUPLICATE_BROKER_REGISTRATION)
     if old.software and old.beside != node.beside:
         raise RivvenError(
-            f"node {node.node_id} belongs to another machine", ErrorCode.DUPLICATE_BROKER_REGISTRATION
+            f"the node id {node.node_id} is already registered by a broker process on another machine;"
+            " give this broker a different node.id",
+            ErrorCode.DUPLICATE_BROKER_REGISTRATION,
         )
     nodes.check_levels(node.node_id, node.levels)
     nodes.check_encryption(node.node_id, node.encrypts)

@@ -199,7 +199,10 @@ class RemotePart:
                 async with asyncio.timeout(HEAD_SECONDS):
                     await (await self._writable()).advance_start(offset)
             except TimeoutError:
-                raise StorageFailed("the bucket has not saved the new start of the log in time") from None
+                raise StorageFailed(
+                    "the bucket has not saved the new start of the log in time;"
+                    " check `rivven remote status`, and try again"
+                ) from None
         await self.follow_start(offset)
 
     async def _writable(self) -> RemoteLog:

@@ -113,7 +113,10 @@ class LiveBridges:
         own = self._s.config.region
         if target_region and target_region != own:
             here = f"this cluster lies in {own}" if own else "this cluster has no cluster.region"
-            raise InvalidRequest(f"the target_region is {target_region}, but {here}")
+            raise InvalidRequest(
+                f"the bridge's target_region is {target_region}, but {here};"
+                " correct target_region, or create the bridge in a cluster of that region"
+            )
         if bridge.source_region:
             self._s.regions.check(bridge.realm, bridge.source_region, f"bridge:{bridge.name}", principal)
 

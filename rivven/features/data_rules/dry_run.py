@@ -95,9 +95,10 @@ class RuleTrial:
         )
 
     async def _of_import(self) -> RulesTried:
-        """Dry-runs an imported topic. All its readers have the same masks, so the caller's fetch shows them.
+        """Answers a dry run of data rules for a topic that is imported from another namespace.
 
-        The response names no data rule, because the rules belong to the exporting namespace.
+        It returns the newest records as the caller fetches them, because every reader of the import sees the
+        same fields masked. The response names no data rule, as the rules belong to the exporting namespace.
         """
         if self._body.records is not None:
             raise Problem(

@@ -154,7 +154,9 @@ class Enforcer:
                     result, _ = await self._run(topic, newer, work, data)
         except TimeoutError:
             raise self._unavailable(
-                topic, "the schemas or the secret for mask tokens did not come in time"
+                topic,
+                "the broker timed out while loading the topic's schemas, or the secret with which masks"
+                " tokenise fields; try again",
             ) from None
         except RivvenError as error:
             if error.code in _DATA_FAULTS:

@@ -317,7 +317,10 @@ class Fence:
 
     async def _write(self, mark: FenceMark, etag: str | None) -> None:
         if not self._store.permitted():
-            raise NotWritable("the bucket has not passed its probe of reads and writes yet")
+            raise NotWritable(
+                "the bucket has not passed its probe of reads and writes yet;"
+                " if this lasts, check storage.remote and the bucket's permissions"
+            )
         with self._store.reporting("replacing the fence"):
             await self._store.pace.write([FENCE_KEY], partial(self._put, mark, etag))
 

@@ -87,8 +87,8 @@ class PartitionKeys:
         return keys.rewrapped(header, key_id).encode()
 
     async def sign(self, content: bytes) -> bytes:
-        """Signs the root object of a partition's manifest (its head), unless the topic has never needed a key
-        for the bucket. Raises RivvenError.
+        """Signs the head of a partition's manifest, unless the topic has never needed a key for
+        the bucket. Raises RivvenError.
         """
         if not (self._encrypted or self._signer or self._state.holders):
             await self._allow_plain()
@@ -103,8 +103,8 @@ class PartitionKeys:
         return signed(content, self._topic_id, self._partition, key.key_id, key.tag)
 
     async def verify(self, stored: bytes) -> bytes:
-        """Verifies the root object of a partition's manifest (its head), and returns it without the
-        signature. Raises Altered if the signature is wrong or was removed.
+        """Verifies the head of a partition's manifest, and returns it without the signature.
+        Raises Altered if the signature is wrong or was removed.
         """
         key_id = signer_of(stored)
         if key_id is None:

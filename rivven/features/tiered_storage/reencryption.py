@@ -141,7 +141,7 @@ class Resealer:
 
 
 async def reseal(remote: RemoteLog, manager: RemoteKeyManager, number: int) -> AsyncIterator[int]:
-    """Re-encrypts each uploaded object of a partition that is plaintext or under an outdated key, and yields
+    """Re-encrypts each uploaded piece of a partition that is plaintext or under an outdated key, and yields
     its size. Raises RivvenError.
     """
     keys = remote.keys
@@ -170,7 +170,7 @@ async def reseal(remote: RemoteLog, manager: RemoteKeyManager, number: int) -> A
 
 
 async def _frames(data: memoryview, old: Seal | None, position: int, new: Seal) -> bytearray:
-    """Returns the batches of an uploaded object, encrypted under a new data key. Raises FrameRefused."""
+    """Returns the batches of an uploaded piece, encrypted under a new data key. Raises FrameRefused."""
     frames, at, count = bytearray(), 0, 0
     while at < len(data):
         if old is None:

@@ -337,7 +337,8 @@ class NodeRelay:
             )
         if self._verifying.locked():
             raise RivvenError(
-                "the audit trail is being verified already", ErrorCode.THROTTLING_QUOTA_EXCEEDED
+                "the audit trail is being verified already; try again when that has ended",
+                ErrorCode.THROTTLING_QUOTA_EXCEEDED,
             )
         async with self._verifying:
             head = await self._trail.stored_head()

@@ -216,9 +216,9 @@ class Shredder:
                 continue  # A KEK named by its ARN cannot be rotated, but it wraps only this topic's keys.
             if fresh in erasure.old_ids:
                 raise StillInUse(
-                    f"the key provider made no new version of the key {name or '(default)'}:"
-                    " the rotation returned"
-                    f" {fresh}, which is to be destroyed"
+                    f"shredding must replace the key-encryption key {name or '(default)'}, but the key"
+                    f" provider made no new version of the key: its rotation returned the old version"
+                    f" {fresh}; rotate the key in the provider"
                 )
 
     def _needed(self, erasure: Erasure, name: str) -> bool:

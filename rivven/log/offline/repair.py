@@ -7,7 +7,8 @@ Terms
 -----
 - A *loss* is a damaged range of a file, or a range of offsets that no file has. Damage beyond the durable end
   is no loss, because those records were never acknowledged, and recovery cuts them.
-- To *give up* a loss moves no data: the partition's notes list the bytes and offsets that readers skip.
+- To *give up* a loss is to accept it. No data moves: the partition's notes list the bytes and offsets that
+  readers skip.
 - A *doubt* comes from a lost frame of the write-ahead log. Such a frame does not say whose records it had, so
   every partition without a later frame may have lost its newest ones.
 - In a cluster, a replica that the damaged write-ahead log may have hurt is *fenced* instead. It starts
@@ -22,9 +23,8 @@ Further terms
 - The *durable end* is the offset below which a log was synced, so that its records may have been
   acknowledged.
 - The *notes* are the file `partition-notes`. It has the log start offset, and says which gaps in the offsets
-  are no damage: those that compaction left, and those that an operator has *given up* (accepted as lost).
-- A *hole* is a damaged byte range of a segment that an operator has *given up*, that is accepted as lost,
-  with `rivven log repair`. Readers skip it.
+  are no damage: those that compaction left, and those that an operator has given up.
+- A *hole* is a damaged byte range of a segment that was given up. Readers skip it.
 - A *cut file* (`cut-*.bin`) keeps the bytes that recovery or a truncation has removed from a log's end.
 - *Sealed* means encrypted, and *plain* means not encrypted.
 """

@@ -11,8 +11,7 @@ Terms
   *frame* for each batch. A batch's offsets and size can be read without the key.
 - The *notes* are the file `partition-notes`. It has the log start offset, and says which gaps in the offsets
   are no damage: those that compaction left, and those that an operator has *given up* (accepted as lost).
-- A *hole* is a damaged byte range of a segment that an operator has *given up*, that is accepted as lost,
-  with `rivven log repair`. Readers skip it.
+- A *hole* is a damaged byte range of a segment that was given up with `rivven log repair`. Readers skip it.
 - The checkpoint and `durable-ends` are files of the data directory that say how far each partition was synced
   (`Known`). A log that ends before that has lost records.
 """

@@ -182,7 +182,7 @@ def test_tls_verify_reports_a_server_certificate_that_the_given_client_ca_does_n
     stranger = Workshop(tmp_path, "Stranger")
     found = judged(config(shop.pair("127.0.0.1")), stranger.ca)
     only(found, PROBLEM, "server.tls.cert_path", "127.0.0.1: a client refuses it: unable to get local issuer")
-    with pytest.raises(CertificateFileError, match=r"none.pem: No such file"):
+    with pytest.raises(CertificateFileError, match=r"none.pem: the file .* cannot be read: No such file"):
         judged(config(shop.pair("127.0.0.1")), tmp_path / "none.pem")
     with pytest.raises(CertificateFileError, match="no PEM certificates"):
         judged(config(shop.pair("127.0.0.1")), Path(shop.pair("localhost")["key_path"]))

@@ -448,7 +448,8 @@ class Bridges:
     def _move(self, bridge: Bridge, command: MoveBridge, image: Image, now_ms: int) -> Decided:
         if command.step not in (None, bridge.step):
             raise RivvenError(
-                "the bridge's state has changed meanwhile, so this request to change it is outdated",
+                "the bridge's state has changed meanwhile, so this request to change it is outdated;"
+                " check its state, and try again",
                 ErrorCode.CONCURRENT_TRANSACTIONS,
             )
         state, mirrors = command.state, self.mirrors_of(bridge.name)

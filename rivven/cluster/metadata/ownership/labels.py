@@ -82,9 +82,14 @@ class Marks:
         image.of(Nodes).require_level(MARKS_LEVEL, "named sets")
         own, revision = command.set, self.revisions.get(command.set, command.after)
         if revision != command.after:
-            raise _overtaken(f"another `rivven apply` of the set {own} is running, or has run meanwhile")
+            raise _overtaken(
+                f"another `rivven apply` has changed the resource set {own} since this run read it;"
+                " wait until it has ended, and apply again"
+            )
         if any(self.by_name.get(name) != (own, "made") for name in command.held):
-            raise _overtaken("a resource that `rivven apply` was to prune has been deleted meanwhile")
+            raise _overtaken(
+                "a resource that `rivven apply` was to prune has been deleted meanwhile; apply again"
+            )
         changed: dict[str, MarkState] = {}
         for name, state in command.marks.items():
             holder, before = self.by_name.get(name, ("", "dropped"))

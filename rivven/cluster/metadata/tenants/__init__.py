@@ -1,1 +1,4 @@
-"""The parts of the metadata that hold tenants and namespaces. Every node must be able to apply them."""
+"""The cluster metadata of tenants and namespaces: their state, commands and events.
+
+It is kept apart from `features.tenants`, because every node must replay the whole metadata log.
+"""

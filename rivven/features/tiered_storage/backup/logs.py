@@ -100,7 +100,7 @@ class SplitTransactions:
         self._aborted: set[int] = set()
 
     async def see(self, piece: Piece) -> None:
-        """Updates the set of open transactions from the footer of a partition's next uploaded object. Raises
+        """Updates the set of open transactions from the footer of a partition's next uploaded piece. Raises
         BucketError.
         """
         footer, self._end = await self._archive.footer(piece), piece.end_offset

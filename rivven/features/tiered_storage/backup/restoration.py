@@ -156,7 +156,9 @@ class Restoration:
         try:
             await self._store.put_if(OWNER_KEY, json.encode(owner), etag)
         except Conflict:
-            raise Conflict("another restore has taken the bucket's prefix meanwhile") from None
+            raise Conflict(
+                "another restore has taken the bucket's prefix meanwhile; run only one restore at a time"
+            ) from None
         archives = (archive for found in self._archives.values() for archive in found)
         await for_each(archives, lambda archive: archive.raise_generation(owner.generation))
 
