@@ -150,7 +150,7 @@ def test_deployed_wasm_module_cannot_be_removed_and_a_revoked_one_cannot_be_depl
     for topic in ("in", "out"):
         admin.create_topic(topic)
     admin.deploy_transform("used", input="in", outputs=["out"])
-    with pytest.raises(ClientFailed, match="the transform used has this module"):
+    with pytest.raises(ClientFailed, match="the transform used uses this module"):
         admin.remove_wasm_module("used", 1)
     admin.revoke_wasm_module("used", 1)
     with pytest.raises(ClientFailed, match="is revoked"):
