@@ -194,12 +194,16 @@ class TokenService:
         return token, new
 
     async def renew(self, secret: bytes, by: Principal, period_ms: int) -> Token:
-        """Extends the validity of the API token that has this secret. Raises RivvenError."""
+        """Sets the expiry of the token that has this secret to `period_ms` from now, which may be earlier
+        than before, but not beyond its maximum lifetime. Raises RivvenError.
+        """
         token: Token = await self._metadata.submit(RenewToken(self._digest_of(secret), by.plain, period_ms))
         return token
 
     async def expire(self, secret: bytes, by: Principal, period_ms: int) -> Token:
-        """Makes an API token expire earlier. A negative period expires it now. Raises RivvenError."""
+        """Sets the expiry of the token that has this secret to `period_ms` from now, which may be later
+        than before, but not beyond its maximum lifetime. A negative period revokes it. Raises RivvenError.
+        """
         token: Token = await self._metadata.submit(ExpireToken(self._digest_of(secret), by.plain, period_ms))
         return token
 

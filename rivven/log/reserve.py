@@ -151,7 +151,8 @@ class DiskReserve:
 
     def room_for(self, path: str, needed: int, step: Callable[[], T]) -> T:
         """Runs `step`, a file operation on `path`. While it fails for lack of space, `needed` bytes of the
-        reserve are freed and it is tried again. A failed step must have changed nothing. Raises OSError.
+        reserve are freed and it is tried again, unless the file can be rebuilt. A failed step must have
+        changed nothing. Raises OSError.
         """
         lent = False
         try:

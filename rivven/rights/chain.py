@@ -252,7 +252,7 @@ class AuthorizerChain:
 
     def decide(self, subject: Subject, action: Action) -> Decision:
         """Decides whether the subject may perform one action: by tenant isolation, super users, the engines
-        and the token's scope, in that order.
+        and the token's scope, in that order. Being a super user does not grant ERASE.
         """
         if self.wall is not None:
             passed = self.wall.passed(subject, action)
