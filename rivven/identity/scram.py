@@ -168,7 +168,7 @@ class ScramAuthenticator:
         name = name if of_token else first.username
         logins = self._tokens if first.token_auth or of_token else self._users
         if logins is None:
-            raise ScramError("client-first: this listener does not accept SCRAM logins with a token")
+            raise ScramError("SCRAM client-first: this listener does not accept SCRAM logins with a token")
         # Always compute both, so that timing does not reveal which one is used.
         decoy = logins.decoy(name)
         stored = tuple(logins.verifiers(name, now_ms))

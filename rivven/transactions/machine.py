@@ -303,7 +303,7 @@ class TransactionMachine:
     def _create(self, command: InitProducer, date_ms: int) -> _Decided:
         if len(local(command.transactional_id).encode()) > ID_BYTES_MAX:
             raise TransactionRefused(
-                f"the transactional id is too long: a transactional id has at most {ID_BYTES_MAX} bytes",
+                f"the transactional id is too long: it may have at most {ID_BYTES_MAX} bytes",
                 ErrorCode.INVALID_REQUEST,
             )
         producer = _fresh(command)

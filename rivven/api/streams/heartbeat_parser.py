@@ -74,7 +74,7 @@ def read_heartbeat(context: RequestContext, request: _Beat) -> Steps[StreamsHear
 def _topology(sent: _Beat.Topology) -> Steps[StreamsTopology]:
     """Validates and converts a topology. All parts are sorted, so equal topologies compare equal."""
     if len(sent.subtopologies) > SUBTOPOLOGIES_MAX:
-        raise invalid(f"the topology has more than {SUBTOPOLOGIES_MAX} subtopologies")
+        raise invalid(f"there are more than {SUBTOPOLOGIES_MAX} subtopologies")
     parts, entries = {}, 0
     for part in sorted(sent.subtopologies, key=lambda part: part.subtopology_id):
         if part.source_topic_regex:
@@ -90,7 +90,7 @@ def _topology(sent: _Beat.Topology) -> Steps[StreamsTopology]:
             entries += 1 + len(group.source_topics) + len(group.repartition_source_topics)
             yield
         if entries > ENTRIES_MAX:
-            raise invalid(f"the topology has more than {ENTRIES_MAX} topics and settings")
+            raise invalid(f"there are more than {ENTRIES_MAX} topics and settings")
         if part.subtopology_id in parts:
             raise invalid("two subtopologies have the same id")
         parts[_text(part.subtopology_id)] = Subtopology(

@@ -122,4 +122,4 @@ def test_token_revoked_during_a_scram_login_is_rejected(store: Store) -> None:
 def test_scram_token_login_is_refused_without_a_token_store() -> None:
     result = login(None, "abcdefghijkl2345", b"w" * 32)
     assert isinstance(result, Rejected)
-    assert result.reason == "client-first: this listener does not accept SCRAM logins with a token"
+    assert result.reason == "SCRAM client-first: this listener does not accept SCRAM logins with a token"
