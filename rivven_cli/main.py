@@ -13,7 +13,7 @@ from rivven_cli.connecting import connection_options
 from rivven_cli.exits import CommandFailed, Exit, complain, from_client
 from rivven_cli.lazy import CommandPlace, LazyGroup
 from rivven_client.failures import ClientFailed
-from rivven_client.profile import ProfileError
+from rivven_client.profile import NoProfile, ProfileError
 from rivven_client.wording import from_system
 from rivven_shared.owners import why_denied, with_cure
 
@@ -209,8 +209,13 @@ def run(arguments: Sequence[str] | None = None) -> int:
         return Exit.INTERRUPTED
     except ClientFailed as failure:
         return _fail(from_client(failure))
+    except NoProfile as error:
+        hint = (
+            "start one with `rivven server --dev`, or give --bootstrap-server, --command-config or --profile"
+        )
+        return _fail(CommandFailed(str(error), hint, Exit.CONFIG))
     except ProfileError as error:
-        hint = "start one with `rivven server --dev`, or name a server with --bootstrap-server"
+        hint = "check the client file or the profile; `rivven profile list` shows the profiles"
         return _fail(CommandFailed(str(error), hint, Exit.CONFIG))
     except CommandFailed as failed:
         return _fail(failed)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import base64
 import re
 import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, TypeVar
 
 import click
@@ -77,6 +77,13 @@ def would(output: str, change: str, facts: Mapping[str, Any]) -> None:
 def warn(message: str) -> None:
     """Prints a warning to standard error."""
     complain(visible(f"rivven: {message}"), "WARNING")
+
+
+def did_you_mean(typed: str, known: Iterable[str]) -> str:
+    """Returns "; did you mean NAME?" with the known name that is most like `typed`, or "" if none is."""
+    from difflib import get_close_matches
+
+    return "".join(f"; did you mean {name}?" for name in get_close_matches(typed, list(known), 1))
 
 
 def confirm(question: str, yes: bool) -> None:

@@ -79,7 +79,11 @@ def checked(function: Callable[Given, Result]) -> Callable[Given, Result]:
     @wraps(function)
     def call(*given: Given.args, **named: Given.kwargs) -> Result:
         hints = _hints(function)
-        for name, value in signature.bind(*given, **named).arguments.items():
+        try:
+            arguments = signature.bind(*given, **named).arguments
+        except TypeError as error:
+            raise WrongArgument(f"{function.__name__}(): {error}") from None
+        for name, value in arguments.items():
             hint, kind = hints.get(name, Any), signature.parameters[name].kind
             if kind is inspect.Parameter.VAR_POSITIONAL:
                 check_each(name, value, hint)
@@ -107,7 +111,15 @@ def check(name: str, value: object, hint: Any) -> None:
     """Raises WrongArgument unless an argument's value matches its type annotation."""
     if not _fits(value, hint):
         given = f"this {type(value).__name__}" if _is_list(value) else _words(type(value))
+        if isinstance(value, str) and _has_choices(hint):
+            given = "another text"
         raise WrongArgument(f"{name} must be {_words(hint)}, not {given}")
+
+
+def _has_choices(hint: Any) -> bool:
+    """Whether an annotation allows certain fixed values."""
+    kind = get_origin(hint)
+    return kind is Literal or (kind in _UNIONS and any(map(_has_choices, get_args(hint))))
 
 
 @cache

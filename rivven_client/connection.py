@@ -316,6 +316,8 @@ class Connection:
         """Returns an UNREACHABLE failure with the servers and the last connection error."""
         cause = self._logged_reason or (self._down_reason.reason if self._down_reason else "")
         cause = cause.removeprefix(f"{self.profile.servers}: ")
+        if url := re.match(r"(?i)https?://", self.profile.servers):  # librdkafka ignores such an address.
+            cause = f"a broker's address is HOST:PORT, without {url[0]}"
         return ClientFailed(
             f"cannot connect to {self.profile.servers} ({cause or 'no answer'})", FailureKind.UNREACHABLE
         )

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TypedDict
 
-from rivven_client.profile import Profile, ProfileError, find_profile, stored_profile
+from rivven_client.profile import NoProfile, Profile, ProfileError, find_profile, stored_profile
 
 JwtSource = Callable[[], tuple[str, float]]
 """An application's callback that returns a JWT and its expiry in seconds since 1970.
@@ -105,7 +105,10 @@ def _stored(login: Login, env: Mapping[str, str]) -> Profile:
     in_environment = any(f"RIVVEN_{key}" in env for key in keys)
     if in_environment and stored_profile(None, name, env, Path()) is None:
         return profile_for(_of_environment(env) | login)
-    return find_profile(profile=name, servers=_servers(login), env=env)
+    try:
+        return find_profile(profile=name, servers=_servers(login), env=env)
+    except NoProfile as error:
+        raise NoProfile(f"{error}: give servers= or profile=, or set RIVVEN_SERVERS") from None
 
 
 def _of_environment(env: Mapping[str, str]) -> Login:

@@ -177,7 +177,8 @@ def _classified(error: KafkaError, about: str) -> ClientFailed:
     code = error.code()
     original = error.str()
     reason = from_librdkafka(original)
-    reason = f"{about}: {reason}" if about else reason
+    if about and not reason.startswith(f"{about}: "):
+        reason = f"{about}: {reason}"
     if is_tls_alert(original):
         return ClientFailed(reason, FailureKind.CERTIFICATE)
     if code == KafkaError._AUTHENTICATION and is_interrupted_login(original):

@@ -53,6 +53,10 @@ class ProfileError(ValueError):
     """A client file or profile that is missing or wrong; the text is one line and holds no secret."""
 
 
+class NoProfile(ProfileError):
+    """No server, client file or profile was named, and none was found."""
+
+
 @dataclass(frozen=True, slots=True)
 class Profile:
     """A named set of connection and login settings for a client.
@@ -182,9 +186,7 @@ def find_profile(
     found = stored_profile(command_config, profile or env.get("RIVVEN_PROFILE"), env, directory or Path())
     if found is None:
         if not servers:
-            raise ProfileError(
-                "no server to connect to: give --bootstrap-server, --command-config or a profile"
-            )
+            raise NoProfile("no server to connect to")
         return Profile("command line", {"bootstrap.servers": servers})
     if servers:
         found = found.with_servers(servers)

@@ -124,9 +124,16 @@ def delete_user(connection: Connection, user: str) -> None:
     from confluent_kafka.admin import UserScramCredentialDeletion
 
     _require_describe(connection)
-    described = connection.read(
-        lambda admin: cast("Any", admin.describe_user_scram_credentials([user]))[user], user
-    )
+    try:
+        described = connection.read(
+            lambda admin: cast("Any", admin.describe_user_scram_credentials([user]))[user], user
+        )
+    except ClientFailed as failure:
+        if failure.kind is not FailureKind.NOT_FOUND:
+            raise
+        # librdkafka reads past the end of the broker's text, and so appends the response's next byte:
+        # 0x01, the length of an empty list of credentials.
+        raise ClientFailed(f"there is no user {user}", failure.kind).with_code_of(failure) from None
     alterations: list[Any] = [
         UserScramCredentialDeletion(user, info.mechanism) for info in described.scram_credential_infos
     ]

@@ -621,7 +621,20 @@ def _check_record(topic: str, value: object, key: object, options: Mapping[str, 
     if not isinstance(key, (bytes, str, NoneType)):
         raise WrongArgument(f"the key must be bytes or a text, not {type(key).__name__}")
     for name, option in options.items():
-        check(name, option, list[tuple[str, bytes | str | None]] if name == "headers" else int)
+        if name == "headers":
+            _check_headers(option)
+        else:
+            check(name, option, int)
+
+
+def _check_headers(headers: Iterable[Any]) -> None:
+    """Names the part of a header that is wrong. `record_options` has made a list of whatever was given."""
+    for header in headers:
+        if not isinstance(header, (tuple, list)) or len(header) != 2:
+            raise WrongArgument("headers must be a dictionary, or a list of (name, value) pairs")
+        name, value = header
+        check("each name in headers", name, str)
+        check(f"the value of {name!r} in headers", value, bytes | str | None)
 
 
 def record_options(

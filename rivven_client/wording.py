@@ -12,6 +12,7 @@ _OF_LIBRDKAFKA = (
     (r"(?:\b(?:sasl_)?(?:ssl|plaintext)://)?(?<![\w.-])([\w.:\[\]-]+:\d+)/(?:bootstrap|\d+): ", r"\1: "),
     (r"\b(?:Group|Txn)Coordinator(?:/\d+)?: |SASL authentication error: ", ""),
     (r"\bFindCoordinator response error: ", ""),
+    (r"\bSubscribed topic not available: |\bUnknown \w+ config name: (?=\S+ is not a )", ""),
     (
         r"Failed to acquire idempotence PID from broker \S+ (?:Broker: )?Cluster authorization failed",
         "authorization failed: this user may not produce to any topic",

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import logging
 from typing import TYPE_CHECKING
 
 from rivven.app.encryption import Encryption
 from rivven.app.services import Services
+from rivven.cluster.metadata.nodes import ENCRYPTED
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.errors import RivvenError
 from rivven.keys.keks import Keks
@@ -19,6 +21,11 @@ from rivven.log.partition_log import PartitionLog
 if TYPE_CHECKING:
     from rivven.app.cluster_keys import NodeKeys
 
+_NAMES_SHOWN = 10
+"""The most topics that the warning about unencrypted writes names."""
+
+_log = logging.getLogger("rivven.keys")
+
 
 async def start_key_operations(s: Services, encryption: Encryption, node_keys: NodeKeys | None) -> None:
     """Starts the service for operations on encryption keys, and resumes re-encryption and interrupted
@@ -27,6 +34,8 @@ async def start_key_operations(s: Services, encryption: Encryption, node_keys: N
     Raises StartFailed.
     """
     settings = s.config.storage.encryption
+    if not settings.enabled:
+        _warn_of_plain_writes(s, encryption)
     encryption.watched_by(s.metrics)
     files = encryption.files
 
@@ -73,3 +82,30 @@ async def start_key_operations(s: Services, encryption: Encryption, node_keys: N
     s.tasks.spawn(reencryptor.run(), "re-encryption")
     s.tasks.spawn(SealedSurvey(logs, encryption.topic_keys).run(), "only sealed topics")
     s.keys = operations if node_keys is None else await node_keys.serve(operations, s.trail, s.tasks)
+
+
+def _warn_of_plain_writes(s: Services, encryption: Encryption) -> None:
+    """Warns of topics that were encrypted by the broker's default, which is now off.
+
+    A topic with its own `encryption.enabled` is left out, because somebody has chosen that value.
+    """
+    names = []
+    stored = encryption.topic_keys.stored()
+    for topic in s.metadata.image.topics.values():
+        keys = stored.get(topic.topic_id)
+        # Remote keys encrypt only objects in the bucket, and a plain topic may have them too.
+        has_local_key = keys is not None and not set(keys.key_ids) <= set(keys.remote_ids)
+        if has_local_key and ENCRYPTED not in topic.configs:
+            names.append(topic.name)
+    if not names:
+        return
+    names.sort(key=lambda name: (name.startswith("__"), name))  # Internal topics come last.
+    shown = ", ".join(names[:_NAMES_SHOWN])
+    if len(names) > _NAMES_SHOWN:
+        shown += f" and {len(names) - _NAMES_SHOWN} more"
+    _log.warning(
+        "storage.encryption.enabled is false, so new records of these formerly encrypted topics are written"
+        " unencrypted: %s; to go on encrypting, set it to true (RIVVEN_STORAGE__ENCRYPTION__ENABLED=true)"
+        " and restart",
+        shown,
+    )

@@ -12,9 +12,10 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
 
-from rivven.core.private_files import read_private, write_private
+from rivven.core.private_files import PrivateFileError, read_private, write_private
 from rivven.core.registry_extra import has_registry_extra
 from rivven.identity.bootstrap import FirstAdmin
 from rivven_shared.extras import how_to_install
@@ -30,6 +31,8 @@ FOUND_BY_ITSELF = "data/dev/client.properties"
 """The client file that the CLI finds by default, relative to its working directory."""
 
 _ADDRESS_KEY = "bootstrap.servers"
+_DEMO_DIRECTORY = "demo"
+"""The folder below `DEV_DIRECTORY` in which `rivven demo` keeps the client files of its users."""
 
 
 def write_client_files(directory: Path, admin: FirstAdmin, bootstrap_servers: str, ca_path: Path) -> None:
@@ -66,6 +69,7 @@ def write_admin_file(directory: Path, url: str) -> None:
     path = directory / ADMIN_FILE
     if url:
         write_private(path, _lines([("admin.url", url)]).encode())
+        _update_demo_files(directory, "admin.url", url)
     else:
         path.unlink(missing_ok=True)
 
@@ -95,6 +99,18 @@ def update_address(directory: Path, bootstrap_servers: str) -> None:
         if updated != lines:
             text = "\n".join(updated) + "\n"
             write_private(directory / name, text.encode("utf-8", errors="surrogateescape"))
+    _update_demo_files(directory, _ADDRESS_KEY, bootstrap_servers)
+
+
+def _update_demo_files(directory: Path, key: str, value: str) -> None:
+    """Gives a setting a new value in those client files of `rivven demo` that have the setting."""
+    start = f"{key}=".encode()
+    for path in (directory / _DEMO_DIRECTORY).glob("*.properties"):
+        with suppress(OSError, PrivateFileError):  # A file of the demo is no reason to refuse a start.
+            lines = (read_private(path) or b"").splitlines()
+            updated = [start + value.encode() if line.startswith(start) else line for line in lines]
+            if updated != lines:
+                write_private(path, b"\n".join(updated) + b"\n")
 
 
 def first_start_lines(

@@ -8,6 +8,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import asdict
+from fnmatch import fnmatchcase
 from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -20,7 +21,7 @@ from rivven_cli.audit.follow import following_all
 from rivven_cli.audit.remote import RemoteSearch, remote_events, verify_remote
 from rivven_cli.audit.tenant import download, is_tenant, tenant_events
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.output import done, output_option, show_next, show_one, show_rows, warn
+from rivven_cli.output import did_you_mean, done, output_option, show_next, show_one, show_rows, warn
 from rivven_cli.session import CliSession, pass_session, session_of
 from rivven_client import rest
 from rivven_client.failures import ClientFailed
@@ -564,7 +565,27 @@ def _conditions(filters: dict[str, str | None]) -> dict[str, str]:
         admin = session_of(click.get_current_context()).admin
         given["reason"] = f"*{rest.name_digest(admin, query={'name': typed})['name_digest']}*"
     warn_of_empty_range(given.get("since"), given.get("until"))
+    _warn_of_typos(given)
     return given
+
+
+def _warn_of_typos(conditions: dict[str, str]) -> None:
+    """Warns of a filter that no event can match, because an empty result reads as "nothing happened"."""
+    from rivven.audit import events
+
+    types = (*events.EVENT_TYPES, events.AUDIT, events.USAGE)
+    results = (events.ALLOWED, events.DENIED, events.SUCCESS, events.FAILURE, events.INTENT, events.UNKNOWN)
+    for option, field, known in ("--type", "event_type", types), ("--result", "result", results):
+        pattern = conditions.get(field, "*")
+        if not any(fnmatchcase(word, pattern) for word in known):
+            advice = did_you_mean(pattern.lower(), known) or f"; there are: {', '.join(known)}"
+            warn(f"warning: {option} {pattern} matches no event{advice}")
+    principal = conditions.get("principal", "*")
+    kind, colon, name = principal.partition(":")
+    if not colon and not re.search(r"[*?\[]", principal):
+        warn(f"warning: --principal {principal} matches no event; did you mean user:{principal}?")
+    elif kind == "User":  # Kafka's spelling.
+        warn(f"warning: --principal {principal} matches no event; did you mean user:{name}?")
 
 
 def _is_remote(remote: bool, files: tuple[Path, ...], only: tuple[int, ...]) -> bool:
@@ -583,4 +604,6 @@ def _show(output: str, event: dict[str, Any]) -> None:
         show_next(output, event)
     else:
         origin = [f"{name} {event[name]}" for name in ("node", "trail") if name in event]
+        if event.get("tenant"):
+            origin.append(f"tenant {event['tenant']}")
         click.echo("  ".join(map(cell, [*(str(event.get(column) or "-") for column in _COLUMNS), *origin])))

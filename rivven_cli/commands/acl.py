@@ -10,9 +10,18 @@ from typing import TYPE_CHECKING
 import click
 
 from rivven_cli.actions import ACTION_WORDS, operations_for, parse_principal, parse_resource, types_for
-from rivven_cli.output import confirm, dry_run_option, output_option, show_rows, yes_option
+from rivven_cli.output import (
+    confirm,
+    did_you_mean,
+    dry_run_option,
+    output_option,
+    show_rows,
+    warn,
+    yes_option,
+)
 from rivven_cli.session import CliSession, pass_session
 from rivven_cli.unheard import revoking
+from rivven_client.failures import ClientFailed
 from rivven_shared.rule_names import never_matches
 
 if TYPE_CHECKING:
@@ -94,7 +103,27 @@ def create(
             create_rules(session.connection, rules, doubtful=True)
     if doubt:
         click.echo(f"warning: {doubt}: the ACL never matches", err=True)
+    _warn_of_mistyped_user(session, parse_principal(principal))
     show_rows(output, [asdict(rule) for rule in rules], _COLUMNS)
+
+
+def _warn_of_mistyped_user(session: CliSession, principal: str) -> None:
+    """Warns if the principal names no user, but nearly names one.
+
+    A name that is merely unknown is no mistake: logins by certificate or JWT need no stored user.
+    """
+    from rivven_client.security import list_users
+
+    kind, _, name = principal.partition(":")
+    # In a tenant, the right to create ACLs may not cover its users, and asking would be audited as a denial.
+    if kind != "User" or name == "*" or session.may_be_a_tenant or session.connection.profile.realm:
+        return
+    try:
+        users = [each.user for each in list_users(session.connection)]
+    except ClientFailed:
+        return
+    if name not in users and (suggestion := did_you_mean(name, users)):
+        warn(f"warning: there is no user {name} with a password yet{suggestion}")
 
 
 @acl.command("list")

@@ -259,6 +259,8 @@ def reset_offsets(
         raise CommandFailed(
             f"group {name} has no committed offsets", "name a topic with --topic", Exit.NOT_FOUND
         )
+    if not current and _is_missing(session, name):
+        warn(f"warning: there is no group {name} yet; setting its offsets creates it")
     if shift_by is not None:
         targets = shifted_offsets(connection, name, wanted, shift_by)
     elif to_time is not None:
@@ -278,6 +280,17 @@ def reset_offsets(
         confirm(f"Set {len(rows)} offsets of group {name}?", yes)
         (set_start_offsets if share or is_share else commit_offsets)(connection, name, targets)
     show_rows(output, rows, ("topic", "partition", "from", "to"))
+
+
+def _is_missing(session: CliSession, name: str) -> bool:
+    """Whether the broker says that there is no such group. False if it cannot be asked."""
+    from rivven_client.groups import describe_group
+
+    try:
+        describe_group(session.connection, name)
+    except ClientFailed as failure:
+        return failure.kind is FailureKind.NOT_FOUND
+    return False
 
 
 @group.command("delete")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import click
 
+from rivven_cli.actions import RESOURCE_TYPES
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import (
     confirm,
@@ -157,6 +158,9 @@ def _permission(text: str) -> dict[str, object]:
     resource, colon, actions = text.rpartition(":")
     if not colon or not resource or not actions:
         raise click.UsageError(f"A permission is written RESOURCE:ACTION,ACTION, not {text!r}.")
+    if resource.lower() in RESOURCE_TYPES and resource.lower() != "cluster":  # Only the cluster has no name.
+        reason = f"the permission {text!r} lacks its action, or the name of the {resource}"
+        raise CommandFailed(reason, "write TYPE:NAME:ACTION, such as topic:orders:consume", Exit.REFUSED)
     return {"resource": resource, "actions": actions.split(",")}
 
 

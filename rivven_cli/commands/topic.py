@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import asdict
 from typing import Any
 
@@ -10,8 +12,10 @@ import click
 
 from rivven_cli.amounts import Instant, plain_settings, say_moment
 from rivven_cli.completing import topics
+from rivven_cli.exits import CommandFailed, from_client
 from rivven_cli.output import (
     confirm,
+    did_you_mean,
     done,
     dry_run_option,
     named,
@@ -234,14 +238,51 @@ def alter(
         return
     if not changes and not removed:
         raise click.UsageError("Nothing to change: give --set, --unset or --replication-factor.")
+    if removed:
+        _warn_of_unknown_settings(session, name, removed)
     if dry_run:
         from rivven_client import trials
 
-        rows = [asdict(change) for change in trials.alter_topic(session.connection, name, changes, removed)]
+        with _suggesting_settings(session, name):
+            tried = trials.alter_topic(session.connection, name, changes, removed)
+        rows = [asdict(change) for change in tried]
         show_rows(output, rows, ("setting", "before", "after"))
         return
-    alter_topic(session.connection, name, changes, removed)
+    with _suggesting_settings(session, name):
+        alter_topic(session.connection, name, changes, removed)
     done(output, f"topic {name} changed", {"topic": name, "set": changes, "unset": list(removed)})
+
+
+def _warn_of_unknown_settings(session: CliSession, name: str, removed: tuple[str, ...]) -> None:
+    """Warns of names that are not among the topic's settings. The broker lets a client unset any name."""
+    known = _setting_names(session, name)
+    for setting in removed:
+        if known and setting not in known:
+            suggestion = did_you_mean(setting, known)
+            warn(f"warning: --unset {setting} changes nothing: the topic has no such setting{suggestion}")
+
+
+@contextmanager
+def _suggesting_settings(session: CliSession, name: str) -> Iterator[None]:
+    """Adds the nearest setting's name to the broker's refusal of an unknown one."""
+    try:
+        yield
+    except ClientFailed as failure:
+        refused = re.search(r"(\S+) is not a topic setting", failure.reason)
+        if refused is None:
+            raise
+        hint = f"check the setting's name{did_you_mean(refused[1], _setting_names(session, name))}"
+        raise CommandFailed(failure.reason, hint, from_client(failure).code) from None
+
+
+def _setting_names(session: CliSession, name: str) -> list[str]:
+    """Returns the names of a topic's settings, or none if they cannot be read."""
+    from rivven_client.own_rights import visible_settings
+
+    try:
+        return list(visible_settings(session.connection, name))
+    except ClientFailed:  # The change itself reports a missing topic or right.
+        return []
 
 
 def _alter_replicas(session: CliSession, name: str, replicas: int | str, dry_run: bool, output: str) -> None:

@@ -135,6 +135,8 @@ def produce(
     except ClientFailed as failure:
         if failure.code == "MSG_SIZE_TOO_LARGE":
             raise _too_large(session, topic, failure) from None
+        if failure.code == "_UNKNOWN_PARTITION":
+            raise _no_such_partition(session, topic, failure) from None
         if failure.code != "INVALID_RECORD":
             raise
         # librdkafka drops the broker's text, which names the rule and the field.
@@ -142,6 +144,15 @@ def produce(
             f"a compacted topic needs keys; `rivven rules test --topic {topic} --value V` names a broken rule"
         )
         raise CommandFailed(failure.reason, hint, from_client(failure).code) from None
+
+
+def _no_such_partition(session: CliSession, topic: str, failure: ClientFailed) -> CommandFailed:
+    """Returns an error whose hint names the partitions that the topic has. Raises ClientFailed."""
+    from rivven_client.topics import partition_numbers
+
+    last = max(partition_numbers(session.connection, topic))
+    hint = f"{topic} has the partitions 0 to {last}" if last else f"{topic} has only partition 0"
+    return CommandFailed(failure.reason, hint, from_client(failure).code)
 
 
 def _too_large(session: CliSession, topic: str, failure: ClientFailed) -> CommandFailed:

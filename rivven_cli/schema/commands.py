@@ -6,6 +6,7 @@ import difflib
 import re
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
@@ -328,6 +329,8 @@ def compatibility(
     given = {"compatibility": level, "compatibilityPolicy": policy}
     subject = _scope(context, subject)
     found = _setting(session.registry, "config", subject, given, reset)
+    if level or policy:
+        _warn_of_missing_subject(session, subject)
     facts = {
         "compatibility": found["compatibilityLevel"],
         "policy": found.get("compatibilityPolicy") or "STRICT",
@@ -355,7 +358,18 @@ def mode(
     """Show or set whether schemas may be registered: for SUBJECT, or for all."""
     subject = _scope(context, subject)
     found = _setting(session.registry, "mode", subject, {"mode": wanted}, reset, force)
+    if wanted and wanted != "IMPORT":  # An import begins with a subject that has no version.
+        _warn_of_missing_subject(session, subject)
     show_one(output, {"subject": subject, "mode": found["mode"]})
+
+
+def _warn_of_missing_subject(session: CliSession, subject: str | None) -> None:
+    """Warns that a setting was stored for a subject without versions, which the registry allows."""
+    if subject is None or subject.endswith(":"):  # The whole registry, or a whole context.
+        return
+    with suppress(ClientFailed):  # The user may change the setting, but not read the subject.
+        if missing := _missing_subject(session, subject):
+            warn(f"warning: the setting is stored, but so far {missing}")
 
 
 def _setting(

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from rivven.core.private_files import write_private
 from rivven.identity.bootstrap import FirstAdmin, make_first_admin
 from rivven.identity.dev_profile import (
     ADMIN_FILE,
@@ -177,3 +178,16 @@ def test_dev_profile_writes_the_admin_api_address_to_a_separate_file(tmp_path: P
     write_admin_file(tmp_path, "")
     write_admin_file(tmp_path, "")
     assert not path.exists(), "an address of an earlier start leads nowhere"
+
+
+def test_demo_files_follow_a_change_of_port_and_keep_their_logins(tmp_path: Path) -> None:
+    demo = tmp_path / "demo"
+    demo.mkdir()
+    write_private(demo / "billing.properties", b"bootstrap.servers=localhost:9092\nsasl.username=billing\n")
+    write_private(demo / "admin.properties", b"admin.url=https://localhost:9094\n")
+    update_address(tmp_path, "localhost:19092")
+    write_admin_file(tmp_path, "https://localhost:19094")
+    assert (
+        demo / "billing.properties"
+    ).read_text() == "bootstrap.servers=localhost:19092\nsasl.username=billing\n"
+    assert (demo / "admin.properties").read_text() == "admin.url=https://localhost:19094\n"
