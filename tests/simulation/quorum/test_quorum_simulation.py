@@ -370,6 +370,7 @@ BROKEN = {
 
 
 @pytest.mark.timeout(600)
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("switch_off", BROKEN, ids=lambda function: function.__name__)
 async def test_quorum_simulation_detects_each_disabled_safety_rule(
     switch_off: Callable[[Patch], None], monkeypatch: Patch
