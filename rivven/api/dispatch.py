@@ -82,6 +82,8 @@ PIECES_WAITING = 20
 PRODUCE_KEY = ApiKey.PRODUCE.to_bytes(2, "big")
 """The API key of Produce, as the first bytes of its frame."""
 
+_FETCH_KEY = ApiKey.FETCH.to_bytes(2, "big")
+_PRODUCE, _FETCH = int(ApiKey.PRODUCE), int(ApiKey.FETCH)
 _API_NAMES = {key: key.name for key in ApiKey}  # Reading an enum's name costs two calls.
 _API_VERSIONS = int(ApiKey.API_VERSIONS)
 _OWN_HANDLERS = (Reach.NAMESPACE, Reach.TENANT)
@@ -259,6 +261,7 @@ class Dispatch:
                 start, number, head = each.front.unpack_from(frame)
                 if head == each.head and start == each.start:
                     if each.serve(frame, number, self._clock.now_ms(), produced, mute, failed):
+                        self._metrics.took_path(_PRODUCE, "fast")
                         return None
                     known = True
                     break
@@ -274,12 +277,14 @@ class Dispatch:
         *,
         known: bool,
     ) -> PendingAnswer | None:
-        """Decodes and serves a request frame that the connection's cache of repeated requests has not served.
-
-        `known` says that a cached request matched the frame, but declined to serve it.
-        """
-        if frame[0:2] != PRODUCE_KEY or session.expects_raw_token:
+        """Decode and serve a frame. `known` says that a prepared request matched it but declined it."""
+        if session.expects_raw_token:
             return partial(self._answer, session, frame, mute)
+        if frame[0:2] != PRODUCE_KEY:
+            if frame[0:2] == _FETCH_KEY:
+                self._metrics.took_path(_FETCH, "general")
+            return partial(self._answer, session, frame, mute)
+        self._metrics.took_path(_PRODUCE, "general")
         try:
             call = self.accept(session, frame)
         except LongRequest:

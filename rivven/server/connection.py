@@ -568,6 +568,7 @@ class ClientConnection:
         if buffers is None:
             self._start(frame, started)
             return
+        self._metrics.took_path(_FETCH, "fast")
         self._metrics.answered(_FETCH, self._clock.monotonic() - started)
         self._complete(frame.sequence, buffers)
         if self._queue:

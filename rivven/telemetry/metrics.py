@@ -9,12 +9,12 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Final
+from typing import Final, Literal
 
 from rivven.telemetry.bridge_metrics import BridgeMetrics
 from rivven.telemetry.clock_metrics import ClockMetrics
 from rivven.telemetry.control_metrics import ControlMetrics
-from rivven.telemetry.instruments import LABEL_VALUES_MAX, Histogram
+from rivven.telemetry.instruments import LABEL_VALUES_MAX, Counter, Histogram
 from rivven.telemetry.lag_metrics import LagMetrics
 from rivven.telemetry.membership_metrics import MembershipMetrics
 from rivven.telemetry.registry import AnyFamily
@@ -31,6 +31,9 @@ RULE_SERIES_MAX: Final = LABEL_VALUES_MAX - 1
 dropped."""
 
 OTHER_RULES: Final = ("*", "*")
+
+RequestPath = Literal["fast", "general"]
+"""How a request was served: from its bytes (`api.prepared`), or decoded and by its handler."""
 
 
 class Metrics(
@@ -105,6 +108,13 @@ class Metrics(
         response.
         """
         (self._by_key.get(api_key) or self._request_seconds(api_key)).observe(seconds)
+
+    def took_path(self, api_key: int, path: RequestPath) -> None:
+        """Count a Produce or a Fetch by the path that has served it."""
+        counter = self._by_path.get((api_key, path))
+        if counter is None:
+            counter = self._by_path[api_key, path] = self._paths.labelled(self._api(api_key), path)
+        counter.value += 1
 
     def denied(self, api_key: int) -> None:
         """Counts a request, or a part of one, that was refused by authorisation."""
@@ -205,6 +215,12 @@ class Metrics(
             "rivven_requests_failed_total", "Requests ended by an unexpected error.", ("api",)
         )
         self._by_key: dict[int, Histogram] = {}
+        self._paths = self._counter(
+            "rivven_request_paths_total",
+            "Produce and Fetch requests, by path: fast (recognised by their bytes) or general (decoded).",
+            ("api", "path"),
+        )
+        self._by_path: dict[tuple[int, RequestPath], Counter] = {}
         self.produced_records = self._counter("rivven_produced_records_total", "Records appended.").labelled()
         self.produced_bytes = self._counter(
             "rivven_produced_bytes_total", "Bytes of batches appended."

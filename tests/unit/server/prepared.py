@@ -28,6 +28,7 @@ from rivven.records.limits import NO_LIMITS
 from rivven.records.validation import open_and_validate
 from rivven.rights.chain import AuthorizerChain
 from rivven.rights.quotas import Quotas, RequestRates
+from rivven.telemetry import Metrics
 from tests.unit.api.fetching import DenyLater
 from tests.unit.api.requests import handles_of, produce
 from tests.unit.cluster.data_plane import DataPlane, View, batch_of
@@ -80,10 +81,16 @@ class Node:
             ),
         ]
         gate = Gate(AuthorizerChain({"engine": self.engine}, observer=self), image=lambda: image)
-        self.dispatch = Dispatch(Table(rows), gate, plane.clock, Silent(), no_raw_tokens, self.throttling)
+        self.metrics = Metrics({int(key): key.name for key in ApiKey})
+        self.dispatch = Dispatch(Table(rows), gate, plane.clock, self.metrics, no_raw_tokens, self.throttling)
         self.dispatch.prepares = prepares
-        self.wired = Wired(dispatch=self.dispatch)
+        self.wired = Wired(dispatch=self.dispatch, observer=self.metrics)
         return self
+
+    def took(self, api, path):
+        """How many requests of an API have taken the fast or the general path, by the metric."""
+        [family] = [each for each in self.metrics.families() if each.name == "rivven_request_paths_total"]
+        return family.labelled(api.name, path).value
 
     def set_quotas(self, table):
         self.stored = self.stored[0] + 1, table

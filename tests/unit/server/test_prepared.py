@@ -359,6 +359,8 @@ async def test_prepared_requests_are_also_used_inside_a_namespace(nodes):
         [topic] = (await node.answer(ApiKey.FETCH, 12)).responses
         assert (topic.topic, topic.partitions[0].high_watermark) == ("t", 5)
     assert (node.decoded, partition.log_end_offset, node.partition.log_end_offset) == (2, 5, 0)
+    for api in (ApiKey.PRODUCE, ApiKey.FETCH):
+        assert (node.took(api, "general"), node.took(api, "fast")) == (1, 4)
 
 
 async def test_repeated_produce_under_tenant_quotas_makes_few_extra_calls(nodes):

@@ -68,6 +68,7 @@ class Wired:
         dispatch: Dispatch | None = None,
         ends: tuple[Transport, socket.socket] | None = None,
         logins: LoginLine | None = None,
+        observer: Any = None,
     ) -> None:
         if ends is None:
             ours, theirs = socket.socketpair()
@@ -114,7 +115,7 @@ class Wired:
             stranger_budget=self.strangers,
             requests_in_flight_max=in_flight,
             first_answer=self.first_answer,
-            observer=Silent(),
+            observer=observer or Silent(),
             closed=self.closed.append,
             logins=logins,
         )

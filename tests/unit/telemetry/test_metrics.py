@@ -69,6 +69,8 @@ def test_values_reported_by_components_appear_under_their_metric_names() -> None
     metrics.answered(0, 0.001)
     metrics.answered(99, 0.001)
     metrics.answered(98, 0.001)
+    for path in ("fast", "fast", "general"):
+        metrics.took_path(0, path)
     metrics.denied(0)
     metrics.client_pushes("sent", 2)
     metrics.pii_found("ssn", "warn", 3)
@@ -183,6 +185,7 @@ def test_values_reported_by_components_appear_under_their_metric_names() -> None
         "rivven_received_bytes_total": {(): 10},
         "rivven_sent_bytes_total": {(): 20},
         "rivven_request_seconds": {("Produce",): 1, ("other",): 2},
+        "rivven_request_paths_total": {("Produce", "fast"): 2, ("Produce", "general"): 1},
         "rivven_pii_findings_total": {("ssn", "warn"): 3},
         "rivven_rule_records_total": {("refused",): 4},
         "rivven_rule_seen_records_total": {("orders", "cards"): 5},
