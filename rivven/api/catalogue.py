@@ -40,6 +40,7 @@ from rivven.api.repeated_produce import prepare_produce
 from rivven.api.share.rows import share_rows
 from rivven.api.streams.rows import streams_rows
 from rivven.api.table import UNAUDITED, Handler, Row, Table
+from rivven.api.tail_fetch import prepare_fetch
 from rivven.protocol import messages as m
 from rivven.protocol.api import APIS, TELEMETRY_APIS
 
@@ -147,7 +148,14 @@ def _data_rows(h: HandlerSet) -> list[Row]:
             start=h.produce.start,
             prepare=partial(prepare_produce, h.produce),
         ),
-        Row(m.FetchRequest, Reach.DATA, fetch.FETCH_RULES, h.fetch.fetch, failed=fetch.fetch_failed),
+        Row(
+            m.FetchRequest,
+            Reach.DATA,
+            fetch.FETCH_RULES,
+            h.fetch.fetch,
+            failed=fetch.fetch_failed,
+            prepare_fetch=partial(prepare_fetch, h.fetch),
+        ),
         Row(m.ListOffsetsRequest, Reach.DATA, offsets.LIST_OFFSETS_RULES, h.offsets.list_offsets),
         Row(
             m.OffsetForLeaderEpochRequest,

@@ -6,7 +6,6 @@ from dataclasses import dataclass
 
 from rivven.api.memory import Lease
 from rivven.api.names import Names
-from rivven.api.prepared import PreparedFetch
 from rivven.api.session import Session
 from rivven.protocol.namespaces import Translation
 from rivven.rights.access import Access
@@ -46,8 +45,6 @@ class RequestContext:
     """
     fetched: dict[str, int] | None = None
     """The bytes of each topic in a ShareFetch response, for the quotas. The response has only topic ids."""
-    idle: PreparedFetch | None = None
-    """Set by a Fetch that timed out without records, so that the next identical Fetch need not be decoded."""
     masks: dict[object, tuple[DataRule, ...]] | None = None
     """The masks that were applied to the records of each partition read from a masked topic."""
     masking_s: float = 0.0

@@ -13,7 +13,7 @@ A decoded request is a *call* (`KafkaRequest`), and a *row* is the entry of its 
 
 | frame                            | way                                                                  |
 |----------------------------------|----------------------------------------------------------------------|
-| a repeated Produce or idle Fetch | served from `session.prepared`, without decoding (`api.prepared`)    |
+| a repeated Produce or a Fetch    | offered to `session.prepared`, which does not decode it (`prepared`) |
 | any other short Produce          | `_decode` starts it at once, and a callback gets the response        |
 | everything else                  | the connection runs the coroutine `_answer`, which may pause or wait |
 
@@ -37,7 +37,7 @@ from rivven.api.memory import Lease
 from rivven.api.names import Names
 from rivven.api.pacing import Pacing
 from rivven.api.permissions import DENIED_CODES, Failure, Open, Permission, Reach, Require, Split
-from rivven.api.prepared import PRODUCES_MAX, Buffers, Prepared, PreparedFetch
+from rivven.api.prepared import HEAD_BYTES_MAX, PRODUCES_MAX, Buffers, Header, Prepared, PreparedFetch
 from rivven.api.realms import LiveRealms
 from rivven.api.session import Session
 from rivven.api.table import Answer, Respond, Row, Table
@@ -252,8 +252,10 @@ class Dispatch:
             and (session.exchange is None or session.exchange.state is _AUTHENTICATED)
             and (session.expires_at_ms is None or not session.over)
         ):
-            if prepared.fetch is not None and prepared.fetch.repeats(frame):
-                return prepared.fetch
+            if frame[0:2] == _FETCH_KEY:
+                fetch = self._accept_fetch(session, prepared, frame)
+                if fetch is not None:
+                    return fetch
             size = len(frame)
             for each in prepared.produces:
                 if size < each.front.size:
@@ -266,6 +268,33 @@ class Dispatch:
                     known = True
                     break
         return self._decode(session, frame, produced, mute, failed, known=known)
+
+    def _accept_fetch(self, session: Session, prepared: Prepared, frame: memoryview) -> PreparedFetch | None:
+        """Offer a Fetch to the connection's fast path. Returns that path if it has accepted the frame."""
+        backoff, fetch = prepared.fetch_backoff, prepared.fetch
+        if backoff.skips:
+            backoff.skips -= 1
+            return None
+        if fetch is None or not fetch.recognises(frame):
+            fetch = prepared.fetch = self._prepare_fetch(session, prepared, frame)
+        if fetch is not None and fetch.accept(frame, self._clock.now_ms()):
+            return fetch
+        backoff.declined()
+        return None
+
+    def _prepare_fetch(self, session: Session, prepared: Prepared, frame: memoryview) -> PreparedFetch | None:
+        """Build the fast path for the fetches that have this frame's header, if there can be one."""
+        call, body_at = self._opened(session, frame)
+        assert call is not None
+        # A new client id has given the session another subject, for which nothing is prepared yet.
+        if (
+            call.row.prepare_fetch is None
+            or session.subject is not prepared.subject
+            or body_at > HEAD_BYTES_MAX
+        ):
+            return None
+        header = Header(bytes(frame[:4]), bytes(frame[Header.CLIENT_AT : body_at]), body_at)
+        return call.row.prepare_fetch(call.context, header, prepared.fetch_backoff)
 
     def _decode(
         self,
@@ -345,10 +374,8 @@ class Dispatch:
             if context.lease is not None:
                 context.lease.release()
             raise
-        # An idle consumer repeats its Fetch. Keep this answer, so that `serve` recognises the repetition.
-        idle, context.idle = context.idle, None
-        if idle is not None and answer and (prepared := self._prepared(call)):
-            prepared.fetch = idle if idle.remember(frame, answer, mute) else None
+        if call.row.prepare_fetch is not None:
+            self._prepared(call)  # From now on, `serve` offers this connection's fetches to the fast path.
         return answer, context.lease
 
     def _prepared(self, call: KafkaRequest) -> Prepared | None:

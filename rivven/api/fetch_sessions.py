@@ -4,6 +4,10 @@ A session stays registered with its partitions. A partition is either *due*, and
 or it *rests*: the client has read it to its end and knows its offsets. A resting partition costs a request
 nothing, and becomes due when it wakes the session or when a request names it.
 
+Between two requests, a partition may also be *delivered*: the fast path (`tail_fetch`) has sent its records
+up to its end. If the next request asks for exactly that end, it rests without another check. Otherwise it
+becomes due, and so it does at any wake.
+
 A `FetchSession` has `WantedTopic`s, which have `WantedPartition`s. `FetchSessions` is a bounded pool of
 sessions. A session belongs to the principal that created it, and may continue on another connection. One that
 no longer fits the pool is dropped; the client then gets session id 0 and sends a full request.
@@ -15,9 +19,9 @@ leaves the pool at once, but keeps its partitions until `finish_request`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Container, Generator, Iterable
 from operator import attrgetter
-from typing import Final
+from typing import Final, NamedTuple
 from uuid import UUID
 
 from rivven.cluster.metadata.topic_names import NAME_CHARACTERS_MAX
@@ -26,6 +30,7 @@ from rivven.cluster.waiting import Wakeable
 from rivven.core.shares import Ledger, room
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol import messages as m
+from rivven.protocol.fetch_layout import Row
 from rivven.protocol.namespaces import local
 from rivven.types import Principal
 
@@ -77,6 +82,17 @@ _STEP: Final = 256
 _RANK = attrgetter("rank")
 
 
+class View(NamedTuple):
+    """Facts that affect every partition of a session, but wake none. If they change, all become due."""
+
+    replicas_version: int
+    api_version: int
+    committed_only: bool
+    may_rest: bool
+    cluster_facts: tuple[int, bool, bool] | None = None
+    """For a client that names its rack: the count of metadata commits, `informed` and `cut_off`."""
+
+
 class WantedTopic:
     """A topic of a session."""
 
@@ -109,8 +125,6 @@ class WantedPartition:
 
     partition: Partition
     """The partition that passed the last check. It is set only while `role` is not None."""
-    entry: Entry
-    """The partition's entry in the current response. Without a session id, an idle partition reuses it."""
     read_bytes: int
     """The size of the records in `entry`, if it has any."""
 
@@ -123,6 +137,8 @@ class WantedPartition:
         self.role: tuple[bool, int] | tuple[()] | None = None
         """Whether the replica led at the last check, and in which epoch. It is empty on a single node, and
         None while this is not registered with a partition."""
+        self.entry = NO_ENTRY
+        """The partition's entry in the current response. Without a session id, a resting one keeps it."""
         self.settled = False
         """Whether the current request reads nothing, because `entry` is an error or a redirection."""
         self.high_watermark = self.log_start_offset = -1
@@ -149,6 +165,25 @@ class WantedPartition:
         elif not session.busy and (self in session.due or self.partition.deleted):
             self.release()  # The client may be dead. It must neither slow appends nor keep a log in memory.
         session.due[self] = None
+
+    def may_read(self, topic: str) -> bool:
+        """Whether this is registered with a usable log of the topic, which this node leads in the epoch that
+        the client names. If so, the role is noted as checked.
+        """
+        if self.role is None:
+            return False
+        partition = self.partition
+        log = partition.log
+        if not partition.leads or partition.deleted or partition.kept or partition.topic_name != topic:
+            return False
+        if log.deleted or log.truncating or log.offline_reason is not None or log.loaded is None:
+            return False
+        epoch = partition.leader_epoch
+        if 0 <= self.asked.current_leader_epoch != epoch:
+            return False
+        if partition.row is not None:
+            self.role = (True, epoch)
+        return True
 
     @property
     def moved(self) -> bool:
@@ -184,6 +219,7 @@ class FetchSession:
         "busy",
         "by_id",
         "counted",
+        "delivered",
         "due",
         "epoch",
         "holder",
@@ -211,11 +247,10 @@ class FetchSession:
         self.size = 0
         """The number of partitions in the session."""
         self.due: dict[WantedPartition, None] = {}
-        self.view: object = None
-        """Facts that affect every partition but wake none, such as the request's version and isolation level.
-
-        If a request finds them changed, it checks all partitions again.
-        """
+        self.delivered: dict[WantedPartition, None] = {}
+        """The partitions whose records the last answer had, if the fast path has built it."""
+        self.view: View | None = None
+        """The view in which the resting partitions were checked."""
         self.waiter: Wakeable | None = None
         """The parked request. It is woken with the `WantedPartition` whose partition changed."""
         self.counted = 0
@@ -232,6 +267,7 @@ class FetchSession:
 
     def update(self, request: m.FetchRequest) -> Generator[None, None, None]:
         """Apply the additions, changes and removals of a request that has or begins a session."""
+        self.recall_delivered()
         due = self.due
         for named in request.topics:
             if named.partitions:
@@ -239,27 +275,23 @@ class FetchSession:
                 for count, asked in enumerate(named.partitions, 1):
                     want = topic.partitions.get(asked.partition)
                     if want is None:
-                        self._ranks += 1
-                        self.size += 1
-                        want = topic.partitions[asked.partition] = WantedPartition(
-                            self, topic, asked, self._ranks
-                        )
+                        want = self._add(topic, asked)
                     want.asked = asked
                     due[want] = None
                     if not count % _STEP:
                         yield
             yield
         for forgotten in request.forgotten_topics_data:
-            for index in forgotten.partitions:
-                known = self.topics.get(forgotten.topic_id if self.by_id else forgotten.topic)
-                if known is not None and index in known.partitions:
-                    self._remove(known, index)
+            key = forgotten.topic_id if self.by_id else forgotten.topic
+            for start in range(0, len(forgotten.partitions), _STEP):
+                self.forget(key, forgotten.partitions[start : start + _STEP])
                 yield
 
     def replace(self, request: m.FetchRequest) -> Generator[None, None, list[list[WantedPartition]]]:
         """Make the session hold exactly the partitions of a request that has no session id. Returns them
         in request order, with a list for each run of one topic. A partition goes on resting if the
         previous request asked for the same offset and epochs."""
+        self.recall_delivered()
         # Ranks only grow, so a rank above `before` marks a partition that this request has named.
         due, before, listed = self.due, self._ranks, list[list[WantedPartition]]()
         for named in request.topics:
@@ -296,6 +328,80 @@ class FetchSession:
                     self._remove(topic, place)
                 yield
         return listed
+
+    def ask(self, key: TopicKey, rows: Iterable[Row]) -> list[WantedPartition]:
+        """Apply the rows of one topic in a request that was not decoded, and return their partitions.
+
+        `recall_delivered` must follow the last topic.
+        """
+        topic, due, delivered = self._topic(key), self.due, self.delivered
+        known, wanted = topic.partitions, []
+        for index, leader_epoch, offset, last_epoch, bytes_max in rows:
+            want = known.get(index)
+            if want is None:
+                want = self._add(topic, Asked(partition=index))
+                due[want] = None
+            wanted.append(want)
+            asked = want.asked
+            asked.partition_max_bytes = bytes_max
+            if asked.current_leader_epoch != leader_epoch or asked.last_fetched_epoch != last_epoch:
+                asked.current_leader_epoch, asked.last_fetched_epoch = leader_epoch, last_epoch
+                due[want] = None
+            if asked.fetch_offset != offset:
+                asked.fetch_offset = offset
+                # With a last fetched epoch, each new offset must be checked for a divergence.
+                if offset == want.high_watermark and want in delivered and last_epoch < 0:
+                    del delivered[want]
+                else:
+                    due[want] = None
+        return wanted
+
+    def note_sent(self, wanted: list[WantedPartition]) -> int:
+        """Note that the fast path has sent these partitions of one topic up to their ends. Returns the bytes
+        of their records. As in `news`, those with records move to the end of the reading order.
+        """
+        due, delivered, rank, size = self.due, self.delivered, self._ranks, 0
+        for want in wanted:
+            partition = want.partition
+            want.high_watermark, want.log_start_offset = partition.high_watermark, partition.log_start_offset
+            if want.read_bytes:
+                size += want.read_bytes
+                want.rank = rank = rank + 1
+                delivered[want] = due.pop(want)
+        self._ranks = rank
+        if size:
+            partition.traffic.fetched_bytes += size  # All partitions of a topic share these counters.
+        return size
+
+    def recall_delivered(self) -> None:
+        """Make the partitions due whose delivered records the client has not moved past."""
+        if self.delivered:
+            self.due.update(self.delivered)
+            self.delivered.clear()
+
+    def forget(self, key: TopicKey, indexes: Iterable[int]) -> None:
+        """Remove these partitions of a topic, as far as the session has them."""
+        topic = self.topics.get(key)
+        if topic is not None:
+            for index in indexes:
+                if index in topic.partitions:
+                    self._remove(topic, index)
+
+    def keep_only(self, kept: Container[WantedPartition]) -> None:
+        """Remove all other partitions."""
+        for topic in list(self.topics.values()):
+            for place in [place for place, want in topic.partitions.items() if want not in kept]:
+                self._remove(topic, place)
+
+    def advance_epoch(self) -> None:
+        """Expect the client's next request."""
+        self.epoch = self.epoch % EPOCH_MAX + 1
+
+    def _add(self, topic: WantedTopic, asked: Asked) -> WantedPartition:
+        self._ranks += 1
+        self.size += 1
+        want = topic.partitions[asked.partition] = WantedPartition(self, topic, asked, self._ranks)
+        return want
 
     def _remove(self, topic: WantedTopic, place: object) -> None:
         want = topic.partitions.pop(place)
@@ -343,6 +449,7 @@ class FetchSession:
 
     def emptying(self) -> Generator[None, None, None]:
         """Unregister the session from all its partitions. Yields where the caller may pause."""
+        self.delivered.clear()
         while self.topics:
             topic = next(reversed(self.topics.values()))
             while topic.partitions:
@@ -428,19 +535,32 @@ class FetchSessions:
                 "a fetch session cannot switch between topic names and topic ids",
                 ErrorCode.FETCH_SESSION_TOPIC_ID_ERROR,
             )
-        session.epoch = session.epoch % EPOCH_MAX + 1
+        session.advance_epoch()
         return session
 
-    def expects(self, session_id: int, epoch: int) -> bool:
-        """Whether the session still exists, and a request with this epoch is its next."""
+    def expecting(self, session_id: int, epoch: int, owner: Principal) -> FetchSession | None:
+        """The session that an incremental request continues, or None if `opened` would refuse the request."""
         session = self._sessions.get(session_id)
-        return session is not None and session.epoch == epoch and not session.busy
+        if session is None or session.busy or session.epoch != epoch:
+            return None
+        return session if session.owner is owner or session.owner == owner else None
 
-    def repeat(self, session_id: int, now_s: float) -> int:
-        """Advance the session for a request that changed nothing. Returns the epoch of the next request."""
-        session = self._sessions[session_id] = self._sessions.pop(session_id)
-        session.epoch, session.used_s = session.epoch % EPOCH_MAX + 1, now_s
-        return session.epoch
+    def may_grow(self, session: FetchSession, count: int) -> bool:
+        """Whether a stored session could get `count` more partitions, without an eviction."""
+        return session.counted + count <= PARTITIONS_OF_ONE_MAX and self._partitions.fits(
+            session.owner, count, self._partitions_max
+        )
+
+    def count_growth(self, session: FetchSession) -> None:
+        """Count the partitions that a stored session has gained. `may_grow` must have allowed them."""
+        self._partitions.add(session.owner, session.size - session.counted)
+        session.counted = session.size
+
+    def refuses(self, owner: Principal, count: int, now_s: float) -> bool:
+        """Whether `keep` would refuse a new session of `count` partitions, without evicting any other."""
+        if not self._sessions or self._fits(owner, count):
+            return False
+        return not _may_evict(next(iter(self._sessions.values())), now_s)
 
     def keep(self, session: FetchSession, now_s: float) -> int:
         """Store the session. Returns its id for the client's next request, or 0 if it was not stored."""
@@ -477,12 +597,18 @@ class FetchSessions:
         """Whether a session of this many partitions fits its owner's share, after idle ones are evicted."""
         if count > room(0, 0, self._partitions_max):
             return False
-        while not (
-            self._counts.fits(owner, 1, self._sessions_max)
-            and self._partitions.fits(owner, count, self._partitions_max)
-        ):
+        while not self._fits(owner, count):
             oldest = next(iter(self._sessions.values()))
-            if oldest.busy or now_s - oldest.used_s < IDLE_SECONDS:
+            if not _may_evict(oldest, now_s):
                 return False
             oldest.close()
         return True
+
+    def _fits(self, owner: Principal, count: int) -> bool:
+        return self._counts.fits(owner, 1, self._sessions_max) and self._partitions.fits(
+            owner, count, self._partitions_max
+        )
+
+
+def _may_evict(session: FetchSession, now_s: float) -> bool:
+    return not session.busy and now_s - session.used_s >= IDLE_SECONDS

@@ -73,11 +73,14 @@ class MemoryBudget:
 
         `floor` is one batch, so the overrun is bounded by connections times the largest message.
         """
+        shared = self.share_for(wanted, who)
+        return Lease(self, who, max(shared, min(floor, wanted)), shared)
+
+    def share_for(self, wanted: int, who: Hashable) -> int:
+        """How many of `wanted` bytes `take_share` would grant now, apart from its floor."""
         shares, total = self._shares, self.total_bytes - self.cached_bytes
         shared = min(wanted, max(0, total - shares.used) // FAIR_SHARE)
-        if not shares.fits(who, shared, total):
-            shared = shares.room(who, total)
-        return Lease(self, who, max(shared, min(floor, wanted)), shared)
+        return shared if shares.fits(who, shared, total) else shares.room(who, total)
 
     def take_whole(self, size: int, granted: Callable[[Lease], None], who: Hashable = None) -> None:
         """Call `granted` with a lease of exactly `size` bytes, now or once there is room. Principals are

@@ -9,8 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from struct import Struct
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
+from rivven.api.memory import Lease
 from rivven.rights.authorizer import Subject
 
 Buffers = list[bytes | bytearray | memoryview]
@@ -19,7 +20,10 @@ PRODUCES_MAX = 8
 """The most topics with a prepared Produce on one connection. Requests for others are decoded each time."""
 
 HEAD_BYTES_MAX = 448
-"""The longest frame prefix by which a Produce is recognised. It includes the client id and the topic."""
+"""The longest frame prefix by which a request is recognised: with the client id, and a Produce's topic."""
+
+SKIPS_MAX = 64
+"""The most fetches in a row that skip the fast path, because it could not serve those before them."""
 
 
 class PreparedProduce(Protocol):
@@ -45,32 +49,83 @@ class PreparedProduce(Protocol):
         ...
 
 
+class Header(NamedTuple):
+    """A request's header without its correlation id, which lies between `start` and `client`."""
+
+    start: bytes
+    """The API key and the version."""
+    client: bytes
+    """The client id and the tagged fields."""
+    size: int
+    """The size of the whole header, which is the position of the body."""
+
+    CLIENT_AT = 8  # type: ignore[misc]  # It is a constant, and no field.
+
+
 class PreparedFetch(Protocol):
-    """A Fetch that timed out without records, cached so that a repeat needs no decoding."""
+    """A fast path that serves a connection's fetches without decoding them, and without a task."""
 
-    def remember(self, frame: memoryview, answer: Buffers, mute: Callable[[int], None]) -> bool:
-        """Store the bytes of the request and of its response. Returns False if they are too large."""
+    def recognises(self, frame: memoryview) -> bool:
+        """Whether the frame has the header that this was prepared for, and the preparation still holds."""
         ...
 
-    def repeats(self, frame: memoryview) -> bool:
-        """Whether the frame repeats the stored request, and nothing relevant has changed since."""
+    def accept(self, frame: memoryview, now_ms: int) -> bool:
+        """Begin to serve a recognised frame; `park` must follow. Returns False to have it decoded instead."""
         ...
 
-    def park(self, frame: memoryview, ended: Callable[[Buffers | None], None]) -> None:
-        """Wait without a task. `ended` gets the answer, or None if the frame must be served anew."""
+    def park(
+        self,
+        frame: memoryview,
+        ended: Callable[[Buffers | None], None],
+        mute: Callable[[int], None],
+        *,
+        at_once: bool,
+    ) -> None:
+        """Finish the accepted request, after a wait if need be. Without `at_once`, others are served first.
+
+        `ended` gets the answer, or None if the frame must be served anew, for the wait that it has left.
+        """
         ...
 
     def cancel(self) -> None:
         """Stop waiting, without a call of `ended`."""
         ...
 
+    def lease(self) -> Lease:
+        """Reserve response memory for the answer that `ended` has just got, if it cannot be sent at once."""
+        ...
+
+
+class Backoff:
+    """Lets a connection's fetches skip the fast path for longer and longer, while it cannot serve them."""
+
+    __slots__ = ("failures", "skips")
+
+    def __init__(self) -> None:
+        self.failures = 0
+        """How often in a row the fast path was tried in vain. It resets this when it answers."""
+        self.skips = 0
+        """How many of the next frames go straight to the handler."""
+
+    def declined(self) -> None:
+        """The fast path has not accepted a frame. The first two times cost no skip, and then they double."""
+        if (skips := (1 << self.failures) // 4) < SKIPS_MAX:
+            self.failures += 1
+        self.skips = skips
+
+    def gave_up(self) -> None:
+        """The fast path has given up a frame that it had accepted, so that frame must skip it too."""
+        self.declined()
+        self.skips += 1
+
 
 class Prepared:
     """A connection's prepared requests for one subject. A new login or client id discards them."""
 
-    __slots__ = ("fetch", "produces", "subject")
+    __slots__ = ("fetch", "fetch_backoff", "produces", "subject")
 
     def __init__(self, subject: Subject | None) -> None:
         self.subject = subject
         self.produces: list[PreparedProduce] = []
         self.fetch: PreparedFetch | None = None
+        self.fetch_backoff = Backoff()

@@ -24,7 +24,7 @@ from rivven.api.permissions import (
     Rule,
     Split,
 )
-from rivven.api.prepared import PreparedProduce
+from rivven.api.prepared import Backoff, Header, PreparedFetch, PreparedProduce
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol.api import APIS, ApiKey
 from rivven.protocol.codec import EncodedBody
@@ -39,6 +39,7 @@ Answer = Response | EncodedBody
 Handler = Callable[[RequestContext, Any], Awaitable[Any]]
 Respond = Callable[[ProduceResponse | None], None]
 Starter = Callable[[RequestContext, Any, Respond], None]
+PrepareFetch = Callable[[RequestContext, Header, Backoff], PreparedFetch | None]
 
 
 UNAUDITED = frozenset(
@@ -118,6 +119,8 @@ class Row:
     audited: Audited[Any, Any] | None
     prepare: Callable[[RequestContext, Any], PreparedProduce | None] | None
     """Builds the fast path for repeats of a Produce, which then bypass `start`."""
+    prepare_fetch: PrepareFetch | None
+    """Builds the fast path for a connection's fetches, which then bypass `handler`."""
     key: ApiKey = dataclasses.field(init=False)
     plain_rules: tuple[Rule, ...] = dataclasses.field(init=False)
     """The permission rules for a request without a transactional id, if fewer apply to it."""
@@ -139,10 +142,12 @@ class Row:
         failed: Callable[[R, int, ErrorCode], Response] | None = None,
         audited: Audited[R, Any] | None = None,
         prepare: Callable[[RequestContext, R], PreparedProduce | None] | None = None,
+        prepare_fetch: PrepareFetch | None = None,
     ) -> None:
         """Create a row. Only the constructor is generic: in a list of generic rows, mypy would infer Any."""
         self.request, self.key, self.reach, self.rules = request, request.__api_key__, reach, rules
         self.handler, self.start, self.prepare = handler, start, prepare
+        self.prepare_fetch = prepare_fetch
         self.failed, self.audited = failed, audited
         plain = tuple(rule for rule in rules if not (isinstance(rule, Require) and rule.if_transactional))
         self.plain_rules = () if plain == rules else plain

@@ -176,12 +176,8 @@ class Throttling:
         sizes = _produced(request) if isinstance(request, m.ProduceRequest) else fetched or {}
         if usage.mutations and _all_refused(response):
             usage.mutations = 0  # Otherwise a caller without any right could use up a namespace's rate.
-        fetches, mutates = fetched is not None, usage.mutations > 0
-        asked, (known, buckets) = (self._version, subject, fetches, mutates, *sizes), context.session.buckets
-        if asked != known:
-            buckets = self._on_answer(subject, sizes, fetches=fetches, mutates=mutates)
-            if len(sizes) <= TOPICS_KEPT:
-                context.session.buckets = asked, buckets
+        fetches = fetched is not None
+        buckets = self._kept_buckets(context, subject, sizes, fetches=fetches, mutates=usage.mutations > 0)
         throttle_ms = usage.throttle_ms
         if buckets:
             throttle_ms = max(throttle_ms, self.take(buckets, sizes, usage.busy_s, usage.mutations))
@@ -193,13 +189,32 @@ class Throttling:
             throttle_ms = max(throttle_ms, meter.answered(usage.busy_s, size, usage.mutations, produces))
         return min(throttle_ms, GROUP_THROTTLE_MS_MAX) if context.api_key in GROUP_APIS else throttle_ms
 
-    def charge_idle(self, subject: Subject, topics: Iterable[str], busy_s: float) -> int:
-        """Charges a Fetch to its quotas like `charge`, when its response names these topics and has no
-        records.
-        """
-        sizes, meter = dict.fromkeys(topics, 0), self.meter_of(subject)
-        throttle_ms = self.take(self._on_answer(subject, sizes, fetches=True), sizes, busy_s)
-        return throttle_ms if meter is None else max(throttle_ms, meter.answered(busy_s))
+    def charge_fetch(self, context: RequestContext, sizes: Mapping[str, int], busy_s: float) -> int:
+        """As `charge`, for a Fetch that was not decoded. `sizes` has the bytes of each answered topic."""
+        subject = context.access.subject
+        assert subject is not None
+        buckets = self._kept_buckets(context, subject, sizes, fetches=True, mutates=False)
+        throttle_ms = self.take(buckets, sizes, busy_s) if buckets else 0
+        meter = self.meter_of(subject)
+        return throttle_ms if meter is None else max(throttle_ms, meter.answered(busy_s, sum(sizes.values())))
+
+    def _kept_buckets(
+        self,
+        context: RequestContext,
+        subject: Subject,
+        sizes: Mapping[str, int],
+        *,
+        fetches: bool,
+        mutates: bool,
+    ) -> Sequence[RateBucket]:
+        """Like `_on_answer`, but the connection keeps the result for its next request of the same kind."""
+        asked = (self._version, subject, fetches, mutates, *sizes)
+        known, buckets = context.session.buckets
+        if asked != known:
+            buckets = self._on_answer(subject, sizes, fetches=fetches, mutates=mutates)
+            if len(sizes) <= TOPICS_KEPT:
+                context.session.buckets = asked, buckets
+        return buckets
 
     def of_produce(self, subject: Subject, topic: str) -> ProduceQuotas | MeteredProduce | None:
         """Returns the quotas for a caller's Produce requests to one topic, or None if none apply."""

@@ -2,9 +2,9 @@
 
 A connection gets a handle for each topic that it uses. Both ways of Produce check and append through it.
 Fetch, ShareFetch and ListOffsets read through it, and with them the console. A rule about records therefore
-belongs in `check` or in `read`, and `read_tail` must decline where it applies. A handle knows no rights:
-every request must have been allowed before it appends or reads. Only the right to lift a mask is asked for
-here, at each read.
+belongs in `check` or in `read`, and `_sent_as_stored` must be false where it applies. A handle knows no
+rights: every request must have been allowed before it appends or reads. Only the right to lift a mask is
+asked for here, at each read.
 """
 
 from __future__ import annotations
@@ -70,6 +70,9 @@ HANDLES_MAX = 64
 
 TURN_BYTES = 1 << 20
 """Page-cached bytes read in one time slice: about 0.3 ms of copying, so others are not held up."""
+
+SHORT_READ_BYTES = 32 << 10
+"""The most bytes that `read_rest_of_file` reads. Larger batches may be sent straight from their file."""
 
 EMPTY_READS = 100
 """How often one read continues with the following batches when it has found only empty ones."""
@@ -413,17 +416,59 @@ class TopicHandle:
 
         Otherwise it returns None, and the caller must await `read`, which also raises every error.
         """
-        log, rules = partition.log, self.rules
-        tail = log.hot_tail  # A log that is deleted, kept, offline or being truncated has none.
-        if tail is None or (rules is not None and rules.masks) or (self._foreign and self.export is None):
-            return None
-        if committed_only and log.transactions is not None:
+        tail = partition.log.hot_tail  # A log that is deleted, kept, offline or being truncated has none.
+        if (
+            tail is None
+            or not self._sent_as_stored
+            or (committed_only and partition.log.transactions is not None)
+        ):
             return None
         bound = partition.high_watermark
         found = tail.read(offset, bytes_max if bytes_max < TURN_BYTES else TURN_BYTES, bound, at_least_one)
-        if found is None or (bytes_max > TURN_BYTES and found[3] < bound):
+        if found is None or (bytes_max > TURN_BYTES and found.next_offset < bound):
             return None
-        return found[:2]
+        return found.buffers, found.size
+
+    def read_rest(
+        self, partition: Partition, offset: int, bytes_max: int, committed_only: bool
+    ) -> Buffer | None:
+        """Returns all batches from `offset` to the high watermark, if the log caches them, they fit into
+        `bytes_max`, and they need no further work. Otherwise it returns None.
+        """
+        tail = partition.log.hot_tail
+        if (
+            tail is None
+            or not self._sent_as_stored
+            or (committed_only and partition.log.transactions is not None)
+        ):
+            return None
+        return tail.read_range(offset, partition.high_watermark, bytes_max)
+
+    def read_rest_of_file(
+        self, partition: Partition, offset: int, bytes_max: int, committed_only: bool
+    ) -> Buffer | None:
+        """Like `read_rest`, for a few batches in the page cache. The log then begins to cache new ones."""
+        if not self._sent_as_stored or (committed_only and partition.log.transactions is not None):
+            return None
+        end = partition.high_watermark
+        try:
+            found = partition.log.reader.read(
+                offset, min(bytes_max, SHORT_READ_BYTES), end, at_least_one=False
+            )
+        except RivvenError:
+            return None  # `read` reports it.
+        return None if found is None or found.next_offset != end else b"".join(found.buffers)
+
+    def open_partition(self, index: int) -> Partition | None:
+        """Returns a partition of the topic, if this node hosts it and has opened its log."""
+        partition = self._hosted.get(index)
+        return None if partition is None or partition.log.loaded is None else partition
+
+    @cached_property
+    def _sent_as_stored(self) -> bool:
+        """Whether the caller gets the batches as they are: the topic has no mask, and lacks no export."""
+        masked = self.rules is not None and bool(self.rules.masks)
+        return not masked and not (self._foreign and self.export is None)
 
     async def read(
         self,

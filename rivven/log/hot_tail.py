@@ -7,7 +7,7 @@ encryption has made the copy already. The cache owns its bytes: a view would pin
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from dataclasses import dataclass, field
 from struct import Struct
 from typing import Any, Protocol
@@ -216,6 +216,23 @@ class HotTail:
             buffers = [b"".join(buffers)]
         self._read_end = offsets[end]
         return tuple.__new__(ReadResult, (buffers, size, offsets[first], offsets[end], next_size))
+
+    def read_range(self, offset: int, end: int, max_bytes: int) -> Buffer | None:
+        """Returns the batches from the one that contains `offset` up to `end`, as one buffer.
+
+        The result is None unless all of them are cached, one ends at `end`, and they fit into `max_bytes`.
+        """
+        offsets, positions = self._offsets, self._positions
+        if not offsets[0] <= offset < end <= offsets[-1]:
+            return None
+        first, stop = bisect_right(offsets, offset) - 1, bisect_left(offsets, end)
+        if offsets[stop] != end or positions[stop] - positions[first] > max_bytes:
+            return None
+        self._read_end = end
+        batches = self._batches[first:stop]
+        if self._sealed and list in map(type, batches):
+            batches = [part for each in batches for part in (each if type(each) is list else (each,))]
+        return b"".join(batches)  # A single batch is not copied.
 
     def bytes_between(self, offset: int, upper_bound: int) -> int | None:
         """Returns the plaintext bytes between two offsets, or None unless a cached batch has the first."""

@@ -536,8 +536,8 @@ class ClientConnection:
         self._resume()
 
     def _start(self, frame: Frame, started: float) -> None:
-        """Hand a frame to dispatch. A short Produce ends in `_produced`, a parked repeat of an idle Fetch
-        in `_waited`, and any other request runs as the task `_answer`."""
+        """Hand a frame to dispatch. A short Produce ends in `_produced`, a prepared Fetch in
+        `_fetched`, and any other request runs as the task `_answer`."""
         produced = partial(self._produced, frame.sequence, started)
         self._produces += 1  # It is counted first, because the answer may come before `serve` returns.
         try:
@@ -560,19 +560,26 @@ class ClientConnection:
                 self._exclusive = self._tasks.spawn(self._answer(frame, pending, started), f"request {key}")
             else:
                 self._exclusive, self._exclusive_key = pending, _FETCH
-                pending.park(frame.data, partial(self._waited, frame, started))
+                fetched = partial(self._fetched, pending, frame, started)
+                # Pipelined fetches get one loop iteration each, or a burst would hold up other connections.
+                pending.park(frame.data, fetched, self._throttle, at_once=not self._queue)
 
-    def _waited(self, frame: Frame, started: float, buffers: Buffers | None) -> None:
-        """End the wait of a prepared Fetch. Without `buffers`, its frame must be served again."""
+    def _fetched(self, fetch: PreparedFetch, frame: Frame, started: float, buffers: Buffers | None) -> None:
+        """Take the response of a prepared Fetch. Without `buffers`, its frame must be served again."""
         self._exclusive = None
         if buffers is None:
             self._start(frame, started)
             return
-        self._metrics.took_path(_FETCH, "fast")
-        self._metrics.answered(_FETCH, self._clock.monotonic() - started)
+        seconds = self._clock.monotonic() - started
         self._complete(frame.sequence, buffers)
+        if self._out:  # An answer that has left at once has held no memory that others could have used.
+            self._response_leases.append(fetch.lease())
+        self._metrics.took_path(_FETCH, "fast")
+        self._metrics.answered(_FETCH, seconds)
         if self._queue:
-            self._resume()
+            self._pump()
+        if self._queue or self._out or self._mute.active or not self._reader_on:
+            self._update_reading()
 
     def _throttle(self, milliseconds: int) -> None:
         if self.state is _OPEN:

@@ -60,7 +60,7 @@ WAYS = {
         "rivven.http.console.dead_letters, POST /console/api/group/redrive,"
         " POST /console/api/group/redrive/plan"
     ),
-    "fetch": Way("FETCH, rivven.api.fetch, rivven.api.fetch_sessions, rivven.api.idle_fetch"),
+    "fetch": Way("FETCH, rivven.api.fetch, rivven.api.fetch_sessions, rivven.api.tail_fetch"),
     "share group": Way(
         "SHARE_FETCH, rivven.api.share.acquiring, rivven.api.share.fetch, rivven.api.share.partition_reader,"
         " rivven.api.share.rows"

@@ -37,7 +37,7 @@ class Site(Fetched):
             secret,
             Reports(SimpleNamespace(event=self.events.append), Metrics(), self.plane.clock),
         )
-        self.handles = self.handler._handles
+        self.handles = self.handler.handles
         self.handles.rules_of = lambda name: self.rules.get(name) and TopicRules(self.enforcer, name, [CARDS])
 
     def authorize(self, _subject, actions):

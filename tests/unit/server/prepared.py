@@ -17,6 +17,7 @@ from rivven.api.permissions import Reach
 from rivven.api.produce import PRODUCE_RULES, ProduceHandler
 from rivven.api.repeated_produce import prepare_produce
 from rivven.api.table import Row, Table
+from rivven.api.tail_fetch import prepare_fetch
 from rivven.api.throttling import Throttling
 from rivven.audit.requests import current_request_id
 from rivven.core.tasks import Tasks
@@ -78,6 +79,7 @@ class Node:
                 FETCH_RULES,
                 partial(self.counting, reads.fetch),
                 failed=fetch_failed,
+                prepare_fetch=partial(prepare_fetch, reads),
             ),
         ]
         gate = Gate(AuthorizerChain({"engine": self.engine}, observer=self), image=lambda: image)

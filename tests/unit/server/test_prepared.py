@@ -10,8 +10,8 @@ from uuid import UUID
 import pytest
 
 from rivven.api.gate import Gate
-from rivven.api.idle_fetch import IdleFetch
 from rivven.api.repeated_produce import BATCHES_MAX
+from rivven.api.tail_fetch import TailFetch
 from rivven.api.throttling import RealmLimits
 from rivven.api.topic_handle import HANDLES_MAX, TopicHandle
 from rivven.core.timer_wheel import TimerWheel
@@ -358,9 +358,9 @@ async def test_prepared_requests_are_also_used_inside_a_namespace(nodes):
         node.send(fetch_frame(12, 5, number))
         [topic] = (await node.answer(ApiKey.FETCH, 12)).responses
         assert (topic.topic, topic.partitions[0].high_watermark) == ("t", 5)
-    assert (node.decoded, partition.log_end_offset, node.partition.log_end_offset) == (2, 5, 0)
-    for api in (ApiKey.PRODUCE, ApiKey.FETCH):
-        assert (node.took(api, "general"), node.took(api, "fast")) == (1, 4)
+    assert (node.decoded, partition.log_end_offset, node.partition.log_end_offset) == (1, 5, 0)
+    assert (node.took(ApiKey.PRODUCE, "general"), node.took(ApiKey.PRODUCE, "fast")) == (1, 4)
+    assert (node.took(ApiKey.FETCH, "general"), node.took(ApiKey.FETCH, "fast")) == (0, 5)
 
 
 async def test_repeated_produce_under_tenant_quotas_makes_few_extra_calls(nodes):
@@ -404,7 +404,7 @@ async def parked_again(nodes):
         node.send(fetch_frame(12, 0, session_id=min(epoch, 1), session_epoch=epoch))
         await node.wired.answers(1)
     node.send(fetch_frame(12, 0, session_id=1, session_epoch=3))
-    assert isinstance(node.wired.connection._exclusive, IdleFetch)
+    assert isinstance(node.wired.connection._exclusive, TailFetch)
     return node
 
 
@@ -432,7 +432,7 @@ async def test_an_idle_fetch_is_dropped_with_its_connection(nodes, end):
     node = await parked_again(nodes)
     end(node.wired.connection)
     await node.wired.turn()
-    assert node.wired.closed and IdleFetch not in map(type, node.partition._fetch_waiters)
+    assert node.wired.closed and TailFetch not in map(type, node.partition._fetch_waiters)
     node.sessions.opened(node.wired.session.subject.principal, False, fetch("t", 0, session_id=1))
     assert not node.partition._fetch_waiters, "only the session, which outlives its connection, was left"
 
