@@ -37,7 +37,15 @@ from rivven.api.memory import Lease
 from rivven.api.names import Names
 from rivven.api.pacing import Pacing
 from rivven.api.permissions import DENIED_CODES, Failure, Open, Permission, Reach, Require, Split
-from rivven.api.prepared import HEAD_BYTES_MAX, PRODUCES_MAX, Buffers, Header, Prepared, PreparedFetch
+from rivven.api.prepared import (
+    HEAD_BYTES_MAX,
+    PRODUCES_MAX,
+    Buffers,
+    Header,
+    Prepared,
+    PreparedFetch,
+    PreparedProduce,
+)
 from rivven.api.realms import LiveRealms
 from rivven.api.session import Session
 from rivven.api.table import Answer, Respond, Row, Table
@@ -244,7 +252,7 @@ class Dispatch:
         connection runs or parks what is returned, and starts nothing else meanwhile. `mute` gets the
         milliseconds for which a client that is over its quota must not be read.
         """
-        prepared, known = session.prepared, False
+        prepared, known = session.prepared, None
         # A prepared request skips `_opened`, so the checks of the login are repeated here.
         if (
             prepared is not None
@@ -265,7 +273,7 @@ class Dispatch:
                     if each.serve(frame, number, self._clock.now_ms(), produced, mute, failed):
                         self._metrics.took_path(_PRODUCE, "fast")
                         return None
-                    known = True
+                    known = each
                     break
         return self._decode(session, frame, produced, mute, failed, known=known)
 
@@ -304,9 +312,9 @@ class Dispatch:
         mute: Callable[[int], None],
         failed: Callable[[], None],
         *,
-        known: bool,
+        known: PreparedProduce | None,
     ) -> PendingAnswer | None:
-        """Decode and serve a frame. `known` says that a prepared request matched it but declined it."""
+        """Decode and serve a frame. `known` is the prepared Produce that has declined it, if any."""
         if session.expects_raw_token:
             return partial(self._answer, session, frame, mute)
         if frame[0:2] != PRODUCE_KEY:
@@ -321,10 +329,13 @@ class Dispatch:
         assert isinstance(call, KafkaRequest)
         if call.refused is not None:
             return partial(self._answer, session, frame, mute, call)
-        if not known and call.row.prepare is not None and (prepared := self._prepared(call)):
-            room = len(prepared.produces) < PRODUCES_MAX
-            if room and (made := call.row.prepare(call.context, call.request)):
-                prepared.produces.append(made)
+        if call.row.prepare is not None and (prepared := self._prepared(call)):
+            if known is None and len(prepared.produces) < PRODUCES_MAX:
+                known = call.row.prepare(call.context, call.request)
+                if known is not None:
+                    prepared.produces.append(known)
+            if known is not None:
+                known.learn(call.request)
 
         def respond(response: ProduceResponse | None) -> None:
             if throttle_ms := self.settle(call, response):

@@ -12,29 +12,36 @@ from struct import Struct
 from typing import NamedTuple, Protocol
 
 from rivven.api.memory import Lease
+from rivven.protocol import messages as m
 from rivven.rights.authorizer import Subject
 
 Buffers = list[bytes | bytearray | memoryview]
 
-PRODUCES_MAX = 8
-"""The most topics with a prepared Produce on one connection. Requests for others are decoded each time."""
+PRODUCES_MAX = 3
+"""The most prepared Produce requests of one connection. They differ in acks, timeout or version. Other
+requests are decoded each time.
+"""
 
 HEAD_BYTES_MAX = 448
-"""The longest frame prefix by which a request is recognised: with the client id, and a Produce's topic."""
+"""The longest frame prefix by which a request is recognised. It includes the client id."""
 
 SKIPS_MAX = 64
 """The most fetches in a row that skip the fast path, because it could not serve those before them."""
 
 
 class PreparedProduce(Protocol):
-    """A fast path that serves repeated Produce requests for one topic without decoding them."""
+    """A fast path that serves repeated Produce requests without decoding them."""
 
     start: bytes
     """The first bytes of a matching frame: its API key and version."""
     head: bytes
-    """The bytes between the correlation id and the count of partitions."""
+    """The bytes between the correlation id and the count of topics."""
     front: Struct
     """Reads `start`, the correlation id and `head` from a frame."""
+
+    def learn(self, request: m.ProduceRequest) -> None:
+        """Remember the topics of a matching request, which was decoded and authorised."""
+        ...
 
     def serve(
         self,

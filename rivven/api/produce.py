@@ -28,7 +28,7 @@ from uuid import UUID
 
 from rivven.api.context import RequestContext
 from rivven.api.permissions import Require, Split
-from rivven.api.topic_handle import Checked, Opening, TopicHandles, detached
+from rivven.api.topic_handle import Checked, CheckedBatches, Opening, TopicHandles, detached
 from rivven.api.topology import LEADER_MOVED, Topology
 from rivven.api.transactions import known_code
 from rivven.api.untimely import UntimelyRecords
@@ -38,7 +38,6 @@ from rivven.cluster.waiting import RequestWait
 from rivven.core.tasks import Tasks
 from rivven.core.timer_wheel import TimerWheel
 from rivven.errors import ErrorCode, InvalidRecord, InvalidRequest, RivvenError
-from rivven.log.writer import Appended
 from rivven.protocol import messages as m
 from rivven.records.batch import BatchHeader, parse_header
 from rivven.shards.service import CoordinatorLoading
@@ -58,8 +57,10 @@ _Entry = m.ProduceResponse.PartitionProduceResponse
 _TopicEntry = m.ProduceResponse.TopicProduceResponse
 _RecordError = m.ProduceResponse.BatchIndexAndErrorMessage
 _Respond = Callable[[m.ProduceResponse | None], None]
-_Topic = tuple[m.ProduceRequest.TopicProduceData, list[int], list[Partition | None]]
-"""A requested topic, with the index and the partition of each batch. A refused batch may have none."""
+AnsweredTopic = tuple[str, UUID, list[int], list[Partition]]
+"""A requested topic's name and id, with the index and the partition of each batch. A refused batch may have
+None for its partition.
+"""
 _Append = Callable[[memoryview], None]
 _Refuse = Callable[[RivvenError], None]
 _new_entry: Callable[[], _Entry] = partial(object.__new__, _Entry)
@@ -113,7 +114,7 @@ class ProduceHandler:
         """Begin to append a Produce request's batches. `respond` gets the response, or None for acks=0."""
         acks, transactional_id, version = request.acks, request.transactional_id, context.api_version
         wait = RequestWait(sum([len(topic.partition_data) for topic in request.topic_data]))
-        topics: list[_Topic] = []
+        topics: list[AnsweredTopic] = []
         first = 0
         for topic in request.topic_data:
             handle = self.handles.get(context, topic.name)
@@ -130,30 +131,48 @@ class ProduceHandler:
                 context.now_ms,
                 transactional=bool(transactional_id),
             )
-            ready: list[tuple[int, Checked]] = []
-            for position, batch in enumerate(found, first):
-                # An accepted batch is a `Checked` tuple, and a refused one is an error.
-                if not isinstance(batch, tuple):
-                    if self._topology is not None:
-                        at = position - first
-                        self._gaps.refused(topic.name, indexes[at], batches[at], batch)
-                    # The request named this topic by an id that resolved to no valid name.
-                    if topic_id is not None and name_problem(topic.name):
-                        batch = RivvenError(str(batch), ErrorCode.UNKNOWN_TOPIC_ID)
-                    self._refuse(context, topic.name, wait, position, batch)
-                    continue
-                # Cheap test first: is there a transaction, an opening, or a reserved slot?
-                may_wait = transactional_id or batch[3] or batch[0].slots
-                if not may_wait or not self._defer(context, request, wait, position, batch):
-                    ready.append((position, batch))
-            handle.append(ready, wait, acks, context.now_ms)
-            topics.append((topic, indexes, [each[0] if isinstance(each, tuple) else None for each in found]))
-            first += len(found)
+            if indexes and not found.unready and not transactional_id:
+                handle.append_all(found, wait, first, acks, context.now_ms)
+            else:
+                ready = self._sort_out(context, request, topic, found, wait, first)
+                handle.append(ready, wait, acks, context.now_ms)
+            topics.append((topic.name, topic.topic_id, indexes, found.partitions))
+            first += len(indexes)
         timeout_ms = request.timeout_ms if request.timeout_ms > 0 else DEFAULT_TIMEOUT_MS
         # Without a timeout of its own, a request on a single node waits only for the disk.
         timed = acks and (request.timeout_ms > 0 or self._topology is not None)
         answer = partial(self._answer, context, acks, topics, wait, respond)
         wait.then(answer, self.timers, timeout_ms if timed else None)
+
+    def _sort_out(
+        self,
+        context: RequestContext,
+        request: m.ProduceRequest,
+        topic: m.ProduceRequest.TopicProduceData,
+        found: CheckedBatches,
+        wait: RequestWait,
+        first: int,
+    ) -> list[tuple[int, Checked]]:
+        """Answer a topic's refused batches, and defer those that must wait. Returns the others, with their
+        positions, which begin at `first`.
+        """
+        ready: list[tuple[int, Checked]] = []
+        for position, batch in enumerate(found.each(), first):
+            # An accepted batch is a `Checked` tuple, and a refused one is an error.
+            if not isinstance(batch, tuple):
+                if self._topology is not None:
+                    data = topic.partition_data[position - first]
+                    self._gaps.refused(topic.name, data.index, cast("memoryview | None", data.records), batch)
+                # The request named this topic by an id that resolved to no valid name.
+                if context.api_version >= TOPIC_IDS_SINCE and name_problem(topic.name):
+                    batch = RivvenError(str(batch), ErrorCode.UNKNOWN_TOPIC_ID)
+                self._refuse(context, topic.name, wait, position, batch)
+                continue
+            # Cheap test first: is there a transaction, an opening, or a reserved slot?
+            may_wait = request.transactional_id or batch[3] or batch[0].slots
+            if not may_wait or not self._defer(context, request, wait, position, batch):
+                ready.append((position, batch))
+        return ready
 
     def _refuse(
         self, context: RequestContext, topic: str, wait: RequestWait, position: int, error: RivvenError
@@ -164,43 +183,43 @@ class ProduceHandler:
         wait.settle(position, error)
 
     def _answer(
-        self, context: RequestContext, acks: int, topics: list[_Topic], wait: RequestWait, respond: _Respond
+        self,
+        context: RequestContext,
+        acks: int,
+        topics: list[AnsweredTopic],
+        wait: RequestWait,
+        respond: _Respond,
     ) -> None:
         if not acks:  # Nothing is sent, but the request ends when its batches are placed or refused.
             close_on_error(context, wait)
             respond(None)
             return
-        response, outcomes = m.ProduceResponse(), iter(wait.outcomes)
-        for topic, indexes, partitions in topics:
-            batches = zip(indexes, partitions, outcomes, strict=False)  # The next topic takes the rest.
-            self.report(context, response, topic.name, topic.topic_id, batches)
-        respond(response)
+        respond(self.response(context, topics, wait))
 
-    def report(
-        self,
-        context: RequestContext,
-        response: m.ProduceResponse,
-        name: str,
-        topic_id: UUID,
-        batches: Iterable[tuple[int, Partition | None, Appended | RivvenError]],
-    ) -> None:
-        """Add a topic to a response, with the index, the partition and the outcome of each batch."""
-        entries: list[_Entry] = []
-        response.responses.append(_TopicEntry(name=name, topic_id=topic_id, partition_responses=entries))
-        for index, partition, outcome in batches:
-            # `Appended` is a named tuple; the other outcome is an error.
-            if isinstance(outcome, tuple):
-                assert partition is not None
-                entry = _new_entry()  # The constructor with its keywords takes twice as long.
-                entry.index, entry.error_code, entry.record_errors = index, 0, []
-                entry.base_offset, entry.log_append_time_ms = outcome.base_offset, outcome.log_append_time_ms
-                entry.log_start_offset = partition.log_start_offset
-                entry.error_message = entry.current_leader = None
-            else:
-                entry = _refusal(index, outcome)
-                if self._topology is not None and outcome.code in LEADER_MOVED:
-                    self._topology.name_leader(response, entry, name, index, context.session.listener)
-            entries.append(entry)
+    def response(
+        self, context: RequestContext, topics: Iterable[AnsweredTopic], wait: RequestWait
+    ) -> m.ProduceResponse:
+        """Builds the response from the outcomes in `wait`, which belong to these topics in this order."""
+        response, position = m.ProduceResponse(), 0
+        for name, topic_id, indexes, partitions in topics:
+            entries: list[_Entry] = []
+            response.responses.append(_TopicEntry(name=name, topic_id=topic_id, partition_responses=entries))
+            for index, partition in zip(indexes, partitions, strict=True):
+                outcome = wait.outcomes[position]
+                if isinstance(outcome, int):
+                    entry = _new_entry()  # The constructor with its keywords takes twice as long.
+                    entry.index, entry.error_code, entry.record_errors = index, 0, []
+                    entry.base_offset = outcome
+                    entry.log_append_time_ms = wait.append_times.get(position, -1)
+                    entry.log_start_offset = partition.log_start_offset
+                    entry.error_message = entry.current_leader = None
+                else:
+                    entry = _refusal(index, outcome)
+                    if self._topology is not None and outcome.code in LEADER_MOVED:
+                        self._topology.name_leader(response, entry, name, index, context.session.listener)
+                entries.append(entry)
+                position += 1
+        return response
 
     def _defer(
         self,
@@ -354,6 +373,6 @@ def close_on_error(context: RequestContext, wait: RequestWait) -> None:
     """Close the connection if a batch with acks=0 was refused. There is no response to carry the error, so
     this is how the client notices, as in Kafka."""
     for outcome in wait.outcomes:
-        if not isinstance(outcome, tuple):
+        if not isinstance(outcome, int):
             context.session.closing = f"produce with acks=0 failed: {outcome.code.name}"
             return

@@ -73,6 +73,9 @@ _MUTATING = (m.CreateTopicsRequest, m.CreatePartitionsRequest, m.DeleteTopicsReq
 PartitionsOf = Callable[[str], int]
 """A function that returns a topic's partition count, or 0 if there is no such topic."""
 
+_Sizes = Callable[[], Mapping[str, int]]
+"""Returns the bytes of a Produce by topic. It is a function, because most requests meet no quota on them."""
+
 _Result = TypeVar("_Result")
 
 
@@ -216,10 +219,10 @@ class Throttling:
                 context.session.buckets = asked, buckets
         return buckets
 
-    def of_produce(self, subject: Subject, topic: str) -> ProduceQuotas | MeteredProduce | None:
-        """Returns the quotas for a caller's Produce requests to one topic, or None if none apply."""
-        on_arrival, on_answer = self._on_arrival(subject, [topic]), self._on_answer(subject, [topic])
-        quotas = ProduceQuotas(self, topic, on_arrival, on_answer) if on_arrival or on_answer else None
+    def of_produce(self, subject: Subject, topics: Sequence[str]) -> ProduceQuotas | MeteredProduce | None:
+        """Returns the quotas for a caller's Produce requests to these topics, or None if none apply."""
+        on_arrival, on_answer = self._on_arrival(subject, topics), self._on_answer(subject, topics)
+        quotas = ProduceQuotas(self, on_arrival, on_answer) if on_arrival or on_answer else None
         meter = self.meter_of(subject)
         return quotas if meter is None else MeteredProduce(meter, quotas)
 
@@ -295,18 +298,17 @@ def _all_refused(response: object) -> bool:
 
 
 class ProduceQuotas(NamedTuple):
-    """The quota buckets of one caller's Produce requests for one topic."""
+    """The quota buckets of one caller's Produce requests for one set of topics."""
 
     throttling: Throttling
-    topic: str
     on_arrival: list[RateBucket]
     on_answer: list[RateBucket]
 
-    def charge(self, size: int, busy_s: float, mute: Callable[[int], None]) -> Callable[[], int]:
-        """Charge the bytes of a request. The result must be called when the request is answered: it charges
+    def charge(self, measure: _Sizes, busy_s: float, mute: Callable[[int], None]) -> Callable[[], int]:
+        """Charge each topic's bytes. The result must be called when the request is answered: it charges
         the rest and returns the throttle time. Both mute the connection, as `Dispatch` does."""
-        throttling, topic, on_arrival, on_answer = self
-        sizes = {topic: size}
+        throttling, on_arrival, on_answer = self
+        sizes = measure()
         if bytes_ms := throttling.take(on_arrival, sizes) if on_arrival else 0:
             mute(bytes_ms)
 
@@ -330,13 +332,13 @@ class MeteredProduce:
         self._meter = meter
         self._quotas = quotas
 
-    def charge(self, size: int, busy_s: float, mute: Callable[[int], None]) -> Callable[[], int] | None:
+    def charge(self, measure: _Sizes, busy_s: float, mute: Callable[[int], None]) -> Callable[[], int] | None:
         """Charge a Produce. Returns the callback that settles it, or None in the usual, unthrottled case."""
         meter = self._meter
         busy, produced, records = meter.busy, meter.produced, meter.records
         meter.requests += 1
         busy.total += busy_s
-        settle = None if self._quotas is None else self._quotas.charge(size, busy_s, mute)
+        settle = None if self._quotas is None else self._quotas.charge(measure, busy_s, mute)
         if busy.total < busy.until and produced.total < produced.until and records.total < records.until:
             return settle
         if not (throttle_ms := meter.wait_ms(busy, produced, records)):

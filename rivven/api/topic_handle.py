@@ -13,7 +13,12 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from functools import cached_property, partial
+from itertools import count, repeat
+from operator import itemgetter
+from typing import Any
 from uuid import UUID
+
+import msgspec
 
 from rivven.api.context import RequestContext
 from rivven.api.hooks import TopicDataRules
@@ -35,6 +40,7 @@ from rivven.errors import (
     TopicIsMirror,
 )
 from rivven.log.aborted import Aborted
+from rivven.log.append_pass import NOT_APPENDED, AppendPass, may_pass
 from rivven.log.batch_search import ReadRequest
 from rivven.log.file_spans import FileSpan
 from rivven.log.producers import SentBatch, SequenceRefused
@@ -86,6 +92,8 @@ UNMASKED_READER = "rivven-unmasked"
 _KEEP_PLAIN = ("producer", "uncompressed")
 """The values of compression.type that store an uncompressed batch as it is."""
 
+_record_count = itemgetter(BatchHeader._fields.index("record_count"))
+
 _Found = tuple[list[Buffer], int, list[Aborted] | None]
 """The result of a read: the buffers, their total size, and the aborted transactions among them."""
 
@@ -98,6 +106,27 @@ Checked = tuple[Partition, memoryview, BatchHeader, Opening | None]
 """A batch that `check` has accepted: (partition, records, header, opening). If there is an `Opening`, await
 it, and append the records that it returns instead.
 """
+
+
+class CheckedBatches(msgspec.Struct):
+    """What `TopicHandle.check` has found for a request's batches, as one list for each property.
+
+    A batch is *ready* if it is accepted and can be appended now: it has no `Opening`, and no slot is ahead of
+    it. The lists hold only for those.
+    """
+
+    partitions: list[Partition]
+    records: Sequence[memoryview]
+    headers: list[BatchHeader]
+    unready: dict[int, Checked | RivvenError]
+    """By their place in the lists: the batches that must wait, and the errors of those that are refused."""
+
+    def each(self) -> list[Checked | RivvenError]:
+        """Returns all batches one by one."""
+        found: list[Checked | RivvenError] = [*zip(self.partitions, self.records, self.headers, repeat(None))]
+        for place, batch in self.unready.items():
+            found[place] = batch
+        return found
 
 
 class TopicHandles:
@@ -114,6 +143,7 @@ class TopicHandles:
         clustered: bool,
     ) -> None:
         self.replicas = replicas
+        self.log_context = replicas.directory.context
         self.workers = workers
         self.throttling = throttling
         self.produced = produced
@@ -197,7 +227,12 @@ class TopicHandle:
     @cached_property
     def quotas(self) -> ProduceQuotas | MeteredProduce | None:
         """The quotas that apply to the caller's Produce requests for this topic, or None if there is none."""
-        return self._shared.throttling.of_produce(self.subject, self.name)
+        return self._shared.throttling.of_produce(self.subject, [self.name])
+
+    def quotas_with(self, topics: Sequence[str]) -> ProduceQuotas | MeteredProduce | None:
+        """Like `quotas`, for a request with several topics, of which this is one."""
+        throttling = self._shared.throttling
+        return throttling.of_produce(self.subject, [*dict.fromkeys(topics)]) if throttling.active else None
 
     def leader(self, index: int) -> Partition:
         """Returns a partition of the topic. Raises RivvenError unless this node leads it and can read it."""
@@ -217,7 +252,7 @@ class TopicHandle:
         now_ms: int,
         *,
         transactional: bool = False,
-    ) -> list[Checked | RivvenError]:
+    ) -> CheckedBatches:
         """Validate a request's batches for the partitions `indexes`. A refused one gets its producer's error.
 
         The fast path for repeated Produce may decline a batch after this check, and the normal path then
@@ -225,40 +260,67 @@ class TopicHandle:
         """
         shared, config = self._shared, self.config
         if acks not in (-1, 0, 1):
-            return [RivvenError("acks must be -1, 0 or 1", ErrorCode.INVALID_REQUIRED_ACKS)] * len(indexes)
+            refusal = RivvenError("acks must be -1, 0 or 1", ErrorCode.INVALID_REQUIRED_ACKS)
+            return _all_refused([refusal] * len(indexes))
         if config is None or self._read_only or (topic_id is not None and topic_id.int != self.topic_id.int):
-            return [self._closed(index, topic_id) for index in indexes]
+            return _all_refused([self._closed(index, topic_id) for index in indexes])
         if now_ms != self._checks_ms:
             self._checks, self._checks_ms = rules_for(config, shared.limits, now_ms), now_ms
         # Ordinary batches are validated together here. A batch whose header is None needs `_examine`.
         if self._ruled or config.compression_type not in _KEEP_PLAIN:
-            headers: Sequence[BatchHeader | None] = [None] * len(batches)
+            headers: list[Any] = [None] * len(batches)
         else:
             headers = ordinary_headers(batches, self._checks, config.max_message_bytes, transactional)
-        hosted, replicated = self._hosted, shared.clustered and acks == -1
-        checked: list[Checked | RivvenError] = []
-        for header in headers:
-            position = len(checked)
-            partition, records = hosted.get(indexes[position]), batches[position]
-            try:
-                if partition is None or partition.kept or partition.deleted or not partition.leads:
-                    partition = self.leader(indexes[position])
-                if header is None or records is None:
-                    batch = self._examine(partition, records, api_version, replicated, transactional)
-                else:
-                    if replicated:
-                        partition.check_replicas()
-                    batch = partition, records, header, None
-                if partition.log.loaded is None:
-                    batch = _first_use(batch)
-                elif (
-                    transactional or batch[3]
-                ):  # Otherwise `append` is the next to use the log, and checks it.
-                    partition.check_online()
-                checked.append(batch)
-            except RivvenError as error:
-                checked.append(detached(error))
-        return checked
+        replicated = shared.clustered and acks == -1
+        # A partition or header is None only until the closer check, which finds it or refuses the batch.
+        partitions: list[Any] = [*map(self._hosted.get, indexes)]
+        unready: dict[int, Checked | RivvenError] = {}
+        for place, partition in enumerate(partitions):
+            if (
+                (headers[place] is None or transactional or partition is None or partition.slots)
+                or (partition.kept or partition.deleted or not partition.leads)
+                or partition.log.loaded is None
+                or (replicated and not partition.has_enough_replicas())
+            ):
+                found = partition, batches[place], headers[place]
+                try:
+                    batch = self._check_closely(
+                        indexes[place], *found, api_version, replicated, transactional
+                    )
+                except RivvenError as error:
+                    unready[place] = detached(error)
+                    continue
+                partitions[place], _, headers[place], opening = batch
+                if opening is not None or partitions[place].slots:
+                    unready[place] = batch
+        return CheckedBatches(partitions, batches, headers, unready)  # type: ignore[arg-type]
+
+    def _check_closely(
+        self,
+        index: int,
+        partition: Partition | None,
+        records: memoryview | None,
+        header: BatchHeader | None,
+        api_version: int,
+        replicated: bool,
+        transactional: bool,
+    ) -> Checked:
+        """Check a batch that is not ordinary, or whose partition may not take it now. Raises the error for
+        its producer.
+        """
+        if partition is None or partition.kept or partition.deleted or not partition.leads:
+            partition = self.leader(index)
+        if header is None or records is None:
+            batch = self._examine(partition, records, api_version, replicated, transactional)
+        else:
+            if replicated:
+                partition.check_replicas()
+            batch = partition, records, header, None
+        if partition.log.loaded is None:
+            return _first_use(batch)
+        if transactional or batch[3]:  # Otherwise `append` is the next to use the log, and checks it.
+            partition.check_online()
+        return batch
 
     @cached_property
     def _hosted(self) -> Mapping[int, Partition]:
@@ -344,16 +406,69 @@ class TopicHandle:
         rewritten = await workers.run("open_and_validate", records, tuple(rules), codec, max_bytes)
         return records if rewritten is None else memoryview(bytearray(rewritten))
 
+    def append_all(
+        self, found: CheckedBatches, wait: RequestWait, first: int, acks: int, now_ms: int
+    ) -> None:
+        """Like `append`, for batches that `check` has just found all ready. They have the positions from
+        `first` on. The usual ones take one pass (`log.append_pass`).
+        """
+        shared, config, partitions = self._shared, self.config, found.partitions
+        assert config is not None
+        strict = config.flush_messages == 1
+        if (
+            not may_pass(shared.log_context, config)
+            or (self._meter is not None and self._meter.full is not None)
+            or (len(partitions) > 1 and len(set(partitions)) < len(partitions))
+            # A pass stays in memory until its round ends. With acks=0 nothing would bound their number.
+            or (strict and not acks)
+        ):
+            self.append(enumerate(found.each(), first), wait, acks, now_ms)  # type: ignore[arg-type]
+            return
+        usual = AppendPass(shared.log_context, config, now_ms)
+        bases = usual.bases
+        # On a single node the round decides, so the request need not wait at each partition.
+        by_round = strict and not shared.clustered
+        ended = partial(_settle_pass, partitions, found.headers, bases, wait, first) if by_round else None
+        usual.append(partitions, found.records, found.headers, ended)
+        if shared.clustered:
+            for position, partition, base, header in zip(count(first), partitions, bases, found.headers):
+                if base != NOT_APPENDED:
+                    self._await_commit(wait, position, partition, base, base + header[6], acks)
+        elif not strict:
+            _settle_pass(partitions, found.headers, bases, wait, first, all_committed=True)
+        if NOT_APPENDED in bases:
+            self._append_left(found, usual, wait, first, acks, now_ms)
+        else:
+            self._count(partitions[0], sum(map(_record_count, found.headers)), sum(map(len, found.records)))
+
+    def _append_left(
+        self, found: CheckedBatches, usual: AppendPass, wait: RequestWait, first: int, acks: int, now_ms: int
+    ) -> None:
+        """Ends a pass that has not appended all batches: counts its own, and sees to the others."""
+        left: list[tuple[int, Checked]] = []
+        appended_records = appended_bytes = 0
+        for place, base in enumerate(usual.bases):
+            partition, records, header = found.partitions[place], found.records[place], found.headers[place]
+            if base != NOT_APPENDED:
+                appended_records += header.record_count
+                appended_bytes += len(records)
+            elif place in usual.refusals:
+                self._refuse(wait, first + place, partition, header, usual.refusals[place])
+            else:
+                left.append((first + place, (partition, records, header, None)))
+        if appended_records:
+            self._count(partition, appended_records, appended_bytes)
+        self.append(left, wait, acks, now_ms)
+
     def append(
         self, batches: Iterable[tuple[int, Checked]], wait: RequestWait, acks: int, now_ms: int
     ) -> None:
         """Append checked batches now, in their order. Each settles its position in `wait`: with the error for
-        its producer, or with its offsets as soon as `acks` allows an answer.
+        its producer, or with its base offset as soon as `acks` allows an answer.
 
         If nothing is outstanding afterwards, the caller must answer or call `wait.end`.
         """
-        shared, meter = self._shared, self._meter
-        clustered, count, size = shared.clustered, 0, 0
+        meter, appended_records, appended_bytes = self._meter, 0, 0
         for position, (partition, records, header, _) in batches:
             try:
                 if partition.kept:  # Its topic was deleted while the batch waited.
@@ -364,29 +479,51 @@ class TopicHandle:
                     loaded = partition.log.loaded
                     if loaded is None or loaded.producers.get(header.producer_id) is None:
                         self._admit(partition, header)
-                appended = partition.append(records, header, now_ms)
+                base, last, time_ms, _ = partition.append(records, header, now_ms)
             except RivvenError as error:
-                told = shared.gaps.answer(error, partition, header) if clustered else error
-                if clustered:
-                    shared.gaps.refused(partition.topic_name, partition.index, header, told)
-                wait.settle(position, detached(told))
+                self._refuse(wait, position, partition, header, error)
                 continue
-            count += header.record_count
-            size += len(records)
-            if not acks or (appended.last_offset < partition.high_watermark and not clustered):
-                wait.outcomes[position] = appended
-                wait.outstanding -= 1
-            elif clustered and acks == 1 and not header.is_transactional:  # A commit must not outlive it.
-                partition.when_stored(appended.last_offset, partial(wait.settle, position, appended))
-            else:
-                partition.settle_when_committed(wait, position, appended)
-        if count:
-            shared.produced(count, size)
-            partition.traffic.produced_records += count  # All these partitions share it.
-            partition.traffic.produced_bytes += size
-            if meter is not None:
-                meter.produced.total += size
-                meter.records.total += count
+            appended_records += header.record_count
+            appended_bytes += len(records)
+            if time_ms >= 0:
+                wait.append_times[position] = time_ms
+            # A transaction's commit must not outlive its records, so they wait for all replicas.
+            waits_as = -1 if acks == 1 and header.is_transactional else acks
+            self._await_commit(wait, position, partition, base, last, waits_as)
+        if appended_records:
+            self._count(partition, appended_records, appended_bytes)
+
+    def _await_commit(
+        self, wait: RequestWait, position: int, partition: Partition, base: int, last: int, acks: int
+    ) -> None:
+        """Settle the position of a batch with these offsets, now or as soon as `acks` allows an answer."""
+        clustered = self._shared.clustered
+        if not acks or (not clustered and last < partition.high_watermark):
+            wait.outcomes[position] = base
+            wait.outstanding -= 1
+        elif clustered and acks == 1:
+            partition.when_stored(last, partial(wait.settle, position, base))
+        else:
+            partition.settle_when_committed(wait, position, base, last)
+
+    def _refuse(
+        self, wait: RequestWait, position: int, partition: Partition, header: BatchHeader, error: RivvenError
+    ) -> None:
+        """Settle the position of a batch that its log has not taken."""
+        if self._shared.clustered:
+            gaps = self._shared.gaps
+            error = gaps.answer(error, partition, header)
+            gaps.refused(partition.topic_name, partition.index, header, error)
+        wait.settle(position, detached(error))
+
+    def _count(self, partition: Partition, records: int, size: int) -> None:
+        """Count appended records for the broker, the tenant, and the topic of `partition`."""
+        self._shared.produced(records, size)
+        partition.traffic.produced_records += records
+        partition.traffic.produced_bytes += size
+        if self._meter is not None:
+            self._meter.produced.total += size
+            self._meter.records.total += records
 
     def _admit(self, partition: Partition, header: BatchHeader) -> None:
         """Admit a producer that the partition's log does not know yet. Raises RivvenError if the batch may
@@ -687,6 +824,37 @@ def _end_of_gap(partition: Partition, end: int) -> _Found:
     """An empty batch that ends at `end`. A consumer advances only by batches, and would wait for ever."""
     batch = gap_batch(end - 1, partition.log.epoch_for_offset(end - 1))
     return [batch], len(batch), None
+
+
+def _all_refused(errors: list[RivvenError]) -> CheckedBatches:
+    unknown: list[Any] = [None] * len(errors)
+    return CheckedBatches(unknown, unknown, unknown, dict(enumerate(errors)))
+
+
+def _settle_pass(
+    partitions: list[Partition],
+    headers: list[BatchHeader],
+    bases: list[int],
+    wait: RequestWait,
+    first: int,
+    all_committed: bool,
+) -> None:
+    """On a single node, settle the batches that a pass has appended, once their fate is known."""
+    if all_committed and NOT_APPENDED not in bases:
+        wait.outcomes[first : first + len(bases)] = bases
+        wait.outstanding -= len(bases)
+    else:
+        for position, partition, header, base in zip(count(first), partitions, headers, bases):
+            if base == NOT_APPENDED:
+                continue
+            if partition.deleted:
+                wait.settle(position, PartitionDeleted())
+            elif partition.online and base + header.last_offset_delta < partition.high_watermark:
+                wait.settle(position, base)
+            else:
+                wait.settle(position, StorageFailed("the log of this partition is offline"))
+    if not wait.outstanding:
+        wait.end()
 
 
 def _first_use(batch: Checked) -> Checked:

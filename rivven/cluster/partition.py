@@ -170,8 +170,12 @@ class Partition:
             raise PartitionDeleted()
         self.log.usable()
 
+    def has_enough_replicas(self) -> bool:
+        """Whether acks=all can be met now. A partition's only replica is enough."""
+        return True
+
     def check_replicas(self) -> None:
-        """Raises NOT_ENOUGH_REPLICAS if acks=all cannot be met now. A partition's only replica is enough."""
+        """Raises NOT_ENOUGH_REPLICAS or NOT_LEADER_OR_FOLLOWER unless `has_enough_replicas`."""
 
     @property
     def leased(self) -> bool:
@@ -320,19 +324,21 @@ class Partition:
             self._commit_waiters = CommitWaiters()
         self._commit_waiters.add(last_offset, callback)
 
-    def settle_when_committed(self, wait: RequestWait, position: int, appended: Appended) -> None:
+    def settle_when_committed(
+        self, wait: RequestWait, position: int, base_offset: int, last_offset: int
+    ) -> None:
         """Gives the batch at `position` of a Produce request its outcome once the batch is committed. Unlike
         `when_committed`, it usually needs no callback.
         """
-        last_offset, waiters = appended.last_offset, self._commit_waiters
+        waiters = self._commit_waiters
         ended = self.deleted or not self.leads or self.log.offline_reason is not None
         if ended or waiters is None or last_offset < self.high_watermark:
-            self.when_committed(last_offset, partial(wait.settle, position, appended))
+            self.when_committed(last_offset, partial(wait.settle, position, base_offset))
         # Waiters are sorted by offset. Most come in order, but a duplicate batch has an earlier offset.
         elif waiters and waiters[-1][0] > last_offset:
-            waiters.add(last_offset, (wait, position, appended))
+            waiters.add(last_offset, (wait, position, base_offset))
         else:
-            waiters.append((last_offset, (wait, position, appended)))
+            waiters.append((last_offset, (wait, position, base_offset)))
 
     def when_stored(self, last_offset: int, callback: Committed) -> None:
         """Call back when acks=1 may be answered for `last_offset`."""
@@ -385,16 +391,20 @@ class Partition:
             self.high_watermark = end
             if self._commit_waiters:
                 self._commit_waiters.committed(end)
-        if offline := log.offline_reason is not None:
+        if log.offline_reason is not None:
+            moved = True
             if self._commit_waiters:
                 self._commit_waiters.fail(StorageFailed("the log of this partition is offline"))
             if self.offline_listener is not None:
                 self.offline_listener()
         # The start of a tiered log is costly to compute, so any report of its progress wakes.
-        if moved or offline or log.log_start_offset != self._woken_start or self.remote or log.deleted:
+        if moved or log.log_start_offset != self._woken_start or self.remote or log.deleted:
             self._woken_start = log.log_start_offset
             if self._fetch_waiters:
-                self._wake_fetches()
+                for waiter in [
+                    *self._fetch_waiters
+                ]:  # This is `_wake_fetches`, without a call for each batch.
+                    waiter.wake(self)
 
     _progressed = _advance
     """The callback for the progress of the log. It runs for each batch, so on a single node it is `_advance`

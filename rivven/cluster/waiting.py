@@ -12,7 +12,6 @@ from typing import Protocol
 
 from rivven.core.timer_wheel import TimerWheel
 from rivven.errors import ErrorCode, RivvenError
-from rivven.log.writer import Appended
 
 Committed = Callable[[RivvenError | None], None]
 
@@ -25,16 +24,17 @@ object, so it is never raised.
 class RequestWait:
     """The outcomes of one request's batches, by their position in it. The request waits for all as one."""
 
-    __slots__ = ("_answer", "_timer", "outcomes", "outstanding")
+    __slots__ = ("_answer", "_timer", "append_times", "outcomes", "outstanding")
 
     def __init__(self, batches: int) -> None:
-        self.outcomes: list[Appended | RivvenError] = [TIMED_OUT] * batches
+        self.outcomes: list[int | RivvenError] = [TIMED_OUT] * batches
+        """Each batch's base offset, or its error."""
+        self.append_times: dict[int, int] = {}
+        """By position: the log append time of each batch that has one."""
         self.outstanding = batches
         self._answer: Callable[[], None] | None = None
 
-    def settle(
-        self, position: int, outcome: Appended | RivvenError, error: RivvenError | None = None
-    ) -> None:
+    def settle(self, position: int, outcome: int | RivvenError, error: RivvenError | None = None) -> None:
         """Sets the outcome of one batch of the request. An `error` replaces the given outcome, so that this
         method can serve as a `Committed` callback.
         """
@@ -58,8 +58,8 @@ class RequestWait:
             answer()
 
 
-Batch = tuple[RequestWait, int, Appended]
-"""A produced batch that waits: its request, its position there, and its outcome once it is committed."""
+Batch = tuple[RequestWait, int, int]
+"""A produced batch that waits: its request, its position there, and its base offset."""
 
 
 class CommitWaiters(deque[tuple[int, Committed | Batch]]):
@@ -80,8 +80,8 @@ class CommitWaiters(deque[tuple[int, Committed | Batch]]):
         while self and self[0][0] < high_watermark:
             waiter = self.popleft()[1]
             if isinstance(waiter, tuple):
-                wait, position, appended = waiter
-                wait.outcomes[position] = appended
+                wait, position, base_offset = waiter
+                wait.outcomes[position] = base_offset
                 wait.outstanding -= 1  # This is `settle`, without a call for each batch.
                 if not wait.outstanding:
                     wait.end()

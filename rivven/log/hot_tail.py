@@ -176,6 +176,24 @@ class HotTail:
         elif self._share is not None:
             self.clear()
 
+    def add_next(self, batch: bytes, base_offset: int, next_offset: int, size: int) -> None:
+        """Like `add`, with fewer steps for a batch that continues the cache."""
+        share = self._share
+        if (
+            share is None
+            or not self.wanted
+            or size >= SPAN_BYTES_PER_BATCH
+            or self._offsets[-1] != base_offset
+        ):
+            self.add(batch, next_offset)
+            return
+        self._batches.append(batch)
+        self._offsets.append(next_offset)
+        self._positions.append(self._positions[-1] + size)
+        share.credit -= size + ENTRY_BYTES
+        if share.credit < 0:
+            self._memory.cover(share)
+
     def add_decrypted(self, buffers: list[Buffer], next_offset: int) -> None:
         """Cache the plaintext of a batch that was written encrypted. The buffers must not change."""
         size, self._sealed = sum(map(len, buffers)), True

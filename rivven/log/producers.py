@@ -38,6 +38,8 @@ WITH_TRANSACTIONS = 1
 EPOCH_MAX = 2**15 - 1
 
 _SEQUENCE_MASK = 0x7FFFFFFF
+_KEPT = slice(1 - WINDOW_BATCHES, None)
+"""The remembered batches that stay when another is added."""
 _entry = Struct(">qhqB")
 _batch = Struct(">iiqqq")
 _transaction = Struct(">qqi")
@@ -181,7 +183,7 @@ class Producers:
         if first >= 0:
             last = (first + delta) & _SEQUENCE_MASK
             sent = SentBatch(first, last, base_offset, base_offset + delta, timestamp)
-            batches = (*batches[1 - WINDOW_BATCHES :], sent)
+            batches = (*batches[_KEPT], sent)
         if attributes & TRANSACTIONAL and state.first_offset < 0:
             state = TransactionState(base_offset, state.marker_offset, state.coordinator_epoch)
             self.with_transactions().open[producer_id] = base_offset
@@ -190,6 +192,41 @@ class Producers:
         latest = created if timestamp < 0 else timestamp
         entries[producer_id] = ProducerEntry(epoch, now_ms, batches, state, latest)
         return old
+
+    def entry_after(
+        self,
+        producer_id: int,
+        epoch: int,
+        first: int,
+        base_offset: int,
+        delta: int,
+        timestamp: int,
+        now_ms: int,
+        epoch_start: int,
+    ) -> ProducerEntry | None:
+        """Does the work of `check` and `record` for the usual batch: one with a create time and outside
+        transactions, whose sequence `first` continues the producer's last batch of this leader epoch.
+        `epoch_start` is the offset at which that epoch began.
+
+        Returns the producer's entry after that batch, for `renew`, and None for any other batch.
+        """
+        old = self._entries.get(producer_id)
+        if old is None or old.epoch != epoch or old.transaction.first_offset >= 0 or not old.batches:
+            return None
+        batches = old.batches
+        newest = batches[-1]
+        if first != newest.last_sequence + 1 or newest.last_offset < epoch_start:
+            return None
+        if first <= batches[0].first_sequence:  # The sequences have wrapped around, so it may be a duplicate.
+            return None
+        sent = SentBatch(first, (first + delta) & _SEQUENCE_MASK, base_offset, base_offset + delta, -1)
+        return ProducerEntry(epoch, now_ms, batches[_KEPT] + (sent,), old.transaction, timestamp)
+
+    def renew(self, producer_id: int, entry: ProducerEntry) -> None:
+        """Stores the result of `entry_after`, and makes its producer the most recently active."""
+        if len(self._entries) > 1:
+            del self._entries[producer_id]
+        self._entries[producer_id] = entry
 
     def record_marker(
         self, header: BatchHeader, marker: Marker, offset: int, segment: int, now_ms: int

@@ -145,7 +145,7 @@ def write_all(context: LogContext, batches: list[Queued]) -> WriteFailed | None:
             except OSError as error:
                 return cut_back(file, first.position, error, done)
             if written != size:
-                finish_write(file, group, written, done)
+                write_rest(file, group, written, done)
             if first.seal is not None:
                 for batch in group:
                     batch.written(context)
@@ -184,7 +184,7 @@ def _seal(group: Sequence[Queued], frames: FrameBuffers) -> None:
             batch.seal_with(frames, nonce)
 
 
-def finish_write(file: File, group: list[Queued], written: int, done: int) -> None:
+def write_rest(file: File, group: list[Queued], written: int, done: int) -> None:
     """Write the rest after a short write. Each iteration writes at least one byte or fails."""
     start = group[0].position
     rest = memoryview(b"".join(batch.stored for batch in group))

@@ -94,7 +94,7 @@ def compiled() -> bool:
 
 def ordinary_headers(
     batches: Sequence[memoryview | None], rules: RecordRules, bytes_max: int, transactional: bool
-) -> Sequence[BatchHeader | None]:
+) -> list[BatchHeader | None]:
     """Check the headers, CRCs and records of produced batches, with one call into C for all of them.
 
     Returns the header of each uncompressed batch that can be stored as it is. For any other batch it returns

@@ -71,7 +71,17 @@ def misses_tombstones(log: LogView, position: Position) -> bool:
 class Leadership:
     """The leader's replication state for one partition in one leader epoch."""
 
-    __slots__ = ("asked", "counted", "epoch_start", "floor", "followers", "partition", "row")
+    __slots__ = (
+        "_in_sync_among",
+        "_in_sync_count",
+        "asked",
+        "counted",
+        "epoch_start",
+        "floor",
+        "followers",
+        "partition",
+        "row",
+    )
 
     def __init__(self, partition: PartitionId, row: PartitionRow, min_insync: int, log_end: int) -> None:
         self.partition = partition
@@ -87,6 +97,9 @@ class Leadership:
         """Adopts a newer partition state of the same leader epoch."""
         self.row = row
         self.floor = row.floor(min_insync)
+        self._in_sync_among: frozenset[int] | None = None
+        """The live nodes for which `_in_sync_count` was computed."""
+        self._in_sync_count = 0
         self.followers = {
             node: self.followers.get(node) or FollowerProgress()
             for node in row.replicas
@@ -95,6 +108,13 @@ class Leadership:
         if self.asked is not None and self.asked.partition_epoch < row.partition_epoch:
             self.asked = None
         self.counted = self.electable()
+
+    def count_in_sync(self, alive: frozenset[int]) -> int:
+        """Returns the size of Kafka's ISR. Each produced batch asks, so the result is cached."""
+        if alive is not self._in_sync_among:
+            self._in_sync_among = alive
+            self._in_sync_count = len(self.row.in_sync(alive))
+        return self._in_sync_count
 
     def electable(self) -> tuple[int, ...]:
         """Returns the ISR, plus the followers whose pending request to join it may have been committed."""

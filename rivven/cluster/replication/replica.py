@@ -15,7 +15,7 @@ survive. The producer then retries, and an idempotent one is recognised by its s
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Protocol
 from uuid import UUID
@@ -44,7 +44,7 @@ class ReplicaManager(Protocol):
     """Assigns replicas their roles, leader or follower. `service.Replication` implements it."""
 
     @property
-    def alive(self) -> Collection[int]: ...
+    def alive(self) -> frozenset[int]: ...
 
     def holds_lease(self, replica: Replica) -> bool:
         """Whether the leader holds a lease, so that the controller cannot have fenced and replaced it."""
@@ -190,11 +190,17 @@ class Replica(Partition):
             raise NotLeaderOrFollower
         self.log.usable()
 
+    def has_enough_replicas(self) -> bool:
+        leadership = self.leadership
+        if not self.leads or leadership is None or self.manager is None:
+            return False
+        return leadership.count_in_sync(self.manager.alive) >= leadership.floor
+
     def check_replicas(self) -> None:
         if not self.leads or self.leadership is None or self.manager is None:
             raise NotLeaderOrFollower
-        count, floor = len(self.leadership.row.in_sync(self.manager.alive)), self.leadership.floor
-        if count < floor:
+        if not self.has_enough_replicas():
+            count, floor = self.leadership.count_in_sync(self.manager.alive), self.leadership.floor
             raise RivvenError(
                 f"only {count} of the {floor} replicas that min.insync.replicas asks for are in sync",
                 ErrorCode.NOT_ENOUGH_REPLICAS,

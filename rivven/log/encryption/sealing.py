@@ -66,6 +66,8 @@ ALGORITHMS = {"aes-256-gcm": 1, "chacha20-poly1305": 2}
 
 _segment = Struct(">4sBBHI16sI16s16s60s")
 _frame = Struct(">4sBBHII")
+_frame_start = Struct(">4sBBHI")
+"""The fields of `_frame` before its CRC."""
 _crc = Struct(">I")
 _binding = Struct(">B16sI16s")
 _position = Struct(">Q")
@@ -225,6 +227,20 @@ def seal_batch(sealer: Sealer, header: SegmentHeader, position: int, batch: memo
     frame = bytearray(len(batch) + FRAME_OVERHEAD_BYTES)
     seal_into(sealer, header, position, batch, memoryview(frame), *new_nonces(1))
     return frame
+
+
+def seal_small(seal: Seal, position: int, batch: bytes, nonce: bytes) -> bytes:
+    """Returns the frame that `seal_into` would write, for a batch that is no marker. It makes fewer calls and
+    more copies, which is faster for small batches.
+    """
+    header, sealer = seal
+    clear = batch[:_CRC_AT] + b"\0\0\0\0" + batch[_CRC_AT + 4 : HEADER_BYTES]
+    plain = batch[_CRC_AT : _CRC_AT + 4] + batch[_RECORDS_AT:]
+    sealed = bytearray(len(plain) + TAG_BYTES)
+    sealer.seal(nonce, plain, _associated(header, position, clear), memoryview(sealed))
+    head = _frame_start.pack(FRAME_MAGIC, FORMAT_VERSION, 0, 0, len(batch) + FRAME_OVERHEAD_BYTES)
+    body = b"".join((clear, nonce, sealed))
+    return b"".join((head, _crc.pack(crc32c(body, crc32c(head), gil_release_mode=0)), body))
 
 
 def new_nonces(count: int) -> list[bytes]:

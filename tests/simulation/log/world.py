@@ -25,6 +25,7 @@ from rivven.testing.threads import StepThreads
 from tests.simulation.clocks import DAY_MS, NodeClocks
 from tests.unit.clock import ManualClock
 from tests.unit.log.harness import checker_of, only_replica
+from tests.unit.log.passing import append_generally, append_in_a_pass
 
 T = TypeVar("T")
 TOPIC = UUID("0a0b0c0d-0000-4000-8000-000000000001")
@@ -63,6 +64,8 @@ class World:
 
     def __init__(self, seed: int, partitions: int = 2) -> None:
         self.seed, self.random = seed, random.Random(seed)
+        self.paths = random.Random(seed)
+        """Chooses between a pass and the general path."""
         # With the same seed, a segment's salt could equal the bytes of a record and pass for plaintext.
         self.keys = StaticSegmentKeys(seed + 1, self.random.choice((1, 2)))
         self.sealing = self.random.choice(("never", "always", "always", "at times"))
@@ -210,7 +213,9 @@ class World:
                 assert self.offline or self.files.faults
 
     def append(self, number: int | None = None) -> None:
-        number = self.random.randrange(self.partitions) if number is None else number
+        self._append_request([self.random.randrange(self.partitions) if number is None else number])
+
+    def _new_batch(self, number: int) -> bytearray:
         log, ledger = self.logs[number], self.ledgers[number]
         producer_id = self.random.choice((-1, -1, *PRODUCERS))
         count = self.random.randint(1, 3)
@@ -227,23 +232,35 @@ class World:
             producer_epoch=0 if producer_id >= 0 else -1,
             base_sequence=sequence if producer_id >= 0 else -1,
         )
-        view = memoryview(batch)
         ledger.attempts.setdefault(log.log_end_offset, []).append(bytes(batch))
-        try:
-            appended = log.writer.append(view, parse_header(view), log.context.clock.now_ms())
-        except RivvenError as error:
-            assert error.code == ErrorCode.KAFKA_STORAGE_ERROR, error
-            return
-        assert not appended.duplicate
-        if producer_id >= 0:
-            ledger.sequences[producer_id] = sequence + count
-        ledger.waiting.append((appended.base_offset, appended.last_offset, bytes(batch)))
-        ledger.acknowledged(log.acknowledgeable_end)
+        return batch
+
+    def _append_request(self, numbers: list[int]) -> None:
+        """Appends a batch to each of these partitions, mostly in one pass."""
+        logs, batches = [self.logs[number] for number in numbers], [*map(self._new_batch, numbers)]
+        ends, now_ms = [log.log_end_offset for log in logs], logs[0].context.clock.now_ms()
+        if self.paths.random() < 0.7:
+            outcomes, _ = append_in_a_pass(logs, [*map(memoryview, batches)], now_ms)
+        else:
+            outcomes = [
+                append_generally(*each, now_ms) for each in zip(logs, map(memoryview, batches), strict=True)
+            ]
+        for number, batch, end, base in zip(numbers, batches, ends, outcomes, strict=True):
+            if isinstance(base, RivvenError):
+                assert base.code == ErrorCode.KAFKA_STORAGE_ERROR, base
+                continue
+            assert base >= end, "a new batch was taken for a duplicate"
+            ledger, header = self.ledgers[number], parse_header(batch)
+            if header.producer_id >= 0:
+                ledger.sequences[header.producer_id] = header.base_sequence + header.record_count
+            ledger.waiting.append((base, header.last_offset, bytes(batch)))
+            ledger.acknowledged(self.logs[number].acknowledgeable_end)
 
     def append_to_many(self) -> None:
         """One request, with a batch for each of several partitions."""
-        for number in self.random.sample(range(self.partitions), self.random.randint(2, self.partitions)):
-            self.append(number)
+        self._append_request(
+            self.random.sample(range(self.partitions), self.random.randint(2, self.partitions))
+        )
 
     def slow_down(self) -> None:
         """A write has stalled the loop, so the writer thread writes until time passes."""

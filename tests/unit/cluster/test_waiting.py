@@ -3,7 +3,6 @@
 from rivven.cluster.waiting import TIMED_OUT, CommitWaiters, FetchWaiter, RequestWait
 from rivven.core.timer_wheel import TimerWheel
 from rivven.errors import RivvenError, StorageFailed
-from rivven.log.writer import Appended
 
 
 def _recorder(log: list[tuple[str, RivvenError | None]], name: str):
@@ -64,14 +63,14 @@ async def test_fetch_wakeup_between_arming_and_waiting_is_not_lost() -> None:
 
 async def test_produce_request_is_answered_once_with_the_outcome_of_each_batch() -> None:
     first, second, wait, answers = CommitWaiters(), CommitWaiters(), RequestWait(3), []
-    appended, error = Appended(3, 4, -1, False), StorageFailed("disk full")
-    first.add(4, (wait, 0, appended))
-    second.add(4, (wait, 1, appended))
-    first.add(9, (wait, 2, appended))
+    base_offset, error = 3, StorageFailed("disk full")
+    first.add(4, (wait, 0, base_offset))
+    second.add(4, (wait, 1, base_offset))
+    first.add(9, (wait, 2, base_offset))
     wait.then(lambda: answers.append(list(wait.outcomes)), TimerWheel(), 60_000)
     first.fail(error, from_offset=5)
     first.committed(10)  # Other batches have taken the offsets of the failed one.
-    assert answers == [] and wait.outcomes == [appended, TIMED_OUT, error]
+    assert answers == [] and wait.outcomes == [base_offset, TIMED_OUT, error]
     second.committed(5)
     wait.end()
-    assert answers == [[appended, appended, error]]
+    assert answers == [[base_offset, base_offset, error]]

@@ -13,7 +13,7 @@ from rivven.api.gate import Gate
 from rivven.api.repeated_produce import BATCHES_MAX
 from rivven.api.tail_fetch import TailFetch
 from rivven.api.throttling import RealmLimits
-from rivven.api.topic_handle import HANDLES_MAX, TopicHandle
+from rivven.api.topic_handle import HANDLES_MAX, CheckedBatches, TopicHandle
 from rivven.core.timer_wheel import TimerWheel
 from rivven.errors import ErrorCode as E
 from rivven.errors import InvalidRecord
@@ -211,7 +211,7 @@ async def test_check_added_to_a_topic_handle_applies_to_prepared_and_decoded_req
 
     def check(self, indexes, batches, *more, **named):
         if b"bad" in bytes(batches[0]):
-            return [InvalidRecord("it does not match the schema")]
+            return CheckedBatches([None], batches, [None], {0: InvalidRecord("it does not match the schema")})
         return shipped(self, indexes, batches, *more, **named)
 
     monkeypatch.setattr(TopicHandle, "check", check)
