@@ -81,6 +81,7 @@ SERIES = [
     ("simulation/membership/test_large_clusters.py", "cluster/membership machine", 1, 3),
     ("simulation/metadata/test_metadata_power_loss.py", CLUSTER, 1_000, 10_000),
     ("simulation/quorum/test_quorum_simulation.py", CLUSTER, 500, 10_000),
+    ("simulation/produce/test_both_produce_paths.py", f"api {CLUSTER} log", 50, 500),
     ("simulation/quotas/test_rate_sharing.py", "rights", 500, 5_000),
     ("simulation/replication/test_fetch_costs.py", f"api {CLUSTER} groups", 50, 500),
     ("simulation/replication/test_full_disks.py", f"app {CLUSTER}", 100, 1_000),

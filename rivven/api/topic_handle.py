@@ -143,7 +143,6 @@ class TopicHandles:
         clustered: bool,
     ) -> None:
         self.replicas = replicas
-        self.log_context = replicas.directory.context
         self.workers = workers
         self.throttling = throttling
         self.produced = produced
@@ -276,23 +275,21 @@ class TopicHandle:
         partitions: list[Any] = [*map(self._hosted.get, indexes)]
         unready: dict[int, Checked | RivvenError] = {}
         for place, partition in enumerate(partitions):
-            if (
-                (headers[place] is None or transactional or partition is None or partition.slots)
-                or (partition.kept or partition.deleted or not partition.leads)
-                or partition.log.loaded is None
-                or (replicated and not partition.has_enough_replicas())
-            ):
-                found = partition, batches[place], headers[place]
-                try:
-                    batch = self._check_closely(
-                        indexes[place], *found, api_version, replicated, transactional
-                    )
-                except RivvenError as error:
-                    unready[place] = detached(error)
-                    continue
-                partitions[place], _, headers[place], opening = batch
-                if opening is not None or partitions[place].slots:
-                    unready[place] = batch
+            try:
+                if (
+                    (headers[place] is None or transactional or partition is None or partition.slots)
+                    or (partition.kept or partition.deleted or not partition.leads)
+                    or partition.log.loaded is None
+                ):
+                    found = indexes[place], partition, batches[place], headers[place]
+                    batch = self._check_closely(*found, api_version, replicated, transactional)
+                    partitions[place], _, headers[place], opening = batch
+                    if opening is not None or partitions[place].slots:
+                        unready[place] = batch
+                elif replicated:
+                    partition.check_replicas()
+            except RivvenError as error:
+                unready[place] = detached(error)
         return CheckedBatches(partitions, batches, headers, unready)  # type: ignore[arg-type]
 
     def _check_closely(
@@ -414,9 +411,9 @@ class TopicHandle:
         """
         shared, config, partitions = self._shared, self.config, found.partitions
         assert config is not None
-        strict = config.flush_messages == 1
+        context, strict = partitions[0].log.context, config.flush_messages == 1
         if (
-            not may_pass(shared.log_context, config)
+            not may_pass(context, config)
             or (self._meter is not None and self._meter.full is not None)
             or (len(partitions) > 1 and len(set(partitions)) < len(partitions))
             # A pass stays in memory until its round ends. With acks=0 nothing would bound their number.
@@ -424,7 +421,7 @@ class TopicHandle:
         ):
             self.append(enumerate(found.each(), first), wait, acks, now_ms)  # type: ignore[arg-type]
             return
-        usual = AppendPass(shared.log_context, config, now_ms)
+        usual = AppendPass(context, config, now_ms)
         bases = usual.bases
         # On a single node the round decides, so the request need not wait at each partition.
         by_round = strict and not shared.clustered

@@ -170,12 +170,8 @@ class Partition:
             raise PartitionDeleted()
         self.log.usable()
 
-    def has_enough_replicas(self) -> bool:
-        """Whether acks=all can be met now. A partition's only replica is enough."""
-        return True
-
     def check_replicas(self) -> None:
-        """Raises NOT_ENOUGH_REPLICAS or NOT_LEADER_OR_FOLLOWER unless `has_enough_replicas`."""
+        """Raises NOT_ENOUGH_REPLICAS if acks=all cannot be met now. A partition's only replica is enough."""
 
     @property
     def leased(self) -> bool:

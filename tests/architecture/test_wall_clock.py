@@ -53,8 +53,8 @@ JUDGE_BY_THE_DATE = {
         app.audit_upkeep audit.flood audit.space features.tenants.audit.writer""",
     "notice that the machine has slept": "audit.trail cluster.membership.heartbeats",
     "roll, rotate or sweep by a stored date; too early does no harm": """
-        cluster.metadata.erasure_rules cluster.metadata.remote_folders keys.keks log.partition_log log.writer
-        remote.head_writer""",
+        cluster.metadata.erasure_rules cluster.metadata.remote_folders keys.keks log.append_pass
+        log.partition_log log.writer remote.head_writer""",
     "are pure, and get another reading under this name": """
         log.compaction.batch log.compaction.plan machine.timers""",
 }

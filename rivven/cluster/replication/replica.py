@@ -190,17 +190,11 @@ class Replica(Partition):
             raise NotLeaderOrFollower
         self.log.usable()
 
-    def has_enough_replicas(self) -> bool:
-        leadership = self.leadership
-        if not self.leads or leadership is None or self.manager is None:
-            return False
-        return leadership.count_in_sync(self.manager.alive) >= leadership.floor
-
     def check_replicas(self) -> None:
         if not self.leads or self.leadership is None or self.manager is None:
             raise NotLeaderOrFollower
-        if not self.has_enough_replicas():
-            count, floor = self.leadership.count_in_sync(self.manager.alive), self.leadership.floor
+        count, floor = self.leadership.count_in_sync(self.manager.alive), self.leadership.floor
+        if count < floor:
             raise RivvenError(
                 f"only {count} of the {floor} replicas that min.insync.replicas asks for are in sync",
                 ErrorCode.NOT_ENOUGH_REPLICAS,

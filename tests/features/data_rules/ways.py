@@ -44,7 +44,7 @@ class Way(NamedTuple):
 
 
 WAYS = {
-    "produce": Way("PRODUCE, rivven.api.produce, rivven.api.repeated_produce"),
+    "produce": Way("PRODUCE, rivven.api.prepared, rivven.api.produce, rivven.api.repeated_produce"),
     "transaction": Way(),
     "console produce": Way("rivven.http.console.records, POST /console/api/topics/{topic}/messages"),
     "cache put": Way("PUT /v1/caches/{cache}/{key}, DELETE /v1/caches/{cache}/{key}"),
