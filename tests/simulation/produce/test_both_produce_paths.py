@@ -224,8 +224,8 @@ def random_request(random, broker):
 
 async def end_tasks(brokers):
     """The brokers share an event loop. Without this, one's tasks would run while it is the other's turn."""
-    while any(len(broker.tasks) for broker in brokers):
-        await asyncio.sleep(0)
+    for broker in brokers:
+        await broker.tasks.wait_all()
 
 
 async def run_history(seed):
