@@ -8,6 +8,9 @@ import math
 import multiprocessing
 import os
 import pickle
+import platform
+import re
+import shutil
 import signal
 import sys
 import tempfile
@@ -20,25 +23,23 @@ from pathlib import Path
 from benches.harness import loads, measures, results
 from benches.harness.checkouts import ROOT, candidate_of, on_python
 from benches.harness.report import Report, machine
-from benches.scenarios import aged, cloud, kafka
+from benches.scenarios import aged, cloud, kafka, since_release
 from benches.scenarios.catalogue import Scenarios
 
 SECONDS = 3.0  # one throughput measurement; long enough for several segment flushes
-PLANNED_S = {"kafka": 690, "cluster": 270}
+PLANNED_S = {"kafka": 720, "cluster": 330}
 DEFAULT_RUN = {
-    "kafka": 870,
-    "cloud": 330,
-    "calls": 90,
-    "suites": 90,
-    "start_and_idle": 40,
-    "fail_over": 70,
-    "fixture": 60,
-    "cluster": 420,
+    "kafka": 900,
+    "cluster": 480,
+    "cloud": 300,
+    "start_and_idle": 60,
+    "fail_over": 120,
+    "calls": 120,
 }
-"""Its scenarios, the headline first, each with the seconds after which it is ended."""
-RUN_SECONDS_MAX = 1470
+"""Its scenarios, those of the README first, each with the seconds after which it is ended."""
+RUN_SECONDS_MAX = 1620
 _CATALOGUE = [name for name in vars(Scenarios) if not name.startswith("_")]
-NAMES = list(dict.fromkeys([*DEFAULT_RUN, "aged", *_CATALOGUE]))
+NAMES = list(dict.fromkeys([*DEFAULT_RUN, "since_release", "aged", *_CATALOGUE]))
 OTHER_PYTHON = "BENCH_PYTHON"
 """This variable may name the interpreter of another environment, which becomes one more side."""
 
@@ -57,6 +58,8 @@ def main() -> None:
     if given.update:
         again = " ".join(given.rows or names)
         report.note("`{}` is from a later run: {date}, commit {commit}".format(again, **machine()))
+    if not given.scenario:
+        _check_setting(report)
     for name in names:
         report.lacks(name)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
@@ -75,6 +78,20 @@ def main() -> None:
     if given.print_only:
         print(results.document(report))
     sys.exit(f"incomplete: {', '.join(report.incomplete)}" if report.incomplete else 0)
+
+
+def _check_setting(report: Report) -> None:
+    """Say at the start of the long run what would make its results less useful."""
+    if not platform.python_version().startswith(f"{image_python()}."):
+        report.note(f"the image has Python {image_python()}, and this run has {platform.python_version()}")
+    for tool in ("perf", "py-spy"):
+        if not shutil.which(tool):
+            report.note(f"`{tool}` is not on the PATH, so the profiles lack its samples")
+
+
+def image_python() -> str:
+    """Such as 3.13."""
+    return re.findall(r"(?m)^ARG BASE=\S*python:(\d+\.\d+)", (ROOT / "Containerfile").read_text())[0]
 
 
 def _write(report: Report) -> None:
@@ -129,6 +146,8 @@ def _run(
             turns.measure(rows, min(PLANNED_S[name], 0.8 * (seconds or math.inf)))
     elif name == "cloud":
         cloud.measure(report, directory, given.loads, given.seconds or kafka.SECONDS, given.rounds)
+    elif name == "since_release":
+        since_release.measure(report, directory, given.seconds or kafka.SECONDS, given.rounds)
     elif name == "aged":
         beside = candidate_of(given.beside, directory / "beside") if given.beside else None
         aged.measure(report, directory / "broker", beside)
@@ -147,7 +166,8 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--update", action="store_true", help="put what is measured into the saved results")
     parser.add_argument("--rewrite", action="store_true", help="only write the pages from the saved results")
     options = parser.add_argument_group(
-        "for kafka (one node) and cluster (three); cloud takes rows and rounds, and aged --beside"
+        "for kafka (one node) and cluster (three); cloud takes rows and rounds, since_release rounds,"
+        " and aged --beside"
     )
     options.add_argument("--rows", nargs="+", help="only print these, such as live-100x5000 or parked")
     options.add_argument("--alone", action="store_true", help="only print Rivven's figures")

@@ -45,6 +45,7 @@ ROWS = (
     "produce-12",
     "produce-tls-1",
     "default-produce",
+    "java-default-produce",
     "fetch-12",
     "default-fetch",
     "recompress",

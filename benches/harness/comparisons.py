@@ -54,6 +54,8 @@ class Comparison:
     samples: dict[str, list[Sample]]
     profiles: dict[str, dict[str, dict[str, float]]] = field(default_factory=dict)
     """Per cent of the samples, by the kind of profile and the library or function."""
+    fast_paths: dict[str, dict[str, float]] = field(default_factory=dict)
+    """Per cent of the requests that took the fast path, by side and API."""
 
     def median(self, side: str, figure: str) -> float:
         return median(getattr(sample, figure) for sample in self.samples[side])
@@ -62,11 +64,13 @@ class Comparison:
         return median(getattr(sample, who) / sample.wall for sample in self.samples[side])
 
     def ratios(self, side: str, peer: str, figure: str) -> list[float]:
+        """One for each round."""
         pairs = zip(self.samples[side], self.samples[peer], strict=True)
         return [getattr(ours, figure) / getattr(theirs, figure) for ours, theirs in pairs]
 
     def ratio(self, side: str, peer: str, figure: str) -> float:
-        return median(self.ratios(side, peer, figure))
+        """The quotient of the medians. It lies between the least and the greatest of `ratios`."""
+        return self.median(side, figure) / self.median(peer, figure)
 
     def missed(self, targets: Sequence[Target]) -> list[Target]:
         measured = (each for each in targets if {each.side, each.peer} <= set(self.samples))

@@ -8,7 +8,7 @@ import random
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cache, partial
 from itertools import product
 from typing import Any
@@ -317,20 +317,22 @@ def _lives() -> Iterator[Load]:
         return _live_load(live.java, traffic, targets=targets, headline=tuple(bounds), **facts)
 
     usual, quiet = Traffic(100, 5000), Traffic(1000, 200)
-    bounds = {"p50": (0.8, 1.2), "cost": (0.7, 0.8)}
+    bounds = {"p50": (0.7, 1), "cost": (0.6, 0.75)}
     yield judged(usual, bounds, sides=(*USUAL, KAFKA_SYNCED), on_other_python=True)
-    yield judged(Traffic(1000, 5000), {"p50": (0.4, 0.8)})
+    yield judged(Traffic(1000, 5000), {"p50": (0.4, 0.7)})
     yield judged(quiet, {"cost": (0.4, 0.5)})
     yield _live_load(live.java, Traffic(10, 200))
-    yield judged(Traffic(16, 2000, 4, 4), {"p50": (0.9, 1.4)})
-    yield judged(Traffic(100, 0), {"rate": (1.3, 1.1)}, rounds=4)
+    yield judged(Traffic(16, 2000, 4, 4), {"p50": (0.8, 1.2)})
+    yield judged(Traffic(100, 0), {"rate": (1.2, 1)})
     for rate in (20_000, 1000, 200):
         yield _live_load(live.java, Traffic(100, rate), rounds=3)
-    # These are no headlines: on two cores Kafka does not keep up, and its delay shows only that.
+    # With librdkafka or three replicas on two cores, Kafka does not keep up with the usual rate. Its delay
+    # shows only that, so the headline with three replicas has a lower rate.
     yield _live_load(live.librdkafka, usual, rounds=3)
     yield _live_load(live.librdkafka, quiet, rounds=3)
     yield _live_load(live.java, usual, 3, rounds=3)
     yield _live_load(live.java, Traffic(100, 200), 3, rounds=3)
+    yield _live_load(live.java, Traffic(100, 1000), 3, headline=("p50", "cost"))
 
 
 def _batches() -> Iterator[Load]:
@@ -343,7 +345,12 @@ def _batches() -> Iterator[Load]:
         bounds = {"rate": 1.7, "cost": 0.6} if nodes == 1 else {"rate": 1.5}
         targets = [Target(*bound, SYNCED, KAFKA_SYNCED) for bound in bounds.items()]
         load, sides = partial(_produce, writer, SECURE, PARTITIONS), (*USUAL, KAFKA_SYNCED, *more)
-        yield Load(f"{first}-produce", f"produce, {how}", "MB", load, sides, targets, **facts)
+        produce = Load(f"{first}-produce", f"produce, {how}", "MB", load, sides, targets, **facts)
+        if (nodes, client) == (1, "Java"):
+            # The rounds of this load differ by a factor of three, so its targets need more of them.
+            beside_no_sync = [Target("rate", 1.1), Target("rate", 1, SYNCED)]
+            produce = replace(produce, targets=[*beside_no_sync, *targets], rounds=7)
+        yield produce
         load, targets = partial(fetch, SECURE), [Target("cost", 0.5, SYNCED)] * (nodes == 1)
         yield Load(f"{first}-fetch", f"fetch, {how}", "MB", load, (KAFKA, SYNCED, *more), targets, **facts)
 

@@ -7,7 +7,6 @@ import re
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict
 from pathlib import Path
-from statistics import median
 
 from benches.harness.comparisons import (
     KAFKA,
@@ -38,20 +37,27 @@ MACHINE = (
 )
 FIGURE_NAMES = {"rate": "speed", "cost": "processor time", "p50": "delay", "p99": "delay"}
 SHARES_SHOWN = {LIBRARIES: 4, WITH_CALLEES: 10, ALONE: 6}
-CLOUD, CLOUD_SIDE = "on a model of a cloud volume", "Rivven, synced on the model"
-CLOUD_UNITS = ("ms p50", "ms p99", "device writes/s", "bytes written for each one sent")
+FAST_PATH_APIS = ("Produce", "Fetch")
+BETTER = "better is"
+CLOUD = "on a model of a cloud volume"
+CLOUD_PLAIN, CLOUD_SIDE = "Rivven, no sync", "Rivven, synced on the model"
 LIMITS = {
-    "live": "One thread runs the Python calls of every request and batch, while Kafka spreads its work over"
-    " threads. No Python function stands out, so it would take the whole request in compiled code. The"
-    " clients need the same cores, and their 5 ms of lingering are in every delay. A synced record waits"
-    " for the end of the running commit round and for the next, whose write-back also needs those cores.",
-    "small requests": "One thread runs the Python calls of every request, and Kafka uses more than one core."
+    "live": "A Produce is one pass, and a fetch at the tail needs no task. What remains on the one thread is"
+    " Python for each batch, a write to each partition's file, and TLS and a system call for each answer."
+    " Kafka spreads its work over threads. Less would take the pass in compiled code, or one file for many"
+    " partitions. A broker that answers sooner also gets more and smaller fetches, which use some of the"
+    " time saved. The clients need the same cores, and their lingering of up to 5 ms is in every delay. A"
+    " synced record waits for the end of the running commit round and for the next. Their write-back also"
+    " needs those cores.",
+    "small requests": "A request with one batch shares the cost of its pass and its answer with no other."
+    " One thread runs all of them, and Kafka uses more than one core."
     " It would take the whole request in compiled code, or `--processes` with free cores.",
     "one record": "The client and the kernel take most of a round trip, for both brokers. Only compiled code"
     " could shorten the rest.",
     "produce": "The kernel copies each byte from the socket and into new pages of its cache, on the cores"
     " that the client needs too. Replicas share one disk. It would take a machine for each node and the"
-    " client. The Java client's batches of 16 KiB also cost the interpreter's time for each.",
+    " client. The Java client's batches of 16 KiB also cost the interpreter's time for each."
+    " A synced topic is also bound by the disk, for which a Kafka without syncs does not wait.",
     "fetch": "With TLS each byte is read, encrypted and copied into the socket; it would take TLS in the"
     " kernel. Without TLS, the interpreter's time for each request and partition remains.",
     "recompress": "Both brokers spend their time in the same C codecs. Only a lower level would cost less.",
@@ -90,7 +96,7 @@ def read(root: Path) -> Report:
     vars(report).update(saved, rows=[Row(**row) for row in saved["rows"]], comparisons={})
     for each in saved["comparisons"]:
         samples = {side: [Sample(**turn) for turn in turns] for side, turns in each["samples"].items()}
-        report.compared(Comparison(each["name"], samples, each["profiles"]))
+        report.compared(Comparison(each["name"], samples, each["profiles"], each.get("fast_paths", {})))
     return report
 
 
@@ -127,6 +133,7 @@ def document(report: Report) -> str:
         "beside Kafka without syncs": _ratios(found, KAFKA),
         "beside a Kafka that syncs": _ratios(found, KAFKA_SYNCED),
         "on another Python": _pythons(found),
+        "requests on the fast path": _fast_paths(found),
         "where Rivven's time goes": _profiles(report),
         "processor time beside wall time": _cores(found),
         **{group: [text] for group, text in report.groups().items()},
@@ -173,30 +180,42 @@ def _summary(report: Report) -> list[str]:
     found = [(load, each) for load, each in _found(report) if load.headline and KAFKA in each.samples]
     for title, live in (("live load", True), ("large batches", False)):
         rows = [
-            [_title(load, figure), *(_cell(load, each, side, figure) for side in USUAL)]
+            [
+                _title(load, figure),
+                "higher" if figure == "rate" else "lower",
+                *(_cell(load, each, side, figure) for side in USUAL),
+            ]
             for load, each in found
             if bool(load.traffic) == live
             for figure in load.headline
         ]
-        parts += [table([title, *map(_label, USUAL)], rows)] if rows else []
+        parts += [table([title, BETTER, *map(_label, USUAL)], rows)] if rows else []
     sentences = list(_sentences(report))
     if found:
-        legend = f"In brackets is the ratio to {report.machine['kafka']}. It is bold where Rivven is worse."
-        sentences.insert(0, f"{legend} Syncs do not concern a fetch, so each is measured once.")
+        legend = [
+            "In brackets is Rivven's figure divided by Kafka's. It is bold where Rivven is worse."
+            " Syncs do not concern a fetch, so each is measured once.",
+            "The figures are of {kafka}, and of Rivven on Python {python}.".format_map(report.machine),
+        ]
+        sentences = legend + sentences
     return parts + ["\n".join(sentences)] * bool(sentences) + _cloud(report)
 
 
 def _cloud(report: Report) -> list[str]:
     rows = [row for row in report.rows if row.group == CLOUD]
-    ratios = {row.case: f" ({row.value:.2f})" for row in rows if row.unit == "times"}
-    lines: dict[str, list[str]] = {}
+    plain = {row.case: row.value for row in rows if row.broker == CLOUD_PLAIN}
+    lines = []
     for row in (row for row in rows if row.broker == CLOUD_SIDE):
         title = row.case.partition(":")[0]
-        lines.setdefault(title, [title]).append(number(row.value) + ratios.get(row.case, ""))
+        if row.case in plain:
+            synced = f"{number(row.value)} ({row.value / plain[row.case]:.2f})"
+            lines.append([f"{title}: delay, {row.unit}", "lower", number(plain[row.case]), synced])
+        else:
+            lines.append([f"{title}: {row.unit}", "lower", "", number(row.value)])
     legend = (
         "The model grants 3,000 writes a second at 1 ms. In brackets is the ratio to Rivven without syncs."
     )
-    return [table([f"synced, {CLOUD}", *CLOUD_UNITS], list(lines.values())), legend] if lines else []
+    return [table([CLOUD, BETTER, CLOUD_PLAIN, _label(SYNCED)], lines), legend] if lines else []
 
 
 def _cell(load: Load, each: Comparison, side: str, figure: str) -> str:
@@ -254,8 +273,10 @@ def _partitions(report: Report) -> list[str]:
     return [table(head, rows)] if rows else []
 
 
-def _spread(ratios: Sequence[float]) -> str:
-    return f"{median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+def ratio_with_spread(each: Comparison, side: str, peer: str, figure: str) -> str:
+    """The ratio, and in brackets the least and the greatest of a single round."""
+    rounds = each.ratios(side, peer, figure)
+    return f"{each.ratio(side, peer, figure):.2f} ({min(rounds):.2f} to {max(rounds):.2f})"
 
 
 def _ratios(found: Found, peer: str) -> list[str]:
@@ -266,7 +287,7 @@ def _ratios(found: Found, peer: str) -> list[str]:
         for side in (side for side in ours if side.endswith(SYNCS) or peer == KAFKA):
             for figure in load.figures:
                 values = (_figure(load, each, who, figure) for who in (side, peer))
-                spread = _spread(each.ratios(side, peer, figure))
+                spread = ratio_with_spread(each, side, peer, figure)
                 rows.append(
                     [_title(load, figure), _label(side), *values, spread, str(len(each.samples[side]))]
                 )
@@ -289,11 +310,27 @@ def _cores(found: Found) -> list[str]:
     return ["Where the clients keep a core busy, they may be the limit.", table(head, rows)] if rows else []
 
 
+def _fast_paths(found: Found) -> list[str]:
+    rows = [
+        [load.title, _label(side), *fast_path_cells(each, side)]
+        for load, each in found
+        for side in USUAL
+        if side in each.fast_paths
+    ]
+    said = "Per cent of the requests in one round, from `rivven_request_paths_total`."
+    return [said, table(["work", "of", *FAST_PATH_APIS], rows)] if rows else []
+
+
+def fast_path_cells(each: Comparison, side: str) -> list[str]:
+    shares = each.fast_paths.get(side, {})
+    return [f"{shares[api]:.0f}" if api in shares else "" for api in FAST_PATH_APIS]
+
+
 def _pythons(found: Found) -> list[str]:
     rows = [
         [_title(load, figure), _label(side), _figure(load, each, side, figure)]
         + [
-            _spread(each.ratios(side, peer, figure))
+            ratio_with_spread(each, side, peer, figure)
             for peer in (SYNCED if side.endswith(SYNCS) else RIVVEN, KAFKA)
         ]
         for load, each in found
@@ -313,8 +350,7 @@ def _profiles(report: Report) -> list[str]:
             wide if load.name == WIDE else set()
         )
         for side in (side for side in each.profiles if side in missed):
-            cells = (_shares(each.profiles[side][kind], count) for kind, count in SHARES_SHOWN.items())
-            rows.append([load.title, _label(side), *cells])
+            rows.append([load.title, _label(side), *profile_cells(each, side)])
             kinds.add("live" if load.traffic else load.title)
     limits = [
         f"- **{kind}:** {text}" for kind, text in LIMITS.items() if any(k.startswith(kind) for k in kinds)
@@ -322,6 +358,10 @@ def _profiles(report: Report) -> list[str]:
     said = "Shares of the processor time in per cent, for the work that missed a target."
     parts = [said, table(["work", "of", *SHARES_SHOWN], rows), "\n".join(limits)]
     return [part for part in parts if part] if rows else []
+
+
+def profile_cells(each: Comparison, side: str) -> list[str]:
+    return [_shares(each.profiles[side][kind], count) for kind, count in SHARES_SHOWN.items()]
 
 
 def _shares(shares: dict[str, float], count: int) -> str:

@@ -7,7 +7,8 @@ import re
 import subprocess
 import tempfile
 import uuid
-from collections.abc import Iterator, Mapping
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -30,6 +31,7 @@ from tests.shipped.tenants import api_of, make_tenant
 
 QUOTA = {"producer_byte_rate": 10**11, "consumer_byte_rate": 10**11}
 """Every request is charged, and none is throttled."""
+_REQUEST_PATHS = re.compile(r'(?m)^rivven_request_paths_total\{api="(\w+)",path="(\w+)"\} (\S+)$')
 JAVA_OPTIONS = (
     "-Xms1G",
     "-Xmx1G",
@@ -56,6 +58,16 @@ class Side:
     """Where Kafka's logs are. It answers before it has deleted one."""
     wal_files: tuple[Path, ...] = ()
     """Of each node that can have a write-ahead log, the file that it makes last."""
+    metrics: tuple[Callable[[], str], ...] = ()
+    """Each reads the metrics of one node of Rivven."""
+
+    def request_paths(self) -> Counter[tuple[str, str]]:
+        """The requests of all nodes so far, by API and path. Kafka and 0.5.0 count none."""
+        counts: Counter[tuple[str, str]] = Counter()
+        for read in self.metrics:
+            for api, request_path, count in _REQUEST_PATHS.findall(read()):
+                counts[api.capitalize(), request_path] += int(float(count))
+        return counts
 
     def connection(self, protocol: str) -> Connection:
         each = self.listeners[protocol]
@@ -135,7 +147,10 @@ def rivven_side(
             logs = (candidate.checkout / "rivven/log/wal.py").exists()
             wal_files = tuple(node.data / WAL_NAMES[-1] for node in nodes if logs)
             pids = [node.pid for node in nodes]
-            yield Side(candidate.name, pids, listeners, (engine, *between), wal_files=wal_files)
+            metrics = tuple(node.metrics for node in nodes)
+            yield Side(
+                candidate.name, pids, listeners, (engine, *between), wal_files=wal_files, metrics=metrics
+            )
 
 
 @functools.cache

@@ -6,17 +6,18 @@ import os
 import time
 from collections.abc import Sequence
 from contextlib import ExitStack
+from dataclasses import replace
 from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
 from benches.harness import cloud_volume, live
 from benches.harness.brokers import RELAXED
-from benches.harness.checkouts import OURS, ROOT, Candidate
+from benches.harness.checkouts import OURS, Candidate
 from benches.harness.cloud_volume import counters_of, written
-from benches.harness.loads import LAP_TURNS, Load, live_run, select
+from benches.harness.loads import BESIDE_LAP_TURNS, LAP_TURNS, Load, live_run, select
 from benches.harness.report import Report, number
-from benches.harness.results import CLOUD, CLOUD_SIDE, CLOUD_UNITS
+from benches.harness.results import CLOUD, CLOUD_PLAIN, CLOUD_SIDE
 from benches.harness.sides import rivven_side
 
 ROWS = select(["live-100x5000", "live-1000x5000"])
@@ -37,22 +38,30 @@ class CloudTurn(NamedTuple):
 def measure(
     report: Report, directory: Path, loads: Sequence[Load], seconds: float, rounds: int | None
 ) -> None:
-    """`seconds` is as for the other live rows, whose longest turns these have."""
-    counters, length = counters_of(directory), 2 * seconds * LAP_TURNS
+    """The turns are as long as those of the other live rows: only the synced ones need a checkpoint."""
+    counters = counters_of(directory)
+    lengths = (2 * seconds * BESIDE_LAP_TURNS, 2 * seconds * LAP_TURNS)
     if not counters.exists():
         report.note("the cloud rows are skipped: the temporary directory's device has no counters of writes")
         return
-    modelled = Candidate("modelled", ROOT, entry=("-m", cloud_volume.__name__, str(counters)))
+    modelled = on_the_model(OURS, counters)
     with rivven_side(OURS, directory) as plain, rivven_side(modelled, directory) as slow:
         for load in (load for load in ROWS if load in loads):
             with ExitStack() as stack:
                 sides = ((RELAXED, plain), ({}, slow))
                 runs = [stack.enter_context(live_run(live.java, load.traffic, *side)) for side in sides]
                 for run in runs:
-                    _turn(run, length / 4, counters)
-                # The order stays: during two turns of the other side, a lap would end by its age.
-                pairs = [[_turn(run, length, counters) for run in runs] for _ in range(rounds or ROUNDS)]
+                    _turn(run, min(lengths), counters)
+                pairs = [
+                    [_turn(run, length, counters) for run, length in zip(runs, lengths, strict=True)]
+                    for _ in range(rounds or ROUNDS)
+                ]
             add_rows(report, load.title, pairs)
+
+
+def on_the_model(candidate: Candidate, counters: Path) -> Candidate:
+    """The same code, with its syncs delayed as by a cloud volume."""
+    return replace(candidate, entry=("-m", cloud_volume.__name__, str(counters)))
 
 
 def _turn(run: live.Run, seconds: float, counters: Path) -> CloudTurn:
@@ -72,10 +81,10 @@ def add_rows(report: Report, title: str, pairs: Sequence[Sequence[CloudTurn]]) -
     plain, synced = (CloudTurn(*map(median, zip(*side, strict=True))) for side in zip(*pairs, strict=True))
     for figure, target in DELAY_TARGETS.items():
         case, unit = f"{title}: delay, {figure}", f"ms {figure}"
-        ratio = median(getattr(second, figure) / getattr(first, figure) for first, second in pairs)
-        report.add(CLOUD, "Rivven, no sync", case, getattr(plain, figure), unit)
+        ratio = getattr(synced, figure) / getattr(plain, figure)
+        report.add(CLOUD, CLOUD_PLAIN, case, getattr(plain, figure), unit)
         report.add(CLOUD, CLOUD_SIDE, case, getattr(synced, figure), unit)
         report.add(CLOUD, "their ratio", case, ratio, "times", target)
-    *_, writes, size = CLOUD_UNITS
+    writes, size = "device writes/s", "bytes written for each one sent"
     report.add(CLOUD, CLOUD_SIDE, f"{title}: writes", synced.writes_per_s, writes, WRITES_TARGET)
     report.add(CLOUD, CLOUD_SIDE, f"{title}: bytes", synced.bytes_per_byte, size, BYTES_TARGET)

@@ -9,11 +9,12 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from benches.harness import measures
 from benches.harness.checkouts import OURS, Candidate
-from benches.harness.comparisons import ENCRYPTED, ENCRYPTING, KAFKA, RIVVEN, SYNCS, Comparison
+from benches.harness.comparisons import ENCRYPTED, ENCRYPTING, KAFKA, RIVVEN, SYNCS, Comparison, Sample
 from benches.harness.loads import WARMING, WIDE, Load, Turn
 from benches.harness.profiles import ALONE, LIBRARIES, WITH_CALLEES, busiest, profiled, python_stacks
 from benches.harness.report import Report, number
@@ -24,6 +25,8 @@ WARM_COMPILER_CORES = 0.05
 """Kafka is warm when the compiler threads of a node use less than this during a turn."""
 FIRST_WARM_UP_S, WARM_UP_S = {1: 100, 3: 140}, 5
 """At most so long for each second of a turn: before all loads, by nodes, and before each load."""
+REPLICAS_WARM_UP_S = 50
+"""The same before the headline with three replicas. Three Kafkas need long to compile their followers."""
 SIDE_S, PREPARING_S = 9, 6
 """About what a load takes with the least rounds: for each side and second of a turn, and beside that."""
 PROFILE_S, PROFILE_FUNCTIONS = 3, 30
@@ -54,12 +57,12 @@ class Turns:
             if any(ENCRYPTED in load.sides for load in loads):
                 brokers[ENCRYPTING] = stack.enter_context(rivven_side(OURS, self.directory, size, True))
             for guest in filter(None, (self.beside, self.other_python if size == 1 else None)):
-                with self._attempt(guest.name):
+                with self.attempt(guest.name):
                     brokers[guest.name] = stack.enter_context(rivven_side(guest, self.directory, size))
             if self.with_kafka:
                 brokers[KAFKA] = stack.enter_context(kafka_side(self.directory / "kafka", size))
                 self.report.machine["kafka"] = brokers[KAFKA].name
-                with self._attempt(f"warm-up-{size}"), ExitStack() as warming:
+                with self.attempt(f"warm-up-{size}"), ExitStack() as warming:
                     turns = [
                         warming.enter_context(load.on(brokers[KAFKA], KAFKA, 3 * self.seconds))
                         for load in WARMING
@@ -71,7 +74,7 @@ class Turns:
             )
             least_s = list(map(self._least_s, loads))
             for place, load in enumerate(loads, 1):
-                with self._attempt(load.name):
+                with self.attempt(load.name):
                     self._compare(load, brokers, end - sum(least_s[place:]))
 
     def _least_s(self, load: Load) -> float:
@@ -79,7 +82,8 @@ class Turns:
         return (len(load.sides) * SIDE_S + longer) * self.seconds + PREPARING_S
 
     @contextmanager
-    def _attempt(self, name: str) -> Iterator[None]:
+    def attempt(self, name: str) -> Iterator[None]:
+        """The report lacks this name unless the block ends well. A failure is printed, and ends no run."""
         began = time.monotonic()
         self.report.lacks(name)
         try:
@@ -102,18 +106,23 @@ class Turns:
             turns = {
                 name: stack.enter_context(load.on(side, name, self.seconds)) for name, side in sides.items()
             }
+            replicas_headline = load.nodes > 1 and load.traffic and load.headline
             for name, turn in turns.items():
                 if name.startswith(KAFKA):
-                    self._warm_up([turn], load.nodes, WARM_UP_S)
+                    self._warm_up([turn], load.nodes, REPLICAS_WARM_UP_S if replicas_headline else WARM_UP_S)
                 else:
                     turn()
             found = Comparison(load.name, {name: [] for name in turns})
-            for count in range(self.rounds or load.rounds):
+            rounds = self.rounds or load.rounds
+            last_certain_round = min(rounds, ROUNDS_MIN) - 1
+            for count in range(rounds):
                 if count >= ROUNDS_MIN and not self.rounds and time.monotonic() > end:
                     break
                 for name in reversed(turns) if count % 2 else turns:
-                    turn = turns[name]
-                    found.samples[name].append(turn(load.stretch(name)) if load.laps else turn())
+                    turn = partial(turns[name], load.stretch(name)) if load.laps else turns[name]
+                    if load.traffic and count == last_certain_round:
+                        turn = partial(counting_paths, turn, sides[name], found, name)
+                    found.samples[name].append(turn())
                     sides[name].wait_until_idle(measures.SETTLE_SECONDS)
             self.report.compared(found)
             _print(load, found)
@@ -121,7 +130,7 @@ class Turns:
             for name in turns:
                 every = self.profile_all or (self.with_kafka and load.name == WIDE)
                 if name in wanted or (every and name.startswith(RIVVEN)):
-                    found.profiles[name] = self._profile(sides[name], turns[name])
+                    found.profiles[name] = self.profile(sides[name], turns[name])
                     for kind, shares in found.profiles[name].items() if self.profile_all else ():
                         print(f"{name}; % {kind}:", *(f"{n:6.1f} {f}" for f, n in shares.items()), sep="\n")
 
@@ -133,7 +142,7 @@ class Turns:
             if rests or time.monotonic() > deadline:
                 return
 
-    def _profile(self, side: Side, turn: Turn) -> dict[str, dict[str, float]]:
+    def profile(self, side: Side, turn: Turn) -> dict[str, dict[str, float]]:
         """More turns: all processes under perf, and the first node's event loop under py-spy."""
         hits, stacks, samples = [], Counter(), []
         with ExitStack() as stack:
@@ -155,6 +164,17 @@ class Turns:
         return {kind: dict(shares.most_common(PROFILE_FUNCTIONS)) for kind, shares in kinds}
 
 
+def counting_paths(turn: Turn, side: Side, found: Comparison, name: str) -> Sample:
+    """Take a turn, and note under `name` how many of its requests took the fast path."""
+    before = side.request_paths()
+    sample = turn()
+    during = side.request_paths() - before
+    for api in sorted({api for api, _ in during}):
+        fast, general = during[api, "fast"], during[api, "general"]
+        found.fast_paths.setdefault(name, {})[api] = 100 * fast / (fast + general)
+    return sample
+
+
 def _print(load: Load, found: Comparison) -> None:
     for side, samples in found.samples.items():
         figures = (
@@ -163,4 +183,6 @@ def _print(load: Load, found: Comparison) -> None:
         )
         cores = (f"{who} {found.cores(side, who):.2f}" for who in ("broker", "client", "compiler"))
         said = f"{', '.join(figures)}; {len(samples)} turns; cores: {', '.join(cores)}"
+        for api, share in found.fast_paths.get(side, {}).items():
+            said += f"; {api} {share:.0f} % fast"
         print(f"{load.name:30}{side:28}{said}", flush=True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import platform
 import shutil
 import signal
 import subprocess
@@ -13,7 +14,7 @@ from xml.etree import ElementTree
 
 import pytest
 
-from benches.__main__ import NAMES, run_apart
+from benches.__main__ import NAMES, image_python, run_apart
 from benches.compare import ROWS
 from benches.harness import measures, results
 from benches.harness.checkouts import ROOT
@@ -31,7 +32,8 @@ from benches.harness.comparisons import (
 from benches.harness.loads import LOADS, NARROW, select
 from benches.harness.profiles import ALONE, LIBRARIES, LOOP, WITH_CALLEES, busiest
 from benches.harness.report import Report
-from benches.scenarios import cloud
+from benches.harness.sides import Side
+from benches.scenarios import cloud, kafka, since_release
 from tests.architecture.wording import avoided, long_sentences
 
 PAGES = (results.README, results.RESULTS)
@@ -119,9 +121,12 @@ def test_benchmark_summary_compares_with_kafka_without_fsync_and_highlights_wors
     assert_pages_show_the_results(root)
     readme = (root / results.README).read_text()
     assert (
-        "| 100 partitions, 5,000 records/s: delay, ms p50 | 2.00 | 1.00 (0.50) | 4.00 (**2.00**) |" in readme
+        "| 100 partitions, 5,000 records/s: delay, ms p50 | lower | 2.00 | 1.00 (0.50) | 4.00 (**2.00**) |"
+        in readme
     )
-    assert "| produce, Java: speed, MB/s | 200 | 400 (2.00) | 100 (**0.50**) |" in readme
+    assert "| produce, Java: speed, MB/s | higher | 200 | 400 (2.00) | 100 (**0.50**) |" in readme
+    assert "records/s, three replicas: processor time, µs/record | lower | 200 | 100 (0.50) |" in readme
+    assert f"Rivven on Python {platform.python_version()}." in readme
     assert "Kafka, synced" not in readme and "idles at 81 MB" in readme and "## Limits" in readme
     synced = page.partition("## Beside a Kafka that syncs")[2].partition("##")[0]
     assert "| produce, Java: speed, MB/s | Rivven, synced | 100 | 25.00 | 4.00 (" in synced
@@ -131,14 +136,63 @@ def test_benchmark_summary_compares_with_kafka_without_fsync_and_highlights_wors
     assert {"200", "20,000", "Kafka, no sync: p50", "Rivven, synced: p99"} <= set(drawn.itertext())
 
 
+def test_benchmark_ratio_is_the_quotient_of_the_figures_in_its_row(root: Path) -> None:
+    report = whole_run()
+    samples = report.comparisons["replicas-produce"].samples
+    for side, rates in {KAFKA: (40, 64, 90), RIVVEN: (80, 130, 96)}.items():
+        samples[side] = [Sample(wall=1, broker=1, work=1, rate=rate) for rate in rates]
+    page = written(report, root)
+    assert "| higher | 64.00 | 96.00 (1.50) |" in (root / results.README).read_text()
+    assert "| 96.00 | 64.00 | 1.50 (1.07 to 2.03) |" in page
+
+
+def test_benchmark_fast_path_share_counts_only_the_requests_of_the_turn(root: Path) -> None:
+    counts = {"fast": 100, "general": 100}
+
+    def metrics() -> str:
+        name = "rivven_request_paths_total"
+        return "\n".join(f'{name}{{api="FETCH",path="{path}"}} {count}' for path, count in counts.items())
+
+    def turn() -> Sample:
+        counts.update(fast=190, general=110)
+        return Sample()
+
+    report = whole_run()
+    side = Side(RIVVEN, [], {}, metrics=(metrics,))
+    kafka.counting_paths(turn, side, report.comparisons["live-100x5000"], SYNCED)
+    assert "| 100 partitions, 5,000 records/s | Rivven, synced |  | 90 |" in written(report, root)
+
+
+def test_benchmark_beside_the_release_marks_a_gain_under_a_quarter_with_its_profile() -> None:
+    def compared(name: str, seconds_now: float) -> Comparison:
+        seconds = {since_release.RELEASE: 1, since_release.NOW: seconds_now}
+        samples = {side: [Sample(broker=each, work=1e4, p50=5e3)] for side, each in seconds.items()}
+        profile = {kind: {"append (log.py)": 40.0} for kind in (LIBRARIES, WITH_CALLEES, ALONE)}
+        return Comparison(name, samples, {since_release.NOW: profile})
+
+    case = since_release.CASES[0]
+    text = since_release.section([(case, compared("met", 0.7)), (case, compared("short", 0.8))])
+    assert "| met: processor time, µs/record | 100 | 70.00 | 0.70 (0.70 to 0.70) | <= 0.75 |" in text
+    assert "| 100 | 80.00 | 0.80 (0.80 to 0.80) | <= 0.75, **missed** |" in text
+    assert "| short | `append` 40 |" in text and "| met | `append`" not in text
+    assert not avoided(text) and not long_sentences(text)
+
+
+def test_benchmark_manual_names_the_python_of_the_image() -> None:
+    assert f"make bench PYTHON=python{image_python()} " in (ROOT / "docs/internals/benchmarks.md").read_text()
+
+
 def test_missed_benchmark_target_is_marked_and_has_its_profile(root: Path) -> None:
     report = whole_run()
     for sample in report.comparisons[NARROW].samples[RIVVEN]:
         sample.broker = 0.5
     page, row = written(report, root), "| 1,000 partitions, 5,000 records/s"
     assert f"{row}: delay, ms p50 | Rivven, no sync | Kafka, no sync | 0.50 | <= 0.4, **missed** |" in page
-    assert "| Rivven, synced | Kafka, no sync | 2.00 | <= 1.2, **missed** |" in page
-    assert "| Rivven, no sync | Kafka, no sync | 0.50 | <= 0.8 |" in page
+    assert "| Rivven, synced | Kafka, no sync | 2.00 | <= 1, **missed** |" in page
+    assert "| Rivven, no sync | Kafka, no sync | 0.50 | <= 0.7 |" in page
+    assert (
+        "| produce, Java: speed, MB/s | Rivven, synced | Kafka, no sync | 0.50 | >= 1, **missed** |" in page
+    )
     assert "| Rivven, no sync | 50.00 | 100 | 2.00 | <= 1.3, **missed** |" in page
     assert "| 100 partitions, 5,000 records/s | Rivven, synced | `append` 40 |" in page
     assert "| 100 partitions, 5,000 records/s | Rivven, no sync | `append`" not in page
@@ -154,8 +208,9 @@ def test_benchmark_results_for_cloud_disks_are_marked_as_modelled_and_judged_aga
     page = written(report, root)
     assert_pages_show_the_results(root)
     readme = (root / results.README).read_text()
-    assert "| synced, on a model of a cloud volume | ms p50 | ms p99 | device writes/s |" in readme
-    assert "| 1,000 partitions, 5,000 records/s | 6.00 (1.20) | 30.00 (3.00) | 800 | 2.50 |" in readme
+    assert "| on a model of a cloud volume | better is | Rivven, no sync | Rivven, synced |" in readme
+    assert "| 1,000 partitions, 5,000 records/s: delay, ms p50 | lower | 5.00 | 6.00 (1.20) |" in readme
+    assert "| 1,000 partitions, 5,000 records/s: device writes/s | lower |  | 800 |" in readme
     assert "| 1.20 | times | <= 1.5 |" in page and "| 3.00 | times | <= 2, **missed** |" in page
     assert not avoided(readme + page) and not long_sentences(page)
 
