@@ -189,7 +189,7 @@ class AppendPass:
     ) -> Segment | None:
         """Returns the active segment if the log can take a usual batch now, and otherwise None."""
         writer, context = log.writer, self._context
-        segment, config, position_max, offset_max, began_ms, roll_ms = writer.room
+        segment, room = loaded.segments[-1], writer.room
         if (
             # The log is in order.
             log.offline_reason is None
@@ -198,12 +198,12 @@ class AppendPass:
             and log.leading_epoch <= log.leader_epoch
             and loaded.producers.transactions is None
             # No roll is due.
-            and segment is loaded.segments[-1]
-            and config is log.config is self._config
-            and segment.end_position + size <= position_max
-            and last_offset <= offset_max
-            and began_ms <= self._now_ms < roll_ms
-            and (not config.encryption_enabled or self._may_seal(log, segment))
+            and segment is room.segment
+            and room.config is log.config is self._config
+            and segment.end_position + size <= room.position_max
+            and last_offset <= room.offset_max
+            and room.began_ms <= self._now_ms < room.roll_ms
+            and (not log.config.encryption_enabled or self._may_seal(log, segment))
             # The write overtakes no queued batch, and will not stall the event loop.
             and log.written_end == log.log_end_offset
             and not writer.syncing

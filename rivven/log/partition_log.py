@@ -27,6 +27,7 @@ from rivven.log.checkpoint import CheckpointEntry
 from rivven.log.compaction.plan import CleanableView, is_early_roll_due
 from rivven.log.context import LogContext
 from rivven.log.reader import LogReader
+from rivven.log.replica_writer import ReplicaWriter
 from rivven.log.scanning import BatchDamaged
 from rivven.log.segment import UNKNOWN_TIMESTAMP
 from rivven.log.segment_index import load_index
@@ -47,6 +48,11 @@ class PartitionLog(LogStore):
         super().__init__(context, topic_id, partition, config, saved)
         self.writer = LogWriter(self)
         self.reader = LogReader(self)
+
+    @property
+    def replica_writer(self) -> ReplicaWriter:
+        """Appends and truncates as a follower does."""
+        return ReplicaWriter(self, self.writer)
 
     def update_config(self, config: TopicConfig) -> None:
         """Apply new settings. Unsynced data is synced if flushing has become strict."""

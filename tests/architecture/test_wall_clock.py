@@ -54,7 +54,7 @@ JUDGE_BY_THE_DATE = {
     "notice that the machine has slept": "audit.trail cluster.membership.heartbeats",
     "roll, rotate or sweep by a stored date; too early does no harm": """
         cluster.metadata.erasure_rules cluster.metadata.remote_folders keys.keks log.append_pass
-        log.partition_log log.writer remote.head_writer""",
+        log.partition_log log.rolling log.writer remote.head_writer""",
     "are pure, and get another reading under this name": """
         log.compaction.batch log.compaction.plan machine.timers""",
 }

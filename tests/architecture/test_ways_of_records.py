@@ -27,7 +27,13 @@ USE_A_LOG = {
 HEAD_WRITER = {"rivven.features.tiered_storage.service": "part.writer"}
 """This attribute writes a partition's head object in the bucket, and no record."""
 OF_A_LOG = {"writer", "hot_tail", "open_tail", "read_from", "read_cold", "append_internal", "append_replica"}
-CARRIERS = OF_A_LOG - {"writer"} | {"TopicHandle", "TopicHandles", "RemoteReader", "dump_segment"}
+OF_A_LOG |= {"replica_writer"}
+CARRIERS = OF_A_LOG - {"writer", "replica_writer"} | {
+    "TopicHandle",
+    "TopicHandles",
+    "RemoteReader",
+    "dump_segment",
+}
 CARRIERS |= {"ProduceRequest", "FetchRequest", "ShareFetchRequest"}
 
 
@@ -62,7 +68,7 @@ def test_client_facing_modules_read_and_append_only_through_the_topic_handle():
         "partition.read_from(0, 1)",
         "reader = partition.log.reader",
         "log.reader.offset_for_timestamp(0, 1)",
-        "log.writer.append_replica(batches)",
+        "log.replica_writer.append_replica(batches)",
     ],
 )
 def test_check_detects_record_access_that_bypasses_the_topic_handle(text):

@@ -314,7 +314,7 @@ class Fetcher:
         replica.busy = True
         followed.newest_shared = followed.epoch
         try:
-            followed.end = await replica.log.writer.append_replica(
+            followed.end = await replica.log.replica_writer.append_replica(
                 batches, part.offset, now_ms, part.epochs, internal=internal
             )
             if not replica.log.config.durable and replica.row is not None and replica.row.only_replica_moves:

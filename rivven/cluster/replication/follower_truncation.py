@@ -31,14 +31,14 @@ async def truncate(replicas: Replicas, replica: Replica, diverged: Diverged, met
         _log.error("%s: %d records are lost by an unclean election: %s", replica, committed - offset, lost)
         metrics.unclean_lost_records.value += committed - offset
         if offset >= log.log_start_offset and not log.config.compacted:
-            offset = await log.writer.end_before(offset)
+            offset = await log.replica_writer.end_before(offset)
         if offset < log.log_start_offset or log.config.compacted:
             # Compaction may have removed older values in favour of the records that are lost.
             await replicas.renew(replica, 0, LeaderEpochs())
             metrics.replica_renewals.value += 1
             return
         replica.high_watermark = offset
-    await log.writer.truncate_to(offset)
+    await log.replica_writer.truncate_to(offset)
 
 
 async def restart(replicas: Replicas, replica: Replica, order: Restart, metrics: Metrics) -> None:

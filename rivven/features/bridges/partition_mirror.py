@@ -685,7 +685,7 @@ class PartitionCopy:
         self._committed_by = end
         # The replica must not become a follower in the middle of the append.
         with partition.held() if isinstance(partition, Replica) else nullcontext():
-            reached = await log.writer.append_replica(copies, end, context.clock.now_ms())
+            reached = await log.replica_writer.append_replica(copies, end, context.clock.now_ms())
         self._reached = asked.leader_epoch, reached
         if counted:
             self.copied_bytes += len(copies)

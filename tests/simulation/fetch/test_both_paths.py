@@ -158,7 +158,7 @@ class Broker(World):
             self.assign(replica, row)
             offset = self.random.randint(replica.log_start_offset, replica.log_end_offset)
             replica.high_watermark = min(replica.high_watermark, offset)
-            await self.plane.run(replica.log.writer.truncate_to(offset))
+            await self.plane.run(replica.log.replica_writer.truncate_to(offset))
             self.sequences[replica] = next_sequence(replica)
             self.assign(replica, replace_row(row, leader=1))
 

@@ -61,7 +61,7 @@ class Follower(World):
             self.sent.append((parse_header(batch), bytes(batch)))
             offset = self.sent[-1][0].last_offset + 1
             answer += batch
-        self.run(log.writer.append_replica(memoryview(answer), fetch_offset, self.clock.ms))
+        self.run(log.replica_writer.append_replica(memoryview(answer), fetch_offset, self.clock.ms))
 
     def truncate(self) -> None:
         log, random = self.logs[0], self.random
@@ -74,7 +74,7 @@ class Follower(World):
         if random.random() < 0.3:
             self.files.cut_power_at = self.files.operations + random.randint(1, 40)
         try:
-            found = self.run(log.writer.truncate_to(offset))
+            found = self.run(log.replica_writer.truncate_to(offset))
         except PowerCut:
             self.seen["power cuts while truncating"] += 1
             raise

@@ -84,7 +84,7 @@ class Transacting(World):
             self.history[log.log_end_offset :] = [sent]
             if self.replicated:
                 patch_offset_and_epoch(batch, log.log_end_offset, 0)
-                self.run(log.writer.append_replica(batch, log.log_end_offset, self.clock.ms))
+                self.run(log.replica_writer.append_replica(batch, log.log_end_offset, self.clock.ms))
             else:
                 log.writer.append(batch, parse_header(batch), self.clock.ms)
 
@@ -108,7 +108,7 @@ class Transacting(World):
         if self.replicated:
             offset = self.random.randint(self.high_watermark, self.logs[0].log_end_offset)
             try:
-                self.run(self.logs[0].writer.truncate_to(offset))
+                self.run(self.logs[0].replica_writer.truncate_to(offset))
             finally:
                 self.promised_end = min(self.promised_end, offset)
             self.seen["cuts"] += 1

@@ -6,7 +6,6 @@ decisions, and count and throttle alike. The history changes rights, data rules,
 topics, also while a request waits for its commit round. Odd seeds run on a node of a cluster.
 """
 
-import asyncio
 import errno
 from collections import Counter
 from dataclasses import replace

@@ -63,6 +63,6 @@ async def twin_of(world, copy, history):
         log = await directory.renew(log, start, LeaderEpochs())
     twin = Partition(copy.topic_name, copy.topic_id, copy.index, log)
     batches = bytearray().join(written.batch for written in history)
-    await log.writer.append_replica(memoryview(batches), start, world.now_ms())
+    await log.replica_writer.append_replica(memoryview(batches), start, world.now_ms())
     await log.writer.flush()
     return twin

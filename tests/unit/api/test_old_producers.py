@@ -116,7 +116,7 @@ async def list_offsets_by_separate_clients(plane: DataPlane) -> None:
 async def copy_as_a_follower(plane: DataPlane) -> None:
     for partition in plane.replicas:
         batch = memoryview(build_batch([Record(1, NOW_MS, None, b"v", [])], leader_epoch=0))
-        assert await partition.log.writer.append_replica(batch, 1, NOW_MS) == 2
+        assert await partition.log.replica_writer.append_replica(batch, 1, NOW_MS) == 2
 
 
 async def retain_until(plane: DataPlane, condition: Callable[[], bool]) -> None:

@@ -15,7 +15,7 @@ async def gapped(*, masked=False):
     partition = site.plane.replicas.partition("t", 0)
     later = bytearray(batch_of(b"[5]", b"[6]"))
     patch_offset_and_epoch(later, 5, 0)
-    await site.plane.run(partition.log.writer.append_replica(memoryview(later), 1, NOW_MS))
+    await site.plane.run(partition.log.replica_writer.append_replica(memoryview(later), 1, NOW_MS))
     await site.plane.run(partition.log.writer.flush())
     return site, partition
 

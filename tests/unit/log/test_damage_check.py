@@ -105,7 +105,7 @@ def follow(b: Broker, epochs: Sequence[int], gap: int = 0) -> None:
     for epoch in epochs:
         batch, end = batch_of(b"x" * 100), b.log.log_end_offset
         patch_offset_and_epoch(batch, end + gap, epoch)
-        b.run(b.log.writer.append_replica(batch, end, NOW))
+        b.run(b.log.replica_writer.append_replica(batch, end, NOW))
     b.run(b.log.context.epoch_saver.flush())
     b.settle()
 
@@ -230,7 +230,7 @@ def test_truncation_during_the_damage_check_is_not_reported_as_damage() -> None:
         b.log.high_watermark = lambda: 0
 
         async def truncate(_seconds: float) -> None:
-            await b.log.writer.truncate_to(12)
+            await b.log.replica_writer.truncate_to(12)
 
         b.run(checker_of(b.log, b.files, truncate).check_all())
         follow(b, (2, 9))
@@ -282,7 +282,7 @@ def test_log_start_inside_a_batch_is_not_mistaken_for_the_end_of_a_batch(start: 
     with broker(config=PLAIN) as b:
         batch = batch_of(b"a", b"b", b"c")
         patch_offset_and_epoch(batch, 2, 0)
-        b.run(b.log.writer.append_replica(batch, 0, NOW))
+        b.run(b.log.replica_writer.append_replica(batch, 0, NOW))
         b.settle()
         b.run(delete_records_before(b.log, start))
     assert sound(noted_up_to(b.files, 0)) == [2]

@@ -136,7 +136,7 @@ def test_log_truncation_does_not_change_the_bytes_of_a_pending_sendfile_response
     sent, unsent = first_part(b.log), first_part(b.log)
     assert sent.send(ours.fileno()) == len(stored) and not sent
     b.log.high_watermark = lambda: kept  # as after an unclean election
-    assert b.run(b.log.writer.truncate_to(kept)) == kept
+    assert b.run(b.log.replica_writer.truncate_to(kept)) == kept
     later = fill(b, letter=b"b")
     assert received(theirs, len(stored)) == b.run(unsent.load()) == stored
     assert b"".join(b.read_all()) == stored[: kept * len(stored) // 4] + later
@@ -152,9 +152,9 @@ def test_truncation_under_a_pending_sendfile_fails_on_a_full_disk_and_leaves_the
     with monkeypatch.context() as patched:
         patched.setattr(OsFiles, "free_bytes", lambda *_: len(stored) - 1)
         with pytest.raises(StorageFailed, match="room"):
-            b.run(b.log.writer.truncate_to(1))
+            b.run(b.log.replica_writer.truncate_to(1))
     assert b.log.online and b"".join(b.read_all()) == stored
-    assert b.run(b.log.writer.truncate_to(1)) == 1
+    assert b.run(b.log.replica_writer.truncate_to(1)) == 1
     assert b.run(unsent.load()) == stored
 
 
@@ -165,7 +165,7 @@ def test_truncation_beyond_all_pending_sendfile_ranges_keeps_the_segment_file(on
     fill(b, letter=b"b")
     before = os.stat(path_of(b.log)).st_ino
     b.log.high_watermark = lambda: 4
-    b.run(b.log.writer.truncate_to(4))
+    b.run(b.log.replica_writer.truncate_to(4))
     fill(b, letter=b"c")
     assert os.stat(path_of(b.log)).st_ino == before and received(theirs, len(stored)) == stored
 

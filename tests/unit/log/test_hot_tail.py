@@ -205,7 +205,7 @@ def test_tail_cache_is_emptied_when_its_log_is_deleted_truncated_or_closed(confi
             b.run(delete_records_before(log, 2))
         elif end == "truncate":
             partition.high_watermark = 1
-            b.run(log.writer.truncate_to(1))
+            b.run(log.replica_writer.truncate_to(1))
         else:
             b.run(b.directory.close())
         assert log.context.hot_memory.used_bytes == cached(b) == 0
@@ -240,7 +240,7 @@ def test_tail_cache_and_disk_return_the_same_read_results(config, seed):
                     for _ in range(chance.randint(1, 3)):
                         b.append(batch_of(*[chance.randbytes(size) for _ in range(chance.randint(1, 3))]))
                 elif step < 0.85:
-                    b.run(log.writer.truncate_to(somewhere))
+                    b.run(log.replica_writer.truncate_to(somewhere))
                 elif step < 0.9:
                     log.advance_start(somewhere)
                 else:

@@ -306,7 +306,7 @@ def test_offset_lookup_by_time_skips_emptied_batches(segment_bytes: int) -> None
             if timestamp >= 90:
                 batch = seal_batch(parse_header(batch)._replace(record_count=0), b"")
             patch_offset_and_epoch(batch, offset, 0)
-            b.run(b.log.writer.append_replica(memoryview(batch), offset, NOW))
+            b.run(b.log.replica_writer.append_replica(memoryview(batch), offset, NOW))
         b.run(b.log.writer.flush())
         end, found = b.log.log_end_offset, (empty + 1, NOW + 20, 0)
         assert b.run(b.log.reader.offset_for_timestamp(NOW + 11, end)) == found

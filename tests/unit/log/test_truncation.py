@@ -30,7 +30,7 @@ def test_follower_refuses_batches_that_do_not_continue_its_log() -> None:
     damaged = replicated(1, 5)
     damaged[-1] ^= 1
     with broker() as b:
-        b.run(b.log.writer.append_replica(replicated(0, 5), 0, NOW))
+        b.run(b.log.replica_writer.append_replica(replicated(0, 5), 0, NOW))
         for batch, fetch_offset, error in (
             (replicated(0, 5), 1, OffsetOutOfRange),
             (replicated(2, 5), 2, OffsetOutOfRange),
@@ -39,7 +39,7 @@ def test_follower_refuses_batches_that_do_not_continue_its_log() -> None:
             (damaged, 1, CorruptBatch),
         ):
             with pytest.raises(error):
-                b.run(b.log.writer.append_replica(batch, fetch_offset, NOW))
+                b.run(b.log.replica_writer.append_replica(batch, fetch_offset, NOW))
             assert (b.log.log_end_offset, b.log.leader_epoch) == (1, 5)
 
 
@@ -47,7 +47,7 @@ def test_truncation_below_the_high_watermark_takes_the_log_offline_and_removes_n
     with broker() as b:
         fill(b, 4)
         with pytest.raises(StorageFailed):
-            b.run(b.log.writer.truncate_to(3))
+            b.run(b.log.replica_writer.truncate_to(3))
         assert "below the high watermark 4" in str(b.log.offline_reason)
     with broker(b.files) as b:
         assert len(b.read_all()) == 4
@@ -58,7 +58,7 @@ def test_truncation_keeps_the_removed_bytes_and_blocks_appends_while_it_runs() -
         fill(b, 0)
         size, told = b.log.size_bytes, []
         b.log.failure_listener = lambda log, offset, error: told.append(offset)
-        cutting = b.loop.create_task(b.log.writer.truncate_to(3))
+        cutting = b.loop.create_task(b.log.replica_writer.truncate_to(3))
         b.run(asyncio.sleep(0))
         with pytest.raises(StorageFailed, match="being truncated"):
             b.append(batch_of(b"c"))
@@ -72,7 +72,7 @@ def test_truncated_encrypted_log_continues_under_a_new_data_key_even_after_a_res
     with broker(config=config, keys=keys) as b:
         fill(b, 0)
         before = b.log.usable().active.sealed
-        b.run(b.log.writer.truncate_to(4))
+        b.run(b.log.replica_writer.truncate_to(4))
         assert b.log.context.hot_memory.used_bytes == 0
     with broker(b.files, config, keys=keys) as b:
         b.commit(batch_of(b"c"))
@@ -101,7 +101,7 @@ def test_nothing_at_or_above_the_high_watermark_is_deleted_or_rewritten() -> Non
         b.run(delete_expired(b.log, NOW + 1000))
         assert b.log.log_start_offset == 4
         with pytest.raises(OffsetOutOfRange):
-            b.run(b.log.writer.truncate_to(2))
+            b.run(b.log.replica_writer.truncate_to(2))
 
 
 def test_log_with_relaxed_flushing_is_synced_up_to_its_new_log_start() -> None:

@@ -448,7 +448,7 @@ def test_older_copy_of_the_current_wal_does_not_undo_a_truncation() -> None:
         b.commit(batch_of(b"cut off"))
         earlier = copy_of(b.files, *WAL_PATHS, WITNESS)
         b.log.high_watermark = lambda: 0
-        b.run(b.log.writer.truncate_to(1))
+        b.run(b.log.replica_writer.truncate_to(1))
         b.commit(batch_of(b"too large for the log".ljust(70_000)))
         batches, files = b.read_all(), b.stop(clean=False)
     put_back(files, earlier)

@@ -125,7 +125,7 @@ class SplitTransactions:
 async def _append_new(log: PartitionLog, batches: Iterable[bytearray], epoch: int, now_ms: int) -> None:
     for batch in batches:
         patch_offset_and_epoch(batch, log.log_end_offset, epoch)
-        await log.writer.append_replica(memoryview(batch), log.log_end_offset, now_ms)
+        await log.replica_writer.append_replica(memoryview(batch), log.log_end_offset, now_ms)
     await log.writer.flush()
 
 
@@ -235,7 +235,7 @@ class Download:
 
     async def _append(self, batch: bytearray) -> None:
         end, epochs = self._log.log_end_offset, self._archive.head.epochs
-        await self._log.writer.append_replica(memoryview(batch), end, self._now_ms(), epochs)
+        await self._log.replica_writer.append_replica(memoryview(batch), end, self._now_ms(), epochs)
 
     async def _finish(self, epoch: int, markers: list[bytearray]) -> None:
         log, now_ms = self._log, self._now_ms()
