@@ -149,6 +149,8 @@ class Replicas:
         """For cache invalidation: rises when the set of partitions, a config or a leader epoch changes."""
         self.cut_off = False
         """Whether this node has not reached the voters for a while, so that its metadata may be outdated."""
+        self.read_as_follower = False
+        """Whether a consumer has ever read from one of this node's follower replicas (KIP-392)."""
         self.on_role: list[Callable[[Partition], None]] = []
         """Called in a cluster after a partition began or ceased to lead, or leads in another epoch."""
         self.review: Callable[[Partition], None] | None = None

@@ -81,10 +81,22 @@ class FollowerContext:
 class _FollowedReplica:
     """The fetch state of one follower replica in one leader epoch."""
 
-    __slots__ = ("end", "epoch", "got_damage", "newest_shared", "paused", "refusals", "replica", "trimming")
+    __slots__ = (
+        "end",
+        "epoch",
+        "got_damage",
+        "internal",
+        "newest_shared",
+        "paused",
+        "refusals",
+        "replica",
+        "trimming",
+    )
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, replica: Replica, *, internal: bool) -> None:
         self.replica = replica
+        self.internal = internal
+        """Whether the broker itself writes the topic, which may then use the disk's reserve."""
         self.epoch = self.newest_shared = replica.leader_epoch
         """`epoch` is the leader epoch that the replica follows. `newest_shared` caps the epoch that the
         replica reports in its fetches: after a truncation it is the newest epoch that the leader's log may
@@ -101,7 +113,8 @@ class _FollowedReplica:
         end, epoch = log.log_end_offset, log.leader_epoch
         if log.loaded is not None:  # An idle log is not opened just to look up its epoch.
             epoch = log.loaded.epochs.epoch_for(end - 1)
-        epoch = min(epoch, self.newest_shared)
+        if epoch > self.newest_shared:
+            epoch = self.newest_shared
         return Position(
             replica.key,
             self.epoch,
@@ -151,7 +164,8 @@ class Fetcher:
         self._running = False
 
     def add(self, replica: Replica) -> None:
-        followed = self._followed[replica.key] = _FollowedReplica(replica)
+        internal = self._context.replicas.is_internal(replica.topic_name)
+        followed = self._followed[replica.key] = _FollowedReplica(replica, internal=internal)
         self._report(followed)
         if not self._running:
             self._running = True
@@ -263,9 +277,16 @@ class Fetcher:
                 positions.append(followed.position())
             else:
                 self._report(followed)
-        full = not self._context.replicas.directory.accepting
+        replicas = self._context.replicas
         fetch = Fetch(
-            self.node_epoch, session, sequence, positions, dropped, may_wait=not self._changed, disk_full=full
+            self.node_epoch,
+            session,
+            sequence,
+            positions,
+            dropped,
+            may_wait=not self._changed,
+            disk_full=not replicas.directory.accepting,
+            serves_consumers=replicas.read_as_follower,
         )
         self._parked = Hurry(session, sequence) if fetch.may_wait else None
         try:
@@ -275,15 +296,19 @@ class Fetcher:
 
     async def _take(self, answer: memoryview) -> None:
         """Applies each part of a fetch response to its replica."""
-        context, appends, now_ms = self._context, 0, self._context.clock.now_ms()
-        for part, batches in decode_answer(answer):
+        context, now_ms = self._context, self._context.clock.now_ms()
+        parts, batches = decode_answer(answer)
+        appends = batches_end = 0
+        for part in parts:
+            batches_end += part.size
             followed = self._followed.get(part.partition)
             # The role has changed, or the partition was paused, while the fetch was in flight.
             if followed is None or followed.epoch != part.leader_epoch or followed.paused:
                 continue
-            replica, log = followed.replica, followed.replica.log
+            replica = followed.replica
+            log = replica.log
             # A part for another offset cannot be used, so the leader is told the present position.
-            if not replica.online or part.offset != log.log_end_offset:
+            if part.offset != log.log_end_offset or log.offline_reason is not None or replica.deleted:
                 self._report(followed)
             elif part.diverged is not None or part.restart is not None:
                 replica.busy = followed.paused = True
@@ -292,32 +317,37 @@ class Fetcher:
                 # The log is a prefix of the leader's, so the leader's offsets hold for it too.
                 if part.high_watermark > replica.high_watermark:
                     replica.commit(follower_state.learnt_high_watermark(log, part.high_watermark))
-                # Follow the leader's deletions, but never beyond what is committed here.
-                start = min(part.log_start, replica.high_watermark)
-                moves = start > _saved_start(replica)
-                if replica.remote is not None and replica.remote.era == part.era:
-                    replica.remote.learn_end(part.remote_end)
-                    moves = moves or replica.remote.lacks(start)
-                if moves and not followed.trimming:
-                    followed.trimming = True
-                    context.tasks.spawn(self._trim(followed, log, start), f"trim {replica}")
+                if replica.remote is not None or part.log_start > _saved_start(replica):
+                    self._follow_start(followed, part)
                 if part.size:
-                    await self._append(followed, part, batches, now_ms)
+                    await self._append(followed, part, batches[batches_end - part.size : batches_end], now_ms)
                     if (appends := appends + 1) % APPENDS_PER_SLICE == 0:
                         await asyncio.sleep(0)
+
+    def _follow_start(self, followed: _FollowedReplica, part: Part) -> None:
+        """Follows the leader's deletions and uploads, but never beyond what is committed here."""
+        replica = followed.replica
+        start = min(part.log_start, replica.high_watermark)
+        moves = start > _saved_start(replica)
+        if replica.remote is not None and replica.remote.era == part.era:
+            replica.remote.learn_end(part.remote_end)
+            moves = moves or replica.remote.lacks(start)
+        if moves and not followed.trimming:
+            followed.trimming = True
+            self._context.tasks.spawn(self._trim(followed, replica.log, start), f"trim {replica}")
 
     async def _append(self, followed: _FollowedReplica, part: Part, batches: memoryview, now_ms: int) -> None:
         """Appends the leader's batches. A refusal pauses the partition, and any other error takes it
         offline."""
-        context, replica = self._context, followed.replica
-        internal = context.replicas.is_internal(replica.topic_name)
+        replica = followed.replica
         replica.busy = True
         followed.newest_shared = followed.epoch
         try:
             followed.end = await replica.log.replica_writer.append_replica(
-                batches, part.offset, now_ms, part.epochs, internal=internal
+                batches, part.offset, now_ms, part.epochs, internal=followed.internal
             )
-            if not replica.log.config.durable and replica.row is not None and replica.row.only_replica_moves:
+            row = replica.row
+            if row is not None and row.removing and row.only_replica_moves and not replica.log.config.durable:
                 await replica.log.writer.flush()  # A reassignment will delete the old, flushed replica.
         except RivvenError as error:
             replica.busy = False
@@ -329,7 +359,7 @@ class Fetcher:
             _give_up(replica, error)
             raise
         replica.busy = followed.got_damage = False
-        context.metrics.replicated_bytes.value += part.size
+        self._context.metrics.replicated_bytes.value += part.size
         self._appended(followed, follower_state.may_report(replica.log))
 
     # -- beside the cycle ------------------------------------------------------------------------------------

@@ -22,6 +22,8 @@ from rivven.records.stored import with_true_timestamps
 from rivven.workers.threads import on_worker
 
 READ_BYTES = 1 << 20
+IN_STEP_BYTES_MAX = 64 << 10
+"""The most bytes that are copied for a follower in step. More are read once for all (`SharedReads`)."""
 SHARED_BYTES_MAX = 16 << 20
 """The memory limit for batches that are cached for followers."""
 
@@ -108,12 +110,16 @@ class FollowerCursor:
         "allowance",
         "awaits_batches",
         "diverged",
+        "in_step",
         "leadership",
         "node",
         "position",
         "rates",
         "replica",
-        "told",
+        "sent_end",
+        "told_committed",
+        "told_remote_end",
+        "told_start",
     )
 
     def __init__(
@@ -127,13 +133,10 @@ class FollowerCursor:
         self.node = node
         self.replica = replica
         self.leadership = leadership
-        self.position = position
         self.diverged = diverged
-        self.awaits_batches = True
-        """Whether the follower still waits for batches at its reported offset: none have been sent, and none
-        are being read from the disk.
-        """
-        self.told = position.high_watermark, position.log_start, position.remote_end
+        self.move_to(position)
+        self.in_step = False
+        """Whether the follower was in step (see `leader`) when it reported the position."""
         self.rates: Sequence[ByteRate] = ()
         self.allowance = 0
         """The bytes that the replication throttles (`rates`) have granted for the next response. It is 0
@@ -144,6 +147,17 @@ class FollowerCursor:
         for which they are valid.
         """
         self._skip: Restart | None = None
+
+    def move_to(self, position: Position) -> None:
+        """Stand for a position for which nothing has been sent yet."""
+        self.position = position
+        self.awaits_batches = True
+        """True while no batches have been sent for this position, and none are being read from the disk."""
+        self.sent_end = -1
+        """The end offset of the batches that were sent for this position, or -1."""
+        self.told_committed = position.high_watermark
+        self.told_start = position.log_start
+        self.told_remote_end = position.remote_end
 
     @property
     def valid(self) -> bool:
@@ -162,20 +176,58 @@ class FollowerCursor:
     @property
     def stale(self) -> bool:
         """Whether the follower's high watermark, log start or remote end is outdated, which is not urgent."""
-        replica, (committed, start, remote_end) = self.replica, self.told
-        if committed < replica.high_watermark or start < replica.log_start_offset:
+        replica = self.replica
+        if self.told_committed < replica.high_watermark:
             return True
-        return replica.remote is not None and remote_end != replica.remote.trusted_end
+        if replica.remote is None:
+            return self.told_start < replica.log.log_start_offset
+        return self.told_start < replica.remote.start or self.told_remote_end != replica.remote.trusted_end
 
     def news(self) -> Part:
+        """Returns a response part without batches, and notes its offsets as sent."""
         position, replica = self.position, self.replica
-        committed, start = replica.high_watermark, replica.log_start_offset
+        committed = self.told_committed = replica.high_watermark
+        start = self.told_start = replica.log_start_offset
         part = Part(position.partition, position.leader_epoch, position.end, committed, start)
         part.diverged = self.diverged
         if replica.remote is not None:
             part.remote_end, part.era = replica.remote.trusted_end, replica.remote.era
-        self.told = committed, start, part.remote_end
+        self.told_remote_end = part.remote_end
         return part
+
+    def take_in_step(self, buffers: list[Buffer]) -> Part | None:
+        """A shortcut for a follower that is in step: returns the part that `take` would, and adds its batches
+        to `buffers`. Returns None, having done nothing, unless the follower lacks a few small cached batches.
+        """
+        replica, position = self.replica, self.position
+        log, offset = replica.log, position.end
+        if not (self.in_step and self.awaits_batches and replica.leadership is self.leadership):
+            return None
+        # Since the position was accepted, the follower may have left the ISR, or come to need a reset.
+        if self.node not in self.leadership.row.synced or replica.remote is not None:
+            return None
+        start, end, tail, loaded = log.log_start_offset, log.written_end, log.hot_tail, log.loaded
+        if offset < start or position.tombstones_end != log.tombstones_end or tail is None or loaded is None:
+            return None
+        # An older segment may have corrected timestamps, and a repaired log may lack markers.
+        if offset < loaded.segments[-1].base_offset or loaded.notes.given_up:
+            return None
+        batches = tail.read_range(offset, end, IN_STEP_BYTES_MAX)
+        if batches is None:
+            return None
+        buffers.append(batches)
+        self.awaits_batches, self.sent_end = False, end
+        self.told_committed, self.told_start = replica.high_watermark, start
+        epochs = tuple(loaded.epochs.between(offset, end))
+        return Part(
+            position.partition,
+            position.leader_epoch,
+            offset,
+            replica.high_watermark,
+            start,
+            len(batches),
+            epochs,
+        )
 
     def _boundary(self) -> int | None:
         """Returns the offset at which a follower begins a new log, skipping the records that are in remote
@@ -267,6 +319,7 @@ class FollowerCursor:
         if end == log.written_end and self.node not in leadership.counted:
             leadership.sent_all(self.node, now)
         part.epochs = tuple(epochs.between(position.end, end))
+        self.sent_end = end
         return part, buffers
 
     def _end_of_gap(self, end: int) -> ReadResult:

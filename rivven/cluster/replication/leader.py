@@ -10,13 +10,15 @@ Terms
   time, and it lists only what has changed. A fetch with nothing to answer is *parked*.
 - A *position* is a follower's end offset in one partition. It acknowledges all records below it.
 - A *cursor* is an accepted position. It gets batches at most once, and the next position replaces it.
+- A follower is *in step* in a partition if it is a healthy member of the ISR, and has stored exactly what it
+  was sent. Nearly all positions are, so they have shortcuts, which decline anything else without an effect.
 
 Where a cursor waits
 --------------------
 | in                | because                                            | until                        |
 |-------------------|----------------------------------------------------|------------------------------|
 | `session.due`     | the follower needs batches, or must truncate       | the next response            |
-| `session.stale`   | it lacks only news, such as the high watermark     | a response, at most a tick   |
+| `session.stale`   | it lacks only news, such as the high watermark     | the next tick, or batches    |
 | `session.cold`    | its batches must be read from the disk by a thread | `session.reading` has room   |
 | `session.reading` | that read runs, or its result is not sent yet      | it is taken from `due` again |
 | `Leader._held`    | the follower is outside the ISR, and throttled     | its rate allows more bytes   |
@@ -122,6 +124,10 @@ class _Session:
         self.stale: dict[FollowerCursor, None] = {}
         self.cold: dict[FollowerCursor, None] = {}
         self.reading: set[FollowerCursor] = set()
+        self.news_due = False
+        """Whether the next response has the news of the `stale` cursors. Most news would soon leave with
+        batches anyway, so they wait for a tick, unless the follower's consumers wait for them.
+        """
         self.hurried = False
         """Whether the current fetch must be answered even if there is nothing to send."""
         self.parked: asyncio.Future[None] | None = None
@@ -261,12 +267,21 @@ class Leader:
         """Advances the high watermark, and marks the followers that must be sent the new offsets."""
         if (leadership := replica.leadership) is None:
             return
-        end = leadership.committed_end(replica.log)
-        if moved := end > replica.high_watermark:
-            replica.commit(end)
+        if (end := leadership.committed_end(replica.log)) > replica.high_watermark:
+            self._commit(replica, end)
+            return
         for node in leadership.followers:
             session = self._sessions.get(node)
-            if session and (cursor := session.cursors.get(replica.key)) and (moved or cursor.stale):
+            if session and (cursor := session.cursors.get(replica.key)) and cursor.stale:
+                session.stale[cursor] = None
+
+    def _commit(self, replica: Replica, end: int) -> None:
+        """Raises the high watermark to `end`, which is news for every follower."""
+        leadership = replica.leadership
+        assert leadership is not None
+        replica.commit(end)
+        for node in leadership.followers:
+            if (session := self._sessions.get(node)) and (cursor := session.cursors.get(replica.key)):
                 session.stale[cursor] = None
 
     def _written(self, replica: Replica) -> None:
@@ -330,6 +345,8 @@ class Leader:
             # This fetch may have waited in the socket, but it was sent after the last answer.
             session.followed_at = session.answered_at
         session.hurried = not fetch.may_wait or session.followed_at <= session.wanted_at
+        if fetch.serves_consumers:
+            session.news_due = True
         if self._fetched is not None:
             self._fetched.set_result(None)
             self._fetched = None
@@ -337,9 +354,35 @@ class Leader:
         for key in fetch.dropped:
             session.drop(key)
         for position in fetch.positions:
-            session.drop(position.partition)
-            self._take_position(session, position)
+            if self.full or not self._take_in_step(session, position):
+                session.drop(position.partition)
+                self._take_position(session, position)
         return self._answer(session)
+
+    def _take_in_step(self, session: _Session, position: Position) -> bool:
+        """A shortcut for `_take_position`, if the follower has stored exactly the batches that it was sent.
+
+        Its cursor then waits for no read, throttle or retry, and can stand for the new position.
+        """
+        cursor = session.cursors.get(position.partition)
+        if cursor is None or cursor.sent_end != position.end or position.got_damage:
+            return False
+        replica, leadership = cursor.replica, cursor.leadership
+        log = replica.log
+        if replica.leadership is not leadership:
+            return False
+        if not leadership.heard_in_step(session.node, session.name[0], log, position):
+            return False
+        cursor.move_to(position)
+        cursor.in_step = True
+        if position.end < log.written_end:
+            session.due[cursor] = None
+        self._watched[replica] = None
+        if (end := leadership.committed_end(log)) > replica.high_watermark:
+            self._commit(replica, end)
+        elif cursor.stale:
+            session.stale[cursor] = None
+        return True
 
     def _take_position(self, session: _Session, position: Position) -> None:
         """Accepts the end offset that a follower has reported for a partition, by creating a cursor for it.
@@ -406,12 +449,8 @@ class Leader:
                 break
             session.parked = asyncio.get_running_loop().create_future()
             await session.parked
-        # Partitions without batches get their new offsets. A cursor that was sent batches, or is due for
-        # some, gets the offsets with batches or for its next position.
-        for cursor in list(islice(session.stale, PARTS_PER_ANSWER - len(parts))):
-            del session.stale[cursor]
-            if cursor.awaits_batches and cursor.valid and cursor.stale and not cursor.due:
-                parts.append(cursor.news())
+        if session.news_due:
+            _add_news(session, parts)
         session.answered_at = self._clock.monotonic()
         return [encode_parts(parts), *buffers]
 
@@ -419,13 +458,16 @@ class Leader:
         """Adds the partitions that need a response to a follower's fetch response, in up to `room` bytes.
         Returns the room left.
         """
-        for _ in range(READS_PER_SLICE):
-            if not session.due or room <= 0:
+        for cursor in list(islice(session.due, READS_PER_SLICE)):
+            if room <= 0:
                 break
-            share = max(READ_BYTES // 2, room // len(session.due))
-            cursor = next(iter(session.due))
-            del session.due[cursor]
+            session.due.pop(cursor, None)
             session.reading.discard(cursor)
+            if (part := cursor.take_in_step(buffers)) is not None:
+                parts.append(part)
+                room -= part.size
+                continue
+            share = max(READ_BYTES // 2, room // (len(session.due) + 1))
             if not (cursor.valid and cursor.due):
                 continue
             cursor.awaits_batches = False
@@ -506,6 +548,8 @@ class Leader:
                 for cursor in list(islice(self._held, HELD_PER_TICK)):
                     self._release(cursor)
                 for session in list(self._sessions.values()):
+                    if session.stale:
+                        session.news_due = True
                     if session.stale or self._now - session.heard_at >= PARK_SECONDS:
                         session.hurry()
                     if self._now - session.heard_at >= SESSION_SECONDS:
@@ -533,3 +577,15 @@ class Leader:
                 node for node, follower in followers if follower.since <= since and not self._hears(node)
             ]
             self._decide(replica, silent)
+
+
+def _add_news(session: _Session, parts: list[Part]) -> None:
+    """Adds the new offsets of partitions without batches to a follower's fetch response.
+
+    A cursor that was sent batches, or is due for some, gets them with batches or for its next position.
+    """
+    for cursor in list(islice(session.stale, PARTS_PER_ANSWER - len(parts))):
+        del session.stale[cursor]
+        if cursor.awaits_batches and cursor.valid and cursor.stale and not cursor.due:
+            parts.append(cursor.news())
+    session.news_due = bool(session.stale)

@@ -164,6 +164,30 @@ class Leadership:
             follower.lagging = False
         return diverged
 
+    def heard_in_step(self, node: int, node_epoch: int, log: LogView, position: Position) -> bool:
+        """A shortcut for the position of a healthy member of the ISR whose log ends in the leader's newest
+        epoch. If it returns True, it has done what `accepts` and `heard` would, and there is nothing to mend
+        and no ISR change to ask for. Otherwise it has done nothing.
+        """
+        row, end = self.row, position.end
+        if node not in row.synced or node in row.doubted:
+            return False
+        follower = self.followers.get(node)
+        if follower is None or follower.lagging or follower.node_epoch != node_epoch or position.stuck:
+            return False
+        if position.leader_epoch != row.leader_epoch or position.last_epoch != log.leader_epoch:
+            return False
+        if (
+            position.tombstones_end != log.tombstones_end
+            or not log.log_start_offset <= end <= log.log_end_offset
+        ):
+            return False
+        if end != follower.end:
+            follower.end, follower.moved = end, True
+        follower.log_start = position.log_start
+        follower.awaited = False
+        return True
+
     def sent_all(self, node: int, now: float) -> None:
         """Holds back the high watermark for a follower outside the ISR that has been sent all records, until
         it fetches again or the next check for lag.

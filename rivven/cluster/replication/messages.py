@@ -8,7 +8,7 @@ that have changed. A leader sends batches at most once for each `Position`. A re
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from operator import attrgetter
 
 from msgspec import DecodeError, Struct, msgpack
 
@@ -44,6 +44,8 @@ class Fetch(Struct, frozen=True, array_like=True, tag=0):
     dropped: list[bytes]
     may_wait: bool
     disk_full: bool = False
+    serves_consumers: bool = True
+    """Whether consumers read from the follower. They wait for its high watermarks, so these go early."""
 
 
 class Hurry(Struct, frozen=True, array_like=True, tag=1):
@@ -104,6 +106,7 @@ class Part(Struct, array_like=True, gc=False):
 encode = msgpack.Encoder().encode
 _requests: msgpack.Decoder[Fetch | Hurry] = msgpack.Decoder(Fetch | Hurry)
 _parts = msgpack.Decoder(list[Part])
+_size_of = attrgetter("size")
 
 
 def decode_request(request: memoryview) -> Fetch | Hurry:
@@ -118,15 +121,14 @@ def encode_parts(parts: list[Part]) -> bytes:
     return len(encoded).to_bytes(4) + encoded
 
 
-def decode_answer(answer: memoryview) -> Iterator[tuple[Part, memoryview]]:
-    """Yields each part of a fetch response with its batches. Raises INVALID_REQUEST."""
-    position = 4 + int.from_bytes(answer[:4])
+def decode_answer(answer: memoryview) -> tuple[list[Part], memoryview]:
+    """Returns the parts of a fetch response, and the batches of all of them. Raises INVALID_REQUEST."""
+    batches_at = 4 + int.from_bytes(answer[:4])
     try:
-        parts = _parts.decode(answer[4:position])
+        parts = _parts.decode(answer[4:batches_at])
     except DecodeError as error:
         raise InvalidRequest(f"a leader's fetch response is malformed: {error}") from None
-    for part in parts:
-        if not 0 <= part.size <= len(answer) - position:
-            raise InvalidRequest("a leader's fetch response is shorter than the batches that it lists")
-        yield part, answer[position : position + part.size]
-        position += part.size
+    batches, sizes = answer[batches_at:], [0, *map(_size_of, parts)]
+    if min(sizes) < 0 or sum(sizes) > len(batches):
+        raise InvalidRequest("a leader's fetch response is shorter than the batches that it lists")
+    return parts, batches

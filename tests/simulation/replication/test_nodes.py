@@ -57,6 +57,7 @@ async def test_followers_fsync_in_parallel_with_the_leader_and_share_one_read_of
     await world.topic()
     await world.produce(A)
     copy, heard, reads = world.copy(1), [], calls_of(world, LogReader, "read")
+    copy.log.drop_tail()  # A cached batch needs no read at all.
     copy.when_committed(world.append(copy, B), heard.append)
     while copy.log.written_end < 2:
         world.up[1].step()
@@ -568,7 +569,7 @@ async def test_malformed_and_repeated_replication_messages_are_refused(world):
             world.up[1].handlers[Call.FETCH](Peer(2, "", "", b"", ""), memoryview(request))
     for answer in (b"", messages.encode_parts([messages.Part(b"", 0, 0, 0, 0, size=1)])):
         with pytest.raises(RivvenError):
-            list(messages.decode_answer(memoryview(answer)))
+            messages.decode_answer(memoryview(answer))
     await world.produce(A)
 
 

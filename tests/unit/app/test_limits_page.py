@@ -62,6 +62,7 @@ REFUSES_NOBODY = {
     "cluster.metadata.key_orders:FINISHED_BYTES_MAX": "older certificates stay in the key stores",
     "core.agreed_clock:OFFSET_MS_MAX": "when a node uses the time of the others",
     "cluster.replication.follower_reads:SHARED_BYTES_MAX": "how much copying is under way at once",
+    "cluster.replication.follower_reads:IN_STEP_BYTES_MAX": "the same",
     "cluster.replication.leader:COLD_READS_MAX": "the same",
     "cluster.replication.service:TRUNCATIONS_MAX": "the same",
     "cluster.metadata.kept_topics:FORMER_NAMES_MAX": "how many deletions of one topic are remembered",
