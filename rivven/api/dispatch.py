@@ -301,8 +301,7 @@ class Dispatch:
             or body_at > HEAD_BYTES_MAX
         ):
             return None
-        header = Header(bytes(frame[:4]), bytes(frame[Header.CLIENT_AT : body_at]), body_at)
-        return call.row.prepare_fetch(call.context, header, prepared.fetch_backoff)
+        return call.row.prepare_fetch(call.context, Header.of(frame, body_at), prepared.fetch_backoff)
 
     def _decode(
         self,

@@ -19,7 +19,7 @@ leaves the pool at once, but keeps its partitions until `finish_request`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Generator, Iterable
+from collections.abc import Callable, Container, Generator, Iterable, Set
 from operator import attrgetter
 from typing import Final, NamedTuple
 from uuid import UUID
@@ -80,6 +80,7 @@ Entry = m.FetchResponse.PartitionData
 _STEP: Final = 256
 """How many partitions are handled between two chances to pause."""
 _RANK = attrgetter("rank")
+_NO_ROWS: Final = frozenset[Row]()
 
 
 class View(NamedTuple):
@@ -94,9 +95,9 @@ class View(NamedTuple):
 
 
 class WantedTopic:
-    """A topic of a session."""
+    """A topic of a fetch session, with the partitions that the client reads of it."""
 
-    __slots__ = ("key", "name", "partitions")
+    __slots__ = ("key", "name", "partitions", "rows")
 
     def __init__(self, key: TopicKey) -> None:
         self.key = key
@@ -104,10 +105,12 @@ class WantedTopic:
         """The topic's stored name, or why the caller may not read it. Every request decides this anew."""
         self.partitions: dict[object, WantedPartition] = {}
         """By index. A request without a session may repeat an index, and the repeats get other keys."""
+        self.rows: Set[Row] = _NO_ROWS
+        """The rows of the last request, if it had no session and took the fast path."""
 
 
 class WantedPartition:
-    """A partition of a session: what is asked of it, and what the client was last told."""
+    """A partition of a fetch session: the client's position and limits, and the offsets last sent to it."""
 
     __slots__ = (
         "asked",
@@ -142,6 +145,7 @@ class WantedPartition:
         self.settled = False
         """Whether the current request reads nothing, because `entry` is an error or a redirection."""
         self.high_watermark = self.log_start_offset = -1
+        """The offsets that the client was last sent, or -1."""
 
     def follow(self, partition: Partition) -> None:
         """Register with the partition, which from now on calls `wake` when it changes."""
@@ -195,7 +199,9 @@ class WantedPartition:
 
     @property
     def must_answer(self) -> bool:
-        """Whether waiting is pointless: the partition is offline, deleted, moved or past the offset."""
+        """Whether a waiting fetch must end with an error for this partition: it is offline or deleted, has
+        another leader, or no longer has the requested offset.
+        """
         partition = self.partition
         return (
             not partition.online
@@ -247,6 +253,7 @@ class FetchSession:
         self.size = 0
         """The number of partitions in the session."""
         self.due: dict[WantedPartition, None] = {}
+        """The partitions that may have news for the client, so that the next request must check them."""
         self.delivered: dict[WantedPartition, None] = {}
         """The partitions whose records the last answer had, if the fast path has built it."""
         self.view: View | None = None
@@ -297,6 +304,7 @@ class FetchSession:
         for named in request.topics:
             if named.partitions:
                 topic = self._topic(named.topic_id if self.by_id else named.topic)
+                topic.rows = _NO_ROWS
                 if not listed or listed[-1][0].topic is not topic:
                     listed.append([])
                 known, run, first = topic.partitions, listed[-1], self._ranks + 1
@@ -329,19 +337,18 @@ class FetchSession:
                 yield
         return listed
 
-    def ask(self, key: TopicKey, rows: Iterable[Row]) -> list[WantedPartition]:
-        """Apply the rows of one topic in a request that was not decoded, and return their partitions.
+    def ask(self, key: TopicKey, rows: Iterable[Row]) -> None:
+        """Apply the rows of one topic in a request that was not decoded.
 
         `recall_delivered` must follow the last topic.
         """
         topic, due, delivered = self._topic(key), self.due, self.delivered
-        known, wanted = topic.partitions, []
+        known = topic.partitions
         for index, leader_epoch, offset, last_epoch, bytes_max in rows:
             want = known.get(index)
             if want is None:
                 want = self._add(topic, Asked(partition=index))
                 due[want] = None
-            wanted.append(want)
             asked = want.asked
             asked.partition_max_bytes = bytes_max
             if asked.current_leader_epoch != leader_epoch or asked.last_fetched_epoch != last_epoch:
@@ -354,7 +361,13 @@ class FetchSession:
                     del delivered[want]
                 else:
                     due[want] = None
-        return wanted
+
+    def ask_all(self, key: TopicKey, rows: Set[Row]) -> WantedTopic:
+        """Like `ask`, for all rows of a topic in a request without a session. Most of them are unchanged."""
+        topic = self._topic(key)
+        self.ask(key, rows - topic.rows)
+        topic.rows = rows
+        return topic
 
     def note_sent(self, wanted: list[WantedPartition]) -> int:
         """Note that the fast path has sent these partitions of one topic up to their ends. Returns the bytes
@@ -388,13 +401,13 @@ class FetchSession:
                     self._remove(topic, index)
 
     def keep_only(self, kept: Container[WantedPartition]) -> None:
-        """Remove all other partitions."""
+        """Remove the session's partitions that are not in `kept`."""
         for topic in list(self.topics.values()):
             for place in [place for place, want in topic.partitions.items() if want not in kept]:
                 self._remove(topic, place)
 
     def advance_epoch(self) -> None:
-        """Expect the client's next request."""
+        """Raise the session epoch to the one that the client's next request must have."""
         self.epoch = self.epoch % EPOCH_MAX + 1
 
     def _add(self, topic: WantedTopic, asked: Asked) -> WantedPartition:
@@ -528,7 +541,8 @@ class FetchSessions:
             raise RivvenError("there is no such fetch session", ErrorCode.FETCH_SESSION_ID_NOT_FOUND)
         if session.busy or session.epoch != request.session_epoch:
             raise RivvenError(
-                "the fetch session is busy, or expects another epoch", ErrorCode.INVALID_FETCH_SESSION_EPOCH
+                "the fetch session has another request in progress, or expects another session epoch",
+                ErrorCode.INVALID_FETCH_SESSION_EPOCH,
             )
         if session.by_id != by_id:
             raise RivvenError(

@@ -1,8 +1,11 @@
-"""Requests that a connection repeats are recognised by their bytes, and not decoded again (ADR 0021).
+"""What dispatch knows of the fast paths, which serve a request from its bytes without decoding it (ADR 0021).
 
-A prepared request serves only the common case. It declines anything else without side effects, and dispatch
-then decodes the frame as usual. Permissions are never cached here: the authorizers are asked every time.
-Quotas are charged as for a decoded request, and `mute` gets the throttle time.
+A connection's requests repeat most of their bytes. A *prepared* request has looked up once what those bytes
+mean, and recognises the next frame by them. `repeated_produce` and `tail_fetch` implement the two kinds.
+
+A fast path serves only the common case. It declines anything else before the request has had an effect, and
+dispatch then decodes the frame as usual. Permissions are never cached: the authorizers are asked every time.
+Quotas are charged as for a decoded request, and the callback `mute` gets the throttle time.
 """
 
 from __future__ import annotations
@@ -66,7 +69,13 @@ class Header(NamedTuple):
     size: int
     """The size of the whole header, which is the position of the body."""
 
-    CLIENT_AT = 8  # type: ignore[misc]  # It is a constant, and no field.
+    @classmethod
+    def of(cls, frame: memoryview, size: int) -> Header:
+        return cls(bytes(frame[:4]), bytes(frame[8:size]), size)
+
+    def begins(self, frame: memoryview) -> bool:
+        """Whether a frame has this header, with any correlation id."""
+        return frame[:4] == self.start and frame[8 : self.size] == self.client
 
 
 class PreparedFetch(Protocol):
@@ -115,13 +124,13 @@ class Backoff:
         """How many of the next frames go straight to the handler."""
 
     def declined(self) -> None:
-        """The fast path has not accepted a frame. The first two times cost no skip, and then they double."""
+        """Note a frame that the fast path has not accepted. From the third in a row, the skips double."""
         if (skips := (1 << self.failures) // 4) < SKIPS_MAX:
             self.failures += 1
         self.skips = skips
 
     def gave_up(self) -> None:
-        """The fast path has given up a frame that it had accepted, so that frame must skip it too."""
+        """Note a frame that the fast path has accepted and given up. Served again, it must skip too."""
         self.declined()
         self.skips += 1
 

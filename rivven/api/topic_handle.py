@@ -578,17 +578,13 @@ class TopicHandle:
             return None
         return tail.read_range(offset, partition.high_watermark, bytes_max)
 
-    def read_rest_of_file(
-        self, partition: Partition, offset: int, bytes_max: int, committed_only: bool
-    ) -> Buffer | None:
+    def read_rest_of_file(self, partition: Partition, offset: int, committed_only: bool) -> Buffer | None:
         """Like `read_rest`, for a few batches in the page cache. The log then begins to cache new ones."""
         if not self._sent_as_stored or (committed_only and partition.log.transactions is not None):
             return None
         end = partition.high_watermark
         try:
-            found = partition.log.reader.read(
-                offset, min(bytes_max, SHORT_READ_BYTES), end, at_least_one=False
-            )
+            found = partition.log.reader.read(offset, SHORT_READ_BYTES, end, at_least_one=False)
         except RivvenError:
             return None  # `read` reports it.
         return None if found is None or found.next_offset != end else b"".join(found.buffers)

@@ -214,7 +214,10 @@ class HotTail:
             self._memory.cover(share)
 
     def read(self, offset: int, max_bytes: int, upper_bound: int, at_least_one: bool) -> ReadResult | None:
-        """Answers as `LogReader.read` does, or returns None unless a cached batch contains the offset."""
+        """Read cached batches from `offset` on, with the limits and the result of `LogReader.read`.
+
+        Returns None unless a cached batch contains the offset.
+        """
         offsets, positions = self._offsets, self._positions
         if not offsets[0] <= offset < offsets[-1]:
             return None
@@ -240,17 +243,23 @@ class HotTail:
 
         The result is None unless all of them are cached, one ends at `end`, and they fit into `max_bytes`.
         """
-        offsets, positions = self._offsets, self._positions
+        offsets, batches = self._offsets, self._batches
+        if batches and offsets[-1] == end and offsets[-2] == offset:  # Most readers lack only the newest one.
+            newest = batches[-1]
+            if type(newest) is not list and len(newest) <= max_bytes:
+                self._read_end = end
+                return newest  # type: ignore[no-any-return]
         if not offsets[0] <= offset < end <= offsets[-1]:
             return None
+        positions = self._positions
         first, stop = bisect_right(offsets, offset) - 1, bisect_left(offsets, end)
         if offsets[stop] != end or positions[stop] - positions[first] > max_bytes:
             return None
         self._read_end = end
-        batches = self._batches[first:stop]
+        batches = batches[first:stop]
         if self._sealed and list in map(type, batches):
             batches = [part for each in batches for part in (each if type(each) is list else (each,))]
-        return b"".join(batches)  # A single batch is not copied.
+        return b"".join(batches)
 
     def bytes_between(self, offset: int, upper_bound: int) -> int | None:
         """Returns the plaintext bytes between two offsets, or None unless a cached batch has the first."""

@@ -143,6 +143,7 @@ async def test_follower_answers_not_leader_to_fetches_that_it_cannot_safely_serv
     served.copy.commit()
     served.copy.take(replace(served.copy.row, leader=2))
     assert (await served.fetch(0, 11)).records
+    assert served._fetch.handles.replicas.read_as_follower, "the leader must send high watermarks early"
     refused = [await served.fetch(0, 10), await served.fetch(4)]
     node.membership.leased = False
     assert {entry.error_code for entry in (*refused, await served.fetch(0))} == {E.NOT_LEADER_OR_FOLLOWER}

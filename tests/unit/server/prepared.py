@@ -63,10 +63,11 @@ class Node:
         self.throttling = Throttling(Quotas(lambda: self.stored, rates), plane.clock, self, len)
         self.handles = handles_of(plane.replicas, AtOnce(), throttling=self.throttling, limits=limits)
         writes = ProduceHandler(self.handles, Tasks())
-        reads = FetchHandler(
+        self.budget = MemoryBudget(1 << 20)
+        reads = self.reads = FetchHandler(
             self.handles,
             self.sessions,
-            MemoryBudget(1 << 20),
+            self.budget,
             1 << 20,
             Silent(),
         )
@@ -84,7 +85,8 @@ class Node:
         ]
         gate = Gate(AuthorizerChain({"engine": self.engine}, observer=self), image=lambda: image)
         self.metrics = Metrics({int(key): key.name for key in ApiKey})
-        self.dispatch = Dispatch(Table(rows), gate, plane.clock, self.metrics, no_raw_tokens, self.throttling)
+        self.table = Table(rows)
+        self.dispatch = Dispatch(self.table, gate, plane.clock, self.metrics, no_raw_tokens, self.throttling)
         self.dispatch.prepares = prepares
         self.wired = Wired(dispatch=self.dispatch, observer=self.metrics)
         return self
