@@ -83,7 +83,7 @@ _RANK = attrgetter("rank")
 _NO_ROWS: Final = frozenset[Row]()
 
 
-class View(NamedTuple):
+class SessionView(NamedTuple):
     """Facts that affect every partition of a session, but wake none. If they change, all become due."""
 
     replicas_version: int
@@ -256,7 +256,7 @@ class FetchSession:
         """The partitions that may have news for the client, so that the next request must check them."""
         self.delivered: dict[WantedPartition, None] = {}
         """The partitions whose records the last answer had, if the fast path has built it."""
-        self.view: View | None = None
+        self.view: SessionView | None = None
         """The view in which the resting partitions were checked."""
         self.waiter: Wakeable | None = None
         """The parked request. It is woken with the `WantedPartition` whose partition changed."""

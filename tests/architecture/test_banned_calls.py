@@ -316,6 +316,7 @@ BROAD_CLAUSES = {
     "rivven_client.erasure.decoding": "the same",
     "rivven_client.sending": "what the hook of a program raises is raised by its next call",
     "rivven.api.dispatch": "an error in a Produce closes its connection and must not reach the log",
+    "rivven.api.tail_fetch": "the outermost frame of a fetch without a task, whose client must get an answer",
     "rivven.features.data_rules.jobs": "the text of an unexpected error may quote a record",
     "rivven.api.gate": "turns the unexpected into the API's own error",
     "rivven.audit.sinks": "whatever a sink raises is that sink's failure, not its thread's",

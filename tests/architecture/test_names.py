@@ -21,7 +21,7 @@ ASKS, LOOKS_UP, FILTERS, DIGS = "asks about a name", "looks an id up", "filters"
 EXCEPTIONS = {
     # A prepared request asks again what the gate asked for the first of its kind.
     "rivven.api.repeated_produce": {ASKS},
-    "rivven.api.tail_fetch": {ASKS, LOOKS_UP},
+    "rivven.api.tail_fetch": {ASKS},
     # They ask about the names of rules, which no request has.
     "rivven.features.data_rules.topic_rules": {ASKS},
     "rivven.features.transforms.rights": {ASKS},

@@ -50,7 +50,7 @@ from rivven.rights.quotas import FETCH_BYTES, Quotas, RequestRates
 from rivven.telemetry import Metrics
 from rivven.types import Principal
 from tests.seeds import seeds
-from tests.simulation.fetch.test_same_answers import NAMES, World
+from tests.simulation.fetch.world import NAMES, World
 from tests.unit.server.world import Wired, framed, no_raw_tokens
 
 STEPS = 300

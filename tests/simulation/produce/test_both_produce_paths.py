@@ -42,7 +42,7 @@ from rivven.telemetry import Metrics
 from rivven.testing.files import Fault
 from rivven.types import Operation, Principal
 from tests.seeds import seeds
-from tests.simulation.fetch.test_same_answers import NAMES, PARTITIONS, World
+from tests.simulation.fetch.world import NAMES, PARTITIONS, World
 from tests.unit.cluster.data_plane import NOW_MS
 from tests.unit.log.logged import contents
 from tests.unit.server.prepared import AtOnce

@@ -1,8 +1,9 @@
-"""The shortcuts for a follower in step do what the general rules of replication do, or nothing."""
+"""The shortcuts for a follower in step do what the general rules of replication do, or nothing.
+
+`test_random_nodes.py` compares their response parts under random faults too.
+"""
 
 import asyncio
-import copy
-from collections import Counter
 from itertools import product
 from types import SimpleNamespace
 
@@ -10,13 +11,11 @@ import pytest
 
 from rivven.cluster.metadata.partition_state import PartitionRow
 from rivven.cluster.replication import leader
-from rivven.cluster.replication.follower_reads import READ_BYTES, FollowerCursor, SharedReads
 from rivven.cluster.replication.leader_state import FollowerProgress, Leadership
 from rivven.cluster.replication.messages import Position
 from rivven.log.epochs import LeaderEpochs
-from tests.seeds import seeds
 from tests.simulation.replication.nodes import World
-from tests.simulation.replication.test_random_nodes import History
+from tests.simulation.replication.shortcuts import compare_shortcuts
 
 
 def test_position_that_the_shortcut_takes_has_the_effect_of_the_general_rules():
@@ -47,38 +46,13 @@ def test_position_that_the_shortcut_takes_has_the_effect_of_the_general_rules():
     assert taken == 3
 
 
-@pytest.fixture
-def compared(monkeypatch):
-    """Compares each part that the shortcut builds with that of the general way, and counts them."""
-    shortcut, seen = FollowerCursor.take_in_step, Counter()
-
-    def both(cursor, buffers):
-        twin, before = copy.copy(cursor), len(buffers)
-        part = shortcut(cursor, buffers)
-        if part is None:
-            assert len(buffers) == before and cursor.awaits_batches == twin.awaits_batches
-            seen["declined"] += 1
-            return None
-        allowed = twin.valid and twin.due
-        expected, batches = twin.take(SharedReads(), READ_BYTES, 0)
-        same = allowed and part == expected and b"".join(buffers[before:]) == b"".join(batches)
-        seen[
-            "batches"
-            if same and (twin.stale, twin.sent_end) == (cursor.stale, cursor.sent_end)
-            else "different"
-        ] += 1
-        return part
-
-    monkeypatch.setattr(FollowerCursor, "take_in_step", both)
-    return seen
-
-
-def test_steady_followers_get_their_batches_by_the_shortcut(compared):
+def test_steady_followers_get_their_batches_by_the_shortcut(monkeypatch):
     async def scenario(world):
         await world.topic()
         for number in range(20):
             await world.produce((b"key", b"%d" % number))
 
+    compared = compare_shortcuts(monkeypatch)
     World().run(scenario)
     assert compared["batches"] >= 2 * 17 and not compared["different"], compared
 
@@ -100,11 +74,3 @@ def test_follower_learns_a_high_watermark_within_a_tick_or_with_any_batches_if_i
         assert world.copy(2).high_watermark == world.copy(2, 1).high_watermark == 10
 
     World().run(scenario)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", seeds(2))
-def test_shortcut_builds_the_parts_of_the_general_way_under_random_faults(compared, seed):
-    world = World(seed, 4)
-    world.run(History(world, seed).run)
-    assert compared["batches"] and compared["declined"] and not compared["different"], compared

@@ -21,6 +21,7 @@ from tests.seeds import seeds
 from tests.simulation.clocks import believe_every_machine
 from tests.simulation.log.logged import with_wal_everywhere
 from tests.simulation.replication.nodes import World, table
+from tests.simulation.replication.shortcuts import compare_shortcuts
 
 SEEDS = seeds(5)
 CUT_INSIDE_A_BATCH = 605
@@ -214,6 +215,14 @@ def test_replicas_with_a_wal_agree_and_lose_nothing_under_random_faults(seed, ca
     replayed = with_wal_everywhere(monkeypatch, seed)
     live(seed, caplog, monkeypatch)
     assert seed or replayed
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", seeds(2))
+def test_shortcut_for_followers_in_step_agrees_with_the_general_way_under_random_faults(seed, monkeypatch):
+    compared, world = compare_shortcuts(monkeypatch), World(seed, size=4)
+    world.run(History(world, seed).run)
+    assert compared["batches"] and compared["declined"] and not compared["different"], compared
 
 
 def live(seed, caplog, monkeypatch):
