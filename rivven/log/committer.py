@@ -39,13 +39,13 @@ has single slow ones.
 
 
 class Syncing(Protocol):
-    """Anything that a group commit can sync, usually a `files.File`."""
+    """Anything that a commit round can sync, usually a `files.File`."""
 
     def sync(self) -> None: ...
 
 
 class SyncPlan:
-    """The files, directories and jobs that one group commit must sync or run to make its participants' writes
+    """The files, directories and jobs that one commit round must sync or run to make its participants' writes
     durable.
 
     `jobs` run first, in order, on the commit thread, and make their own effects durable (they may raise
@@ -59,46 +59,46 @@ class SyncPlan:
         self.directories: list[str] = []
         self.jobs: list[Job] = []
         self.ends: dict[bytes, int] = {}
-        """By partition (`checkpoint.name_of`): the offset up to which this group commit makes its log
+        """By partition (`checkpoint.name_of`): the offset up to which this commit round makes its log
         durable.
         """
 
 
 class Syncable(Protocol):
-    """An object that takes part in group commits. Its three methods are called on the event loop."""
+    """An object that takes part in commit rounds. Its three methods are called on the event loop."""
 
     def begin_sync(self, plan: SyncPlan) -> None:
-        """Add what the starting group commit must sync, and remember the position that it covers."""
+        """Add what the starting commit round must sync, and remember the position that it covers."""
         ...
 
     def synced(self) -> None:
-        """Called when the group commit has succeeded, so that all that `begin_sync` covered is durable."""
+        """Called when the commit round has succeeded, so that all that `begin_sync` covered is durable."""
         ...
 
     def sync_failed(self, error: OSError) -> None:
-        """Called when the group commit has failed, so that what `begin_sync` covered will never be
+        """Called when the commit round has failed, so that what `begin_sync` covered will never be
         durable."""
         ...
 
 
 class RoundNotes(Protocol):
-    """Records the end offsets that a group commit made durable (`checkpoint.DurableEnds`)."""
+    """Records the end offsets that a commit round made durable (`checkpoint.DurableEnds`)."""
 
     def move(self, ends: dict[bytes, int]) -> None:
-        """Records the end offsets that the starting group commit will make durable. `SyncPlan.ends` is never
+        """Records the end offsets that the starting commit round will make durable. `SyncPlan.ends` is never
         empty here.
         """
         ...
 
     def take(self) -> Job | None:
-        """Returns the job that writes the recorded end offsets once the group commit is durable. Called after
+        """Returns the job that writes the recorded end offsets once the commit round is durable. Called after
         every participant's `begin_sync`.
         """
         ...
 
 
 class Committer:
-    """Runs the group commits (rounds) of one log directory. It belongs to the event loop."""
+    """Runs the commit rounds of one log directory. It belongs to the event loop."""
 
     def __init__(
         self,
@@ -127,7 +127,7 @@ class Committer:
         self._scheduled = False
         self.running = False
         self.covers_all = False
-        """True while a group commit uses syncfs, which can stall writes to any file of the directory."""
+        """True while a commit round uses syncfs, which can stall writes to any file of the directory."""
         self.left_dirty = 0
         """The number of segment files that stay unsynced because the write-ahead log has their new bytes. A
         syncfs would have to write them too.
@@ -141,12 +141,12 @@ class Committer:
 
     @property
     def seconds_per_file(self) -> float:
-        """The recent cost of a group commit, in seconds for each file that it synced."""
+        """The recent cost of a commit round, in seconds for each file that it synced."""
         return min(self._file_seconds)
 
     def mark_dirty(self, member: Syncable) -> None:
-        """Includes an object with unsynced writes in the next group commit. Objects that are marked in one
-        event loop iteration share a group commit.
+        """Includes an object with unsynced writes in the next commit round. Objects that are marked in one
+        event loop iteration share a commit round.
         """
         if self.failure is not None:
             self._threads.soon(partial(member.sync_failed, self.failure))
@@ -177,11 +177,11 @@ class Committer:
         self.worker.submit(job)
 
     def close(self) -> None:
-        """Stops the commit thread. A running group commit ends without callbacks."""
+        """Stops the commit thread. A running commit round ends without callbacks."""
         self.worker.close()
 
     def fail(self, error: OSError) -> None:
-        """Takes the directory offline because of an error outside a group commit, such as a failed write."""
+        """Takes the directory offline because of an error outside a commit round, such as a failed write."""
         if self.failure is not None:
             return
         self.failure = error
@@ -196,10 +196,10 @@ class Committer:
             self._threads.post(partial(self.fail, error))
 
     def sync_beside(self, file: Syncing) -> None:
-        """Syncs a file from another thread while a group commit may be syncing it too. Raises OSError.
+        """Syncs a file from another thread while a commit round may be syncing it too. Raises OSError.
 
         Only one thread besides the commit thread may call. The kernel reports a lost write to only one of the
-        two syncs, so the group commit waits for this call's outcome.
+        two syncs, so the commit round waits for this call's outcome.
         """
         # Each call has its own lock, so that a round waits for no later call.
         lock = self._beside = threading.Lock()

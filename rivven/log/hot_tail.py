@@ -53,7 +53,7 @@ class _Share:
 
     topic: str
     credit: int = 0
-    """The bytes that are charged to the topic, and that no batch uses yet."""
+    """The bytes of cache memory that the topic has reserved, and that no batch uses yet."""
     tails: dict[HotTail, None] = field(default_factory=dict)
     """The caches of this topic's partitions that hold at least one batch."""
 

@@ -69,7 +69,7 @@ NO_ROOM = SegmentRoom()
 def room_in(
     store: LogStore, segment: Segment, size: int, last_offset: int, now_ms: int
 ) -> SegmentRoom | None:
-    """Returns the active segment's `SegmentRoom` if a batch can be appended to it without a roll, or else None.
+    """Returns the active segment's bounds if a batch can be appended to it without a roll, or else None.
 
     The segment must have room and be young enough. It must be plaintext, or encrypted under the newest
     topic key, as the topic's configuration demands. Raises KAFKA_STORAGE_ERROR when the segment's key is

@@ -1,4 +1,8 @@
-"""The file operations that truncate a log to an offset (`ReplicaWriter.truncate_to`). They block.
+"""The file operations that truncate a log to an offset, as a follower must where it differs from its leader.
+
+`ReplicaWriter.truncate_to` calls them on a thread, while nothing else uses the log. They block. The *tail*
+is the segment that has the offset, together with all later ones. The removed bytes are kept beside the log,
+in files that the broker never reads (`cut_files`).
 
 Segments are removed from the newest to the oldest, each durably, so a crash at any moment leaves a prefix of
 the old log. Recovery then corrects epochs, producers, indexes and `partition-notes`, with or without a crash
