@@ -53,7 +53,8 @@ class Exchange:
         self._order = cycle(range(partitions))
         self._session, self._epoch = 0, 0
         self._moved: dict[int, int] = {}
-        self.produce(partitions)
+        for _ in range(2):  # The append pass leaves a log's first two batches to the general path.
+            self.produce(partitions)
 
     def produce(self, batches: int) -> None:
         request = produce_request(self._topic, *[None] * batches)
