@@ -17,11 +17,10 @@ shipped_check, shipped_read = TopicHandle.check, TopicHandle.read
 
 def check(self, indexes, batches, *more, **named):
     checked = shipped_check(self, indexes, batches, *more, **named)
-    refusal = InvalidRecord("it does not match the schema")
-    return [
-        refusal if b"forbidden" in bytes(batch) else each
-        for batch, each in zip(batches, checked, strict=True)
-    ]
+    for place, batch in enumerate(batches):
+        if b"forbidden" in bytes(batch):
+            checked.unready[place] = InvalidRecord("it does not match the schema")
+    return checked
 
 
 async def read(self, *arguments, **named):
