@@ -228,6 +228,8 @@ class Consumer:
 
     def join(self):
         usable = [each for each in self.world.plane.replicas if not each.kept and each.online and each.leads]
+        if self.random.random() < 0.1:  # These include the partitions of deleted topics, by their kept names.
+            usable = list(self.world.plane.replicas)
         for partition in self.random.sample(usable, min(len(usable), 1)):
             end, epoch = partition.high_watermark, partition.leader_epoch
             self.positions[self.key(partition), partition.index] = {

@@ -3,6 +3,7 @@
 import asyncio
 import socket
 import sys
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -12,11 +13,12 @@ from rivven.api.prepared import SKIPS_MAX
 from rivven.api.tail_fetch import TailFetch
 from rivven.api.topic_handle import TopicHandle
 from rivven.api.tracing import RequestTracing
+from rivven.cluster.metadata.topic_names import kept_name
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from tests.unit.cluster.data_plane import View, append
-from tests.unit.server.prepared import RELAXED
+from tests.unit.server.prepared import ID, RELAXED
 from tests.unit.server.prepared import nodes as nodes
 from tests.unit.server.world import framed
 
@@ -77,6 +79,16 @@ async def test_connection_that_the_fast_path_cannot_serve_rarely_tries_it_and_re
     for _ in range(SKIPS_MAX + 3):
         await fetched(node, {0: 0})
     assert paths(node)["fast"] >= 3
+
+
+async def test_deleted_topic_is_not_found_under_its_kept_name_after_the_fast_path_has_given_up(node):
+    image, name = node.plane.image, kept_name("t", ID)
+    image.version += 1
+    image.topics[name] = replace(image.topics.pop("t"), name=name, kept=True, version=image.version)
+    await node.plane.run(node.plane.replicas.sync_with(image))
+    assert node.partition.kept
+    [topic] = (await fetched(node, {0: 0}, topic=name)).responses
+    assert topic.partitions[0].error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
 
 
 async def test_answer_that_waits_for_the_socket_holds_a_memory_lease(node):
