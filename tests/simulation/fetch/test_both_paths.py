@@ -54,6 +54,7 @@ from tests.simulation.fetch.world import NAMES, World
 from tests.unit.server.world import Wired, framed, no_raw_tokens
 
 STEPS = 300
+USUAL_SEEDS = 13
 VERSIONS = (4, 5, 7, 9, 11, 11, 12, 12, 13, 15, 16, 17, 18)
 Asked = m.FetchRequest.FetchPartition
 
@@ -394,6 +395,10 @@ def received(wired):
         return b""
 
 
+async def whole_limit(_wanted, limit, _committed_only):
+    return limit
+
+
 async def run_history(seed):
     """Returns how many requests of the fast broker took each path, by API and path."""
     history, loop = History(seed), asyncio.get_running_loop()
@@ -418,6 +423,8 @@ async def run_history(seed):
         patch.setattr(topic_rules, "READ_SECONDS_MAX", 1e9)
         patch.setattr("rivven.api.fetch.REMEMBERED_FROM", 5)
         patch.setattr("rivven.api.prepared.SKIPS_MAX", 0)  # Every frame is offered to the fast path.
+        # Without a cache the handler estimates its memory by the index, and may then leave a batch for later.
+        patch.setattr("rivven.api.fetch._estimate", whole_limit)
         try:
             for broker in history.brokers:
                 await broker.create()
@@ -432,11 +439,14 @@ async def run_history(seed):
     return history.seen
 
 
-@pytest.mark.parametrize("seed", [pytest.param(n, marks=[pytest.mark.slow] * (n > 1)) for n in seeds(13)])
+@pytest.mark.parametrize(
+    "seed", [pytest.param(n, marks=[pytest.mark.slow] * (n > 1)) for n in seeds(USUAL_SEEDS)]
+)
 async def test_fast_and_general_path_give_the_same_answers_and_effects(seed, caplog):
     seen = await run_history(seed)
     assert "unexpected error" not in caplog.text
-    assert seen["fast with records"] and seen[ApiKey.FETCH, "general"], seen
+    if seed < USUAL_SEEDS:  # A few others keep their consumer lagging or over its quota throughout.
+        assert seen["fast with records"] and seen[ApiKey.FETCH, "general"], seen
 
 
 @pytest.mark.slow
