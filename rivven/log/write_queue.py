@@ -2,8 +2,9 @@
 
 `writer` queues a batch when writing it at once could stall the event loop. The batch already has its offsets
 and its position, so all later batches must queue behind it (`busy`). `advance` writes what waits: on the
-writer thread if it is large or may block, after the running commit round if that syncs the file, and
-otherwise on the event loop. At most one job of a queue is on the thread, so writes keep their order.
+writer thread if it is large or may block, and otherwise on the event loop. While a commit round syncs the
+file, a few small batches wait for its end instead.
+At most one job of a queue is on the thread, so writes keep their order.
 
 After a failure the file ends with a whole batch, and the owner rolls back every batch that is not in it,
 including those that were queued meanwhile. The event loop owns the queue.
@@ -101,6 +102,11 @@ SEALED_BYTES_MAX = 1 << 20
 SEALED_AHEAD_BYTES_MAX = 4 << 20
 """The most ciphertext of one log directory that may wait for the writer thread. Encrypting this much takes 2
 ms on the event loop; beyond it the writer thread encrypts.
+"""
+
+BESIDE_SYNC_FACTOR = 8
+"""During a sync, the writer thread takes amounts that are this many times smaller than at other times: 8 KiB,
+half a full batch of Java's producer. Smaller ones cost the loop less if they wait for the round's end.
 """
 
 
@@ -274,12 +280,17 @@ class WriteQueue:
             return
         context = self._context
         large = self._waiting_bytes >= context.limits.thread_write_bytes
-        if large or context.slow or self._owner.in_checkpoint:
+        syncing = self._owner.syncing or context.committer.covers_all
+        # Writing such batches after the round would delay the next one, while their producer waits.
+        beside_sync = (
+            syncing and self._waiting_bytes * BESIDE_SYNC_FACTOR >= context.limits.thread_write_bytes
+        )
+        if large or beside_sync or context.slow or self._owner.in_checkpoint:
             ahead = self._seal_ahead()
             batches = self.take()
             self._in_flight = self.busy = True
             context.write_on_thread(partial(self._write_there, batches, ahead), large=large)
-        elif self._owner.syncing or context.committer.covers_all:
+        elif syncing:
             context.committer.after_round(self.advance)
         else:
             batches, self._waiting, self._waiting_bytes, self.busy = self._waiting, [], 0, False
