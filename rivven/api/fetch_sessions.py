@@ -8,6 +8,9 @@ Between two requests, a partition may also be *delivered*: the fast path (`tail_
 up to its end. If the next request asks for exactly that end, it rests without another check. Otherwise it
 becomes due, and so it does at any wake.
 
+The handler and the fast path take turns on one session. So between two requests no partition is `settled`,
+and no due one has an `entry`: both describe one request only, and `finish_request` clears them.
+
 A `FetchSession` has `WantedTopic`s, which have `WantedPartition`s. `FetchSessions` is a bounded pool of
 sessions. A session belongs to the principal that created it, and may continue on another connection. One that
 no longer fits the pool is dropped; the client then gets session id 0 and sends a full request.
@@ -481,6 +484,7 @@ class FetchSession:
             self.close()
         for want in self.due:
             want.entry = NO_ENTRY
+            want.settled = False
 
     def close(self) -> None:
         """End the session. If a request is in progress, the partitions are released when it finishes."""

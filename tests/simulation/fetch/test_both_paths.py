@@ -385,6 +385,9 @@ class History:
                 self.seen["fast with records"] += any(entry.records for entry in entries)
         if not self.pending:
             assert self.fast.effects() == self.general.effects(), "the effects differ"
+            for session in self.fast.sessions._sessions.values():
+                wants = [want for topic in session.topics.values() for want in topic.partitions.values()]
+                assert not any(want.settled for want in wants), "a request has left a partition settled"
         return response
 
 

@@ -194,3 +194,23 @@ async def test_fast_fetch_makes_no_call_for_a_partition_without_news(nodes, epoc
         return sum("/rivven/" in name and "/protocol/" not in name for name in made)
 
     assert await calls(10) == await calls(40)
+
+
+async def test_partition_that_once_had_an_error_is_read_by_the_handler_after_fast_fetches(node, monkeypatch):
+    other = node.plane.replicas.leader("t", 1)
+    [topic] = (await fetched(node, {1: 5}, 1, forget=[0])).responses
+    assert topic.partitions[0].error_code == ErrorCode.OFFSET_OUT_OF_RANGE
+    for epoch in (2, 3, 4):
+        await fetched(node, {1: 0}, epoch)
+    assert paths(node)["fast"] > 0
+    monkeypatch.setattr(TailFetch, "accept", lambda *_: False)
+    node.send(frame({}, 5, max_wait_ms=10_000))
+    await node.plane.settle()
+    append(other, b"a")
+    [topic] = (await node.answer(ApiKey.FETCH, 12)).responses
+    assert [(each.partition_index, bool(each.records)) for each in topic.partitions] == [(1, True)]
+
+
+async def test_fetch_that_the_fast_path_declines_does_not_stay_in_memory(node):
+    await fetched(node, {0: 0}, topic="unknown" * 1000)
+    assert not hasattr(node.wired.session.prepared.fetch, "_request")
