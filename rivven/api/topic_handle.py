@@ -410,12 +410,17 @@ class TopicHandle:
         `first` on. The usual ones take one pass (`log.append_pass`).
         """
         shared, config, partitions = self._shared, self.config, found.partitions
+        if len(partitions) == 1:  # A pass costs more than it saves on one batch.
+            self.append(
+                [(first, (partitions[0], found.records[0], found.headers[0], None))], wait, acks, now_ms
+            )
+            return
         assert config is not None
         context, strict = partitions[0].log.context, config.flush_messages == 1
         if (
             not may_pass(context, config)
             or (self._meter is not None and self._meter.full is not None)
-            or (len(partitions) > 1 and len(set(partitions)) < len(partitions))
+            or len(set(partitions)) < len(partitions)
             # A pass stays in memory until its round ends. With acks=0 nothing would bound their number.
             or (strict and not acks)
         ):

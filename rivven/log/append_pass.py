@@ -11,19 +11,20 @@ A batch is usual if
 - it can be written now: no earlier batch of its log waits in the write queue, and no sync blocks the file;
 - its producer is not idempotent, or continues its sequence (`Producers.entry_after`).
 
-A pass has three steps:
+A pass has three steps. The first two alternate, batch by batch:
 
-1. `_write` stamps and writes each usual batch, and notes it in its log.
+1. `_write` stamps and writes a usual batch, and notes it in its log.
 2. `_cover` arranges for its sync, if the topic is *strict* (flush.messages is 1). For a *relaxed* topic,
-   `_acknowledge` tells each log's listener at once.
+   `_acknowledge` tells the log's listener at once.
 3. For a strict topic, the pass is a member of the next commit round. When that has succeeded, `synced`
    raises the durable ends, and tells the listeners.
 
 Why it is safe
 --------------
-- Steps 1 and 2 run on the event loop without a pause. Nothing is changed for a batch until it is found usual.
-- A pass has at most one batch for each log, so it cannot reorder a log's batches, and a log has at most
-  one batch between steps 1 and 2. Between logs no order is promised.
+- Steps 1 and 2 run on the event loop without a pause. Nothing is changed for a batch until it is found usual,
+  and its sync is arranged before the next batch is looked at.
+- A pass has at most one batch for each log, so it cannot reorder a log's batches by leaving one. Between logs
+  no order is promised.
 - A failed write is judged by `LogWriter.finish_write`, as on the general path, and leaves its log unchanged.
 - The round that a pass joins covers all its batches: either a batch's copy is in that round's frame of the
   write-ahead log, or its writer has joined the same round to sync the segment.
@@ -32,7 +33,8 @@ Why it is safe
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import logging
+from collections.abc import Callable, Iterator, Sequence
 from struct import Struct
 from typing import Protocol
 
@@ -58,7 +60,9 @@ _LENGTH_END = 12
 _stamp = Struct(">qii").pack_into
 """Writes the first fields of a batch: base offset, length and leader epoch."""
 
-_Written = tuple[PartitionLog, LoadedLog, Segment, File, bytes, int, int, int]
+_log = logging.getLogger("rivven.log")
+
+_Written = tuple[PartitionLog, LoadedLog, Segment, File | None, bytes, int, int, int]
 """A batch after step 1: its log, that log's open state, the segment, its file, the bytes in the file, their
 position, its base offset, and the offset after it. A plain tuple, because each batch makes one.
 """
@@ -71,6 +75,9 @@ class LogOwner(Protocol):
     def log(self) -> PartitionLog: ...
 
     @property
+    def leads(self) -> bool: ...
+
+    @property
     def epoch_start(self) -> int: ...
 
 
@@ -78,7 +85,7 @@ def may_pass(context: LogContext, config: TopicConfig) -> bool:
     """Whether any batch of a topic can be usual now."""
     if config.message_timestamp_type != "CreateTime":
         return False
-    return context.accepting and not context.slow and not context.committer.covers_all
+    return not context.committer.covers_all
 
 
 class AppendPass:
@@ -114,22 +121,25 @@ class AppendPass:
         written = self._write(owners, batches, headers)
         if self._config.flush_messages != 1:
             self._acknowledge(written)
-        elif written:
-            self._ends = self._cover(written)
-            self._ended = ended
-            self._context.committer.mark_dirty(self)
+            return
+        self._ends: dict[PartitionLog, int] = {}
+        self._ended = ended
+        try:
+            self._cover(written)
+        finally:  # Even after an unexpected error, the batches before it are in their logs.
+            if self._ends:
+                self._context.committer.mark_dirty(self)
 
     # -- step 1 ----------------------------------------------------------------------------------------------
 
     def _write(
         self, owners: Sequence[LogOwner], batches: Sequence[memoryview], headers: Sequence[BatchHeader]
-    ) -> list[_Written]:
+    ) -> Iterator[_Written]:
         """Writes the usual batches, and fills `bases`. This is one loop, because it runs for every batch."""
         context, bases = self._context, self.bases
         encrypted = self._config.encryption_enabled
         overhead = _LENGTH_END + FRAME_OVERHEAD_BYTES if encrypted else _LENGTH_END
         nonces = new_nonces(len(batches)) if encrypted else None
-        written: list[_Written] = []
         clock = context.clock.monotonic
         started = clock()
         for owner, batch, header in zip(owners, batches, headers):  # noqa: B905 - a keyword slows the call
@@ -139,6 +149,7 @@ class AppendPass:
             last, size = base + delta, length + overhead
             if (
                 loaded is None
+                or not owner.leads
                 or timestamp < 0
                 or attributes & _OF_A_TRANSACTION
                 or (segment := self._segment_for(log, loaded, size, last)) is None
@@ -169,20 +180,20 @@ class AppendPass:
             before, started = started, clock()
             if started - before > SLOW_WRITE_SECONDS:
                 context.note_slow_write(before)
-            if entry is not None:
-                loaded.producers.renew(producer_id, entry)
-            segment.note(last, size, timestamp, log.config.index_interval_bytes)
-            segment.written_position = segment.end_position
-            log.log_end_offset = log.written_end = end = last + 1
-            log.size_bytes += size
-            loaded.touched = True
+            end = last + 1
             if encrypted:
                 log.cache_decrypted([plain], end)
             elif log.hot_tail is not None:
                 log.hot_tail.add_next(plain, base, end, size)
+            if entry is not None:
+                loaded.producers.renew(producer_id, entry)
+            segment.note(last, size, timestamp, log.config.index_interval_bytes)
+            segment.written_position = segment.end_position
+            log.log_end_offset = log.written_end = end
+            log.size_bytes += size
+            loaded.touched = True
             bases.append(base)
-            written.append((log, loaded, segment, file, stored, position, base, end))  # type: ignore[arg-type]
-        return written
+            yield log, loaded, segment, file, stored, position, base, end
 
     def _segment_for(
         self, log: PartitionLog, loaded: LoadedLog, size: int, last_offset: int
@@ -191,8 +202,9 @@ class AppendPass:
         writer, context = log.writer, self._context
         segment, room = loaded.segments[-1], writer.room
         if (
-            # The log is in order.
-            log.offline_reason is None
+            # The disk and the log are in order.
+            context.accepting
+            and log.offline_reason is None
             and not log.deleted
             and not log.truncating
             and log.leading_epoch <= log.leader_epoch
@@ -239,7 +251,7 @@ class AppendPass:
 
     # -- step 2 ----------------------------------------------------------------------------------------------
 
-    def _acknowledge(self, written: list[_Written]) -> None:
+    def _acknowledge(self, written: Iterator[_Written]) -> None:
         """For a relaxed topic, tells the listeners, and asks for the syncs that its settings demand."""
         config = self._config
         # Usually the settings demand none, and the segment is known to have unsynced bytes.
@@ -254,20 +266,17 @@ class AppendPass:
                     log.progress_listener(log)
             else:
                 log.writer.cover(loaded, segment, file, stored, position, end)
-                # An earlier log's listener may have led to another append here, so `end` may be old.
-                log.writer.wrote(loaded, log.written_end, end - base)
+                log.writer.wrote(loaded, end, end - base)
 
-    def _cover(self, written: list[_Written]) -> dict[PartitionLog, int]:
-        """For a strict topic, has the next round make the batches durable. Returns their end offsets."""
-        ends = {}
+    def _cover(self, written: Iterator[_Written]) -> None:
+        """For a strict topic, has the next round make the batches durable, and fills `_ends`."""
         for log, loaded, segment, file, stored, position, _, end in written:
-            ends[log] = end
             # A writer whose bytes are copied into the write-ahead log has nothing to add to the round.
             if not log.writer.cover(loaded, segment, file, stored, position, end) or loaded.directory_dirty:
                 self._context.committer.mark_dirty(log.writer)
+            self._ends[log] = end
             if log.written_listener is not None:
                 log.written_listener()
-        return ends
 
     # -- step 3 ----------------------------------------------------------------------------------------------
 
@@ -288,8 +297,12 @@ class AppendPass:
                 log.durable_end = end
                 if log not in checkpoints.moved:
                     checkpoints.note(log)
-                if listener is not None:
-                    listener(log)
+                try:
+                    if listener is not None:
+                        listener(log)
+                except Exception:  # noqa: BLE001 - one listener's bug must not leave the other logs waiting
+                    _log.exception("%r failed to take the end of a commit round", log)
+                    all_told = False
         if self._ended is not None:
             self._ended(all_told)
 

@@ -325,6 +325,7 @@ BROAD_CLAUSES = {
     "rivven.cluster.replication.fetcher": "the same",
     "rivven.features.tiered_storage.service": "the outermost frame of uploads, which are tried again",
     "rivven.core.file_events": "whatever ends the events, files are polled instead",
+    "rivven.log.append_pass": "one listener's failure must not keep the other logs of a round waiting",
     "rivven.log.committer": "a job's failure is the job's, not the thread's",
     "rivven.workers.threads": "the outermost frame of an I/O thread",
     "rivven.workers.process": "the outermost frame of a worker process",

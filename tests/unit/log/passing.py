@@ -20,7 +20,7 @@ def append_in_a_pass(logs, batches, now_ms, ended=None):
     context, config = logs[0].context, logs[0].config
     usual = AppendPass(context, config, now_ms)
     if may_pass(context, config):
-        owners = [SimpleNamespace(log=log, epoch_start=0) for log in logs]
+        owners = [SimpleNamespace(log=log, leads=True, epoch_start=0) for log in logs]
         usual.append(owners, batches, [parse_header(batch) for batch in batches], ended)
     else:
         usual.bases += [NOT_APPENDED] * len(batches)

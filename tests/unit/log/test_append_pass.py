@@ -18,7 +18,7 @@ from rivven.records.batch import parse_header
 from rivven.testing.files import Fault
 from rivven.testing.segment_keys import StaticSegmentKeys
 from tests.seeds import seeds
-from tests.unit.log.harness import NOW, ROOT, TOPIC, batch_of, broker
+from tests.unit.log.harness import LIMITS, NOW, ROOT, TOPIC, batch_of, broker
 from tests.unit.log.logged import contents, directory_of, logging_broker, want_wal
 from tests.unit.log.passing import append_generally, append_in_a_pass
 
@@ -194,7 +194,7 @@ def test_producer_entry_for_a_usual_batch_agrees_with_checking_and_recording_it(
 def next_pass(b, logs, sequence, ended=None, epoch_start=0):
     batches = [batch_of(b"value", producer_id=7, sequence=sequence) for _ in logs]
     usual = AppendPass(logs[0].context, logs[0].config, NOW)
-    owners = [SimpleNamespace(log=log, epoch_start=epoch_start) for log in logs]
+    owners = [SimpleNamespace(log=log, leads=True, epoch_start=epoch_start) for log in logs]
     usual.append(owners, batches, [parse_header(batch) for batch in batches], ended)
     return usual
 
@@ -271,3 +271,54 @@ def test_pass_that_keeps_stalling_the_event_loop_leaves_its_later_batches_to_the
         monkeypatch.setattr(kind, "write", stalling)
         monkeypatch.setattr("rivven.log.context.times_blocked", blocked.__next__)
         assert next_pass(b, logs, 2).bases == [2, NOT_APPENDED, NOT_APPENDED]
+
+
+def test_batches_before_an_unexpected_error_in_a_pass_still_become_durable():
+    with logging_broker() as b:
+        logs = with_two_batches_each(b)
+        want_wal(b)
+        logs[1].hot_tail = SimpleNamespace(add_next=lambda *_: 1 / 0, clear=list)
+        with pytest.raises(ZeroDivisionError):
+            next_pass(b, logs, 2)
+        b.settle()
+        assert [(log.written_end, log.durable_end) for log in logs] == [(3, 3), (2, 2), (2, 2)]
+
+
+def test_listener_that_fails_after_a_round_keeps_no_other_log_of_its_pass_waiting():
+    with logging_broker() as b:
+        logs, ended = with_two_batches_each(b), []
+        want_wal(b)
+        logs[0].progress_listener = lambda _log: 1 / 0
+        next_pass(b, logs, 2, ended.append)
+        b.settle()
+        assert ([log.durable_end for log in logs], ended) == ([3, 3, 3], [False])
+        logs[0].progress_listener = None
+
+
+def test_pass_over_more_logs_than_files_may_be_open_refuses_no_batch():
+    with broker(limits=dataclasses.replace(LIMITS, open_files=2)) as b:
+        logs = [b.open(partition) for partition in range(12)]
+        for sequence in range(2):
+            for log in logs:
+                b.append(batch_of(b"value", producer_id=7, sequence=sequence), log)
+        b.settle()
+        b.files.open_files_max = b.files.open_files + 5
+        assert next_pass(b, logs, 2).bases == [2] * 12
+
+
+@pytest.mark.parametrize(("size", "written_during_the_round"), [(100, False), (16_000, True)])
+def test_large_batch_is_written_while_its_file_is_synced_and_a_small_one_waits(
+    size, written_during_the_round
+):
+    with broker() as b:
+        b.append(batch_of(b"first"))
+        context = b.log.context
+        b.threads._workers.remove(context.committer.worker)  # The round begins, and does not end.
+        b.settle()
+        assert b.log.writer.syncing
+        b.append(batch_of(bytes(size)))
+        b.settle()
+        assert (b.log.written_end == 2, b.log.durable_end) == (written_during_the_round, 0)
+        b.threads._workers.append(context.committer.worker)
+        b.settle()
+        assert b.log.durable_end == 2
