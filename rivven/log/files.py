@@ -268,7 +268,8 @@ class OsFile:
 
     def read_cached(self, size: int, position: int) -> memoryview | None:
         if not _NOWAIT:
-            return None
+            # A Python that was built for an old C library lacks the flag, as those of conda do.
+            return memoryview(self.read(size, position)) if self.is_cached(size, position) else None
         buffer = uncleared(size)
         try:
             got = os.preadv(self._fd, (buffer,), position, _NOWAIT)

@@ -6,6 +6,7 @@ import asyncio
 import errno
 import os
 import stat
+import sys
 import threading
 from pathlib import Path
 from uuid import uuid4
@@ -181,3 +182,12 @@ async def test_log_on_a_real_disk_appends_reads_and_deletes_partitions(tmp_path:
     await directory.delete_partition(topic, 3)
     await directory.close()
     assert f"{topic}-3" not in os.listdir(path / "partitions")
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells which pages are cached")
+def test_cached_bytes_are_read_on_a_python_without_the_flag_for_reads_that_do_not_wait(tmp_path, monkeypatch):
+    monkeypatch.setattr("rivven.log.files._NOWAIT", 0)
+    file = OsFiles().open(str(tmp_path / "segment"), "create")
+    file.write([b"0123456789"], 0)
+    assert file.read_cached(4, 2) == b"2345"
+    assert file.read_cached(4, 1 << 20) is None
