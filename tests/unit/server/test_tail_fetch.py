@@ -17,6 +17,7 @@ from rivven.cluster.metadata.topic_names import kept_name
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
+from rivven.protocol.fetch_layout import FetchLayout
 from tests.unit.cluster.data_plane import View, append
 from tests.unit.server.prepared import ID, RELAXED
 from tests.unit.server.prepared import nodes as nodes
@@ -214,3 +215,15 @@ async def test_partition_that_once_had_an_error_is_read_by_the_handler_after_fas
 async def test_fetch_that_the_fast_path_declines_does_not_stay_in_memory(node):
     await fetched(node, {0: 0}, topic="unknown" * 1000)
     assert not hasattr(node.wired.session.prepared.fetch, "_request")
+
+
+async def test_idle_consumer_without_a_session_is_not_read_again_and_still_gets_the_next_record(
+    node, monkeypatch
+):
+    first = await fetched(node, {0: 0, 1: 0}, max_wait_ms=1)
+    monkeypatch.setattr(FetchLayout, "read", None)
+    assert await fetched(node, {0: 0, 1: 0}, max_wait_ms=1) == first
+    append(node.partition, b"a")
+    [topic] = (await fetched(node, {0: 0, 1: 0}, max_wait_ms=1)).responses
+    assert [(each.high_watermark, bool(each.records)) for each in topic.partitions] == [(1, True), (0, False)]
+    assert paths(node) == {"fast": 3, "general": 1}
