@@ -97,7 +97,8 @@ class PreparedFetch(Protocol):
         *,
         at_once: bool,
     ) -> None:
-        """Finish the accepted request, after a wait if need be. Without `at_once`, others are served first.
+        """Finish the accepted request, after a wait if need be. Without `at_once`, the running callback
+        ends and others are served first.
 
         `ended` gets the answer, or None if the frame must be served anew, for the wait that it has left.
         """

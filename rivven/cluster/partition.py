@@ -397,9 +397,8 @@ class Partition:
         if moved or log.log_start_offset != self._woken_start or self.remote or log.deleted:
             self._woken_start = log.log_start_offset
             if self._fetch_waiters:
-                for waiter in [
-                    *self._fetch_waiters
-                ]:  # This is `_wake_fetches`, without a call for each batch.
+                # This is `_wake_fetches`, without a call for each batch.
+                for waiter in [*self._fetch_waiters]:
                     waiter.wake(self)
 
     _progressed = _advance

@@ -115,6 +115,7 @@ class ClientConnection:
         "_flush_due",
         "_in_flight_max",
         "_in_line",
+        "_in_log_callback",
         "_logins",
         "_loop",
         "_low_water",
@@ -205,6 +206,10 @@ class ClientConnection:
         self._writer_on = False
         self._draining = False
         self._pumping = False
+        self._in_log_callback = False
+        """Whether requests are being started by the answer to a Produce. Its partition is then in the middle
+        of a change, and has not woken its fetches yet.
+        """
         self._first_answer = first_answer
         self._flush_due = False
         self._continue_reading: asyncio.Handle | None = None
@@ -562,7 +567,8 @@ class ClientConnection:
                 self._exclusive, self._exclusive_key = pending, _FETCH
                 fetched = partial(self._fetched, pending, frame, started)
                 # Pipelined fetches get one loop iteration each, or a burst would hold up other connections.
-                pending.park(frame.data, fetched, self._throttle, at_once=not self._queue)
+                at_once = not self._queue and not self._in_log_callback
+                pending.park(frame.data, fetched, self._throttle, at_once=at_once)
 
     def _fetched(self, fetch: PreparedFetch, frame: Frame, started: float, buffers: Buffers | None) -> None:
         """Take the response of a prepared Fetch. Without `buffers`, its frame must be served again."""
@@ -596,7 +602,11 @@ class ClientConnection:
         self._complete(sequence, buffers)
         self._metrics.answered(_PRODUCE, seconds)  # The client need not wait for this.
         if self._queue and not self._produces:
-            self._pump()
+            self._in_log_callback = True
+            try:
+                self._pump()
+            finally:
+                self._in_log_callback = False
 
     def _produce_failed(self) -> None:
         _log.exception("unexpected error in PRODUCE, closing the connection")

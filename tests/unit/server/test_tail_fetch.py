@@ -17,9 +17,10 @@ from rivven.cluster.metadata.topic_names import kept_name
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
+from rivven.protocol.codec import parse_response, parse_response_header
 from rivven.protocol.fetch_layout import FetchLayout
-from tests.unit.cluster.data_plane import View, append
-from tests.unit.server.prepared import ID, RELAXED
+from tests.unit.cluster.data_plane import View, append, batch_of
+from tests.unit.server.prepared import ID, RELAXED, produce_frame
 from tests.unit.server.prepared import nodes as nodes
 from tests.unit.server.world import framed
 
@@ -227,3 +228,18 @@ async def test_idle_consumer_without_a_session_is_not_read_again_and_still_gets_
     [topic] = (await fetched(node, {0: 0, 1: 0}, max_wait_ms=1)).responses
     assert [(each.high_watermark, bool(each.records)) for each in topic.partitions] == [(1, True), (0, False)]
     assert paths(node) == {"fast": 3, "general": 1}
+
+
+async def test_fetch_that_is_pipelined_behind_a_synced_produce_sees_its_record(nodes):
+    node = await nodes({})
+    for offset in range(2):
+        append(node.partition, b"a")
+        await node.plane.settle()
+        await fetched(node, {0: offset})
+    node.send(produce_frame(9, batch_of(b"a")) + frame({0: 2}))
+    await node.plane.settle()
+    await node.wired.answers(2)
+    body_at = parse_response_header(ApiKey.FETCH, 12, node.wired.last)[1]
+    [entry] = parse_response(ApiKey.FETCH, 12, node.wired.last, body_at).responses[0].partitions
+    assert (entry.high_watermark, bool(entry.records)) == (3, True)
+    assert paths(node) == {"fast": 2, "general": 1}
