@@ -213,7 +213,8 @@ def _cloud(report: Report) -> list[str]:
         else:
             lines.append([f"{title}: {row.unit}", "lower", "", number(row.value)])
     legend = (
-        "The model grants 3,000 writes a second at 1 ms. In brackets is the ratio to Rivven without syncs."
+        "The model grants 3,000 writes a second at 1 ms. In brackets is the synced figure divided by the one"
+        " without syncs. Writes are shown only with syncs, because otherwise the kernel makes them later."
     )
     return [table([CLOUD, BETTER, CLOUD_PLAIN, _label(SYNCED)], lines), legend] if lines else []
 

@@ -55,6 +55,7 @@ from tests.unit.server.world import Wired, framed, no_raw_tokens
 
 STEPS = 300
 USUAL_SEEDS = 13
+SEEDS = seeds(USUAL_SEEDS)
 VERSIONS = (4, 5, 7, 9, 11, 11, 12, 12, 13, 15, 16, 17, 18)
 Asked = m.FetchRequest.FetchPartition
 
@@ -442,9 +443,7 @@ async def run_history(seed):
     return history.seen
 
 
-@pytest.mark.parametrize(
-    "seed", [pytest.param(n, marks=[pytest.mark.slow] * (n > 1)) for n in seeds(USUAL_SEEDS)]
-)
+@pytest.mark.parametrize("seed", [pytest.param(n, marks=[pytest.mark.slow] * (n > 1)) for n in SEEDS])
 async def test_fast_and_general_path_give_the_same_answers_and_effects(seed, caplog):
     seen = await run_history(seed)
     assert "unexpected error" not in caplog.text

@@ -49,6 +49,7 @@ from tests.unit.server.prepared import AtOnce
 from tests.unit.server.world import Wired, framed, no_raw_tokens
 
 STEPS = 250
+SEEDS = seeds(8)
 VERSIONS = (13, 9, 7, 12, 5, 8, 11)
 ONLY_JSON = DataRule("json", ("*",), Validate())
 SETTINGS = [
@@ -275,7 +276,7 @@ async def run_history(seed):
     return seen + Counter(fast=fast.took("fast"), general=fast.took("general"))
 
 
-@pytest.mark.parametrize("seed", [pytest.param(n, marks=[pytest.mark.slow] * (n > 0)) for n in seeds(8)])
+@pytest.mark.parametrize("seed", [pytest.param(n, marks=[pytest.mark.slow] * (n > 0)) for n in SEEDS])
 async def test_fast_and_general_produce_give_the_same_answers_effects_and_files(seed):
     seen = await run_history(seed)
     assert min(seen["fast"], seen["general"], seen["passed"]) > 0, seen

@@ -23,6 +23,7 @@ from tests.unit.log.logged import contents, directory_of, logging_broker, want_w
 from tests.unit.log.passing import append_generally, append_in_a_pass
 
 PARTITIONS = 6
+SEEDS = seeds(3)
 SEQUENCE_MAX = 2**31 - 1
 FLUSHING = [
     {},
@@ -128,7 +129,7 @@ class Twin:
         return [*map(state_of, self.logs), self.told, files]
 
 
-@pytest.mark.parametrize("seed", seeds(3))
+@pytest.mark.parametrize("seed", SEEDS)
 def test_append_pass_and_general_path_leave_equal_outcomes_files_and_state(seed, monkeypatch):
     for module in ("append_pass", "writer", "write_queue"):
         monkeypatch.setattr(f"rivven.log.{module}.new_nonces", lambda count: [bytes(12)] * count)
