@@ -81,7 +81,7 @@ def move(**changed):
         ("nodes/9/drain", {}, 404, "no node 9"),
         ("nodes/one/remove", {}, 404, "node id in the path must be a number"),
         ("topics/missing/replicas", {"replicas": 3}, 404, "no topic"),
-        ("topics/__consumer_offsets/replicas", {"replicas": 1}, 422, "keep 3 replicas"),
+        ("topics/__consumer_offsets/replicas", {"replicas": 1}, 422, "cannot be set below 3"),
         ("elections", {"unclean": True}, 422, "name of a topic"),
         ("rebalance", move(), 422, "plan again"),
         ("rebalance", move(partition=99), 422, "plan again"),

@@ -304,6 +304,14 @@ def test_remote_audit_search_without_a_start_time_reports_how_far_back_it_looked
         assert (event["resource"], capsys.readouterr().err) == ("topic:payments", "")
 
 
+def size_unless_removed(path: Path) -> int:
+    """The broker may remove a file at any moment after it was listed."""
+    try:
+        return path.stat().st_size
+    except FileNotFoundError:
+        return 0
+
+
 def test_audit_trail_that_fills_the_disk_causes_a_warning_and_a_size_limit_frees_space(
     own_directory: Path,
 ) -> None:
@@ -325,7 +333,7 @@ def test_audit_trail_that_fills_the_disk_causes_a_warning_and_a_size_limit_frees
 
         broker.change(audit=unbounded | {"retention": {"max_bytes": "16MiB"}})
         broker.start()
-        broker.until(lambda: sum(path.stat().st_size for path in closed(broker) if path.exists()) < 15 * MIB)
+        broker.until(lambda: sum(map(size_unless_removed, closed(broker))) < 15 * MIB)
         report = json.loads(rivven_as(broker, None, "audit", "report", "--since", "1h", "--json").stdout)
         assert "removed by audit.retention.max_bytes" in report["gaps"][0]["reason"]
     verified = json.loads(rivven_audit("verify", log_of(broker).parent, "-o", "json"))
