@@ -95,4 +95,4 @@ def _read(path: Path) -> str:
     except Unfinished as error:
         raise PoliciesRefused([PolicyProblem(str(path), 0, str(error))]) from None
     except YamlProblem as error:
-        raise PoliciesRefused([PolicyProblem(str(path), 0, f"{error.where} {error.reason}")]) from None
+        raise PoliciesRefused([PolicyProblem(str(path), 0, f"{error.where}: {error.reason}")]) from None

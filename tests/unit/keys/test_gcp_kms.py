@@ -217,7 +217,7 @@ def test_gcp_kms_payloads_decrypt_after_rotation_but_not_with_a_foreign_key(kms,
     kms.rotate()
     with Payloads(connect()) as reader:
         assert reader.open("t", *sealed) == b"x"
-        with pytest.raises(PayloadDamaged, match="not ours"):
+        with pytest.raises(PayloadDamaged, match="is not a trusted key"):
             reader.open("t", *foreign)
 
 

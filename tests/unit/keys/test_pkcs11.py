@@ -182,7 +182,7 @@ def test_pkcs11_payloads_decrypt_after_rotation_but_not_with_a_foreign_key(token
         provider.rotate("")
     with Payloads(provider) as reader:
         assert reader.open("t", *sealed) == b"x"
-        with pytest.raises(PayloadDamaged, match="not ours"):
+        with pytest.raises(PayloadDamaged, match="is not a trusted key"):
             reader.open("t", *foreign)
 
 

@@ -45,7 +45,7 @@ def test_policy_directory_limits_the_size_and_number_of_files(
 
 def test_policy_file_that_is_not_utf_8_is_refused(tmp_path: Path) -> None:
     (tmp_path / "a.cedar").write_bytes(b"\xff")
-    with pytest.raises(PoliciesRefused, match="line 1 is not UTF-8"):
+    with pytest.raises(PoliciesRefused, match="line 1: the text is not UTF-8"):
         load_policies(tmp_path, load_schema())
 
 
