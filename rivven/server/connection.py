@@ -207,9 +207,7 @@ class ClientConnection:
         self._draining = False
         self._pumping = False
         self._in_log_callback = False
-        """Whether requests are being started by the answer to a Produce. Its partition is then in the middle
-        of a change, and has not woken its fetches yet.
-        """
+        """Whether a Produce's answer is starting requests. Its partition has not woken its fetches yet."""
         self._first_answer = first_answer
         self._flush_due = False
         self._continue_reading: asyncio.Handle | None = None

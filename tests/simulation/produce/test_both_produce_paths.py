@@ -157,7 +157,8 @@ class Broker(World):
 
     async def refuse_a_write(self):
         await self.plane.settle()
-        for partition in self.some(lambda each: each.log.loaded and not each.log.loaded.dirty):
+        # Whether an empty log is open may differ, because the fast path checks before it authorises.
+        for partition in self.some(lambda each: each.log.size_bytes and not each.log.loaded.dirty):
             self.plane.files.faults[:] = [Fault("write", errno.EFBIG, partition.log.loaded.active.data.path)]
 
     async def heal(self):
