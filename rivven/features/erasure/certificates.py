@@ -96,6 +96,8 @@ def _topic_fields(topic: ErasedTopic) -> dict[str, Any]:
     partitions = []
     for each in topic.ranges:
         fields: dict[str, Any] = {"partition": each.partition, "offsets": listed.offsets(each.records)}
+        # After a restore, another record may have a listed offset. The timestamp tells them apart.
+        fields["timestamps"] = [record_ms for _, record_ms in listed.pairs(each.records)]
         fields |= {"searched_from": each.start, "searched_to": each.end}
         if topic.compacted:
             fields |= {

@@ -12,7 +12,7 @@ from types import SimpleNamespace
 import pytest
 
 from rivven_cli.exits import Exit
-from rivven_client import People, Refused, Unavailable
+from rivven_client import People, Refused, Unavailable, rest
 from rivven_client.erasure import tombstones
 from rivven_client.erasure.tombstones import TombstoneRun
 from tests.conformance.client import fresh
@@ -96,6 +96,8 @@ def test_erase_command_from_search_to_certificate_leaves_no_trace_of_the_person(
         and desk.admin.erasure_key() == Path("key").read_text()
     )
     assert [each["offsets"] for each in json.loads(content)["topics"][0]["partitions"]] == [[0, 2, 4], []]
+    ordered = rest.erasure_records(desk.admin.api, order)["topics"][0]["partitions"][0]["timestamps"]
+    assert [each["timestamps"] for each in json.loads(content)["topics"][0]["partitions"]] == [ordered, []]
     assert "1 records that the search could not decode" in rivven("erase verify erased.json --public-key key")
     assert "rivven erase verify" in rivven(
         "keys verify-certificate erased.json --public-key key", Exit.REFUSED
