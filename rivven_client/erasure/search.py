@@ -30,9 +30,10 @@ import rivven_client.rest as rest
 from rivven_client.connection import Connection
 from rivven_client.erasure.copies import KnownCopies
 from rivven_client.erasure.decoding import Unsearchable
+from rivven_client.erasure.found import PartitionMatches, TopicMatches
 from rivven_client.erasure.matching import RecordMatcher
 from rivven_client.erasure.people import People, SoughtPlace
-from rivven_client.erasure.plan import ErasureFindings, PartitionMatches, TopicMatches
+from rivven_client.erasure.plan import ErasureFindings
 from rivven_client.erasure.reading import ends_of, starts_of, stored_records, topic_id_of
 from rivven_client.failures import ClientFailed, FailureKind, Refused, WrongArgument
 from rivven_client.groups import admin_api

@@ -39,6 +39,8 @@ MAY_IMPORT_THE_BROKER = {
     "doctor/findings.py",
     "entry.py",
     "erase/commands.py",
+    "erase/plan.py",
+    "erase/records.py",
     "hints.py",
     "keys/commands.py",
     "main.py",

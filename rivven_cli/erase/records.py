@@ -1,0 +1,184 @@
+"""`rivven erase records`: finds people's records in the client, and asks the broker to erase them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from rivven.text import shell_word, span_text
+from rivven_cli.completing import topics as topic_names
+from rivven_cli.erase.people import payloads_of, people_of, people_options
+from rivven_cli.erase.plan import show_plan
+from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.output import (
+    confirm,
+    done,
+    dry_run_option,
+    output_option,
+    warn,
+    would,
+    yes_option,
+)
+from rivven_cli.progress import Progress
+from rivven_cli.session import CliSession, pass_session
+from rivven_cli.undo import time_text
+from rivven_client.failure_codes import FailureCode
+from rivven_client.failures import ClientFailed, WrongArgument
+
+if TYPE_CHECKING:
+    from rivven_client.erasure.plan import ErasureFindings
+
+
+@click.command("records")
+@click.argument("topics", metavar="TOPIC...", nargs=-1, required=True, shell_complete=topic_names)
+@people_options
+@click.option(
+    "--undecodable",
+    type=click.Choice(("stop", "keep", "erase")),
+    default="stop",
+    show_default=True,
+    help="What becomes of records that cannot be searched.",
+)
+@click.option("--dead-letters/--no-dead-letters", default=True, help="Search dead-letter topics too.")
+@click.option("--ticket", default="", metavar="TEXT", help="Your reference, which the certificate shows.")
+@click.option("--even-if-empty", is_flag=True, help="Place an order although nothing matches.")
+@yes_option
+@dry_run_option
+@output_option
+@pass_session
+def records(
+    session: CliSession,
+    /,
+    topics: tuple[str, ...],
+    keyring: Path | None,
+    context: str,
+    undecodable: str,
+    dead_letters: bool,
+    ticket: str,
+    even_if_empty: bool,
+    yes: bool,
+    dry_run: bool,
+    output: str,
+    **selectors: Any,
+) -> None:
+    """Find people's records, show them, and order their erasure.
+
+    A record matches if any option does, and each may be repeated. An ID of @FILE is a list with one on each
+    line, and @- reads it from standard input. The search runs here: the broker gets only offsets.
+    """
+    from rivven_client.erasure.search import RecordSearch
+
+    if (people := people_of(**selectors)) is None:
+        raise click.UsageError("Name the person to erase with --key, --header, --field or --key-field.")
+    try:
+        people.check_ticket(ticket)
+    except WrongArgument as error:
+        raise click.UsageError(f"{error.reason}.") from None
+    search = RecordSearch(
+        session.connection,
+        topics,
+        people,
+        undecodable=undecodable,
+        dead_letters=dead_letters,
+        payloads=payloads_of(keyring, topics),
+        context=context,
+    )
+    allowed = _tried(session, search.plan, ticket, dry_run)
+    with reading_progress() as progress:
+        plan = search.run(progress)
+    facts = show_plan(plan, output)
+    if undecodable == "stop" and plan.undecodable_records:
+        reason = f"{plan.undecodable_records:,} records could not be searched, and may be of these people"
+        hint = "leave them with --undecodable keep, or erase all of them with --undecodable erase"
+        if not dry_run:
+            done(output, "nothing is ordered", facts)
+            raise CommandFailed(reason, hint, Exit.REFUSED)
+        warn(f"an order would be refused: {reason}; {hint}")
+    if not plan.records and not even_if_empty:
+        done(output, "nothing matches, so nothing is ordered", facts | ({"dry_run": True} if dry_run else {}))
+        return
+    if allowed:  # The search may have added dead-letter topics.
+        _tried(session, plan, ticket, dry_run)
+    change = f"{plan.records:,} records {_when(session)}"
+    if dry_run:
+        would(output, f"erase {change}", facts)
+        return
+    confirm(f"Erase {change}? Nobody can bring them back then.", yes)
+    _order(session, plan, ticket, output, facts)
+
+
+def _when(session: CliSession) -> str:
+    from rivven_client.queues import broker_setting
+
+    wait_ms = broker_setting(session.connection, "erasure.wait.ms")
+    if wait_ms is None:
+        return "after the cluster's wait"
+    return f"after a wait of {span_text(int(wait_ms))}" if int(wait_ms) else "at once"
+
+
+def _order(
+    session: CliSession, plan: ErasureFindings, ticket: str, output: str, facts: dict[str, Any]
+) -> None:
+    from rivven_client.erasure.calls import place_orders
+
+    try:
+        orders = list(place_orders(session.admin, plan, ticket))
+    except KeyboardInterrupt:
+        warn(f"these orders may be placed: {', '.join(plan.ids)}; see `rivven erase list`")
+        raise
+    lines = []
+    for order in orders:
+        lines.append(
+            f"order {order['id']}: {order['records']:,} records, from {time_text(order['starts_ms'])}"
+        )
+        if order["starts_ms"] > order["requested_ms"] and order["state"] == "waiting":
+            lines.append(f"  to cancel it until then: rivven erase cancel {order['id']}")
+        if any(topic["compacted"] for topic in order["topics"]):
+            lines.append(f"  then, for its compacted topics: rivven erase tombstones {order['id']}")
+        lines.append(f"  to follow it: rivven erase describe {order['id']} --wait")
+    done(output, lines, facts | {"orders": orders})
+
+
+def _tried(session: CliSession, plan: ErasureFindings, ticket: str, dry_run: bool) -> bool:
+    """Asks the broker whether it would accept the planned erasure orders.
+
+    In a dry run, a refusal is only a warning.
+    """
+    from rivven_client.erasure.calls import try_orders
+
+    try:
+        try_orders(session.admin, plan, ticket)
+    except ClientFailed as failure:
+        if dry_run:
+            warn(f"an order would be refused: {failure.reason}")
+            return False
+        if failure.code != FailureCode.ERASURE_NOT_ALLOWED:
+            raise
+        named = [each for each in plan.topics if each.topic == failure.facts.get("topic")]
+        if not named:
+            raise
+        hint = f"allow it with `rivven topic alter {shell_word(named[0].topic)} --set erasure.enable=true`"
+        hint += ", or leave its letters with --no-dead-letters" if named[0].followed else ""
+        raise CommandFailed(failure.reason, hint, Exit.REFUSED) from None
+    return True
+
+
+@contextmanager
+def reading_progress() -> Iterator[Any]:
+    """Shows a progress bar while records are searched, and yields the function that updates it.
+
+    A key provider's failure ends the command, so that it is not mistaken for undecodable records.
+    """
+    from rivven_keys.provider import KeyProviderError
+
+    try:
+        with Progress("offsets") as progress:
+            yield progress.bar
+    except KeyProviderError as error:
+        raise CommandFailed(
+            str(error), "without --keyring, sealed records count as undecodable", Exit.KEYS
+        ) from None
