@@ -1,11 +1,12 @@
 """Judges for the access report whether each grant, token and user was used during the period.
 
-The evidence is the sums of `audit_uses`, which also defines the terms. There are three verdicts:
+The evidence is the sums of `audit_uses`, which also defines the terms. There are four verdicts:
 
 - `USED`: the trail has a request or a login that it covers.
-- `UNUSED`: the trail has none, and nothing could hide one.
-- `CANNOT_TELL`: the trail has none, but it has a gap, a line lacks names, such a use leaves no line, or the
-  thing was set only after the period.
+- `NEEDED`: the trail has none, but it keeps somebody out or a stored setting needs it (see `audit_needs`).
+- `UNUSED`: the trail has none, nothing could hide one, and nothing needs it.
+- `CANNOT_TELL`: the trail has none, but it has a gap, a line lacks names, such a use leaves no line, the
+  thing was set only after the period, or it is not known whether something needs it.
 
 An operator may revoke what is called unused, so whatever is in doubt is never called that.
 """
@@ -15,11 +16,14 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from rivven_client.audit_chain import CHANGES, END, LOGINS, REQUESTS, TrailGaps, time_of
-from rivven_client.audit_uses import ANYBODY, IMPLIED, UNKNOWN_RESOURCE, TrailUses
+from rivven_client.audit_needs import Objection, Objections, overlap
+from rivven_client.audit_uses import ANY_TOPIC, ANYBODY, IMPLIED, UNKNOWN_RESOURCE, TrailUses
 from rivven_client.calls import Item
 
-USED, UNUSED, CANNOT_TELL = "used", "unused", "cannot tell"
+USED, NEEDED, UNUSED, CANNOT_TELL = "used", "needed", "unused", "cannot tell"
 
+_NEEDS_UNKNOWN = "it is not known whether it keeps somebody out, or a stored setting needs it"
+_KEEP_THE_ROLE = "revoke only this permission: deleting the role would take a denial from its members"
 _ONLY_CONNECTED = "it had an open session, whose listings are not recorded"
 _MAYBE_CONNECTED = "it may have had an open session: some sessions were counted without their names"
 _UNRECORDED = ("describe", "rbac-")
@@ -33,9 +37,14 @@ class AccessJudge:
     """Decides from the audit trail whether each grant, token and user was used, unused, or cannot be judged.
 
     `dated` is False if changes to them may be missing from the trail even where it shows no gap.
+    `objections` is None if the broker has not said what hangs on its rights. Then nothing is unused.
     """
 
-    def __init__(self, uses: TrailUses, gaps: TrailGaps, since: str, *, dated: bool) -> None:
+    def __init__(
+        self, uses: TrailUses, gaps: TrailGaps, since: str, objections: Objections | None, *, dated: bool
+    ) -> None:
+        self._knows_needs = objections is not None
+        self._objections = objections or Objections((), (), ())
         self._uses, self._since, self._until = uses, since, uses.until
         self._allowed = uses.allowed()
         self._gaps_end = {
@@ -63,6 +72,8 @@ class AccessJudge:
             note = doubt
         elif gaps_end > made:
             since, note = gaps_end, "no use is recorded, but the trail has gaps"
+        elif not self._knows_needs:
+            note = _NEEDS_UNKNOWN
         else:
             state, since = UNUSED, max(made, self._since)
             if made > self._since:
@@ -81,6 +92,10 @@ class AccessJudge:
         for name in names:
             for each in allows:
                 implied = {f"only {IMPLIED[action]}" for action in each["actions"] if action in IMPLIED}
+                if "produce" in each["actions"] and each["resource"].startswith("topic:"):
+                    last = max(
+                        last, self._allowed.get((namespace, name, "only produce"), {}).get(ANY_TOPIC, "")
+                    )
                 for action in (*each["actions"], *implied):
                     found, wanted = self._allowed.get((namespace, name, action), {}), each["resource"]
                     unnamed |= UNKNOWN_RESOURCE in found
@@ -92,11 +107,35 @@ class AccessJudge:
         found = (self._allowed.get((namespace, name, action), {}) for action in actions)
         return max((at for each in found for at in each.values()), default="")
 
-    def grants(self, grants: Sequence[Item]) -> Iterator[Item]:
-        """Yields each grant's row of the access report, with its verdict.
+    def grants(self, grants: Sequence[Item]) -> list[Item]:
+        """Returns each grant's row of the access report, with its verdict."""
+        rows: list[Item] = []
+        used_acls: list[Item] = []
+        spare_acls: list[Item] = []
+        spare_rows: list[Item] = []
+        for grant, state in self._by_use(grants):
+            row = {key: grant[key] for key in ("kind", "namespace", "holder", "name")}
+            row |= _heeding(state, self._objections.to_grant(grant))
+            rows.append(row)
+            if grant["kind"] == "acl" and row["state"] in (USED, NEEDED):
+                used_acls.append(grant)
+            elif grant["kind"] == "acl":
+                spare_acls.append(grant)
+                spare_rows.append(row)
+            elif row["state"] == UNUSED and grant["holder"] in self._objections.denying_roles:
+                row["note"] = "; ".join(filter(None, (row["note"], _KEEP_THE_ROLE)))
+        objections = self._objections.to_last_acls(spare_acls, used_acls)
+        for row, objection in zip(spare_rows, objections, strict=True):
+            row |= _heeding(row, objection)
+        return rows
+
+    def _by_use(self, grants: Sequence[Item]) -> Iterator[tuple[Item, Item]]:
+        """Yields each grant that has a row, with the verdict that the trail alone gives.
 
         A grant counts as used if it covers an allowed request, even one that another grant has decided.
         """
+        unrecorded = self._objections.unrecorded_rights
+        grants = [each | {"allows": [*each["allows"], *unrecorded(each)]} for each in grants]
         members: dict[str, list[Item]] = {}
         parts: dict[str, list[Item]] = {}
         for grant in grants:
@@ -121,7 +160,7 @@ class AccessJudge:
                 state = self._right(grant, members.get(holder, ()))
             else:
                 continue
-            yield {key: grant[key] for key in ("kind", "namespace", "holder", "name")} | state
+            yield grant, state
 
     def _right(self, grant: Item, members: Iterable[Item]) -> Item:
         """Judges an ACL or a role's permission, by the requests of its holder and of the role's members."""
@@ -130,7 +169,7 @@ class AccessJudge:
         found += [
             self._matches(namespace or each["namespace"], [each["holder"]], allows)
             for each in members
-            if _overlap(grant, each)
+            if overlap(grant, each)
         ]
         last, doubt = max(at for at, _ in found), self._doubt(holder, found, allows)
         if grant["kind"] == "acl" and not grant["name"].endswith(" from *") and last:
@@ -147,7 +186,7 @@ class AccessJudge:
         `parts` are the grants that the role holds.
         """
         namespace, member, role = grant["namespace"], grant["holder"], grant["name"]
-        parts = [each for each in parts if _overlap(grant, each)]
+        parts = [each for each in parts if overlap(grant, each)]
         found = [self._matches(namespace or each["namespace"], [member], each["allows"]) for each in parts]
         last = max([self._named(namespace, member, [role]), *(at for at, _ in found)])
         doubt = self._doubt(member, found, [one for each in parts for one in each["allows"]])
@@ -196,9 +235,12 @@ class AccessJudge:
                 "holder": owner,
             }
             row["name"] = f"{token['name']} ({token['id']})"
-            yield row | self._state(last, doubt, made, [REQUESTS, LOGINS])
+            state = self._state(last, doubt, made, [REQUESTS, LOGINS])
+            yield row | _heeding(state, self._objections.to_token(token["id"], owner))
 
-    def users(self, users: Iterable[Item]) -> Iterator[Item]:
+    def users(self, users: Iterable[Item], token_rows: Iterable[Item]) -> Iterator[Item]:
+        """Yields each user's row. Deleting a user ends its tokens, whose verdicts are in `token_rows`."""
+        with_tokens = {row["holder"] for row in token_rows if row["state"] != UNUSED}
         for user in users:
             who = f"user:{user['name']}"
             marks = ["super user"] * user["super_user"] + ["disabled"] * (not user["enabled"])
@@ -207,9 +249,17 @@ class AccessJudge:
             if not doubt and self._uses.may_have_connected(who):
                 doubt = _MAYBE_CONNECTED
             state = self._state(last, doubt, made, [REQUESTS, LOGINS], dated=user["source"] == "metadata")
-            yield {"kind": "user", "namespace": "", "holder": who, "name": ", ".join(marks)} | state
+            if state["state"] == UNUSED and who in with_tokens:
+                state = _heeding(state, Objection("its tokens end with it, and not all are unused", False))
+            row = {"kind": "user", "namespace": "", "holder": who, "name": ", ".join(marks)}
+            yield row | _heeding(state, self._objections.to_user(who))
 
 
-def _overlap(one: Item, other: Item) -> bool:
-    """Whether two grants apply in a common namespace. An empty namespace stands for all."""
-    return not one["namespace"] or other["namespace"] in ("", one["namespace"])
+def _heeding(state: Item, objection: Objection | None) -> Item:
+    """Returns a verdict's fields after an objection to revoking the thing. What is used stays used."""
+    if objection is None:
+        return state
+    if state["state"] == USED:
+        return state | {"note": objection.reason}
+    verdict = NEEDED if objection.certain else CANNOT_TELL
+    return state | {"state": verdict, "unused_since": None, "note": objection.reason}

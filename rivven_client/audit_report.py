@@ -16,6 +16,7 @@ import rivven_client.rest as rest
 from rivven_client.admin import AdminApi
 from rivven_client.audit_access import AccessJudge
 from rivven_client.audit_chain import END, EVERYTHING, ChainReading, TrailGaps, shifted, time_text
+from rivven_client.audit_needs import Objections
 from rivven_client.audit_uses import TrailUses
 from rivven_client.calls import Item
 from rivven_client.failures import ClientFailed, FailureKind, WrongArgument
@@ -23,6 +24,8 @@ from rivven_client.nodes import NodeFinder, together
 
 VERIFY_SECONDS = 120.0
 SECTIONS = "grants", "tokens", "users"
+NEEDS = "denials and settings"
+"""The name under which a report holds, or says that it lacks, the facts of `audit_needs`."""
 
 NOTES = (
     "Topics show what the trail has recorded. Whatever has no row may still have been used in a gap.",
@@ -36,6 +39,7 @@ NOTES = (
     "Dead letters, transforms and the reads of bridges stand under the users whose rights they have.",
     "Grants, tokens and users are those of today. A tenant's are only in its own report.",
     "A grant is used if it covers an allowed request. What it shows in a listing is not recorded.",
+    "Unused means safe to revoke. What keeps somebody out, or serves a stored setting, is called needed.",
 )
 
 
@@ -94,7 +98,7 @@ class ReportDraft:
     def finish(self, held: Mapping[str, list[Item]], left_out: Mapping[str, str]) -> Item:
         """Returns the finished report.
 
-        `held` has today's grants, tokens and users, and `left_out` the reason for each section that it lacks.
+        `held` has today's grants, tokens, users and `NEEDS`, and `left_out` says why any is missing.
         """
         uses, read = self.uses, [chain for chain in self.chains.values() if chain.first]
         oldest = min((chain.first for chain in read), default=END)
@@ -116,7 +120,12 @@ class ReportDraft:
                     self._gaps.add(name, "", at, EVERYTHING, "the node has left the cluster with its trail")
         if any(chain.hides_tenants for chain in self.chains.values()):
             left_out = {**left_out, "topics of tenants": "they need Alter on the cluster"}
-        judge = AccessJudge(uses, self._gaps, since, dated=all(chain.dates_changes for chain in read))
+        objections = None
+        if "grants" in held and NEEDS not in left_out:
+            objections = Objections(held.get(NEEDS, ()), held["grants"], held.get("users", ()))
+        dated = all(chain.dates_changes for chain in read)
+        judge = AccessJudge(uses, self._gaps, since, objections, dated=dated)
+        tokens = _ordered(judge.tokens(held.get("tokens", ()), held.get("grants")))
         verdicts = {each["verdict"] for each in self.verdicts}
         gaps = sorted(self._gaps.within(since, uses.until), key=lambda gap: (gap.since, gap.trail))
         return {
@@ -132,10 +141,8 @@ class ReportDraft:
             "left_out": [{"name": name, "reason": reason} for name, reason in left_out.items()],
             "topics": list(uses.topics()),
             "grants": _ordered(judge.grants(held["grants"])) if "grants" in held else None,
-            "tokens": _ordered(judge.tokens(held["tokens"], held.get("grants")))
-            if "tokens" in held
-            else None,
-            "users": _ordered(judge.users(held["users"])) if "users" in held else None,
+            "tokens": tokens if "tokens" in held else None,
+            "users": _ordered(judge.users(held["users"], tokens)) if "users" in held else None,
             "notes": list(NOTES),
         }
 
@@ -152,13 +159,16 @@ def report_of(api: AdminApi, since: str, until: str) -> Item:
     """
     tenant = rest.whoami(api).get("tenant", "")
     held, left_out = {}, {}
-    for name, listing in zip(SECTIONS, (rest.audit_grants, rest.list_tokens, rest.list_users), strict=True):
+    listings = rest.audit_grants, rest.list_tokens, rest.list_users, rest.audit_needs
+    for name, listing in zip((*SECTIONS, NEEDS), listings, strict=True):
         try:
             held[name] = list(listing(api))
         except ClientFailed as failure:
             if failure.kind not in (FailureKind.DENIED, FailureKind.NOT_FOUND):
                 raise
             left_out[name] = failure.reason
+            if name == NEEDS and failure.kind is FailureKind.NOT_FOUND:
+                left_out[name] = f"the node at {api.url} is older than 0.6.0, so nothing is called unused"
     draft, coverage = _read_tenant(api, since, until) if tenant else _read_nodes(api, since, until)
     if "tokens" in held and not coverage["all_tokens"]:
         left_out["tokens of others"] = "you see only some; all need describe on user:*"

@@ -53,6 +53,9 @@ IMPLIED = {
 UNKNOWN_RESOURCE = "?"
 """Stands for the resource of a decision whose line does not name it."""
 
+ANY_TOPIC = "topic:*"
+"""The resource of the decision whether an idempotent producer may write to some topic."""
+
 ANYBODY = ""
 """Stands for the principal of a count that does not name one."""
 
@@ -462,20 +465,28 @@ class TrailUses:
     def allowed(self) -> dict[tuple[str, str, str], dict[str, str]]:
         """When each resource was last allowed, by namespace ("" for any), holder or rule, and action.
 
-        An implied action also stands as `only ACTION` if the principal did nothing there that implies it.
+        An action that another can imply, such as describe, also stands as `only ACTION` unless the same login
+        did something that implies it.
         """
-        implied = {
-            (decision.namespace, decision.principal, IMPLIED[decision.action], decision.resource)
-            for decision in self._decided
-            if decision.action in IMPLIED
-        }
+        implied: set[_AllowedRequest] = set()
+        for decision in self._decided:
+            # A policy, or an ACL for one address, need not hold for the login's other requests.
+            for_one_address = decision.rule.startswith("ALLOW ") and not decision.rule.endswith(" from *")
+            if for_one_address or decision.principal in self.by_policy:
+                continue
+            if decision.action in IMPLIED:
+                implied.add(decision._replace(rule="", action=IMPLIED[decision.action]))
+            names_topic = decision.resource.startswith("topic:") and decision.resource != ANY_TOPIC
+            if decision.action == "produce" and names_topic:
+                implied.add(decision._replace(rule="", resource=ANY_TOPIC))
         index: dict[tuple[str, str, str], dict[str, str]] = {}
-        for (namespace, who, groups, scope, rule, action, resource), at in self._decided.items():
+        for decision, at in self._decided.items():
+            namespace, who, groups, scope, rule, action, resource = decision
             members = [who, *(f"group:{group}" for group in groups)]
             names = [*members, "user:*", rule, *(entry for entry in scope if entry.startswith("role:"))]
             actions = [action]
-            is_implicit = action in IMPLIED.values()
-            stands_alone = is_implicit and (namespace, who, action, resource) not in implied
+            is_implicit = action in IMPLIED.values() or (action, resource) == ("produce", ANY_TOPIC)
+            stands_alone = is_implicit and decision._replace(rule="") not in implied
             if stands_alone:
                 actions.append(f"only {action}")
             keys = [(name, each) for name in names for each in actions]

@@ -218,6 +218,7 @@ change_quota = PostMembers[Mapping[str, Any], Mapping[str, Any]]("/v1/quotas", "
 audit_coverage = Get[()]("/v1/audit/coverage")
 audit_file = Get[()]("/v1/audit/file")
 audit_grants = GetAll[()]("/v1/audit/grants")
+audit_needs = GetAll[()]("/v1/audit/needs")
 audit_events = Get[()]("/v1/audit/events")
 audit_head = Get[()]("/v1/audit/head")
 audit_keys = Get[()]("/v1/audit/keys")

@@ -86,6 +86,11 @@ class RuleIndex:
         self.index = AclIndex(())
         self.views: dict[object, View] = {}
 
+    @property
+    def allows_without_rule(self) -> bool:
+        """Whether `allow_everyone_if_no_acl_found` is set."""
+        return self._no_rules is not None
+
     def refresh(self) -> None:
         """Load the current rules, and clear the cached answers if they have changed."""
         version, bindings = self._source()

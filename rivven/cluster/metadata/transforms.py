@@ -15,7 +15,9 @@ from msgspec.structs import replace
 from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
 from rivven.cluster.metadata.nodes import Nodes
 from rivven.cluster.metadata.wasm import WASM_LEVEL, WasmModules
+from rivven.core.actions import Grant, Pattern
 from rivven.errors import ErrorCode, RivvenError
+from rivven.types import Operation, PatternType, ResourceType
 
 TRANSFORMS_MAX = 200
 """The limit on transforms of the root, or of all namespaces of one tenant together.
@@ -60,6 +62,21 @@ class Deployment(Struct, frozen=True, kw_only=True, omit_defaults=True):
     @property
     def needs_placement_level(self) -> bool:
         return self.partitioner != "crc32" or bool(self.input_id)
+
+
+def group_of(name: str) -> str:
+    """Returns a transform's group id. Names have no dot, so the prefix `GROUP.` is unique to it."""
+    return f"transform.{name}"
+
+
+def needs_of(deployment: Deployment) -> Iterator[Grant]:
+    """Yields the permissions that a deployment needs to run."""
+    group, literal = group_of(deployment.name), PatternType.LITERAL
+    yield Grant(Operation.READ, Pattern(ResourceType.TOPIC, deployment.input, literal))
+    for topic in filter(None, (*deployment.outputs, deployment.dead_letter)):
+        yield Grant(Operation.WRITE, Pattern(ResourceType.TOPIC, topic, literal))
+    yield Grant(Operation.READ, Pattern(ResourceType.GROUP, group, literal))
+    yield Grant(Operation.WRITE, Pattern(ResourceType.TRANSACTIONAL_ID, f"{group}.", PatternType.PREFIXED))
 
 
 class Deployed(Struct, frozen=True, omit_defaults=True):

@@ -10,7 +10,6 @@ A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is every
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator
 
 from msgspec import Struct, json
 
@@ -20,7 +19,7 @@ from rivven.cluster.metadata.mirrors.inherited import Inheritances, joined
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.token_records import Token
 from rivven.cluster.metadata.tokens import SCOPE_ENTRIES_MAX
-from rivven.cluster.metadata.transforms import Deployed, Deployment, Transforms, module_refusal
+from rivven.cluster.metadata.transforms import Deployed, Deployment, Transforms, module_refusal, needs_of
 from rivven.core.actions import Grant, Pattern
 from rivven.identity.authenticator import TRANSFORM, Credential
 from rivven.identity.services import AuthenticationServices
@@ -31,21 +30,6 @@ from rivven.rights.narrowing import common, rights_of, rights_of_scope, scope_of
 from rivven.rights.roles import RoleDirectory
 from rivven.rules.rule import MaskField
 from rivven.types import WILDCARD, Operation, PatternType, Principal, ResourceType
-
-
-def group_of(name: str) -> str:
-    """Returns a transform's group id. Names have no dot, so the prefix `GROUP.` is unique to it."""
-    return f"transform.{name}"
-
-
-def needs_of(deployment: Deployment) -> Iterator[Grant]:
-    """Yields the permissions that a deployment needs to run."""
-    group, literal = group_of(deployment.name), PatternType.LITERAL
-    yield Grant(Operation.READ, Pattern(ResourceType.TOPIC, deployment.input, literal))
-    for topic in filter(None, (*deployment.outputs, deployment.dead_letter)):
-        yield Grant(Operation.WRITE, Pattern(ResourceType.TOPIC, topic, literal))
-    yield Grant(Operation.READ, Pattern(ResourceType.GROUP, group, literal))
-    yield Grant(Operation.WRITE, Pattern(ResourceType.TRANSACTIONAL_ID, f"{group}.", PatternType.PREFIXED))
 
 
 class TransformRights(Struct, frozen=True):

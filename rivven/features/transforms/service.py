@@ -31,14 +31,16 @@ from rivven.cluster.metadata.transforms import (
     NarrowMasked,
     ReportTransform,
     Transform,
+    group_of,
     has_placement,
     module_refusal,
+    needs_of,
 )
 from rivven.cluster.metadata.wasm import WASM_LEVEL, WasmModules
 from rivven.core.actions import pattern_text
 from rivven.core.turns import pausing
 from rivven.errors import ErrorCode, RivvenError
-from rivven.features.transforms.rights import TransformRights, group_of, needs_of
+from rivven.features.transforms.rights import TransformRights
 from rivven.features.transforms.routes.models import (
     LOG_LINES_MAX,
     AssignedDeployment,

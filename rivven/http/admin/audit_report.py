@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from pydantic import BaseModel, ConfigDict, Field
 
@@ -16,7 +16,7 @@ from rivven.cluster.metadata.acls import Acls
 from rivven.cluster.metadata.family import Image
 from rivven.cluster.metadata.roles import Roles
 from rivven.cluster.metadata.transforms import Transforms
-from rivven.core.actions import Permit
+from rivven.core.actions import Grant, Pattern, Permit
 from rivven.core.turns import this_turn
 from rivven.errors import RivvenError
 from rivven.http.admin.audit import managed_tenant, root_only
@@ -29,6 +29,12 @@ from rivven.rights.cedar.engine import CedarAuthorizer
 from rivven.rights.roles import member_text, rules_of
 from rivven.types import KAFKA_OPERATIONS, WILDCARD, AclBinding, Operation, PatternType, ResourceType
 from rivven.types import Permission as Effect
+
+if TYPE_CHECKING:
+    from rivven.http.admin.audit_needs import FoundNeed
+
+_Row = TypeVar("_Row")
+_Shown = TypeVar("_Shown", bound=BaseModel)
 
 
 class TrailCoverage(BaseModel):
@@ -79,6 +85,24 @@ class GrantInfo(BaseModel):
     name: str = Field(description="For an ACL or a policy, the `rule` that decisions have in the trail.")
     source: str
     allows: list[AllowedActions]
+
+
+class NeedInfo(BaseModel):
+    """Something that hangs on today's rights, although the trail may show no use of them."""
+
+    kind: str = Field(
+        description="denial: a Deny or a forbid names the role in `holders`. condition: the role, or for "
+        "role:* any role, may keep its members out. permit: a policy permits something to the role. "
+        "open: a resource without an ACL is open to all. closed: a Deny covers the resource in `rights`. "
+        "internal: the `rights` also need Alter on the cluster. setting: something stored acts with the "
+        "`rights` of `holders`. runner: a source needs the `rights`, but it is not known whose."
+    )
+    namespace: str = Field(description="Empty in the root, and for a whole tenant.")
+    reason: str
+    holders: list[str] = Field(description="role:NAME, or for a setting user:NAME and then its groups.")
+    rights: list[AllowedActions]
+    tokens: list[str] = Field(description="The ids of the tokens with which a setting logs in.")
+    scope_roles: list[str] = Field(description="The roles in the scope of a setting's login.")
 
 
 class _Given(NamedTuple):
@@ -137,13 +161,29 @@ async def _file(services: AdminServices, call: AdminRequest) -> FileLines:
 
 
 async def _grants(services: AdminServices, call: AdminRequest) -> Listing[GrantInfo]:
-    kept: list[tuple[str, _Given]] = []
-    async for some in this_turn().slices(_all_given(services, call), 200):
-        keyed = ((hashlib.sha256(ascii(each[:5]).encode()).hexdigest(), each) for each in some)
-        kept += (each for each in keyed if each[0] > call.query.after)
-        if len(kept) > 2 * call.query.limit:
-            kept = sorted(dict(kept).items())[: call.query.limit + 1]
-    return page(dict(kept).items(), lambda each: each[0], lambda each: _shown(each[1]), call.query)
+    return await _page_by_hash(_all_given(services, call), lambda each: each[:5], _shown, call.query)
+
+
+async def _needs(services: AdminServices, call: AdminRequest) -> Listing[NeedInfo]:
+    from rivven.http.admin.audit_needs import NeedSurvey
+
+    if call.realm is not None:
+        managed_tenant(call)
+    found = NeedSurvey(services, call.realm, call.now_ms).all()
+    return await _page_by_hash(found, tuple, _shown_need, call.query)
+
+
+async def _page_by_hash(
+    rows: Iterable[_Row], identity: Callable[[_Row], object], show: Callable[[_Row], _Shown], query: PageQuery
+) -> Listing[_Shown]:
+    """Returns a page of rows that have no name, in the order of their hashes. It holds only a few pages."""
+    kept: list[tuple[str, _Row]] = []
+    async for some in this_turn().slices(rows, 200):
+        keyed = ((hashlib.sha256(ascii(identity(each)).encode()).hexdigest(), each) for each in some)
+        kept += (each for each in keyed if each[0] > query.after)
+        if len(kept) > 2 * query.limit:
+            kept = sorted(dict(kept).items())[: query.limit + 1]
+    return page(dict(kept).items(), lambda each: each[0], lambda each: show(each[1]), query)
 
 
 def _all_given(services: AdminServices, call: AdminRequest) -> Iterator[_Given]:
@@ -194,14 +234,23 @@ def _shown(given: _Given) -> GrantInfo:
         rules = [rule for rule, _ in rules_of("", [given.allows], in_namespace=True)]
     else:
         rules = [] if given.allows is None else [given.allows]
-    return GrantInfo(**{**given._asdict(), "allows": list(map(_allowed, rules))})
+    grants = (
+        Grant(rule.operation, Pattern(rule.resource_type, rule.resource_name, rule.pattern_type))
+        for rule in rules
+    )
+    return GrantInfo(**{**given._asdict(), "allows": list(map(_allowed, grants))})
 
 
-def _allowed(rule: AclBinding) -> AllowedActions:
-    kind, literal = rule.resource_type, rule.pattern_type is PatternType.LITERAL
-    every = literal and rule.resource_name == WILDCARD
-    operations = KAFKA_OPERATIONS if rule.operation is Operation.ALL else (rule.operation,)
-    resource = resource_text(kind, "" if every else rule.resource_name)
+def _shown_need(need: FoundNeed) -> NeedInfo:
+    return NeedInfo(**{**need._asdict(), "rights": list(map(_allowed, need.rights))})
+
+
+def _allowed(grant: Grant) -> AllowedActions:
+    kind, name, pattern_type = grant.pattern
+    literal = pattern_type is PatternType.LITERAL
+    every = literal and name == WILDCARD
+    operations = KAFKA_OPERATIONS if grant.operation is Operation.ALL else (grant.operation,)
+    resource = resource_text(kind, "" if every else name)
     return AllowedActions(
         actions=[action_word(operation, kind) for operation in operations],
         resource="cluster" if kind is ResourceType.CLUSTER else resource,
@@ -240,6 +289,17 @@ def routes(services: AdminServices) -> list[Route]:
             partial(_grants, services),
             "What gives access in the root or in a tenant, in the words of the trail",
             Listing[GrantInfo],
+            query=PageQuery,
+            in_realms=True,
+        ),
+        Route(
+            "GET",
+            "/v1/audit/needs",
+            Reach.TENANT,
+            look,
+            partial(_needs, services),
+            "The denials and stored settings that hang on the rights of the root or of a tenant",
+            Listing[NeedInfo],
             query=PageQuery,
             in_realms=True,
         ),

@@ -165,6 +165,7 @@ CASES = {
     "GET /v1/audit/keys": {},
     "GET /v1/audit/coverage": {},
     "GET /v1/audit/grants": {},
+    "GET /v1/audit/needs": {},
     "GET /v1/audit/verification": {},
     "GET /console/api/audit": {},
     "GET /console/api/audit/verification": {},

@@ -1,0 +1,257 @@
+"""Lists what hangs on today's rights without showing as a use in the audit trail.
+
+The access report must not call such a right unused. This module only gathers facts, for the root or for one
+tenant. `rivven_client.audit_needs` decides which grants, tokens and users they concern.
+
+A *setting* is something stored that later acts with a user's rights: a group's dead letters, a transform, a
+source connector, or the consent to a bridge. Where the broker cannot know a name, such as the topics that a
+group will read, the setting needs the right on every name.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from typing import Literal, NamedTuple
+
+from rivven.api.realms import Realm
+from rivven.cluster.metadata.acls import Acls
+from rivven.cluster.metadata.family import Image
+from rivven.cluster.metadata.group_configs import DEAD_LETTER_COPY, DEAD_LETTER_TOPIC, GroupConfigs
+from rivven.cluster.metadata.roles import Roles
+from rivven.cluster.metadata.token_records import Token
+from rivven.cluster.metadata.tokens import Tokens
+from rivven.cluster.metadata.transforms import Transforms, needs_of
+from rivven.core.actions import Grant, Pattern, Permit, grants_of
+from rivven.http.admin.services import AdminServices
+from rivven.protocol.namespaces import local, prefix_of
+from rivven.rights.acl import AclAuthorizer, describe_rule
+from rivven.rights.cedar.engine import CedarAuthorizer
+from rivven.rights.cedar.expressions import mentions_of
+from rivven.rights.cedar.validated_policies import Policy
+from rivven.rights.cedar.vocabulary import ROLE
+from rivven.rights.rbac import RbacAuthorizer, parse_entry
+from rivven.rights.roles import member_text
+from rivven.rules.rule import MaskField
+from rivven.types import CLUSTER_NAME, WILDCARD, Operation, PatternType, Permission, Principal, ResourceType
+
+NeedKind = Literal["denial", "condition", "permit", "open", "closed", "internal", "setting", "runner"]
+
+_POSITION_TOPIC = re.compile(r"connect\.([A-Za-z0-9_-]{1,50})\.position")
+
+
+class FoundNeed(NamedTuple):
+    """One fact about what hangs on rights. `audit_report.NeedInfo` explains the fields."""
+
+    kind: NeedKind
+    namespace: str = ""
+    reason: str = ""
+    holders: tuple[str, ...] = ()
+    rights: tuple[Grant, ...] = ()
+    tokens: tuple[str, ...] = ()
+    scope_roles: tuple[str, ...] = ()
+
+
+class _Place(NamedTuple):
+    """The root, or one namespace."""
+
+    realm: str
+    number: int
+    prefix: str
+    image: Image
+
+    @property
+    def namespace(self) -> str:
+        return self.realm.partition("/")[2]
+
+
+def _on(kind: ResourceType, name: str, *operations: Operation) -> list[Grant]:
+    return [Grant(each, Pattern(kind, name, PatternType.LITERAL)) for each in operations]
+
+
+def _to_create(topic: str) -> list[Grant]:
+    """Returns the two rights of which either lets a user create the topic."""
+    on_cluster = _on(ResourceType.CLUSTER, CLUSTER_NAME, Operation.CREATE)
+    return [*_on(ResourceType.TOPIC, topic, Operation.CREATE), *on_cluster]
+
+
+def _roles_in_conditions(policy: Policy) -> set[str]:
+    unscoped = {**policy.json, "principal": {"op": "All"}}
+    return {name for kind, name in mentions_of(unscoped).entities if kind == ROLE}
+
+
+class NeedSurvey:
+    """Finds what hangs on the rights of a tenant, or of the root if `tenant` is None.
+
+    Each collection is copied before it is walked, because the metadata may change between two items.
+    """
+
+    def __init__(self, services: AdminServices, tenant: Realm | None, now_ms: int) -> None:
+        self._services = services
+        self._tenant = tenant
+        self._now_ms = now_ms
+        self._image = image = services.metadata.image
+        self._own = own = tenant or services
+        self._tokens = own.metadata.image.of(Tokens)
+        self._places = [_Place("", 0, "", image)]
+        if tenant is not None:
+            self._places = [
+                _Place(each.name, each.number, each.prefix, image.realms.images[each.name])
+                for each in image.realms.namespaces_of(tenant.name)
+            ]
+
+    def all(self) -> Iterator[FoundNeed]:
+        yield from self._of_engines()
+        yield from self._of_bridges()
+        for place in self._places:
+            yield from self._of_denials(place)
+            yield from self._of_internal_topics(place)
+            yield from self._of_dead_letters(place)
+            yield from self._of_transforms(place)
+            yield from self._of_sources(place)
+
+    # -- what keeps somebody out -----------------------------------------------------------------------------
+
+    def _of_engines(self) -> Iterator[FoundNeed]:
+        for name, engine in self._own.chain.engines.items():
+            if isinstance(engine, CedarAuthorizer):
+                yield from self._of_policies(engine.policies)
+            elif not isinstance(engine, AclAuthorizer | RbacAuthorizer):
+                reason = f"the authorizer {name} may keep the members of a role out"
+                yield FoundNeed("condition", reason=reason, holders=(f"role:{WILDCARD}",))
+        if self._is_open:
+            yield FoundNeed("open", reason="allow_everyone_if_no_acl_found is true")
+
+    @property
+    def _is_open(self) -> bool:
+        engines = self._own.chain.engines.values()
+        return any(isinstance(each, AclAuthorizer) and each.book.allows_without_rule for each in engines)
+
+    def _of_policies(self, policies: Iterable[Policy]) -> Iterator[FoundNeed]:
+        # A tenant learns neither the names of the operator's policies, nor those of roles that it lacks.
+        held = {each.role for each in self._own.roles.bindings()}
+        held.update(role for place in self._places for role, _ in place.image.of(Roles).bindings())
+        for policy in policies:
+            which = f"the policy {policy.rule}" if self._tenant is None else "a policy of the operator"
+            for role in held.intersection(name for kind, name in policy.mentions.entities if kind == ROLE):
+                holders = (f"role:{role}",)
+                if not policy.permits:
+                    yield FoundNeed("denial", "", f"{which} is a forbid that names the role", holders)
+                elif role in _roles_in_conditions(policy):
+                    reason = f"a condition of {which} names the role, and may keep its members out"
+                    yield FoundNeed("condition", "", reason, holders)
+                else:
+                    yield FoundNeed("permit", "", f"{which} permits something to the role", holders)
+
+    def _of_denials(self, place: _Place) -> Iterator[FoundNeed]:
+        is_open = self._is_open
+        for acl in place.image.of(Acls).bindings:
+            if acl.permission is not Permission.DENY:
+                continue
+            if acl.principal.startswith("Role:"):
+                reason = f"an ACL denies something to the role: {describe_rule(acl)}"
+                yield FoundNeed("denial", place.namespace, reason, (member_text(acl.principal),))
+            if is_open:
+                pattern = Pattern(acl.resource_type, acl.resource_name, acl.pattern_type)
+                yield FoundNeed("closed", rights=(Grant(Operation.DESCRIBE, pattern),))
+
+    def _of_internal_topics(self, place: _Place) -> Iterator[FoundNeed]:
+        """Tenant isolation asks for Alter on the cluster before these topics, and leaves no line of that."""
+        if self._services.chain.wall is None and self._tenant is None:
+            return
+        operations = (Operation.READ, Operation.DESCRIBE) if place.realm else (Operation.READ,)
+        for name, topic in list(self._image.topics.items()):
+            if topic.internal and prefix_of(name) == place.prefix:
+                rights = _on(ResourceType.TOPIC, local(name), *operations)
+                yield FoundNeed("internal", place.namespace, rights=tuple(rights))
+
+    # -- what settings need ----------------------------------------------------------------------------------
+
+    def _login(self, principal: str, groups: Iterable[str] | None = None) -> tuple[str, ...]:
+        """Returns a user and its groups. Without `groups`, they are those of the local user of that name."""
+        if groups is None:
+            groups = self._own.authentication.users.groups_of(principal.removeprefix("User:"))
+        return member_text(principal), *(f"group:{group}" for group in groups)
+
+    def _setting(
+        self, namespace: str, reason: str, login: tuple[str, ...], scope: Iterable[str] | None
+    ) -> FoundNeed:
+        roles = tuple(entry for entry in scope or () if entry.startswith("role:"))
+        return FoundNeed("setting", namespace, reason, login, scope_roles=roles)
+
+    def _through_token(self, namespace: str, reason: str, token: Token, rights: Iterable[Grant]) -> FoundNeed:
+        login = self._login(str(token.owner), None if token.local_owner else ())
+        need = self._setting(namespace, reason, login, token.scope)
+        return need._replace(rights=tuple(rights), tokens=(token.token_id,))
+
+    def _is_active(self, token: Token) -> bool:
+        return token.state(self._now_ms) == "active"
+
+    def _of_dead_letters(self, place: _Place) -> Iterator[FoundNeed]:
+        configs = self._image.of(GroupConfigs)
+        for group, writer in list(configs.writers.items()):
+            if prefix_of(group) != place.prefix or not (topic := configs.text(group, DEAD_LETTER_TOPIC)):
+                continue
+            to_write = _on(ResourceType.TOPIC, topic, Operation.WRITE)
+            if place.prefix + topic not in self._image.topics:
+                to_write += _to_create(topic)
+            copies = configs.text(group, DEAD_LETTER_COPY) == "true"
+            to_read = _on(ResourceType.TOPIC, WILDCARD, Operation.READ if copies else Operation.DESCRIBE)
+            reason = f"the dead letters of the group {local(group)} need it"
+            login = self._login(writer.principal, writer.groups)
+            need = self._setting(place.namespace, reason, login, writer.scope)
+            yield need._replace(rights=tuple(to_write))
+            yield need._replace(
+                reason=f"{reason}, for each topic that the group reads", rights=tuple(to_read)
+            )
+
+    def _of_transforms(self, place: _Place) -> Iterator[FoundNeed]:
+        for transform in list(place.image.of(Transforms).by_name.values()):
+            for deployed in filter(None, (transform.current, transform.fallback)):
+                token = self._tokens.find(deployed.token_id)
+                if token is None or not self._is_active(token):
+                    continue
+                rights = list(needs_of(deployed.deployment))
+                # Without the right to lift a mask, the transform would go on with other input.
+                for rule in self._image.rules_covering(place.prefix + deployed.deployment.input):
+                    if isinstance(rule.config, MaskField):
+                        rights += _on(ResourceType.RULE, rule.name, Operation.UNMASK)
+                reason = f"the transform {transform.name} needs it"
+                if deployed is not transform.current:
+                    reason += " to roll back"
+                yield self._through_token(place.namespace, reason, token, rights)
+
+    def _of_bridges(self) -> Iterator[FoundNeed]:
+        for token in list(self._tokens):
+            if token.consent is None or not self._is_active(token):
+                continue
+            permits = (each for each in map(parse_entry, token.scope or ()) if isinstance(each, Permit))
+            rights = [grant for permit in permits for grant in grants_of(permit)]
+            reason = f"the bridge {token.consent.name} needs it"
+            yield self._through_token(token.namespace.partition("/")[2], reason, token, rights)
+
+    def _of_sources(self, place: _Place) -> Iterator[FoundNeed]:
+        """A source is known by its runner's report, which a restart forgets, or by its position's topic."""
+        reports = self._services.source_board().of(place.realm, place.number)
+        topics = (local(name) for name in self._image.topics if prefix_of(name) == place.prefix)
+        stored = {found[1] for found in map(_POSITION_TOPIC.fullmatch, topics) if found}
+        for name in sorted({*reports, *stored}):
+            # Only the runner's own file says which topics a source writes.
+            operations = Operation.WRITE, Operation.READ, Operation.DESCRIBE_CONFIGS
+            rights = (
+                *_on(ResourceType.TRANSACTIONAL_ID, f"connect.{name}", Operation.WRITE),
+                *_on(ResourceType.TOPIC, WILDCARD, *operations),
+                *_to_create(WILDCARD),
+            )
+            runner = reports[name][0].principal if name in reports else ""
+            if runner:
+                owned = self._tokens.of_owner(Principal.parse(runner))
+                tokens = tuple(each.token_id for each in owned)
+                scopes = [entry for each in owned for entry in each.scope or ()]
+                reason = f"the source {name} needs the rights and logins of its runner"
+                need = self._setting(place.namespace, reason, self._login(runner), scopes)
+                yield need._replace(rights=rights, tokens=tokens)
+            # The groups of a login from outside are not known, so such a runner counts as unknown too.
+            if self._own.authentication.users.find(runner.removeprefix("User:")) is None:
+                reason = f"the source {name} may need it: it is not known who runs it"
+                yield FoundNeed("runner", place.namespace, reason, rights=rights)
