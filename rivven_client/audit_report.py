@@ -11,6 +11,8 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from datetime import UTC, datetime, timedelta
 from functools import partial
+from typing import NamedTuple
+from urllib.parse import urlsplit
 
 import rivven_client.rest as rest
 from rivven_client.admin import AdminApi
@@ -73,6 +75,19 @@ def period_of(since: str, until: str, month: str) -> tuple[str, str]:
     return month_period(month, datetime.now(UTC)) if month else (since, until)
 
 
+class ReportOrigin(NamedTuple):
+    """Which cluster an access report is about, and who has made it from what."""
+
+    cluster_id: str | None = None
+    """None for files outside a data directory, and for a tenant, whose namespaces each see another id."""
+    source: str = "audit lines"
+    """The address of the Admin API, or where the files were read."""
+    author: str = "unknown"
+
+
+_UNKNOWN_ORIGIN = ReportOrigin()
+
+
 class ReportDraft:
     """An access report in the making: collects each node's audit chain and the result of verifying it.
 
@@ -95,7 +110,12 @@ class ReportDraft:
         self._gaps.add(name, "", END, EVERYTHING, "the node's trail could not be read")
         self.verdicts.append(self.chain(name).verdict(()) | {"verdict": "missing", "note": reason})
 
-    def finish(self, held: Mapping[str, list[Item]], left_out: Mapping[str, str]) -> Item:
+    def finish(
+        self,
+        held: Mapping[str, list[Item]],
+        left_out: Mapping[str, str],
+        origin: ReportOrigin = _UNKNOWN_ORIGIN,
+    ) -> Item:
         """Returns the finished report.
 
         `held` has today's grants, tokens, users and `NEEDS`, and `left_out` says why any is missing.
@@ -129,6 +149,8 @@ class ReportDraft:
         verdicts = {each["verdict"] for each in self.verdicts}
         gaps = sorted(self._gaps.within(since, uses.until), key=lambda gap: (gap.since, gap.trail))
         return {
+            **origin._asdict(),
+            "made_at": time_text(datetime.now(UTC)),
             "tenant": self._tenant or None,
             "since": since,
             "until": uses.until,
@@ -157,7 +179,7 @@ def report_of(api: AdminApi, since: str, until: str) -> Item:
 
     Raises ClientFailed.
     """
-    tenant = rest.whoami(api).get("tenant", "")
+    caller = rest.whoami(api)
     held, left_out = {}, {}
     listings = rest.audit_grants, rest.list_tokens, rest.list_users, rest.audit_needs
     for name, listing in zip((*SECTIONS, NEEDS), listings, strict=True):
@@ -169,10 +191,28 @@ def report_of(api: AdminApi, since: str, until: str) -> Item:
             left_out[name] = failure.reason
             if name == NEEDS and failure.kind is FailureKind.NOT_FOUND:
                 left_out[name] = f"the node at {api.url} is older than 0.6.0, so nothing is called unused"
-    draft, coverage = _read_tenant(api, since, until) if tenant else _read_nodes(api, since, until)
+    if caller.get("tenant"):
+        cluster_id = None
+        draft, coverage = _read_tenant(api, since, until)
+    else:
+        status = rest.cluster_status(api)
+        cluster_id = status["cluster_id"]
+        draft, coverage = _read_nodes(api, status, since, until)
     if "tokens" in held and not coverage["all_tokens"]:
         left_out["tokens of others"] = "you see only some; all need describe on user:*"
-    return draft.finish(held, left_out)
+    return draft.finish(held, left_out, ReportOrigin(cluster_id, _address(api), _author(caller)))
+
+
+def _address(api: AdminApi) -> str:
+    """Returns the Admin API's address without anything else that its URL may hold, such as a password."""
+    url = urlsplit(api.url)
+    return f"{url.scheme}://{url.netloc.rpartition('@')[2]}"
+
+
+def _author(caller: Item) -> str:
+    """Names the caller as the broker has authenticated it, with a tenant's user's namespace."""
+    place = "/".join(filter(None, (caller.get("tenant"), caller.get("namespace"))))
+    return f"{caller['principal']} in {place}" if place else str(caller["principal"])
 
 
 def _coverage(api: AdminApi) -> Item:
@@ -198,8 +238,7 @@ def _verdicts(api: AdminApi, chains: Iterable[ChainReading]) -> list[Item]:
     return [chain.verdict(checked["findings"], note=note) for chain in chains]
 
 
-def _read_nodes(api: AdminApi, since: str, until: str) -> tuple[ReportDraft, Item]:
-    status = rest.cluster_status(api)
+def _read_nodes(api: AdminApi, status: Item, since: str, until: str) -> tuple[ReportDraft, Item]:
     nodes = NodeFinder(api, status)
     asked = nodes.ask(lambda _, own: (own, _coverage(own)))
     draft = ReportDraft(since, min(until or END, *(each["complete_until"] for _, each in asked.values())))

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import getpass
+import os
+import socket
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from html import escape
 from pathlib import Path
@@ -12,8 +16,8 @@ import click
 from rivven.text import audit_csv_line, visible
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import show_one, show_rows
-from rivven_client.audit_access import USED
-from rivven_client.audit_report import SECTIONS, ReportDraft
+from rivven_client.audit_access import CANNOT_TELL, UNUSED, USED
+from rivven_client.audit_report import SECTIONS, ReportDraft, ReportOrigin
 from rivven_client.calls import Item
 from rivven_client.failures import ClientFailed
 from rivven_shared.owners import why_failed
@@ -29,13 +33,33 @@ _TABLES = {
     ),
     **dict.fromkeys(SECTIONS, _ACCESS),
 }
+
 _POLICY = "default-src 'none'; style-src 'unsafe-inline'"
-_STYLE = (
-    "body{font:14px sans-serif;margin:2em}table{border-collapse:collapse}th{background:#eee}"
-    "th,td{border:1px solid #bbb;padding:.2em .5em;text-align:left;vertical-align:top}"
-    "td{white-space:pre-wrap;max-width:20em;overflow-wrap:break-word;unicode-bidi:isolate}"
-    "@page{size:landscape}@media print{body{font-size:7pt;margin:0}"
-    "tr{break-inside:avoid}h2{break-after:avoid}}"
+
+# Only unused rows have a header cell, their state. Its frame and bold text survive a print without colours.
+_STYLE = """
+body { font: 14px sans-serif; margin: 2em }
+p { max-width: 60em }
+table { border-collapse: collapse; margin-bottom: 1em }
+th, td { border: 1px solid #bbb; padding: .2em .5em; text-align: left; vertical-align: top }
+td { white-space: pre-wrap; max-width: 24em; overflow-wrap: break-word; unicode-bidi: isolate }
+thead th { background: #eee }
+h1 + table td { border: 0; max-width: 60em; padding-left: 0 }
+h1 + table td:first-child { font-weight: bold; padding-right: 2em }
+tbody th { border: 2px solid #000; white-space: nowrap }
+tbody tr:has(th) { background: #fff3c4 }
+@page { size: landscape; @bottom-right { content: counter(page) " / " counter(pages); font: 7pt sans-serif } }
+@media print {
+  body { font-size: 7pt; margin: 0 }
+  tr { break-inside: avoid }
+  h2, h2 + p { break-after: avoid }
+}"""
+
+_HEADINGS = {"wrote": "Write requests", "read": "Read requests"}
+
+_ABOUT_TOPICS = (
+    "The numbers count requests, not records: a consumer's fetch counts even if it returned nothing."
+    " Since and until may be up to a minute later than the first and the last request."
 )
 
 
@@ -55,14 +79,43 @@ def report_of_files(
         unchecked = "" if facts["key"] else "there is no public key; see --key"
         draft.verdicts.append(chain.verdict(facts["findings"], unchecked))
     left_out = dict.fromkeys(SECTIONS, "only a running broker knows them: name no files")
+    left_out["other nodes"] = "files do not show whether further trails exist"
+    host = socket.gethostname()
+    origin = ReportOrigin(
+        cluster_id=", ".join(sorted({_cluster_id_beside(name) for name in trails} - {""})) or None,
+        source=f"audit files on {host}",
+        author=f"{_local_user()} on {host} (a local account, not checked by a broker)",
+    )
     try:
-        return draft.finish({}, left_out | {"other nodes": "files do not show whether further trails exist"})
+        return draft.finish({}, left_out, origin)
     except ClientFailed as failure:  # No line of a damaged file may be readable.
         if damage := [each["note"] for each in draft.verdicts if each["verdict"] == "broken"]:
             raise CommandFailed(
                 f"the audit log's hash chain is broken: {damage[0]}", "", Exit.STORAGE
             ) from None
         raise CommandFailed(failure.reason, "", Exit.REFUSED) from None
+
+
+def _cluster_id_beside(trail: str) -> str:
+    """Returns the cluster id of the data directory that holds this audit log, or "" if there is none.
+
+    The audit lines themselves do not name their cluster.
+    """
+    from rivven.log.files import OsFiles
+    from rivven.log.identity import IDENTITY_NAME, DirectoryRefused, read_identity
+
+    try:
+        identity = read_identity(OsFiles(), str(Path(trail).absolute().parent.parent / IDENTITY_NAME))
+    except (DirectoryRefused, OSError):
+        return ""
+    return "" if identity is None else identity.cluster_id
+
+
+def _local_user() -> str:
+    try:
+        return getpass.getuser()
+    except (KeyError, OSError):  # A container's user may have no name.
+        return f"uid {os.getuid()}"
 
 
 def write_new(path: Path, lines: Iterator[str]) -> None:
@@ -75,10 +128,21 @@ def write_new(path: Path, lines: Iterator[str]) -> None:
         raise CommandFailed(f"{path}: {why_failed(error)}", "", Exit.STORAGE) from None
 
 
+def _cluster(report: Item) -> str:
+    if report["cluster_id"]:
+        return str(report["cluster_id"])
+    if report["source"].startswith(("https://", "http://")):  # It is a tenant's report.
+        return f"at {report['source']}"
+    return "unknown: the files do not lie in a data directory"
+
+
 def _summary(report: Item) -> dict[str, str]:
     return {
+        "cluster": _cluster(report),
         **({"tenant": report["tenant"]} if report["tenant"] else {}),
         "period": f"{report['since']} to {report['until']}",
+        "author": report["author"],
+        "made": f"{report['made_at']} from {report['source']}",
         "chain": report["verdict"],
         "coverage": "the whole period" if report["covered"] else "incomplete: see the gaps",
     }
@@ -125,32 +189,83 @@ def csv_lines(report: Item) -> Iterator[str]:
     """Yields the whole access report as one CSV table, whose column `section` names each row's section."""
     columns = list(dict.fromkeys(column for each in _TABLES.values() for column in each))
     yield audit_csv_line(["section", *columns])
-    whole = report | {"name": report["tenant"], "note": f"coverage: {_summary(report)['coverage']}"}
+    summary = _summary(report)
+    whole = report | {"name": report["tenant"], "note": f"coverage: {summary['coverage']}"}
+    origin = [{"name": name, "note": summary[name]} for name in ("cluster", "author", "made")]
     notes = [{"note": note} for note in report["notes"]]
-    for name, rows in (("report", [whole]), *_tables(report), ("notes", notes)):
+    for name, rows in (("report", [whole]), *_tables(report), ("origin", origin), ("notes", notes)):
         for row in rows:
             cells = (visible(_text(row.get(column))) for column in columns)
             yield audit_csv_line([name, *cells])
 
 
 def html_lines(report: Item) -> Iterator[str]:
-    def row_of(tag: str, cells: Sequence[Any]) -> str:
-        return f"<tr>{''.join(f'<{tag}>{escape(visible(_text(each)))}</{tag}>' for each in cells)}</tr>"
+    """Yields the access report as one HTML page, to be read, printed and filed.
 
+    Names appear only between tags and escaped, never in an attribute. The page may load and run nothing.
+    """
+    summary = _summary(report)
+    title = f"Who uses what: {summary.get('tenant') or summary['cluster']}, {summary['period']}"
     yield '<!doctype html><html lang="en"><head><meta charset="utf-8">'
     yield f'<meta http-equiv="Content-Security-Policy" content="{_POLICY}">'
-    yield f"<title>Who uses what</title><style>{_STYLE}</style></head><body><h1>Who uses what</h1><table>"
-    yield from (row_of("td", each) for each in _summary(report).items())
+    yield f"{_element('title', title)}<style>"
+    yield from _STYLE.splitlines()
+    yield "</style></head><body><h1>Who uses what</h1><table>"
+    yield from (_html_row("td", [_title(name), value]) for name, value in summary.items())
     yield "</table>"
+    yield from _html_unused(report)
     for name, rows in _tables(report):
-        yield f"<h2>{_title(name)}</h2>"
-        if not rows:
-            yield "<p>None.</p>"
-            continue
-        columns = _columns(name, rows)
-        yield f"<table><thead>{row_of('th', [_title(each) for each in columns])}</thead>"
-        yield from (row_of("td", [row[each] for each in columns]) for row in rows)
-        yield "</table>"
+        yield _element("h2", _title(name))
+        if name == "topics" and rows:
+            yield _element("p", _ABOUT_TOPICS)
+        if name in SECTIONS:
+            rows = sorted(rows, key=lambda row: _rank(row["state"]))
+        yield from _html_table(name, rows)
     yield "<h2>How to read this</h2>"
-    yield from (f"<p>{escape(note)}</p>" for note in report["notes"])
+    yield from (_element("p", note) for note in report["notes"])
     yield "</body></html>"
+
+
+def _html_unused(report: Item) -> Iterator[str]:
+    """Yields the page's first section: how many rows have each state, and the unused rows of all sections."""
+    judged = {name: report[name] for name in SECTIONS if report[name] is not None}
+    unused = [row for rows in judged.values() for row in rows if row["state"] == UNUSED]
+    yield _element("h2", f"Unused: {len(unused)}" if judged else "Unused: not judged")
+    if lacking := [name for name in SECTIONS if name not in judged]:
+        yield _element("p", f'Not judged: {", ".join(lacking)}. The section "Left out" says why.')
+    if not judged:
+        return
+    counts = {name: Counter(row["state"] for row in rows) for name, rows in judged.items()}
+    states = sorted({UNUSED, CANNOT_TELL, USED}.union(*counts.values()), key=_rank)
+    yield f"<table><thead>{_html_row('th', ['Section', *map(_title, states)])}</thead>"
+    for name, count in counts.items():
+        yield _html_row("td", [_title(name), *(count[state] for state in states)])
+    yield "</table>"
+    if unused:
+        yield from _html_table("grants", unused)  # All judged sections have the same columns.
+
+
+def _rank(state: str) -> tuple[int, str]:
+    """Orders the states by how much attention they need. Any further state comes just before `used`."""
+    return {UNUSED: 0, CANNOT_TELL: 1, USED: 3}.get(state, 2), state
+
+
+def _html_table(name: str, rows: Sequence[Item]) -> Iterator[str]:
+    if not rows:
+        yield "<p>None.</p>"
+        return
+    columns = _columns(name, rows)
+    yield f"<table><thead>{_html_row('th', [_HEADINGS.get(each, _title(each)) for each in columns])}</thead>"
+    for row in rows:
+        marked = "state" if row.get("state") == UNUSED else None
+        cells = (_element("th" if each == marked else "td", row[each]) for each in columns)
+        yield f"<tr>{''.join(cells)}</tr>"
+    yield "</table>"
+
+
+def _html_row(tag: str, values: Iterable[Any]) -> str:
+    return f"<tr>{''.join(_element(tag, value) for value in values)}</tr>"
+
+
+def _element(tag: str, value: Any) -> str:
+    return f"<{tag}>{escape(visible(_text(value)))}</{tag}>"

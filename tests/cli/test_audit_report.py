@@ -121,6 +121,8 @@ def test_tenant_gets_its_own_audit_report_and_only_the_operator_sets_its_limits(
     assert_use(report, spare)
     assert (report["tenant"], report["verdict"], report["covered"]) == ("acme", "intact", True)
     assert not any(word in json.dumps(report) for word in ("zeta", "secret"))
+    assert (report["cluster_id"], report["author"]) == (None, "User:alice in acme/prod")
+    assert report["source"].startswith("https://")
     assert rivven_as(broker, Account("billing@acme/prod", PASSWORD), "audit", "report").returncode == 12
 
     def limits():
@@ -153,6 +155,10 @@ def test_operator_audit_report_reflects_what_clients_really_did(broker, tmp_path
         assert_use(report | {"topics": [row for row in report["topics"] if not row["namespace"]]}, spare)
         assert (report["verdict"], report["covered"], report["left_out"]) == ("intact", True, [])
         assert all(b"user:idle" in file.read_bytes() for file in (page, sheet))
+        cluster_id = json.loads((broker.data / "identity.json").read_text())["cluster_id"]
+        for fact in cluster_id, "User:admin", report["since"], report["until"]:
+            assert fact in page.read_text() and fact in sheet.read_text()
+        assert reported(broker, None, broker.data / "audit")["cluster_id"] == cluster_id
         assert "exists" in rivven_as(broker, None, "audit", "report", "--html", page).stderr
         assert set(not_used(admin.audit_report(month="2020-01"), "users").values()) == {"cannot tell"}
         admin.put_user("auditor", PASSWORD)
