@@ -31,9 +31,10 @@ NEEDS = "denials and settings"
 
 NOTES = (
     "Topics show what the trail has recorded. Whatever has no row may still have been used in a gap.",
-    "Wrote and read count allowed requests, also empty fetches, commits and registrations of schemas.",
+    "Wrote and read count allowed requests, not records: also empty fetches, commits and new schemas.",
+    "So an idle consumer goes on reading, and a read does not prove that any record was delivered.",
     "Refused counts denied requests, and the records that a data rule has refused.",
-    "Times are in UTC. Repeated requests and the copies of bridges are recorded up to a minute late.",
+    "Times are in UTC. Since, until and last used may be up to a minute later than the request itself.",
     "Steady use is counted by the hour. A count that the period's edge cuts is shared out by time.",
     "Unmasked names the masks that were lifted. Every reader of a topic without masks sees all of it.",
     "Maybe unmasked names the masks that this reader has lifted on a topic that is not recorded.",

@@ -521,6 +521,8 @@ class TrailUses:
                 "topic": topic,
                 "principal": who,
                 **asdict(use),
+                # A count is dated after its requests, which must not move a use of the period beyond its end.
+                "until": use.until if use.note else min(use.until, self.until),
                 "unmasked": sorted(use.unmasked),
                 "maybe_unmasked": [rule for rule in doubtful if rule not in use.unmasked],
                 "note": "; ".join(filter(None, notes)),

@@ -178,6 +178,8 @@ def show_report(report: Item) -> None:
         if name in SECTIONS:
             shown = [row for row in rows if row["state"] != USED]
             title += f" that show no use ({len(shown)} of {len(rows)})"
+        elif name == "topics" and rows:
+            title += " (requests, also empty fetches; times may be up to a minute late)"
         click.echo(f"\n{title}{'' if shown else ': none'}")
         if shown:
             cells = [{key: _text(value) or None for key, value in row.items()} for row in shown]

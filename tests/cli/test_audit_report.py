@@ -6,8 +6,9 @@ from contextlib import closing
 import pytest
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 
+from rivven.protocol.api import ApiKey
 from rivven_client.security import Rule
-from tests.conformance.client import Client
+from tests.conformance.client import Client, fetch_request
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.connection import Account
@@ -173,6 +174,24 @@ def test_operator_audit_report_reflects_what_clients_really_did(broker, tmp_path
     (tmp_path / "audit.log").write_bytes(lines[: lines.rfind(b"\n") + 1].replace(b"user:eve", b"user:ada", 1))
     forged = reported(broker, None, tmp_path, "--key", broker.data / "audit" / "signing.pub", code=7)
     assert (forged["verdict"], forged["users"], "user:writer" in topics(forged)) == ("broken", None, True)
+
+
+@pytest.mark.slow
+def test_audit_report_counts_each_request_once_whatever_records_it_carries(broker):
+    with Client(broker.connection()) as client, admin_of(broker) as admin:
+        topic = client.create_topic()
+        for _ in range(7):
+            client.call(ApiKey.FETCH, 12, fetch_request(topic, 0, max_wait_ms=1))
+        for _ in range(2):
+            client.produced(topic, b"one", b"two", b"three")
+
+        def counted():
+            return [
+                (row["read"], row["wrote"]) for row in admin.audit_report()["topics"] if row["topic"] == topic
+            ]
+
+        # A report that follows another one at once ends where that one ended.
+        until(lambda: counted() == [(7, 2)], 60)
 
 
 @pytest.mark.nightly

@@ -464,6 +464,13 @@ def test_audit_report_memory_does_not_grow_with_the_number_of_events():
     assert sizes[1] - sizes[0] < 30_000
 
 
+def test_audit_report_does_not_let_a_late_count_move_a_topics_use_beyond_the_period():
+    trail = MadeUp().does(99_990, "ann", "consume", "topic:orders")
+    trail.does(100_030, "ann", "consume", "topic:orders", count=9, first_use=False)
+    [row] = report(trail)["topics"]
+    assert (row["since"], row["until"], row["read"]) == (at(99_990), UNTIL, 10)
+
+
 def test_audit_report_keeps_names_as_plain_text_in_every_output_format(capsys):
     names = ['=cmd|"/c"!A1', "<script>alert(1)</script>", "\x1b[2J\u202eevil\nrow", "half \ud800", "@x,y;=z"]
     trail = MadeUp()
