@@ -16,8 +16,8 @@ import click
 from rivven.text import audit_csv_line, visible
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import show_one, show_rows
-from rivven_client.audit_access import CANNOT_TELL, UNUSED, USED
-from rivven_client.audit_report import SECTIONS, ReportDraft, ReportOrigin
+from rivven_client.audit_access import CANNOT_TELL, NEEDED, UNUSED, USED
+from rivven_client.audit_report import NEEDS, SECTIONS, ReportDraft, ReportOrigin
 from rivven_client.calls import Item
 from rivven_client.failures import ClientFailed
 from rivven_shared.owners import why_failed
@@ -54,6 +54,14 @@ tbody tr:has(th) { background: #fff3c4 }
   tr { break-inside: avoid }
   h2, h2 + p { break-after: avoid }
 }"""
+
+_STATES = {
+    UNUSED: "safe to revoke",
+    CANNOT_TELL: "no use is recorded, but that proves nothing",
+    NEEDED: "no use is recorded, but it keeps somebody out or a setting needs it",
+    USED: "used in the period",
+}
+"""What the states of grants, tokens and users mean, in the order in which they need attention."""
 
 _HEADINGS = {"wrote": "Write requests", "read": "Read requests"}
 
@@ -221,7 +229,7 @@ def html_lines(report: Item) -> Iterator[str]:
         if name == "topics" and rows:
             yield _element("p", _ABOUT_TOPICS)
         if name in SECTIONS:
-            rows = sorted(rows, key=lambda row: _rank(row["state"]))
+            rows = sorted(rows, key=lambda row: list(_STATES).index(row["state"]))
         yield from _html_table(name, rows)
     yield "<h2>How to read this</h2>"
     yield from (_element("p", note) for note in report["notes"])
@@ -232,24 +240,19 @@ def _html_unused(report: Item) -> Iterator[str]:
     """Yields the page's first section: how many rows have each state, and the unused rows of all sections."""
     judged = {name: report[name] for name in SECTIONS if report[name] is not None}
     unused = [row for rows in judged.values() for row in rows if row["state"] == UNUSED]
-    yield _element("h2", f"Unused: {len(unused)}" if judged else "Unused: not judged")
-    if lacking := [name for name in SECTIONS if name not in judged]:
-        yield _element("p", f'Not judged: {", ".join(lacking)}. The section "Left out" says why.')
+    lacking = [each for each in report["left_out"] if each["name"] in (*SECTIONS, NEEDS)]
+    # Without its evidence, a count of 0 would read like a clean result.
+    yield _element("h2", "Unused: not judged" if lacking and not unused else f"Unused: {len(unused)}")
+    yield from (_element("p", f"The report lacks the {each['name']}: {each['reason']}.") for each in lacking)
     if not judged:
         return
-    counts = {name: Counter(row["state"] for row in rows) for name, rows in judged.items()}
-    states = sorted({UNUSED, CANNOT_TELL, USED}.union(*counts.values()), key=_rank)
-    yield f"<table><thead>{_html_row('th', ['Section', *map(_title, states)])}</thead>"
-    for name, count in counts.items():
-        yield _html_row("td", [_title(name), *(count[state] for state in states)])
+    counts = [Counter(row["state"] for row in rows) for rows in judged.values()]
+    yield f"<table><thead>{_html_row('th', ['State', *map(_title, judged), 'Meaning'])}</thead>"
+    for state, meaning in _STATES.items():
+        yield _html_row("td", [state, *(count[state] for count in counts), meaning])
     yield "</table>"
     if unused:
         yield from _html_table("grants", unused)  # All judged sections have the same columns.
-
-
-def _rank(state: str) -> tuple[int, str]:
-    """Orders the states by how much attention they need. Any further state comes just before `used`."""
-    return {UNUSED: 0, CANNOT_TELL: 1, USED: 3}.get(state, 2), state
 
 
 def _html_table(name: str, rows: Sequence[Item]) -> Iterator[str]:

@@ -11,6 +11,7 @@ import pytest
 from rivven.audit.chain import Chain, Head
 from rivven.audit.events import AuditEvent
 from rivven_cli.audit.report import html_lines, report_of_files
+from rivven_client.audit_report import NEEDS
 
 MARKUP = '</title></td><script>alert("&")</script>'
 
@@ -82,14 +83,26 @@ def test_page_that_judges_no_grants_does_not_claim_that_none_is_unused(report):
     assert [heading for heading in sections(report) if "Unused" in heading] == ["Unused: not judged"]
 
 
+def test_page_from_a_broker_that_does_not_say_what_is_needed_explains_why_nothing_is_unused(report):
+    held = {"grants": [judged("acl", "idle", "cannot tell")], "tokens": [], "users": []}
+    older = report | held | {"left_out": [{"name": NEEDS, "reason": "the node is older"}]}
+    assert list(sections(older))[1] == "Unused: not judged"
+    assert "the node is older" in "".join(html_lines(older)).partition("<h2>Trails")[0]
+    assert list(sections(older | {"left_out": []}))[1] == "Unused: 0"
+
+
 def test_page_begins_with_all_unused_rows_and_marks_only_those(report):
     grants = [judged("acl", state[0], state) for state in ("used", "needed", "cannot tell")]
     grants.append(judged("role", "idle", "unused"))
     found = sections(report | {"grants": grants, "tokens": [judged("token", "spare", "unused")]})
     assert list(found)[1] == "Unused: 2"
-    assert found["Unused: 2"] == [
-        ["Grants", "1", "1", "1", "1"],
-        ["Tokens", "1", "0", "0", "0"],
+    assert [row[:3] for row in found["Unused: 2"][:4]] == [
+        ["unused", "1", "1"],
+        ["cannot tell", "1", "0"],
+        ["needed", "1", "0"],
+        ["used", "1", "0"],
+    ]
+    assert found["Unused: 2"][4:] == [
         ["role", "user:ann", "idle", "*unused*"],
         ["token", "user:ann", "spare", "*unused*"],
     ]
