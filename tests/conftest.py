@@ -19,6 +19,7 @@ from typing import Any
 import pytest
 from hypothesis import settings
 
+from tests import late_clients
 from tests.effort import SHARE
 from tests.heap import collect_garbage, freeze_heap
 from tests.interop.programs import JavaPrograms, NodePrograms, java_programs, node_programs
@@ -189,6 +190,7 @@ def _own_garbage(request: pytest.FixtureRequest) -> Iterator[None]:
 @pytest.hookimpl(tryfirst=True)  # Fixtures start brokers too.
 def pytest_runtest_setup(item: pytest.Item) -> None:
     LAUNCHER.enabled = _FORK and not item.get_closest_marker("no_fork")
+    late_clients.begin_test()
 
 
 @pytest.fixture
