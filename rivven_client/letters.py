@@ -3,6 +3,11 @@
 It reaches the broker only through `LetterLogs`, and imports no library, so that the broker can run it too.
 The caller names both topics, because anybody who may write to the dead-letter topic can forge headers.
 The position is stored as the start offsets of a share group: unlike committed offsets, they never expire.
+
+A record that an open erasure order *lists* is not sent, because its copy would outlive the order. Its letter
+is *held*: the redrive goes on, and stores the letter's offset with the position. Each later redrive looks at
+the held letters first. It sends them if the order was cancelled or has failed, and drops them once it is
+complete.
 """
 
 from __future__ import annotations
@@ -27,8 +32,11 @@ GAP_MAX = 1_000
 cheaper than a new fetch."""
 REMEMBERED_MAX = 100_000
 CLOCK_SKEW_MS = 1_000
+HELD_MAX = 1_000
+"""How many letters of one partition of a dead-letter topic a redrive can hold. It stops at the next."""
 
-Result = Literal["sent", "duplicate", "other", "gone", "invalid", "skipped"]
+Result = Literal["sent", "duplicate", "other", "gone", "invalid", "skipped", "listed", "erased"]
+_LISTED = "an erasure order lists its job; a later redrive sends it if the order is cancelled"
 _Place = tuple[int, int]
 """A record's position in a topic: its partition and offset."""
 
@@ -50,6 +58,22 @@ class LetterOutcome:
     reason: str = ""
     doubt: str = ""
     """Why the dead letter would not have been sent back without `force`, or "" if there was no objection."""
+
+    again: bool = False
+    """Whether an earlier redrive had held the letter."""
+
+
+class Bookmark(NamedTuple):
+    """Where the next redrive begins in one partition of the dead-letter topic."""
+
+    position: int
+    held: frozenset[int] = frozenset()
+    """The offsets of the held letters, which are all below `position`."""
+
+    def after(self, offset: int, result: Result) -> Bookmark:
+        """Returns the bookmark for when the letter at `offset` has been handled with this result."""
+        held = self.held | {offset} if result == "listed" else self.held - {offset}
+        return Bookmark(max(self.position, offset + 1), held)
 
 
 class ReadRecord(NamedTuple):
@@ -95,10 +119,14 @@ class LetterLogs(Protocol):
         Raises Stuck if the topic refuses its content.
         """
 
-    async def positions(self, group: str, topic: str) -> dict[int, int]:
-        """Returns a share group's start offsets, which store where the next redrive begins."""
+    async def fate(self, topic: str, partition: int, offset: int) -> str:
+        """Returns "listed" if an open erasure order names the record, "erased" if a complete one does, and
+        otherwise "unlisted"."""
 
-    async def store(self, group: str, topic: str, partition: int, position: int) -> None: ...
+    async def bookmarks(self, group: str, topic: str) -> dict[int, Bookmark]:
+        """Returns what a share group stores about where the next redrive begins, by partition."""
+
+    async def store(self, group: str, topic: str, partition: int, bookmark: Bookmark) -> None: ...
 
 
 def bookmark_of(group: str, topic: str) -> str:
@@ -122,6 +150,7 @@ class LetterRun:
         self._bookmark = bookmark_of(group, topic)
         self._sent: set[_Place] = set()
         self._facts: Mapping[str, Any] = {}
+        self._letters_erasable = False
         self._tombstones: dict[int, dict[bytes, int]] = {}
         """The offset of each key's last tombstone in the original topic, by partition and key.
 
@@ -140,40 +169,86 @@ class LetterRun:
             raise ClientFailed(reason, FailureKind.INVALID)
         self._masked_copies = any(map((await self._masks(source)).get, ("on_write", "on_detection")))
         # The letters come first, so that the ranges of the topic include each letter's record.
-        letters, self._positions = await logs.ranges(source), await logs.positions(self._bookmark, source)
+        letters, self._marks = await logs.ranges(source), await logs.bookmarks(self._bookmark, source)
         self._held, self._stable = await logs.ranges(topic, committed=False), await logs.ranges(topic)
+        self._letter_ranges = letters
         return {
-            partition: range(max(held.start, self._positions.get(partition, 0)), held.stop)
-            for partition, held in letters.items()
+            partition: range(max(present.start, self._mark(partition).position), present.stop)
+            for partition, present in letters.items()
         }
 
+    @property
+    def held_letters(self) -> int:
+        """How many letters are held. `run` looks at them besides those that `begin` has returned."""
+        return sum(len(mark.held) for mark in self._marks.values())
+
     async def run(self, todo: Mapping[int, range], *, dry_run: bool) -> AsyncGenerator[LetterOutcome]:
-        """Sends back each dead letter in `todo`, and yields its outcome.
+        """Sends back each held letter and each dead letter in `todo`, and yields its outcome.
 
         Close the generator, which stores the position for the next redrive.
         """
-        logs = self._logs
         for partition, offsets in todo.items():
-            position = offsets.start
-            while letters := await logs.read(
-                self._source, partition, range(position, offsets.stop), logs.letters_at_once
-            ):
+            earlier = self._mark(partition).held
+            # A held letter may have expired, or have been erased. The latter shows when a read misses it.
+            again = sorted(offset for offset in earlier if offset in self._letter_ranges[partition])
+            mark = Bookmark(offsets.start, frozenset(again))
+            while True:
+                letters, missing = await self._next_letters(
+                    partition, again, range(mark.position, offsets.stop)
+                )
+                mark = mark._replace(held=mark.held.difference(missing))
+                if not letters:
+                    break
                 originals = await self._originals(letters)
                 await self._look_for_erasures({partition for partition, _ in originals})
                 if not dry_run:  # Nothing is sent unless a position can be stored.
-                    await self._store(partition, position)
+                    await self._store(partition, mark)
                 try:
                     for letter in letters:
                         at = partition, letter.offset
-                        outcome = LetterOutcome(*at, *await self._handle(at, letter, originals, dry_run))
+                        handled = await self._handle(at, letter, originals, dry_run)
+                        outcome = LetterOutcome(*at, *handled, again=letter.offset in earlier)
                         if outcome.result in ("gone", "invalid") and not self._skip:
                             yield outcome
                             raise self._stop(at, "the dead letter cannot be sent back to its original topic")
-                        position = letter.offset + 1
+                        mark = await self._pass(mark, outcome, dry_run)
                         yield outcome
                 finally:
                     if not dry_run:
-                        await self._store(partition, position)
+                        await self._store(partition, mark)
+                again = [offset for offset in again if offset > letters[-1].offset]
+            if mark.held != self._mark(partition).held and not dry_run:
+                await self._store(partition, mark)
+
+    async def _next_letters(
+        self, partition: int, again: list[int], new: range
+    ) -> tuple[list[ReadRecord], set[int]]:
+        """Reads a partition's next letters: held ones at the offsets `again`, or else `new` ones.
+
+        The second result has the offsets in `again` that turn out to have no letter any more.
+        """
+        logs = self._logs
+        if letters := await logs.read(self._source, partition, again, logs.letters_at_once):
+            passed = {offset for offset in again if offset < letters[-1].offset}
+            return letters, passed - {letter.offset for letter in letters}
+        return await logs.read(self._source, partition, new, logs.letters_at_once), set(again)
+
+    async def _pass(self, mark: Bookmark, outcome: LetterOutcome, dry_run: bool) -> Bookmark:
+        """Returns the bookmark after a letter. Raises if the letter must be held, and cannot be."""
+        after = mark.after(outcome.offset, outcome.result)
+        if len(after.held) > HELD_MAX:
+            reason = (
+                f"stopped at offset {outcome.offset} of {self._source}-{outcome.partition}: {HELD_MAX:,}"
+                " letters wait for erasure orders; go on when those have ended"
+            )
+            raise ClientFailed(reason, FailureKind.BUSY)
+        # An older cluster refuses held letters. That must be known before any later letter is sent.
+        if after.held and not mark.held and not dry_run:
+            await self._store(outcome.partition, after)
+        return after
+
+    def _mark(self, partition: int) -> Bookmark:
+        return self._marks.get(partition, Bookmark(0))
 
     async def _handle(
         self, at: _Place, letter: ReadRecord, originals: dict[_Place, ReadRecord], dry_run: bool
@@ -186,6 +261,8 @@ class LetterRun:
             return place, ""
         if place in self._sent:  # The broker writes a letter at least once.
             return "duplicate", ""
+        if excluded := await self._excluded(at, letter, place):
+            return excluded
         try:
             record, doubt = self._choose(letter, place, originals.get(place))
             if record is None:
@@ -207,6 +284,21 @@ class LetterRun:
             self._sent.clear()
         self._sent.add(place)
         return "sent", "", doubt
+
+    async def _excluded(self, at: _Place, letter: ReadRecord, place: _Place) -> tuple[Result, str] | None:
+        """Returns a letter's result if an erasure order names its record or the letter itself.
+
+        The broker is asked for each letter, because an order may be placed at any time during a run.
+        """
+        fate = await self._logs.fate(self._topic, *place) if self._facts.get("erasable") else "unlisted"
+        if fate == "listed":
+            return "listed", _LISTED
+        # A letter that still has a copy of an erased record deserves attention, so `_choose` stops there.
+        if fate == "erased" and (letter.key, letter.value) == (None, None):
+            return "erased", "an erasure order has removed its record"
+        if self._letters_erasable and await self._logs.fate(self._source, *at) != "unlisted":
+            return "listed", _LISTED
+        return None
 
     def _stop(self, at: _Place, reason: str) -> Stuck:
         return Stuck(f"stopped at offset {at[1]} of {self._source}-{at[0]}: {reason}", FailureKind.INVALID)
@@ -274,6 +366,7 @@ class LetterRun:
         It runs before each batch of dead letters, because an erasure may happen during a redrive.
         """
         self._facts = await self._masks(self._topic)
+        self._letters_erasable = bool((await self._masks(self._source)).get("erasable"))
         if not (partitions and self._facts.get("compacted", True)):  # An older broker does not say.
             return
         held = await self._logs.ranges(self._topic, committed=False)
@@ -297,13 +390,13 @@ class LetterRun:
             for record in await self._logs.read(self._topic, partition, offsets, len(offsets))
         }
 
-    async def _store(self, partition: int, position: int) -> None:
-        stored = await self._logs.positions(self._bookmark, self._source)
-        if stored.get(partition, 0) != self._positions.get(partition, 0):
+    async def _store(self, partition: int, mark: Bookmark) -> None:
+        stored = await self._logs.bookmarks(self._bookmark, self._source)
+        if stored.get(partition, Bookmark(0)) != self._mark(partition):
             raise ClientFailed("another redrive is sending these dead letters", FailureKind.BUSY)
-        if self._positions.get(partition) != position:
-            await self._logs.store(self._bookmark, self._source, partition, position)
-            self._positions[partition] = position
+        if self._marks.get(partition) != mark:
+            await self._logs.store(self._bookmark, self._source, partition, mark)
+            self._marks[partition] = mark
 
     async def _masks(self, topic: str) -> Mapping[str, Any]:
         if (found := await self._logs.masks(topic))["on_read"]:

@@ -15,7 +15,7 @@ import rivven_client.rest as rest
 from rivven_client.connection import POLL_S, Connection
 from rivven_client.failures import ClientFailed, FailureKind, from_kafka_error
 from rivven_client.groups import admin_api, group_from_api, set_start_offsets
-from rivven_client.letters import LetterOutcome, LetterRun, ReadRecord, Result, Stuck, bookmark_of
+from rivven_client.letters import Bookmark, LetterOutcome, LetterRun, ReadRecord, Result, Stuck, bookmark_of
 from rivven_client.records import UNREADABLE, raw_headers
 from rivven_client.topics import partition_numbers
 
@@ -58,7 +58,7 @@ class Redrive:
         self._logs = _ClientLogs(connection, bookmark_of(group, topic))
         self._letters = LetterRun(self._logs, group, topic, source, force=force, skip=skip)
         self._todo = _at_once(self._letters.begin())
-        self.waiting = sum(map(len, self._todo.values()))
+        self.waiting = self._letters.held_letters + sum(map(len, self._todo.values()))
         """An upper bound of the number of dead letters that are still to be sent back."""
 
     def run(self, *, dry_run: bool = False) -> Generator[LetterOutcome]:
@@ -94,6 +94,8 @@ class _ClientLogs:
     def __init__(self, connection: Connection, bookmark: str) -> None:
         self._connection, self._reader = connection, _READER | {"group.id": bookmark}
         self.letters_at_once = LETTERS_AT_ONCE
+        self._is_older = False
+        """Whether the broker is from before 0.6.0, and so holds no letters. `masks` finds that out."""
 
     def connect(self, dry_run: bool) -> Any:
         """Returns the consumer, which the caller closes."""
@@ -169,18 +171,45 @@ class _ClientLogs:
             raise Stuck(from_kafka_error(error, f"{topic} refuses its record").reason)
         raise from_kafka_error(error, topic)
 
-    async def store(self, group: str, topic: str, partition: int, position: int) -> None:
-        set_start_offsets(self._connection, group, {(topic, partition): position})
+    async def store(self, group: str, topic: str, partition: int, bookmark: Bookmark) -> None:
+        if bookmark.held:
+            body = {"partition": partition, "position": bookmark.position, "held": sorted(bookmark.held)}
+            rest.put_held_letters(admin_api(self._connection), group, topic, body=body)
+        else:
+            set_start_offsets(self._connection, group, {(topic, partition): bookmark.position})
 
-    async def positions(self, group: str, topic: str) -> dict[int, int]:
+    async def bookmarks(self, group: str, topic: str) -> dict[int, Bookmark]:
         found = group_from_api(self._connection, group)
         if found is None or found.kind != "share":
             return {}
-        return {each.partition: each.committed for each in found.offsets if each.topic == topic}
+        marks = {each.partition: Bookmark(each.committed) for each in found.offsets if each.topic == topic}
+        if not self._is_older:
+            for each in rest.held_letters(admin_api(self._connection), group, topic)["partitions"]:
+                marks[each["partition"]] = Bookmark(each["position"], frozenset(each["held"]))
+        return marks
+
+    async def fate(self, topic: str, partition: int, offset: int) -> str:
+        query = {"partition": str(partition), "offset": str(offset)}
+        return str(rest.record_erasure(admin_api(self._connection), topic, query=query)["fate"])
 
     async def masks(self, topic: str) -> Mapping[str, Any]:
         found: dict[str, Any] = rest.topic_masks(admin_api(self._connection), topic)
+        self._is_older = "erasable" not in found
+        if "erased" in found and self._is_older:
+            self._refuse_during_erasure(topic)
         return found
+
+    def _refuse_during_erasure(self, topic: str) -> None:
+        """Raises ClientFailed if an open erasure order names the topic. This is for a broker that has such
+        orders, but cannot say which records they list.
+        """
+        for order in rest.list_erasures(admin_api(self._connection)):
+            if order["finished_ms"] is None and any(each["topic"] == topic for each in order["topics"]):
+                reason = (
+                    f"the erasure order {order['id']} lists records of {topic}, and this broker cannot say"
+                    " which; upgrade it, or send the letters back when the order has ended"
+                )
+                raise ClientFailed(reason, FailureKind.BUSY)
 
     async def require(self, topics: Mapping[str, set[str]], group: str) -> None:
         from confluent_kafka import TopicCollection

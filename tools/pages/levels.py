@@ -133,6 +133,11 @@ FEATURES: Final = (
         "a tenant's own limits for [its audit trail](../secure/tenant-erasure.md#the-trail)",
     ),
     Feature(
+        "HELD_LETTERS_LEVEL",
+        "a redrive [passes over](../use/dead-letters.md#during-an-erasure) records that wait for erasure",
+        "it stops at the first",
+    ),
+    Feature(
         "DOUBTS_LEVEL",
         "after a crash, [the longest log leads](../reference/cluster.md#after-a-crash)",
         "a crashed node is trusted at once",

@@ -36,6 +36,11 @@ JOBS_LEVEL = 9
 workers of share groups send.
 """
 
+HELD_LETTERS_LEVEL = 10
+"""From this cluster level on, every coordinator can store the letters that a redrive holds back, and none
+copies a record that an erasure order lists into a dead letter.
+"""
+
 STANDBYS = "streams.num.standby.replicas"
 OFFSET_RESET, ISOLATION = "share.auto.offset.reset", "share.isolation.level"
 _RACK_TAGS = "streams.rack.aware.assignment.tags"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
 from rivven.records.batch import build_batch, iterate_batches, read_records
@@ -50,20 +50,24 @@ def dead_letters(
     bytes_max: int,
     now_ms: int,
     seal_key: bytes,
+    listed: Sequence[int] = (),
 ) -> tuple[bytes, int]:
     """Returns a batch of letters for as many of `failed` as fit, at least one, and their number.
 
     `origin` is the topic, partition and group. `data` has the fetched batches from the first failed offset
     on, or is empty if the letters get no copies; `omitted` then says why. With a `seal_key`, the letters are
-    sealed, so that masks keep their headers.
+    sealed, so that masks keep their headers. The records at the offsets `listed` wait for their erasure, and
+    are not copied.
     """
     topic, partition, group = origin
     letters: list[Record] = []
     body = bytearray()
+    withheld = set(listed)
     offsets = [each[0] for each in failed]
     originals = _records(data, offsets) if data else (None for _ in failed)
     # `originals` may end before `failed`. The remaining records get their letters in a later batch.
-    for (offset, deliveries, rejected, error, cause, end), record in zip(failed, originals, strict=False):
+    for (offset, deliveries, rejected, error, cause, end), original in zip(failed, originals, strict=False):
+        record, why = (None, "erasure") if offset in withheld else (original, omitted or "gone")
         texts = topic, partition, offset, group, deliveries, _MESSAGES[rejected]
         headers = [(name, str(text).encode()) for name, text in zip(_HEADERS, texts, strict=True)]
         if error:
@@ -74,7 +78,7 @@ def dead_letters(
         if cause and record is not None:
             headers.append((CAUSE, cause.encode()))
         if record is None and (data or omitted):
-            headers.append((OMITTED, (omitted or "gone").encode()))
+            headers.append((OMITTED, why.encode()))
         # The seal comes last, because it covers the other headers.
         if seal_key:
             headers.append(

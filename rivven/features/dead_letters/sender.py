@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Any
 
 from rivven.app.services import Services
 from rivven.audit.requests import CURRENT
@@ -13,6 +12,7 @@ from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS
 from rivven.cluster.metadata.topics import Topic, WatchTrims
 from rivven.errors import ErrorCode, InvalidConfig, RivvenError
 from rivven.features.dead_letters import rights
+from rivven.features.dead_letters.erasures import ErasureGuard
 from rivven.features.dead_letters.letters import Failed, dead_letters
 from rivven.http.relay.kafka import OnBehalf, checked
 from rivven.protocol import messages as m
@@ -33,7 +33,8 @@ class LetterSender:
     The constructor and every method may raise RivvenError.
     """
 
-    def __init__(self, s: Services, group_id: str, source: Topic, index: int) -> None:
+    def __init__(self, s: Services, guard: ErasureGuard, group_id: str, source: Topic, index: int) -> None:
+        self._guard = guard
         image, prefix = s.metadata.image, prefix_of(group_id)
         configs = image.of(GroupConfigs)
         self._s, self._kafka, self._source, self._index = s, s.kafka_relay, source, index
@@ -120,7 +121,8 @@ class LetterSender:
             partition=self._index, fetch_offset=offset, partition_max_bytes=BATCH_BYTES
         )
         request = kind(topics=[kind.FetchTopic(topic=self._origin[0], partitions=[asked])])
-        response = checked(await self._ask(ApiKey.FETCH, request, self._source, self._index))
+        leader = self._kafka.leader(self._source.name, self._index)
+        response = checked(await self._kafka.send(self._writer, ApiKey.FETCH, request, leader))
         entry = response.responses[0].partitions[0]
         if entry.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
             return b"", max(offset + 1, entry.log_start_offset)
@@ -138,7 +140,10 @@ class LetterSender:
         seal_key = b"" if (rules := s.handles.rules_of(target.name)) is None else await rules.seal_key()
         if rules is not None:  # A mask lets sealed headers pass, and other rules would refuse or report them.
             failed = [(*each[:4], "", each[5]) for each in failed]
-        job = self._origin, failed, data, omitted, bytes_max, self._now_ms, seal_key
+        copies = [each[0] for each in failed] if data else []
+        # This comes as late as it can, because an order that is placed between it and the commit fails.
+        listed = await self._guard.listed(self._source, self._index, copies) if copies else set()
+        job = self._origin, failed, data, omitted, bytes_max, self._now_ms, seal_key, sorted(listed)
         if len(failed) <= SMALL_RECORDS and is_small(data):
             batch, count = dead_letters(*job)
         else:
@@ -146,8 +151,14 @@ class LetterSender:
         partitions = [kind.PartitionProduceData(index=index, records=batch)]
         topics = [kind.TopicProduceData(name=local(target.name), partition_data=partitions)]
         request = kind(acks=-1, timeout_ms=TIMEOUT_MS, topic_data=topics)
-        checked((await self._ask(ApiKey.PRODUCE, request, target, index)).responses[0].partition_responses[0])
+        leader = self._kafka.leader(target.name, index)
+        copied = [offset for offset in copies[:count] if offset not in listed]
+        try:
+            response = await self._kafka.send(self._writer, ApiKey.PRODUCE, request, leader)
+            checked(response.responses[0].partition_responses[0])
+        except RivvenError as error:
+            if error.code not in _BAD_CONTENT:  # After a time-out, the letters may be stored all the same.
+                await self._guard.check_written(self._source, self._index, copied, target.name)
+            raise
+        await self._guard.check_written(self._source, self._index, copied, target.name)
         return count
-
-    async def _ask(self, key: ApiKey, request: Any, topic: Topic, index: int) -> Any:
-        return await self._kafka.send(self._writer, key, request, self._kafka.leader(topic.name, index))

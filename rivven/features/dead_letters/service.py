@@ -31,6 +31,7 @@ from rivven.cluster.metadata.group_configs import GroupConfigs
 from rivven.core.tasks import Tasks
 from rivven.core.turns import Scheduler, pausing
 from rivven.errors import RivvenError
+from rivven.features.dead_letters.erasures import ErasureGuard
 from rivven.features.dead_letters.letters import GONE_ERROR, Failed
 from rivven.features.dead_letters.sender import LetterSender
 from rivven.groups.share.commands import FindArchiving, FindCauses, FinishArchiving, Place
@@ -81,6 +82,7 @@ class DeadLetterService:
     def __init__(self, s: Services, tasks: Tasks) -> None:
         self._s, self._tasks = s, tasks
         self._coordinator = Relay(s.config.node.id, s.groups, s.replicas, None)
+        self._guard = ErasureGuard(s.metadata)
         self._turns = Scheduler()
         self._sending: dict[str, str] = {}
         """For each share group that is sending dead letters now: its tenant, or outside of tenants the user
@@ -171,7 +173,7 @@ class DeadLetterService:
             raise CoordinatorUnavailable("the group's coordinator cannot write its state now")
         records = (each for run in window.runs for each in _failed(run, causes))
         failed = list(islice(records, LETTERS_AT_ONCE))
-        count = await LetterSender(s, group_id, source, place[1]).send(failed)
+        count = await LetterSender(s, self._guard, group_id, source, place[1]).send(failed)
         s.metrics.dead_letters.value += count
         spans = [Span(each[0], each[-1]) for each in failed[:count]]
         await self._coordinator.ask_here(group_id, FinishArchiving(place, window.leader_epoch, spans))

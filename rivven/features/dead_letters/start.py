@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from rivven.features.dead_letters.service import DeadLetterService
     from rivven.groups.share.commands import Place
     from rivven.groups.share.counts import PartitionJobs
+    from rivven.http.relay.nodes import HoldLetters, ListHeldLetters
 
 
 class DeadLettersFeature:
@@ -20,6 +21,8 @@ class DeadLettersFeature:
         self._s, self._tasks, self._due = s, Tasks(), True
         self._service: DeadLetterService | None = None
         s.relay_handlers["jobs"] = lambda asked: self._jobs(asked.group_id, asked.places)
+        s.relay_handlers["held-letters"] = self._held_letters
+        s.relay_handlers["hold-letters"] = self._hold_letters
 
     def start(self) -> None:
         s = self._s
@@ -40,6 +43,16 @@ class DeadLettersFeature:
 
         problems = {} if self._service is None else self._service.problems(group_id)
         return await jobs_of(self._s, group_id, places, problems)
+
+    async def _held_letters(self, asked: ListHeldLetters) -> list[tuple[int, int, list[int]]]:
+        from rivven.features.dead_letters.bookmarks import held_letters
+
+        return await held_letters(self._s, asked)
+
+    async def _hold_letters(self, asked: HoldLetters) -> None:
+        from rivven.features.dead_letters.bookmarks import hold_letters
+
+        await hold_letters(self._s, asked)
 
     async def _stop(self) -> None:
         self._due = False

@@ -31,6 +31,7 @@ from rivven.http.console.data_rules import ConsoleRules
 from rivven.http.console.job_states import JobStates
 from rivven.http.console.messages import FETCH_BYTES
 from rivven.http.console.records import TIMEOUT_MS
+from rivven.http.console.redrive_facts import RedriveFacts
 from rivven.http.relay.kafka import Kafka, checked, places_of
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
@@ -45,6 +46,8 @@ from rivven_client.letters import (
     ERROR_HEADER,
     HEADER_PREFIX,
     LAST_OFFSET_HEADER,
+    Bookmark,
+    LetterOutcome,
     LetterRun,
     ReadRecord,
     Stuck,
@@ -89,7 +92,10 @@ class _ConsoleLogs:
 
     letters_at_once = LETTERS_AT_ONCE
 
-    def __init__(self, kafka: Kafka, workers: WorkerPool, rules: ConsoleRules, call: AdminRequest) -> None:
+    def __init__(
+        self, kafka: Kafka, workers: WorkerPool, rules: ConsoleRules, facts: RedriveFacts, call: AdminRequest
+    ) -> None:
+        self._facts = facts
         self._kafka, self._workers, self._rules, self._call = kafka, workers, rules, call
         self._consumers = Consumers(kafka)
 
@@ -184,19 +190,27 @@ class _ConsoleLogs:
             raise Stuck(f"the topic {topic} refuses the dead letter that is sent back to it: {reason}")
         checked(entry)
 
-    async def positions(self, group: str, topic: str) -> dict[int, int]:
+    async def fate(self, topic: str, partition: int, offset: int) -> str:
+        return await self._facts.fate(self._call, topic, partition, offset)
+
+    async def bookmarks(self, group: str, topic: str) -> dict[int, Bookmark]:
         if not is_share(found := await self._consumers.find(self._call, group)):
             return {}
         starts = await self._consumers.positions_of(self._call, group, found)
-        return {index: offset for (name, index), offset in starts.items() if name == topic}
+        marks = {index: Bookmark(offset) for (name, index), offset in starts.items() if name == topic}
+        return marks | await self._facts.held(self._call, group, topic)
 
-    async def store(self, group: str, topic: str, partition: int, position: int) -> None:
-        await self._consumers.start_at(self._call, group, topic, {partition: position})
+    async def store(self, group: str, topic: str, partition: int, bookmark: Bookmark) -> None:
+        if bookmark.held:
+            await self._facts.hold(self._call, group, topic, partition, bookmark)
+        else:
+            await self._consumers.start_at(self._call, group, topic, {partition: bookmark.position})
 
 
 class LetterRoutes:
     def __init__(self, kafka: Kafka, workers: WorkerPool, rules: ConsoleRules) -> None:
         self._kafka, self._workers, self._rules = kafka, workers, rules
+        self._facts = RedriveFacts(kafka)
         self._running = Counter[Principal]()
         self._sending: set[str] = set()
 
@@ -209,7 +223,7 @@ class LetterRoutes:
             )
         self._running[who] += 1
         try:
-            yield _ConsoleLogs(self._kafka, self._workers, self._rules, call)
+            yield _ConsoleLogs(self._kafka, self._workers, self._rules, self._facts, call)
         finally:
             self._running -= Counter([who])
 
@@ -221,9 +235,9 @@ class LetterRoutes:
         topics = sorted({topic for topic, _ in await consumers.positions_of(call, query.group, group)})
         states = JobStates(self._kafka, call, query.group)
         if (source := states.letter_topic) is None:
-            return answer(items=[], next=None, source=None, masked=False, writable=[])
+            return answer(items=[], next=None, source=None, held=0, masked=False, writable=[])
         call.require(Operation.READ, ResourceType.TOPIC, call.stored_topic(source))
-        unsent = await states.unsent(source, topics)
+        unsent, held = await states.unsent(source, topics)
         (index, offset), items = map(int, query.after.split(":")), list[dict[str, Any]]()
         deadline = now() + STEP_SECONDS
         with self._logs(call) as logs:
@@ -250,6 +264,7 @@ class LetterRoutes:
             items=items,
             next=f"{index}:{offset}" if index in unsent else None,
             source=source,
+            held=held,
             masked=not await self._reads_unmasked(call, source),
             writable=[topic for topic in topics if _may(call, Operation.WRITE, topic)],
         )
@@ -292,14 +307,18 @@ class LetterRoutes:
                 raise Problem(403 if failure.kind is FailureKind.DENIED else 422, failure.reason) from None
             if body.ends is not None:
                 todo = {at: range(own.start, min(own.stop, body.ends.get(at, 0))) for at, own in todo.items()}
+            waiting = run.held_letters + sum(map(len, todo.values()))
             deadline = now() + STEP_SECONDS
             try:
                 async with aclosing(run.run(todo, dry_run=dry_run)) as outcomes:
                     async for each in outcomes:
                         counts[each.result] += 1
-                        if note := each.reason or (each.doubt and f"forced, though {each.doubt}"):
-                            notes.append(f"offset {each.offset} of partition {each.partition}: {note}")
-                        passed = body.skip or not each.reason  # Or else the run stops by itself.
+                        # Every request looks at the held letters, so it must get past them to make progress.
+                        if each.again and each.result == "listed":
+                            continue
+                        if note := _note(each):
+                            notes.append(note)
+                        passed = body.skip or each.result not in ("gone", "invalid")  # Or the run stops.
                         if more := passed and (now() > deadline or len(notes) >= ROWS_MAX):
                             break
             except ClientFailed as failure:
@@ -312,9 +331,15 @@ class LetterRoutes:
             notes=notes,
             stopped=stopped,
             more=more and stopped is None,
-            letters=sum(map(len, todo.values())),
+            letters=waiting,
             ends={at: own.stop for at, own in todo.items()},
         )
+
+
+def _note(outcome: LetterOutcome) -> str:
+    """Returns what the page says about a letter, or "" if there is nothing to say."""
+    text = outcome.reason or (outcome.doubt and f"forced, though {outcome.doubt}")
+    return text and f"offset {outcome.offset} of partition {outcome.partition}: {text}"
 
 
 def _may(call: AdminRequest, operation: Operation, topic: str) -> bool:

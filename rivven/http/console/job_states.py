@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
+from typing import NamedTuple
 
 from msgspec import convert
 
@@ -21,6 +22,13 @@ from rivven.types import Operation, ResourceType
 from rivven_client.letters import bookmark_of
 
 _HIDDEN = "the reason needs DescribeConfigs on the group, and Describe on its dead-letter topic"
+
+
+class UnsentLetters(NamedTuple):
+    ranges: dict[int, range]
+    """By partition, the offsets that no redrive has passed."""
+    held: int
+    """How many earlier letters a redrive has held back, because an erasure order listed their records."""
 
 
 class JobStates:
@@ -63,24 +71,27 @@ class JobStates:
         if self.letter_topic:
             with suppress(RivvenError):  # The topic is missing, or a node does not answer.
                 unsent = await self.unsent(self.letter_topic, {topic for topic, _ in places})
-                found.dead = sum(map(len, unsent.values()))
+                found.dead = unsent.held + sum(map(len, unsent.ranges.values()))
         return found
 
-    async def unsent(self, source: str, topics: Iterable[str]) -> dict[int, range]:
-        """Returns, by partition of the dead-letter topic `source`, the offsets that are not yet redriven.
+    async def unsent(self, source: str, topics: Iterable[str]) -> UnsentLetters:
+        """Returns the letters of the dead-letter topic `source` that are not yet redriven.
 
         An offset counts until the redrives of all `topics` have passed it. Raises RivvenError.
         """
         kafka, call = self._kafka, self._call
         places = places_of(kafka.topic(call, source))
         passed: dict[Place, int] | None = None
+        held = 0
         for topic in topics:
             own = await self._ask(bookmark_of(self._group, topic), places if passed is None else passed)
             passed = {at: min(own[at].end, (passed or {}).get(at, own[at].end)) for at in own}
+            held += sum(part.ready for part in own.values())
             if not passed:
                 break
         starts, ends = await kafka.targets(call, places, "latest", 0)
-        return {at[1]: range(max(starts[at], (passed or {}).get(at, 0)), ends[at]) for at in places}
+        ranges = {at[1]: range(max(starts[at], (passed or {}).get(at, 0)), ends[at]) for at in places}
+        return UnsentLetters(ranges, held if passed else 0)
 
     async def _ask(self, group: str, places: Iterable[Place]) -> dict[Place, PartitionJobs]:
         kafka, call, image = self._kafka, self._call, self._kafka.metadata.image

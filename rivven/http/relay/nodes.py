@@ -199,6 +199,24 @@ class CountJobs(Struct, tag="jobs"):
     places: list[tuple[UUID, int]]
 
 
+class ListHeldLetters(Struct, tag="held-letters"):
+    """Asks the coordinator of a redrive's bookmark for its held letters. Needs cluster level 10."""
+
+    group_id: str
+    topic_id: UUID
+
+
+class HoldLetters(Struct, tag="hold-letters"):
+    """Has the coordinator of a redrive's bookmark store it for one partition. Needs cluster level 10."""
+
+    group_id: str
+    place: tuple[UUID, int]
+    position: int
+    held: list[int]
+    payer: str
+    """The principal whose share of the coordinator's memory is charged."""
+
+
 class ListDenials(Struct, tag="denials"):
     """Asks for the node's newest denials. The fields are the arguments of `RecentDenials.newest`."""
 
@@ -212,6 +230,8 @@ Question = (
     ListIdsLikeStoredNames
     | ListDenials
     | CountJobs
+    | ListHeldLetters
+    | HoldLetters
     | TrustClock
     | Diagnose
     | ReadHistory

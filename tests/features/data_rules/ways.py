@@ -128,7 +128,8 @@ NO_WAYS = {
         " DELETE /console/api/topics/{topic}/messages, GET /console/api/partitions,"
         " POST /v1/deleted-topics/{topic}/purge, GET /v1/topics/{topic}/masks,"
         " GET /v1/topics/{topic}, PATCH /v1/topics/{topic}, DELETE /v1/topics/{topic},"
-        " PUT /v1/groups/{id}/start-offsets,"
+        " PUT /v1/groups/{id}/start-offsets, GET /v1/topics/{topic}/erasure,"
+        " GET /v1/groups/{id}/held-letters/{topic}, PUT /v1/groups/{id}/held-letters/{topic},"
         " GET /console/api/groups, GET /console/api/group/plan, PUT /console/api/group/offsets"
     ),
 }

@@ -8,6 +8,7 @@ from pydantic import BaseModel, Field
 
 from rivven.api.hooks import TopicDataRules
 from rivven.api.permissions import Permission, Reach
+from rivven.cluster.metadata.listed_records import may_be_listed
 from rivven.cluster.metadata.topic_settings import running_config
 from rivven.errors import RivvenError
 from rivven.http.admin.routes import AdminRequest, Input, Route
@@ -35,6 +36,7 @@ class TopicMasks(BaseModel):
     on_detection: bool = Field(description="Personal data that is detected is stored masked.")
     compacted: bool = Field(description="A tombstone erases its key's earlier records.")
     erased: bool = Field(description="An erasure order has started on it, so single records may be gone.")
+    erasable: bool = Field(description="It allows erasure, or an erasure order lists some of its records.")
     untrimmed_since_ms: int | None = Field(
         description="It has had no trim since then. Known only once dead letters have copied its records."
     )
@@ -98,6 +100,7 @@ async def topic_masks(
         on_detection="mask" in actions,
         compacted=found is not None and running_config(found.configs, metadata.topic_defaults).compacted,
         erased=found is not None and metadata.image.erasures.has_erased(found.topic_id),
+        erasable=found is not None and may_be_listed(metadata.image, found),
         untrimmed_since_ms=(found.untrimmed_since_ms or None) if found else None,
     )
 

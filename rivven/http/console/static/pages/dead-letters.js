@@ -4,7 +4,7 @@ import { count, counted, UNKNOWN } from "../format.js";
 import { ask, checkbox, choice, show } from "../forms.js";
 import { list } from "../views.js";
 
-const RESULTS = { sent: "Sent", duplicate: "Duplicates", other: "Of other groups or topics", gone: "Gone", invalid: "Invalid", skipped: "Skipped" };
+const RESULTS = { sent: "Sent", duplicate: "Duplicates", other: "Of other groups or topics", gone: "Gone", invalid: "Invalid", skipped: "Skipped", listed: "Held for an erasure order", erased: "Erased" };
 
 function outcome({ counts, notes, stopped }, sent) {
   const shown = Object.entries({ ...RESULTS, sent }).map(([result, title]) => [title, (counts[result] || result === "sent") && count(counts[result] ?? 0)]);
@@ -16,6 +16,8 @@ async function sendAll(request, progress) {
   const total = { counts: {}, notes: [] };
   for (let more = true; more && progress.isConnected; ) {
     const step = await send("POST", "/group/redrive", request).catch((error) => ({ counts: {}, notes: [], stopped: error.message }));
+    // Each request counts the held letters anew.
+    if (step.counts.listed) total.counts.listed = 0;
     for (const [result, number] of Object.entries(step.counts)) total.counts[result] = (total.counts[result] ?? 0) + number;
     total.notes.push(...step.notes);
     total.stopped = step.stopped;
@@ -68,7 +70,8 @@ export default function deadLetters(page) {
     if (!answer.source) return { ...answer, above: notice("warn", "The group has no dead-letter topic that you may describe.") };
     const masked = answer.masked && notice("warn", `You read ${answer.source} masked, which hides why its jobs failed.`);
     const place = h("p", {}, "All letters, with the copies of their jobs, are in ", link(answer.source, "topic", { name: answer.source }), ".");
-    return { ...answer, above: [place, masked] };
+    const held = answer.held > 0 && notice("warn", `Not shown: ${counted(answer.held, "letter")} held for an erasure order. If it was cancelled, send them back.`);
+    return { ...answer, above: [place, masked, held] };
   }
   const rows = list(load, [
     ["Letter", ({ partition, offset }) => link(`${partition}:${offset}`, "topic", { name: answer.source, partition, start: "offset", offset }), "number"],

@@ -1,0 +1,73 @@
+"""What a redrive needs beyond Kafka's requests: whether a record is listed, and its held letters.
+
+The console's redrive calls this directly, and the command through `http.admin.redrives`. Both have checked
+the caller's right on the bookmark's group. Every method needs Read on the topic, and may raise RivvenError.
+"""
+
+from __future__ import annotations
+
+from rivven.cluster.metadata.catching_up import CatchUp
+from rivven.cluster.metadata.group_configs import HELD_LETTERS_LEVEL
+from rivven.cluster.metadata.listed_records import RecordFate, fate_of
+from rivven.cluster.metadata.topics import Topic
+from rivven.errors import UnknownTopicOrPartition
+from rivven.http.admin.problems import Problem
+from rivven.http.admin.routes import AdminRequest, lacks
+from rivven.http.console.consumers import Consumers
+from rivven.http.relay.kafka import Kafka
+from rivven.http.relay.nodes import HoldLetters, ListHeldLetters
+from rivven.types import Operation, ResourceType
+from rivven_client.letters import Bookmark
+
+CATCH_UP_SECONDS = 5.0
+
+
+class RedriveFacts:
+    def __init__(self, kafka: Kafka) -> None:
+        self._kafka = kafka
+        self._news = CatchUp(kafka.metadata)
+
+    async def fate(self, call: AdminRequest, topic: str, partition: int, offset: int) -> RecordFate:
+        """Whether an order that was placed before this call lists the record. It names no order, so it needs
+        no right to see one.
+        """
+        topic_id = self._readable(call, topic).topic_id
+        try:
+            await self._news.wait(CATCH_UP_SECONDS)
+        except TimeoutError:
+            raise Problem(503, "the controller does not say which records erasure orders list") from None
+        return fate_of(self._kafka.metadata.image, topic_id, partition, offset)
+
+    async def held(self, call: AdminRequest, group: str, topic: str) -> dict[int, Bookmark]:
+        """Returns the bookmarks of those partitions of a dead-letter topic that have held letters."""
+        kafka, topic_id = self._kafka, self._readable(call, topic).topic_id
+        nodes = kafka.metadata.image.nodes
+        if nodes.by_id and nodes.level < HELD_LETTERS_LEVEL:
+            return {}
+        node = Consumers(kafka).coordinator(call, group)
+        found = await kafka.nodes.ask(node, ListHeldLetters(call.stored(group), topic_id))
+        return {index: Bookmark(position, frozenset(held)) for index, position, held in found}
+
+    async def hold(self, call: AdminRequest, group: str, topic: str, partition: int, mark: Bookmark) -> None:
+        kafka, found = self._kafka, self._readable(call, topic)
+        kafka.metadata.image.nodes.require_level(
+            HELD_LETTERS_LEVEL, "redrives that pass over a record which waits for its erasure"
+        )
+        if partition >= found.partitions:
+            raise UnknownTopicOrPartition(f"the topic {topic} has only {found.partitions} partitions")
+        asked = HoldLetters(
+            call.stored(group),
+            (found.topic_id, partition),
+            mark.position,
+            sorted(mark.held),
+            payer=f"{call.prefix}{call.subject.principal}",
+        )
+        await kafka.nodes.ask(Consumers(kafka).coordinator(call, group), asked)
+
+    def _readable(self, call: AdminRequest, topic: str) -> Topic:
+        stored = call.stored_topic(topic)
+        if not call.access.allowed(Operation.READ, ResourceType.TOPIC, stored):
+            raise lacks(Operation.READ, ResourceType.TOPIC, topic)
+        if (found := self._kafka.metadata.image.topics.get(stored)) is None:
+            raise UnknownTopicOrPartition(f"the topic {topic} does not exist")
+        return found
