@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -80,6 +80,11 @@ def _obstacles(order: _Order) -> list[str]:
     return [*nodes, *order["problems"], *filter(None, [next_steps.get(order["state"])])]
 
 
+def _show_lines(label: str, lines: Iterable[str]) -> None:
+    for line in lines:
+        click.echo(visible(f"{label}: {line}"))
+
+
 def _order_id(_ctx: click.Context, _parameter: click.Parameter, given: str) -> str:
     """Validates an erasure order's id, so that a person's identifier typed by mistake never reaches the
     broker.
@@ -132,6 +137,15 @@ def describe(session: CliSession, order: str, wait: bool, output: str) -> int:
                 found = {**found, "problems": [failure.reason]}
     show_one(output, _shown(found) if output == "table" else found)
     if output == "table":
+        if caveats := found.get("caveats"):
+            _show_lines("searched", caveats["places"])
+            _show_lines("doubt", caveats["doubts"])
+            _show_lines("not covered", caveats["copies"])
+            _show_lines("search again", caveats["search_again"])
+        elif "caveats" in found:
+            click.echo("its doubts are hidden, because you may not describe all of its topics")
+        else:
+            click.echo("this node is too old to show the doubts of the search; the certificate has them")
         for line in _obstacles(found):
             click.echo(visible(line))
     if not wait or found["state"] == "complete":
@@ -177,11 +191,11 @@ def tombstones(
     dry_run: bool,
     output: str,
     **selectors: Any,
-) -> None:
+) -> int:
     """After an order's wait, delete its keys in compacted topics.
 
     A key that has got a newer value stays, unless you name the people again and that value matches too.
-    The command may be interrupted, and repeated.
+    The command may be interrupted, and repeated. The exit code is 9 if a topic still lacks its tombstones.
     """
     from rivven_client.erasure.tombstones import TombstoneRun
 
@@ -194,7 +208,7 @@ def tombstones(
     _show_keys(rows, output, named=people is not None)
     if dry_run:
         would(output, f"write {due:,} tombstones", {"topics": rows})
-        return
+        return Exit.OK
     if due or any(row["newer"] for row in rows):
         confirm(
             f"Write {due:,} tombstones, and let the order go on? Nobody can bring their values back.", yes
@@ -203,11 +217,16 @@ def tombstones(
         found, rows = run.write(), run.summary()
     for row in (row for row in rows if row["overtaken"]):
         warn(f"{row['topic']}: {row['overtaken']:,} keys got a value just before their tombstone deleted it")
-    lines = [
-        f"wrote {sum(row['written'] for row in rows):,} tombstones",
-        "the certificate comes when they are compacted away, after the topic's delete.retention.ms",
-    ]
+    lines = [f"wrote {sum(row['written'] for row in rows):,} tombstones"]
+    unfinished = found["state"] == "needs_tombstones"
+    if unfinished:
+        lines += ["the order cannot end yet, because a topic still lacks its tombstones", *found["problems"]]
+    else:
+        lines.append(
+            "the certificate comes when they are compacted away, after the topic's delete.retention.ms"
+        )
     done(output, lines, {"order": found, "topics": rows})
+    return Exit.UNFINISHED if unfinished else Exit.OK
 
 
 def _show_keys(rows: Sequence[dict[str, Any]], output: str, *, named: bool) -> None:
@@ -297,5 +316,7 @@ def verify(file: Path, public_key: Path, output: str) -> None:
         output,
         facts | {name.replace("_", " "): fields[name] for name in chosen.split() if fields[name] != ""},
     )
+    # The doubts, and what to search again, are among the limits. 0.5.0 has the places there too.
+    _show_lines("searched", fields["requester_states"].get("places", ()))
     for number, limit in enumerate(fields["does_not_cover"]):
         click.echo(visible(f"{'does not cover:' if not number else '':<16}{limit}"))

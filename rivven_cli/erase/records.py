@@ -140,6 +140,8 @@ def _order(
         if any(topic["compacted"] for topic in order["topics"]):
             lines.append(f"  then, for its compacted topics: rivven erase tombstones {order['id']}")
         lines.append(f"  to follow it: rivven erase describe {order['id']} --wait")
+        caveats = order.get("caveats") or {}  # 0.5.0 sends none.
+        lines += [f"  when it is complete, search again: {each}" for each in caveats.get("search_again", ())]
     done(output, lines, facts | {"orders": orders})
 
 

@@ -4,17 +4,29 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING, Any, Literal
 
 import rivven_client.rest as rest
 from rivven_client.admin import AdminApi
 from rivven_client.calls import Calls, Item, awaited, changes, reads
+from rivven_client.erasure.orders import for_older_broker
 from rivven_client.erasure.people import People
 from rivven_client.erasure.plan import ErasureFindings
+from rivven_client.failure_codes import FieldCode
 from rivven_client.failures import ClientFailed, FailureKind, OutcomeUnknown, Refused
 
 if TYPE_CHECKING:
     from rivven_client.payloads import Payloads
+
+
+def submit_order(api: AdminApi, body: dict[str, Any]) -> Any:
+    """Sends one erasure order in the form that the node understands, and returns it. A dry run gives None."""
+    try:
+        return rest.order_erasure(api, body=body)
+    except ClientFailed as failure:
+        if FieldCode.UNKNOWN_FIELD not in failure.fields.values():
+            raise
+    return rest.order_erasure(api, body=for_older_broker(body))
 
 
 def try_orders(api: AdminApi, plan: ErasureFindings, ticket: str) -> None:
@@ -23,7 +35,7 @@ def try_orders(api: AdminApi, plan: ErasureFindings, ticket: str) -> None:
     For a plan whose search has not run yet, this checks only rights and settings.
     """
     for body in replace(plan, ids=[]).bodies(ticket):
-        rest.order_erasure(api.dry_run(), body=body)
+        submit_order(api.dry_run(), body)
 
 
 def place_orders(api: AdminApi, plan: ErasureFindings, ticket: str) -> Iterator[Item]:
@@ -40,9 +52,9 @@ def place_orders(api: AdminApi, plan: ErasureFindings, ticket: str) -> Iterator[
     for body in plan.bodies(ticket):
         try:
             try:
-                order = rest.order_erasure(api, body=body)
+                order = submit_order(api, body)
             except OutcomeUnknown:  # The id makes it safe to ask again.
-                order = rest.order_erasure(api, body=body)
+                order = submit_order(api, body)
         except ClientFailed as failure:
             reason = failure.reason
             if isinstance(failure, OutcomeUnknown):

@@ -2,18 +2,28 @@
 
 from __future__ import annotations
 
+import json
+import re
 import secrets
 from collections.abc import Iterator, Sequence
 from typing import Any, Protocol
 
 from rivven_client.erasure.found import TopicMatches
 from rivven_client.erasure.people import People
+from rivven_client.erasure.redaction import without_identifiers
+from rivven_shared.erasure_caveats import OrderCaveats
 
-ORDER_OFFSETS, ORDER_PARTITIONS, ORDER_TOPICS, ORDER_COPIES = 20_000, 5_000, 100, 50
-"""The broker's limits for one erasure order: the most offsets, partitions, topics and known copies."""
+ORDER_OFFSETS, ORDER_PARTITIONS, ORDER_TOPICS = 20_000, 5_000, 100
+"""The broker's limits for one erasure order: the most offsets, partitions and topics."""
+ORDER_CAVEATS = 50
+"""The broker's limit for an order's known copies, for its doubts, and for its places."""
 ORDER_BYTES = 900_000
-"""The bytes available for partitions and offsets in an erasure order's request body, which may have 1 MiB."""
-_PARTITION_BYTES, _COPY_CHARACTERS = 130, 200
+"""The bytes available for caveats, partitions and offsets in an order's request, which may have 1 MiB."""
+CAVEAT_BYTES = 550
+"""The longest caveat, in UTF-8. The broker takes 600 characters, with the words for its kind."""
+SHORTENED = " [shortened]"
+_PARTITION_BYTES = 130
+_LEFT_OUT = re.compile(r"(\d+) more \w+, for which the order has no room")
 
 
 class OrderedFindings(Protocol):
@@ -34,11 +44,10 @@ def order_bodies(plan: OrderedFindings, ticket: str) -> Iterator[dict[str, Any]]
     Raises WrongArgument if the ticket contains an identifier.
     """
     plan.people.check_ticket(ticket)
-    copies = [each[:_COPY_CHARACTERS] for each in plan.copies]
-    if len(copies) > ORDER_COPIES:
-        copies[ORDER_COPIES - 1 :] = [f"{len(copies) - ORDER_COPIES + 1} more"]
+    caveats = _caveats_of(plan)
+    room = ORDER_BYTES - len(json.dumps(caveats))
     kept = {each.topic: each.undecodable_records * (plan.undecodable != "erase") for each in plan.topics}
-    for number, topics in enumerate(_packed(plan.topics)):
+    for number, topics in enumerate(_packed(plan.topics, room)):
         if number == len(plan.ids):
             plan.ids.append(secrets.token_hex(16))
         count = sum(kept[each["topic"]] for each in topics)
@@ -46,12 +55,56 @@ def order_bodies(plan: OrderedFindings, ticket: str) -> Iterator[dict[str, Any]]
             "id": plan.ids[number],
             "ticket": ticket,
             "undecodable": count,
-            "copies": copies,
+            **caveats,
             "topics": topics,
         }
 
 
-def _packed(topics: Sequence[TopicMatches]) -> Iterator[list[dict[str, Any]]]:
+def for_older_broker(body: dict[str, Any]) -> dict[str, Any]:
+    """Returns an order's request body for 0.5.0, which takes doubts and places only among the copies.
+
+    All three kinds share the room of one there. The longest list gives way first.
+    """
+    lists = {kind: body.get(kind, []) for kind in ("copies", "doubts", "places")}
+    share = ORDER_CAVEATS
+    while sum(min(len(texts), share) for texts in lists.values()) > ORDER_CAVEATS:
+        share -= 1
+    kept = {kind: _at_most(share, texts, kind) for kind, texts in lists.items()}
+    caveats = OrderCaveats(kept["copies"], kept["doubts"], kept["places"])
+    others = {name: value for name, value in body.items() if name not in lists}
+    return {**others, "copies": list(caveats.sentences())}
+
+
+def _caveats_of(plan: OrderedFindings) -> dict[str, list[str]]:
+    """Returns the search's texts by their field in a request, without identifiers and within the limits."""
+    topics = [each.topic for each in plan.topics]
+    caveats = {}
+    for kind, texts in ("copies", plan.copies), ("doubts", plan.doubts), ("places", plan.places):
+        # Shortening comes second, because it could leave a part of an identifier that is no longer found.
+        safe = without_identifiers(texts, plan.people, topics)
+        caveats[kind] = _at_most(ORDER_CAVEATS, [_shortened(each) for each in safe], kind)
+    return caveats
+
+
+def _shortened(text: str) -> str:
+    encoded = text.encode(errors="backslashreplace")
+    if len(encoded) <= CAVEAT_BYTES:
+        return encoded.decode()
+    return encoded[: CAVEAT_BYTES - len(SHORTENED)].decode(errors="ignore") + SHORTENED
+
+
+def _at_most(limit: int, texts: list[str], kind: str) -> list[str]:
+    """Returns at most `limit` texts. If there are more, the last one counts those that are left out."""
+    if len(texts) <= limit:
+        return texts
+    left_out = 0
+    for text in texts[limit - 1 :]:
+        counted = _LEFT_OUT.fullmatch(text)  # The list may have been cut before.
+        left_out += int(counted[1]) if counted else 1
+    return [*texts[: limit - 1], f"{left_out} more {kind}, for which the order has no room"]
+
+
+def _packed(topics: Sequence[TopicMatches], room_bytes: int) -> Iterator[list[dict[str, Any]]]:
     """Splits the matches into orders within the broker's limits, and yields each order's list of topics.
 
     Each order that has some offsets of a topic lists all its partitions, unless they are too many.
@@ -71,7 +124,7 @@ def _packed(topics: Sequence[TopicMatches]) -> Iterator[list[dict[str, Any]]]:
             # Each turn adds one entry for these partitions, even without a match, to record that they were
             # searched. Matches that do not fit go into the next order.
             while True:
-                room = size + (len(parts) + 1) * _PARTITION_BYTES < ORDER_BYTES and offsets < ORDER_OFFSETS
+                room = size + (len(parts) + 1) * _PARTITION_BYTES < room_bytes and offsets < ORDER_OFFSETS
                 if not room or partitions + len(parts) > ORDER_PARTITIONS or len(order) == ORDER_TOPICS:
                     yield order
                     order, offsets, partitions, size = [], 0, 0, 0
@@ -83,7 +136,7 @@ def _packed(topics: Sequence[TopicMatches]) -> Iterator[list[dict[str, Any]]]:
                     {"topic": topic.topic, "topic_id": topic.topic_id, "partitions": [*rows.values()]}
                 )
                 partitions, size = partitions + len(parts), size + len(parts) * _PARTITION_BYTES
-                while match is not None and offsets < ORDER_OFFSETS and size < ORDER_BYTES:
+                while match is not None and offsets < ORDER_OFFSETS and size < room_bytes:
                     rows[match[0]]["offsets"].append(match[1])
                     rows[match[0]]["timestamps"].append(match[2])
                     offsets, size = offsets + 1, size + len(f"{match[1]}, {match[2]}, ")

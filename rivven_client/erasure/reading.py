@@ -21,12 +21,34 @@ from rivven_client.tables.ranges import (
     RangeReader,
     Ranges,
 )
-from rivven_client.topics import offsets_at
+from rivven_client.topics import list_topics, offsets_at
 
 
 def topic_id_of(connection: Connection, topic: str) -> str:
     found = connection.read(lambda admin: admin.describe_topics(TopicCollection([topic]))[topic], topic)
-    halves = found.topic_id.get_most_significant_bits(), found.topic_id.get_least_significant_bits()
+    return _id_of(found)
+
+
+def names_by_id(connection: Connection) -> dict[str, str]:
+    """Returns the name of each topic that the caller may describe, by the topic's id."""
+    names = [each.name for each in list_topics(connection)]
+    if not names:
+        return {}
+    found = {}
+    for name, future in connection.read_each(
+        lambda admin: admin.describe_topics(TopicCollection(names))
+    ).items():
+        try:
+            found[_id_of(connection.result(future, name))] = name
+        except ClientFailed as failure:
+            if failure.kind not in (FailureKind.NOT_FOUND, FailureKind.DENIED):
+                raise
+    return found
+
+
+def _id_of(description: Any) -> str:
+    topic_id = description.topic_id
+    halves = topic_id.get_most_significant_bits(), topic_id.get_least_significant_bits()
     return str(UUID(bytes=b"".join((half % 2**64).to_bytes(8, "big") for half in halves)))
 
 

@@ -30,7 +30,7 @@ from rivven_client.connection import POLL_S, Connection
 from rivven_client.erasure.decoding import Unsearchable
 from rivven_client.erasure.matching import RecordMatcher
 from rivven_client.erasure.people import People
-from rivven_client.erasure.reading import ends_of, stored_records, topic_id_of
+from rivven_client.erasure.reading import ends_of, names_by_id, stored_records, topic_id_of
 from rivven_client.erasure.search import masks_of
 from rivven_client.failures import ClientFailed, FailureKind, Refused
 from rivven_client.groups import admin_api
@@ -66,8 +66,8 @@ class _TopicKeys:
     newest record."""
 
     listed: dict[str, Any]
-    """This topic's part of the erasure order (the request to remove records): the topic's name, its id, and
-    the partitions with records to remove."""
+    """This topic's part of the erasure order (the request to remove records): the topic's present name,
+    its id, and the partitions with records to remove."""
     matcher: RecordMatcher | None
     offsets: dict[int, dict[int, int]]
     """The timestamps of the records that the erasure order lists, by partition and offset."""
@@ -121,19 +121,26 @@ class TombstoneRun:
             raise Refused(
                 f"erasure order {order} has no compacted topic, and needs no tombstones", FailureKind.INVALID
             )
-        self._deleted = [each["topic"] for each in listed if not self._exists(each)]
-        """The erasure order's topics that have been deleted.
-
-        They must not hold up the tombstones of the others.
-        """
-        for topic in (each for each in listed if each["topic"] not in self._deleted):
-            matcher = RecordMatcher(connection, topic["topic"], people, payloads, context) if people else None
+        self._missing: list[str] = []
+        """The order's topics that the caller cannot find. They must not hold up the others' tombstones."""
+        self._notices: dict[str, list[str]] = {}
+        """What the user should know about a topic, by its present name."""
+        for topic in listed:
+            ordered_as = topic["topic"]
+            name = ordered_as if self._exists(topic) else names_by_id(connection).get(topic["topic_id"])
+            if name is None:
+                self._missing.append(ordered_as)
+                continue
+            if name != ordered_as:
+                self._notices[name] = [f"{ordered_as} was restored as {name}, which gets the tombstones"]
+            # The schemas and the sealed values of the listed records belong to the name that they had.
+            matcher = RecordMatcher(connection, ordered_as, people, payloads, context) if people else None
             offsets = {
                 part["partition"]: dict(zip(part["offsets"], part["timestamps"], strict=True))
                 for part in topic["partitions"]
                 if part["offsets"]
             }
-            self._topics.append(_TopicKeys(topic, matcher, offsets))
+            self._topics.append(_TopicKeys({**topic, "topic": name}, matcher, offsets))
         self._ask()
 
     def _exists(self, topic: dict[str, Any]) -> bool:
@@ -199,8 +206,8 @@ class TombstoneRun:
         unknown.
         """
         nothing = dict.fromkeys(("due", "written", "tombstones", "gone", "overtaken"), 0)
-        why = "was deleted; the order waits until you purge it, or restore it under this name"
-        deleted = [{"topic": n, **nothing, "newer": [], "warnings": [f"{n} {why}"]} for n in self._deleted]
+        why = "was deleted, or restored under a name that you may not describe, so it gets no tombstones"
+        deleted = [{"topic": n, **nothing, "newer": [], "warnings": [f"{n} {why}"]} for n in self._missing]
         return deleted + [
             {
                 "topic": topic.listed["topic"],
@@ -210,7 +217,10 @@ class TombstoneRun:
                 "newer": [[key[0], topic.newest[key].offset] for key in topic.having("newer")],
                 "gone": sum(topic.gone.values()) - topic.marked.total(),
                 "overtaken": topic.overtaken,
-                "warnings": list(topic.matcher.warnings()) if topic.matcher and topic.having("newer") else [],
+                "warnings": [
+                    *self._notices.get(topic.listed["topic"], ()),
+                    *(topic.matcher.warnings() if topic.matcher and topic.having("newer") else ()),
+                ],
             }
             for topic in self._topics
         ]

@@ -16,6 +16,7 @@ PURE = (
     "rivven.text",
     "rivven_client.payload_fields",
     "rivven_client.payload_format",
+    "rivven_shared.erasure_caveats",
     "rivven_shared.errors",
     "rivven_keys.keyring",
     "rivven_keys.provider",

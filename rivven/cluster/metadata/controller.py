@@ -58,6 +58,10 @@ class MetadataMachine:
             events, reply = erasure_rules.decide(command, self.image, now_ms)
         else:
             events, reply = self.image.of(family).decide(command, self.image, now_ms)
+        if self.image.of(ErasureOrders).orders:
+            from rivven.cluster.metadata import erasure_copiers  # Only a broker that erases needs this.
+
+            events = (*events, *erasure_copiers.noted_before(events, self.image))
         if keeps:  # A soft delete causes no cleanup until the topic is purged.
             return Outcome(events=events, replies=((ticket, reply),))
         check_stored_names(command, events, reply, self.image)

@@ -80,7 +80,7 @@ class ErasedTopic(Struct, frozen=True):
 class ErasureOrder(Struct, frozen=True):
     """An order to erase records. `key` is the number of its namespace, a hyphen, and the order's id.
 
-    `undecodable` and `copies` are what the requester says about its search. The broker does not check them.
+    `undecodable` is what the requester says about its search. The broker does not check it.
     """
 
     key: str
@@ -96,6 +96,7 @@ class ErasureOrder(Struct, frozen=True):
     ticket: str = ""
     undecodable: int = 0
     copies: tuple[str, ...] = ()
+    """All caveats of the order, as the sentences of `rivven_shared.erasure_caveats`."""
     requested_ms: int = 0
 
     @property

@@ -18,6 +18,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from rivven.cluster.metadata.erasure_copiers import CopierSurvey
 from rivven.cluster.metadata.erasure_orders import (
     BUCKET,
     BucketScope,
@@ -50,8 +51,9 @@ OPEN_RECORDS_MAX = 1_000_000
 """The most records that all unfinished erasure orders together may list. Every node holds them in memory, at
 16 bytes a record.
 
-Pool (Metadata): records in open erasure orders; an order counts as 1,000 more, a partition as 4, and a record
-of a compacted topic as 3. Refusal: 422. Share: nine tenths. Kept in: cluster.metadata.erasure_rules.
+Pool (Metadata): records in open erasure orders; an order counts as 1,000 more, a partition as 4, a record
+of a compacted topic as 3, and 16 characters of its caveats as 1. Refusal: 422. Share: nine tenths. Kept in:
+cluster.metadata.erasure_rules.
 """
 
 ENDED_RECORDS = 1_000_000
@@ -229,10 +231,15 @@ def weight_of(order: ErasureOrder) -> int:
     """Returns how many records an erasure order counts for against the limit `OPEN_RECORDS_MAX`, including
     room for its later tombstones.
     """
-    return 1_000 + sum(
-        4 + listed.count(each.records) * (3 if topic.compacted else 1)
-        for topic in order.topics
-        for each in topic.ranges
+    caveats = sum(map(len, order.copies)) // 16
+    return (
+        1_000
+        + caveats
+        + sum(
+            4 + listed.count(each.records) * (3 if topic.compacted else 1)
+            for topic in order.topics
+            for each in topic.ranges
+        )
     )
 
 
@@ -361,6 +368,8 @@ def _report(report: ErasureReport, image: MetadataImage, now_ms: int) -> Iterato
     # A single node has no entry in `nodes`, so the reporting node stands for itself.
     present = {node: nodes.by_id[node].epoch for node in nodes_of(order, image)} or {report.node_id: 0}
     former = {node_of(member) for member in members_of(order, image) if not nodes.has_member(member)}
+    if (noted := CopierSurvey(image).noted(order)) is not order:
+        yield noted
     yield from _as_a_trim(order, image, now_ms)
     yield replace(
         status,

@@ -22,6 +22,7 @@ from rivven.log.context import LogContext
 from rivven.log.erasure import listed
 from rivven.protocol.namespaces import local, realm_of
 from rivven.workers.threads import on_worker
+from rivven_shared.erasure_caveats import OrderCaveats
 
 T = TypeVar("T")
 
@@ -70,6 +71,12 @@ def fields_of(order: ErasureOrder, status: ErasureStatus, cluster_id: str) -> di
         limits.append("the objects in a bucket that the cluster used formerly, and no longer has")
     if order.undecodable:
         limits.append(f"{order.undecodable} records that the search could not decode, unless they are listed")
+    caveats = OrderCaveats.from_sentences(order.copies)
+    if not caveats.places:  # A client of 0.5.0 sends neither places nor doubts.
+        limits.append("any doubts of the search: the order does not say what was searched")
+    # These are repeated among the limits, because `erase verify` of 0.5.0 prints nothing else.
+    limits += [f"by the requester's word: {each}" for each in caveats.copies]
+    limits += OrderCaveats(doubts=caveats.doubts, search_again=caveats.search_again).sentences()
     return {
         "format": RECORDS_FORMAT,
         "version": VERSION,
@@ -86,9 +93,15 @@ def fields_of(order: ErasureOrder, status: ErasureStatus, cluster_id: str) -> di
         "topics": [_topic_fields(topic) for topic in order.topics],
         "nodes": [node for node, _ in status.nodes],
         "bucket": status.bucket,
-        "requester_states": {"undecodable": order.undecodable, "copies": list(order.copies)},
+        "requester_states": {
+            "undecodable": order.undecodable,
+            "copies": caveats.copies,
+            "doubts": caveats.doubts,
+            "places": caveats.places,
+        },
+        "search_again": caveats.search_again,
         "statement": STATEMENT.format(bucket=_OF_THE_BUCKET if status.bucket == "checked" else ""),
-        "does_not_cover": [*limits, *(f"by the requester's word: {each}" for each in order.copies), *LIMITS],
+        "does_not_cover": [*limits, *LIMITS],
     }
 
 

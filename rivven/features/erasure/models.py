@@ -20,6 +20,12 @@ ORDER_PARTITIONS_MAX = 5_000
 ORDER_TOPICS_MAX = 100
 """Limit (Admin API): topics of one erasure order. Refusal: 422."""
 
+ORDER_CAVEATS_MAX = 50
+"""Limit (Admin API): known copies, doubts, and searched places of one erasure order, each; the client sums up
+the rest in the last one. Refusal: 422.
+"""
+
+Caveat = Annotated[str, Field(max_length=600)]
 Offset = Annotated[int, Field(ge=0, lt=LONG_MAX)]
 State = Literal["waiting", "held", "running", "needs_tombstones", "complete", "failed", "cancelled"]
 
@@ -73,8 +79,20 @@ class ErasureRequest(SearchedTopics):
     id: str = Field(pattern="^[0-9a-f]{32}$", description="Random. Repeating an order changes nothing.")
     ticket: str = Field(default="", max_length=100, description="It is audited, so it must name no person.")
     undecodable: int = Field(default=0, ge=0, le=LONG_MAX, description="Records that were not searched.")
-    copies: list[Annotated[str, Field(max_length=600)]] = Field(
-        default=[], max_length=50, description="Known copies that the order omits, for the certificate."
+    copies: list[Caveat] = Field(
+        default=[],
+        max_length=ORDER_CAVEATS_MAX,
+        description="Known copies that the order omits, for the certificate.",
+    )
+    doubts: list[Caveat] = Field(
+        default=[],
+        max_length=ORDER_CAVEATS_MAX,
+        description="Why the search may have missed records. They must name no person.",
+    )
+    places: list[Caveat] = Field(
+        default=[],
+        max_length=ORDER_CAVEATS_MAX,
+        description="The keys, headers and fields that were searched, without the identifiers.",
     )
 
 
@@ -87,6 +105,15 @@ class OrderedTopic(BaseModel):
     topic_id: UUID
     compacted: bool
     records: int
+
+
+class CaveatsInfo(BaseModel):
+    """What an order's certificate admits. The first three are the requester's word."""
+
+    places: list[str] = Field(description="The keys, headers and fields that were searched.")
+    doubts: list[str] = Field(description="Why the search may have missed records.")
+    copies: list[str] = Field(description="Known copies that the order omits.")
+    search_again: list[str] = Field(description="Where transforms and bridges copy to while it is open.")
 
 
 class OrderInfo(BaseModel):
@@ -106,6 +133,7 @@ class OrderInfo(BaseModel):
     problems: list[str]
     done_bytes: int
     left_bytes: int
+    caveats: CaveatsInfo | None = Field(description="Null unless you may see all of its topics.")
 
 
 class ListedRecords(BaseModel):

@@ -43,6 +43,8 @@ class ErasureSchedule:
         self._in_charge = in_charge
         self._record = record
         self._ages = Ages(clock)
+        self._announced: set[str] = set()
+        """The waiting orders that the log has named."""
 
     def announce(self, events: tuple[Any, ...]) -> None:
         """Logs and audits the changes of orders among a metadata commit's events. Call it with every
@@ -50,12 +52,16 @@ class ErasureSchedule:
         """
         family = self._metadata.image.of(ErasureOrders)
         for event in events:
-            # An order is written again with its tombstones, and a running one's status with a failure.
+            # An order is written again with each new caveat and with its tombstones, and a running one's
+            # status with a failure.
             if isinstance(event, ErasureStatus) and event.key in family.orders:
+                self._announced.discard(event.key)
                 if not (event.open and event.failure):
                     self._tell(family.orders[event.key], event)
             elif isinstance(event, ErasureOrder) and family.status.get(event.key) == ErasureStatus(event.key):
-                self._tell(event, family.status[event.key])
+                if event.key not in self._announced:
+                    self._tell(event, family.status[event.key])
+                self._announced.add(event.key)
 
     def _tell(self, order: ErasureOrder, status: ErasureStatus) -> None:
         names = [topic.name for topic in order.topics]

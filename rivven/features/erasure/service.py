@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 
 from rivven.audit.events import principal_text
 from rivven.cluster.metadata import erasure_rules
 from rivven.cluster.metadata.catching_up import CatchUp
+from rivven.cluster.metadata.erasure_copiers import CopierSurvey
 from rivven.cluster.metadata.erasure_orders import (
     BUCKET,
     DISKS,
@@ -28,6 +29,7 @@ from rivven.core.turns import pausing
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError, StorageFailed
 from rivven.features.erasure.certificates import CertificateShelf, digest_of
 from rivven.features.erasure.models import (
+    CaveatsInfo,
     ErasureKey,
     ErasureRecords,
     ListedRecords,
@@ -42,7 +44,8 @@ from rivven.http.admin.problems import not_found
 from rivven.http.admin.routes import AdminRequest, Raw, denied, lacks
 from rivven.log.erasure import listed
 from rivven.protocol.namespaces import local
-from rivven.types import Operation, ResourceType
+from rivven.types import CLUSTER_NAME, Operation, ResourceType
+from rivven_shared.erasure_caveats import OrderCaveats
 
 CATCH_UP_SECONDS = 5.0
 
@@ -69,6 +72,8 @@ class ErasureService:
         body, topics = call.body, _topics_of(call)
         for topic in topics:
             _require_erase(call, topic.name)
+        lists_all = call.access.sees(Operation.DESCRIBE, ResourceType.CLUSTER, CLUSTER_NAME)
+        caveats = OrderCaveats(body.copies, body.doubts, body.places, names_copiers=lists_all)
         order = ErasureOrder(
             _key_of(call, body.id),
             call.prefix,
@@ -79,8 +84,10 @@ class ErasureService:
             digest_of(topics),
             body.ticket,
             body.undecodable,
-            tuple(body.copies),
+            caveats.sentences(),
+            call.now_ms,
         )
+        order = CopierSurvey(self._metadata.image).noted(order)
         call.outcome = {"digest": order.digest}
         await self._metadata.rehearse(OrderErasure(order), call.now_ms)
         if call.dry_run:
@@ -94,7 +101,7 @@ class ErasureService:
         own = [order for order in self._family.orders.values() if order.prefix == call.prefix]
         seen = [order async for order in pausing(own) if any(_sees(call, t.name) for t in order.topics)]
         present = (order for order in seen if order.key in self._family.orders)
-        shown = partial(self._info, call)
+        shown = partial(self._info, call, survey=CopierSurvey(self._metadata.image))
         return page(present, lambda order: f"{order.requested_ms:015}-{order.id}", shown, call.query)
 
     async def info(self, call: AdminRequest) -> OrderInfo:
@@ -181,7 +188,29 @@ class ErasureService:
             )
         return order
 
-    def _info(self, call: AdminRequest, order: ErasureOrder) -> OrderInfo:
+    def _caveats(self, order: ErasureOrder, survey: CopierSurvey) -> CaveatsInfo:
+        if self._family.status[order.key].open:  # The metadata has no note yet of the newest copiers.
+            order = survey.noted(order)
+        return CaveatsInfo.model_validate(OrderCaveats.from_sentences(order.copies), from_attributes=True)
+
+    def _moved_topics(self, call: AdminRequest, order: ErasureOrder) -> Iterator[str]:
+        """Yields what became of each topic that still needs tombstones, and has lost its name."""
+        for each in order.topics:
+            topic = self._metadata.image.topics_by_id.get(each.topic_id)
+            if topic is None or topic.name == each.name or not each.lacks_tombstones:
+                continue
+            name = local(each.name)
+            if topic.kept is not None:
+                yield f"{name} is deleted and still kept: purge it, or restore it and write its tombstones"
+            elif _sees(call, topic.name):
+                yield f"{name} was restored as {local(topic.name)}, which gets the tombstones"
+            else:
+                yield (
+                    f"{name} was restored under a name that you may not describe;"
+                    " its tombstones need the rights to consume and produce there"
+                )
+
+    def _info(self, call: AdminRequest, order: ErasureOrder, survey: CopierSurvey | None = None) -> OrderInfo:
         image, status = self._metadata.image, self._family.status[order.key]
         reports = self._family.reports.get(order.key, {})
         state: State = status.state
@@ -194,6 +223,7 @@ class ErasureService:
         elif state == "running":
             if any(each.lacks_tombstones and each.topic_id in image.topics_by_id for each in order.topics):
                 state = "needs_tombstones"
+                problems += self._moved_topics(call, order)
             for clean in (DISKS, BUCKET):
                 waiting_for = waiting_for or erasure_rules.awaited(
                     order, image, reports, clean, self._metadata.node_id
@@ -216,6 +246,7 @@ class ErasureService:
             for topic in order.topics
             if _sees(call, topic.name)
         ]
+        sees_all = len(topics) == len(order.topics)  # The problems and the caveats name topics.
         return OrderInfo(
             id=order.id,
             state=state,
@@ -228,9 +259,10 @@ class ErasureService:
             records=sum(topic.records for topic in topics),
             topics=topics,
             waiting_for=waiting_for,
-            problems=problems if len(topics) == len(order.topics) else [],  # They name topics.
+            problems=problems if sees_all else [],
             done_bytes=sum(report.done_bytes for report in reports.values()),
             left_bytes=sum(report.left_bytes for report in reports.values()),
+            caveats=self._caveats(order, survey or CopierSurvey(image)) if sees_all else None,
         )
 
 

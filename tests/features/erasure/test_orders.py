@@ -132,6 +132,7 @@ def test_erasure_certificate_verifies_offline_and_survives_a_restart(tmp_path):
         let_erase(api_of(broker), broker.admin.user)
         with Client(broker.connection()) as client, web(broker) as http:
             order = erase(api_of(broker), client, planned(client)["topics"][0]["topic"])
+            [listed] = http.get(f"{ORDERS}/{order['id']}/records").json()["topics"][0]["partitions"]
             content = http.get(at := f"{ORDERS}/{order['id']}/certificate").content
             pem = http.get("/v1/erasure-key").json()["pem"].encode()
         stored = broker.data / "erasures" / f"0-{order['id']}.json"
@@ -145,7 +146,7 @@ def test_erasure_certificate_verifies_offline_and_survives_a_restart(tmp_path):
             assert verify(http.get(at).content, newer, RECORDS_FORMAT).fields["digest"] == order["digest"]
     fields = verify(content, pem, RECORDS_FORMAT).fields
     assert fields["topics"][0]["partitions"] == [
-        {"partition": 0, "offsets": [1], "searched_from": 0, "searched_to": 2}
+        {"partition": 0, "offsets": [1], "timestamps": listed["timestamps"], "searched_from": 0, "searched_to": 2}
     ]
     assert (fields["nodes"], fields["bucket"], fields["digest"]) == ([1], "none", order["digest"])
     for named in ("mirrors", "transforms", "snapshots", "earlier versions of objects"):

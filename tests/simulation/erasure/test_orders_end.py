@@ -147,6 +147,23 @@ async def a_topic_is_kept_and_restored_under_another_name(world):
     assert [*(await world.read(world.copy(2, name="u"))).values()] == [OTHER, (b"search", b"search")]
 
 
+async def a_compacted_topic_is_restored_under_another_name_before_its_tombstones(world):
+    """Another topic takes the old name meanwhile, and must keep its record."""
+    topic_id = await filled(world, "c", **COMPACTED)
+    key = await world.order(1, "c")
+    world.decide(DeleteTopic(topic_id, grace_ms=3_600_000))
+    await world.stays_open(key)
+    await world.topic(name="c", **COMPACTED)
+    await world.produce((OWN[0], b"another person"), name="c")
+    world.decide(RestoreTopic(topic_id, world.image.topics_by_id[topic_id].kept.deleted_ms, "d"))
+    await world.whole()
+    await world.stays_open(key, 5)
+    await world.write_tombstones(key, "d")
+    await completes(world, key)
+    assert OTHER in (await world.read(world.copy(2, name="d"))).values()
+    assert [*(await world.read(world.copy(2, name="c"))).values()] == [(OWN[0], b"another person")]
+
+
 async def a_former_leader_returns_with_another_record_at_a_listed_offset(world):
     await world.topic(**ERASABLE)
     world.cut = {(2, 1), (3, 1)}
@@ -189,6 +206,7 @@ async def nodes_are_replaced_and_removed(world):
         tiering_is_turned_off_and_on,
         the_backup_is_turned_on_or_off,
         a_topic_is_kept_and_restored_under_another_name,
+        a_compacted_topic_is_restored_under_another_name_before_its_tombstones,
         a_former_leader_returns_with_another_record_at_a_listed_offset,
         nodes_are_replaced_and_removed,
     ],

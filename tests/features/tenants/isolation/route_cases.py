@@ -235,7 +235,8 @@ CASES = {
     "GET /v1/bridge-consents": {},
     "POST /v1/bridge-consents": {"topics": ["{name}"], "unmask": ["{name}"], "region": "west"},
     "DELETE /v1/bridge-consents/{name}": {},
-    "POST /v1/erasures": _ERASURE | {"id": "{hex}1", "ticket": "{name}", "copies": ["{name}"]},
+    "POST /v1/erasures": _ERASURE
+    | {"id": "{hex}1", "ticket": "{name}", "copies": ["{name}"], "doubts": ["{name}"], "places": ["{name}"]},
     "GET /v1/erasures": {},
     "GET /v1/erasures/{id}": _ERASURE,
     "GET /v1/erasures/{id}/records": _ERASURE,

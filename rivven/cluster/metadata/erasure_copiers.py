@@ -1,0 +1,169 @@
+"""Notes in an erasure order what has to be searched again, because it was copied to meanwhile. Pure.
+
+A *copier* goes on copying records while an order is open: a transform, a bridge that reads from this cluster
+with a consent, a bridge that fills a mirror here, or a namespace that imports a topic. The order's caveats
+get one note for each, and never lose one.
+
+The present copiers are noted when the order is placed, just before any copier is changed or removed, and when
+the order completes. So one that existed only during a part of the wait is noted too. A controller of 0.5.0
+notes none, which is why the node that takes the request notes the first ones.
+
+A note names only things of the order's own namespace, and only if the requester may list them all.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from fnmatch import fnmatchcase
+from typing import Any, NamedTuple
+from uuid import UUID
+
+from msgspec.structs import replace
+
+from rivven.cluster.metadata.erasure_orders import ErasedTopic, ErasureOrder, ErasureOrders
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.tenants.realms import RealmEvent
+from rivven.cluster.metadata.tenants.sharing import ExportDropped, Sharing
+from rivven.cluster.metadata.token_records import Token, TokensForgotten
+from rivven.cluster.metadata.tokens import Tokens
+from rivven.cluster.metadata.transforms import Transform, TransformDropped, Transforms
+from rivven.protocol.namespaces import local, realm_of, tenant_of
+from rivven_shared.erasure_caveats import OrderCaveats
+
+NAMED_COPIERS = 100
+"""How many notes an order gets. One more then says that the list is not complete."""
+
+TOO_MANY = "the outputs of all further transforms, and the mirrors of all further bridges: too many to name"
+
+_ASK = "an administrator can name them"
+
+_ENDS_A_COPIER = (Transform, TransformDropped, TokensForgotten, ExportDropped)
+"""The events after which the metadata may no longer show a copier. A revoked consent stays until it is
+forgotten, and a mirror is one from its creation.
+"""
+
+
+class _Output(NamedTuple):
+    transform: str
+    topic: str
+
+
+@dataclass(frozen=True, slots=True)
+class _Copiers:
+    """The transforms, consents and exports of one namespace, or of the root."""
+
+    outputs: dict[str, list[_Output]]
+    """What the transforms write to, by their input topic."""
+    consents: list[Token]
+    exported: set[UUID]
+    """The ids of the topics that other namespaces may import."""
+
+
+class CopierSurvey:
+    """The copiers at one moment. It looks each namespace up once, however many orders it is asked about."""
+
+    def __init__(self, image: MetadataImage) -> None:
+        self._image = image
+        self._by_realm: dict[str, _Copiers] = {}
+
+    def noted(self, order: ErasureOrder) -> ErasureOrder:
+        """Returns the order with notes of its present copiers, or the same object if none is new."""
+        realm = realm_of(order.prefix)
+        if realm not in self._by_realm:
+            self._by_realm[realm] = _copiers_in(self._image, realm)
+        return _noted(order, self._by_realm[realm], self._image)
+
+
+def noted_before(events: Iterable[Any], image: MetadataImage) -> Iterator[ErasureOrder]:
+    """Yields the open orders that gain a note, if `events` are about to change or remove a copier."""
+    tenants = set()
+    for event in events:
+        realm, inner = (event.realm, event.event) if isinstance(event, RealmEvent) else ("", event)
+        if isinstance(inner, _ENDS_A_COPIER):
+            tenants.add(tenant_of(realm))
+    if not tenants:
+        return
+    survey = CopierSurvey(image)
+    for order in image.of(ErasureOrders).in_state("waiting", "running"):
+        if tenant_of(realm_of(order.prefix)) in tenants and (noted := survey.noted(order)) is not order:
+            yield noted
+
+
+def _copiers_in(image: MetadataImage, realm: str) -> _Copiers:
+    if not realm:
+        transforms, tokens, number, exported = image.of(Transforms), image.of(Tokens), 0, set()
+    elif (namespace := image.realms.namespaces.get(realm)) is not None:
+        transforms = image.realms.images[realm].of(Transforms)
+        tokens = image.realms.images[tenant_of(realm)].of(Tokens)
+        number = namespace.number
+        exported = {topic_id for topic_id, _ in image.realms.images[realm].of(Sharing).exports}
+    else:
+        return _Copiers({}, [], set())
+    outputs: dict[str, list[_Output]] = {}
+    for each in (transform.current.deployment for transform in transforms.by_name.values()):
+        written = filter(None, (*each.outputs, each.dead_letter))
+        outputs.setdefault(each.input, []).extend(_Output(each.name, topic) for topic in written)
+    # A tenant holds the tokens of all its namespaces.
+    own = (each for each in tokens if (each.namespace, each.namespace_number) == (realm, number))
+    return _Copiers(outputs, [each for each in own if each.consent], exported)
+
+
+def _noted(order: ErasureOrder, copiers: _Copiers, image: MetadataImage) -> ErasureOrder:
+    if _has_new_owner(order, image):
+        return order
+    caveats = OrderCaveats.from_sentences(order.copies)
+    notes = dict.fromkeys(caveats.search_again)
+    for note in _notes(order, copiers, image, named=caveats.names_copiers):
+        if note not in notes and len(notes) >= NAMED_COPIERS:
+            notes[TOO_MANY] = None
+            break
+        notes[note] = None
+    if len(notes) == len(caveats.search_again):
+        return order
+    caveats.search_again = list(notes)
+    return replace(order, copies=caveats.sentences())
+
+
+def _has_new_owner(order: ErasureOrder, image: MetadataImage) -> bool:
+    """Whether the order's namespace was deleted, and another one has got its name."""
+    namespace = image.realms.namespaces.get(realm_of(order.prefix))
+    return namespace is not None and namespace.prefix != order.prefix
+
+
+def _notes(order: ErasureOrder, copiers: _Copiers, image: MetadataImage, *, named: bool) -> Iterator[str]:
+    """Yields a note for each copier of the order's topics, and for each copier of their copies."""
+    searched = {local(topic.name) for topic in order.topics}
+    valid = [each for each in copiers.consents if each.ended_at_ms() > order.requested_ms]
+    consents = [each.consent for each in valid if each.consent]
+    for topic in order.topics:
+        name = local(topic.name)
+        if topic.topic_id in image.mirrors:
+            yield f"the mirror {name}, from where the search ended: its bridge goes on copying to it"
+        if topic.topic_id in copiers.exported:
+            yield f"whatever the namespaces that import {name} have copied from it, from the beginning"
+        some_outputs = f"the outputs of the transforms that read {name}; {_ASK}"
+        some_mirrors = f"the mirrors with records of {name} in other clusters; {_ASK}"
+        reached = _names_of(topic, order, image)
+        for source in reached:  # It grows by the outputs, which may be copied again.
+            for transform, output in copiers.outputs.get(source, ()):
+                if output not in reached:
+                    reached.append(output)
+                start = "where the search ended" if output in searched else "its beginning"
+                note = f"the topic {output}, from {start}: the transform {transform} writes to it"
+                yield note if named else some_outputs
+            for consent in consents:
+                if any(fnmatchcase(source, pattern) for pattern in consent.topics):
+                    cluster = f"the cluster of the bridge {consent.name}"
+                    note = f"the mirror of {source}, from its beginning, in {cluster}"
+                    yield note if named else some_mirrors
+
+
+def _names_of(topic: ErasedTopic, order: ErasureOrder, image: MetadataImage) -> list[str]:
+    """Returns the names that a topic has had since the order. Transforms and consents go by name."""
+    names = [topic.name]
+    if (present := image.topics_by_id.get(topic.topic_id)) is not None:
+        names += [each.name for each in present.former if each.until_ms >= order.requested_ms]
+        if present.kept is None:
+            names.append(present.name)
+    return list(dict.fromkeys(map(local, names)))
