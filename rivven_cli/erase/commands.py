@@ -12,6 +12,7 @@ import click
 
 from rivven.text import visible
 from rivven_cli.erase.people import payloads_of, people_of, people_options
+from rivven_cli.erase.reapply import reapply
 from rivven_cli.erase.records import reading_progress, records
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import (
@@ -55,6 +56,7 @@ def erase() -> None:
 
 
 erase.add_command(records)
+erase.add_command(reapply)
 
 
 def _shown(order: _Order) -> dict[str, Any]:

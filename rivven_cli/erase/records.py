@@ -103,7 +103,7 @@ def records(
         return
     if allowed:  # The search may have added dead-letter topics.
         _tried(session, plan, ticket, dry_run)
-    change = f"{plan.records:,} records {_when(session)}"
+    change = f"{plan.records:,} records {when_erased(session)}"
     if dry_run:
         would(output, f"erase {change}", facts)
         return
@@ -111,7 +111,7 @@ def records(
     _order(session, plan, ticket, output, facts)
 
 
-def _when(session: CliSession) -> str:
+def when_erased(session: CliSession) -> str:
     from rivven_client.queues import broker_setting
 
     wait_ms = broker_setting(session.connection, "erasure.wait.ms")
@@ -130,19 +130,21 @@ def _order(
     except KeyboardInterrupt:
         warn(f"these orders may be placed: {', '.join(plan.ids)}; see `rivven erase list`")
         raise
+    done(output, [line for order in orders for line in next_steps(order)], facts | {"orders": orders})
+
+
+def next_steps(order: dict[str, Any]) -> list[str]:
+    """Returns the lines that announce a new order, and say how to go on."""
     lines = []
-    for order in orders:
-        lines.append(
-            f"order {order['id']}: {order['records']:,} records, from {time_text(order['starts_ms'])}"
-        )
-        if order["starts_ms"] > order["requested_ms"] and order["state"] == "waiting":
-            lines.append(f"  to cancel it until then: rivven erase cancel {order['id']}")
-        if any(topic["compacted"] for topic in order["topics"]):
-            lines.append(f"  then, for its compacted topics: rivven erase tombstones {order['id']}")
-        lines.append(f"  to follow it: rivven erase describe {order['id']} --wait")
-        caveats = order.get("caveats") or {}  # 0.5.0 sends none.
-        lines += [f"  when it is complete, search again: {each}" for each in caveats.get("search_again", ())]
-    done(output, lines, facts | {"orders": orders})
+    lines.append(f"order {order['id']}: {order['records']:,} records, from {time_text(order['starts_ms'])}")
+    if order["starts_ms"] > order["requested_ms"] and order["state"] == "waiting":
+        lines.append(f"  to cancel it until then: rivven erase cancel {order['id']}")
+    if any(topic["compacted"] for topic in order["topics"]):
+        lines.append(f"  then, for its compacted topics: rivven erase tombstones {order['id']}")
+    lines.append(f"  to follow it: rivven erase describe {order['id']} --wait")
+    caveats = order.get("caveats") or {}  # 0.5.0 sends none.
+    lines += [f"  when it is complete, search again: {each}" for each in caveats.get("search_again", ())]
+    return lines
 
 
 def _tried(session: CliSession, plan: ErasureFindings, ticket: str, dry_run: bool) -> bool:

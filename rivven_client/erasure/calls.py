@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
 import rivven_client.rest as rest
@@ -12,6 +13,7 @@ from rivven_client.calls import Calls, Item, awaited, changes, reads
 from rivven_client.erasure.orders import for_older_broker
 from rivven_client.erasure.people import People
 from rivven_client.erasure.plan import ErasureFindings
+from rivven_client.erasure.reapplication import Reapplication
 from rivven_client.failure_codes import FieldCode
 from rivven_client.failures import ClientFailed, FailureKind, OutcomeUnknown, Refused
 
@@ -48,8 +50,23 @@ def place_orders(api: AdminApi, plan: ErasureFindings, ticket: str) -> Iterator[
         raise Refused(
             f"{plan.undecodable_records:,} records could not be searched: {cure}", FailureKind.INVALID
         )
+    yield from _placed(api, plan.bodies(ticket), plan.records)
+
+
+def try_repeated_orders(api: AdminApi, plan: Reapplication) -> None:
+    """Has the broker validate, in a dry run, the orders that apply certificates again."""
+    for body in plan.bodies():
+        submit_order(api.dry_run(), body)
+
+
+def place_repeated_orders(api: AdminApi, plan: Reapplication) -> list[Item]:
+    """Submits the orders that apply certificates again. A failure names those that were accepted before."""
+    return list(_placed(api, plan.bodies(), plan.records))
+
+
+def _placed(api: AdminApi, bodies: Iterable[dict[str, Any]], records: int) -> Iterator[Item]:
     placed: list[Item] = []
-    for body in plan.bodies(ticket):
+    for body in bodies:
         try:
             try:
                 order = submit_order(api, body)
@@ -61,7 +78,7 @@ def place_orders(api: AdminApi, plan: ErasureFindings, ticket: str) -> Iterator[
                 reason += f"; the order {body['id']} may or may not be placed"
             if placed:
                 count, ids = sum(each["records"] for each in placed), ", ".join(each["id"] for each in placed)
-                reason += f"; only {count:,} of {plan.records:,} records are ordered, by {ids}"
+                reason += f"; only {count:,} of {records:,} records are ordered, by {ids}"
             raise type(failure)(reason, failure.kind) from None
         placed.append(order)
         yield order
@@ -110,6 +127,32 @@ class ErasureCalls(Calls):
         return list(place_orders(self.api, plan, ticket))
 
     @reads
+    def find_certified_records(
+        self, certificates: Sequence[str | Path], *, public_key: str, no_writes_since_restore: bool = False
+    ) -> Reapplication:
+        """After a restore, finds the records of erasure certificates that are back. Takes files and folders.
+
+        `public_key` has one or more keys as PEM, from before the restore. Returns the plan that `erase_again`
+        takes, which lists only records that are proved to be the same. Check its `proved` first.
+        """
+        from rivven_client.erasure.certified import read_certificates
+        from rivven_client.erasure.rereading import CertificateCheck
+
+        verified = read_certificates(certificates, public_key.encode())
+        return CertificateCheck(
+            self.connection, verified, no_writes_since_restore=no_writes_since_restore
+        ).run()
+
+    @changes
+    def erase_again(self, plan: Reapplication) -> list[Item]:
+        """Places the orders that repeat a plan's certificates, and returns them. A repeated call adds none.
+
+        None is placed if the broker would refuse one of them.
+        """
+        try_repeated_orders(self.api, plan)
+        return place_repeated_orders(self.api, plan)
+
+    @reads
     def erasures(self) -> list[Item]:
         """Lists the erasure orders that the broker keeps."""
         return list(rest.list_erasures(self.api))
@@ -156,6 +199,8 @@ class ErasureCalls(Calls):
 class AwaitedErasureCalls:
     find_records = awaited(ErasureCalls.find_records)
     erase = awaited(ErasureCalls.erase)
+    find_certified_records = awaited(ErasureCalls.find_certified_records)
+    erase_again = awaited(ErasureCalls.erase_again)
     erasures = awaited(ErasureCalls.erasures)
     erasure = awaited(ErasureCalls.erasure)
     cancel_erasure = awaited(ErasureCalls.cancel_erasure)

@@ -29,7 +29,6 @@ _LEFT_OUT = re.compile(r"(\d+) more \w+, for which the order has no room")
 class OrderedFindings(Protocol):
     """What orders are made of. `ErasureFindings` explains the fields."""
 
-    people: People
     undecodable: str
     topics: list[TopicMatches]
     copies: list[str]
@@ -37,13 +36,18 @@ class OrderedFindings(Protocol):
     places: list[str]
     ids: list[str]
 
+    @property
+    def people(self) -> People | None:
+        """None if the orders repeat a certificate, whose texts have no identifier."""
+
 
 def order_bodies(plan: OrderedFindings, ticket: str) -> Iterator[dict[str, Any]]:
     """Yields the request body of each erasure order, as few as the broker's limits allow.
 
     Raises WrongArgument if the ticket contains an identifier.
     """
-    plan.people.check_ticket(ticket)
+    if plan.people is not None:
+        plan.people.check_ticket(ticket)
     caveats = _caveats_of(plan)
     room = ORDER_BYTES - len(json.dumps(caveats))
     kept = {each.topic: each.undecodable_records * (plan.undecodable != "erase") for each in plan.topics}
@@ -81,7 +85,7 @@ def _caveats_of(plan: OrderedFindings) -> dict[str, list[str]]:
     caveats = {}
     for kind, texts in ("copies", plan.copies), ("doubts", plan.doubts), ("places", plan.places):
         # Shortening comes second, because it could leave a part of an identifier that is no longer found.
-        safe = without_identifiers(texts, plan.people, topics)
+        safe = texts if plan.people is None else without_identifiers(texts, plan.people, topics)
         caveats[kind] = _at_most(ORDER_CAVEATS, [_shortened(each) for each in safe], kind)
     return caveats
 

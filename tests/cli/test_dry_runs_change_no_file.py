@@ -18,9 +18,11 @@ import pytest
 from rivven.cluster.metadata.nodes import LEVELS
 from rivven.cluster.metadata.partition_state import NO_LEADER
 from rivven_cli.main import cli, run
+from rivven_client import People
 from tests.conformance.client import Client
 from tests.conformance.sharing import REJECT, TAKES_LETTERS, Sharer, send_dead_letters
 from tests.conformance.transactional import Transactional
+from tests.features.erasure.restoring import certificate_after, copy_disk, restore_disk
 from tests.features.tiered_storage.backups import (
     FEW_PARTITIONS,
     backed_up,
@@ -192,6 +194,7 @@ WITH_A_SOURCE = {
 IN_TROUBLE = {
     "keys start-over": Case("--topic keyless", "would give up the records of keyless"),
     "erase tombstones": Case("{order}", "would write 1 tombstones"),
+    "erase reapply": Case("erased.json --public-key erasure.pub", "would erase 1 records"),
     "cluster trust-clock": Case("1", "would go by the clock of node 1"),
 }
 AFTER_A_DISK_FAULT = {
@@ -433,14 +436,31 @@ def test_cli_dry_run_of_bridge_commands_changes_no_file_on_source_or_target(brid
 # -- a broker that waits for its operator --------------------------------------------------------------------
 
 
+def bring_an_erased_record_back(stage):
+    """Leaves the certificate and its public key in the stage's folder."""
+    stage.prepare(
+        "topic create back --set erasure.enable=true --set message.timestamp.type=LogAppendTime\n"
+        "produce back v --key k; role create back --permission topic:back:erase --grant user:admin"
+    )
+    copy_disk(stage.broker)
+    with admin_of(stage.broker) as admin:
+        [order] = admin.erase(admin.find_records(["back"], People(keys=["k"]), dead_letters=False))
+        (stage.folder / "erased.json").write_bytes(certificate_after(admin, order))
+        (stage.folder / "erasure.pub").write_text(admin.erasure_key())
+    restore_disk(stage.broker)
+
+
 @pytest.fixture(scope="module")
 def troubled(tmp_path_factory):
-    """A topic has lost its keys, an erasure needs tombstones, and the clock has leaped."""
+    """A topic has lost its keys, a restore has brought an erased record back, an erasure needs tombstones,
+    and the clock has leaped.
+    """
     folder, encrypted = tmp_path_factory.mktemp("troubled"), {"storage": {"encryption": {"enabled": True}}}
     broker = ShippedBroker(folder, settings={"erasure.wait.ms": 0}, extra=encrypted)
     clock = WallClock(broker)
     with broker.unharmed():
         stage = Stage(broker, folder)
+        bring_an_erased_record_back(stage)
         stage.prepare("topic create keyless; produce keyless v")
         with Client(broker.connection()) as client:
             keys = key_store(broker) / f"topics/{client.topic_id('keyless')}.keys"

@@ -308,6 +308,7 @@ def test_every_command_in_the_command_reference_has_a_test_case() -> None:
         "certificate",
         "export-public-key",
         "verify",
+        "reapply",
     )
     run |= {f"erase {verb}" for verb in erasing}  # tests/features/erasure and the tour type those.
     run |= {"source delete"}  # tests/connect types it.

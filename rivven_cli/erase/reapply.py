@@ -1,0 +1,179 @@
+"""`rivven erase reapply`: applies erasure certificates again after a restore from an older backup."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from rivven.text import shell_word, visible
+from rivven_cli.erase.records import next_steps, reading_progress, when_erased
+from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.output import confirm, done, dry_run_option, output_option, show_rows, warn, would, yes_option
+from rivven_cli.session import CliSession, pass_session
+from rivven_client.erasure.proofs import OffsetVerdict
+from rivven_client.failure_codes import FailureCode
+from rivven_client.failures import ClientFailed
+
+if TYPE_CHECKING:
+    from rivven_client.erasure.reapplication import Reapplication, RepeatedErasure
+
+OFFSETS_SHOWN = 10
+_SETTLED_BY_STATEMENT = (
+    OffsetVerdict.COMMON_TIMESTAMP,
+    OffsetVerdict.NO_TIMESTAMP,
+    OffsetVerdict.AFTER_BUCKET_RESTORE,
+)
+
+
+@click.command("reapply")
+@click.argument(
+    "certificates",
+    metavar="CERTIFICATE...",
+    nargs=-1,
+    required=True,
+    type=click.Path(path_type=Path, exists=True),
+)
+@click.option(
+    "--public-key",
+    "public_keys",
+    type=click.Path(path_type=Path, exists=True, dir_okay=False),
+    metavar="FILE",
+    multiple=True,
+    required=True,
+    help="The public key (PEM) of `rivven erase export-public-key` from before the restore. May be repeated.",
+)
+@click.option(
+    "--no-writes-since-restore",
+    is_flag=True,
+    help="State that no record was written since the restore. If one was, it may be erased by mistake.",
+)
+@yes_option
+@dry_run_option
+@output_option
+@pass_session
+def reapply(
+    session: CliSession,
+    /,
+    certificates: tuple[Path, ...],
+    public_keys: tuple[Path, ...],
+    no_writes_since_restore: bool,
+    yes: bool,
+    dry_run: bool,
+    output: str,
+) -> int:
+    """After a restore, erase the records of certificates again.
+
+    A CERTIFICATE is a file, or a folder of *.json files. Only records that are proved to be the same are
+    ordered. Ends with code 9 when others may be back too.
+    """
+    from rivven_client.erasure.calls import place_repeated_orders
+    from rivven_client.erasure.certified import read_certificates
+    from rivven_client.erasure.rereading import CertificateCheck
+
+    verified = read_certificates(certificates, b"\n".join(each.read_bytes() for each in public_keys))
+    with reading_progress() as progress:
+        plan = CertificateCheck(
+            session.connection, verified, no_writes_since_restore=no_writes_since_restore, progress=progress
+        ).run()
+    facts = _show_plan(plan, output)
+    _warn_of_the_rest(plan, no_writes_since_restore)
+    code = Exit.OK if plan.proved else Exit.UNFINISHED
+    if not plan.needs_orders:
+        done(output, "nothing is ordered", facts | ({"dry_run": True} if dry_run else {}))
+        return code
+    _try_orders(session, plan, dry_run)
+    change = f"{plan.records:,} records"
+    if expired := sum(each.verdicts[OffsetVerdict.EXPIRED] for each in plan.certificates):
+        change += f" and the remains of {expired:,} expired ones"
+    change += f" {when_erased(session)}"
+    if dry_run:
+        would(output, f"erase {change}", facts)
+        return code
+    confirm(f"Erase {change}? Nobody can bring them back then.", yes)
+    try:
+        orders = place_repeated_orders(session.admin, plan)
+    except KeyboardInterrupt:
+        warn("some orders may be placed; run this again to place the others")
+        raise
+    done(output, [line for order in orders for line in next_steps(order)], facts | {"orders": orders})
+    return code
+
+
+def _try_orders(session: CliSession, plan: Reapplication, dry_run: bool) -> None:
+    """Asks the broker whether it would accept all orders. In a dry run, a refusal is only a warning."""
+    from rivven_client.erasure.calls import try_repeated_orders
+
+    try:
+        try_repeated_orders(session.admin, plan)
+    except ClientFailed as failure:
+        if dry_run:
+            warn(f"an order would be refused: {failure.reason}")
+        elif failure.code == FailureCode.ERASURE_NOT_ALLOWED:
+            alter = f"rivven topic alter {shell_word(failure.facts['topic'])} --set erasure.enable=true"
+            hint = f"the backup may be older than that setting; allow it with `{alter}`"
+            raise CommandFailed(failure.reason, hint, Exit.REFUSED) from None
+        else:
+            raise
+
+
+def _row(each: RepeatedErasure) -> dict[str, Any]:
+    return {
+        "file": each.file,
+        "certificate_id": each.certificate_id,
+        "ticket": each.ticket or None,
+        "to_erase": each.records,
+        "expired": each.verdicts[OffsetVerdict.EXPIRED],
+        "ordered": each.verdicts[OffsetVerdict.ORDERED],
+        "gone": each.verdicts[OffsetVerdict.GONE],
+        "unproved": each.unproved_records,
+        "reasons": [
+            {**left._asdict(), "verdict": left.verdict.value, "reason": left.reason} for left in each.unproved
+        ],
+        "unsearched": [back._asdict() for back in each.unsearched],
+    }
+
+
+def _show_plan(plan: Reapplication, output: str) -> dict[str, Any]:
+    """Prints what each certificate needs as a table. Returns the same for JSON output."""
+    rows = [_row(each) for each in plan.certificates]
+    if output == "table":
+        show_rows(output, rows, ("file", "ticket", "to_erase", "expired", "ordered", "gone", "unproved"))
+        lines = []
+        for each in plan.certificates:
+            for left in each.unproved:
+                offsets = ",".join(map(str, left.offsets[:OFFSETS_SHOWN]))
+                if len(left.offsets) > OFFSETS_SHOWN:
+                    offsets += f" and {len(left.offsets) - OFFSETS_SHOWN:,} more"
+                lines.append(f"unproved: {left.topic}-{left.partition}@{offsets}: {left.reason}")
+            for back in each.unsearched:
+                lines.append(
+                    f"unsearched: {back.topic}-{back.partition}@{back.start} to {back.end - 1}: these offsets"
+                    " had been deleted before the search; `rivven topic trim` deletes them again"
+                )
+        lines += [f"ordered already: rivven erase describe {order}" for order in plan.open_orders]
+        for line in dict.fromkeys(lines):
+            click.echo(visible(line))
+    return {
+        "certificates": rows,
+        "records": plan.records,
+        "proved": plan.proved,
+        "open_orders": plan.open_orders,
+        "warnings": plan.warnings,
+        "orders": [],
+    }
+
+
+def _warn_of_the_rest(plan: Reapplication, no_writes_since_restore: bool) -> None:
+    for warning in plan.warnings:
+        warn(warning)
+    if plan.proved:
+        return
+    advice = "search for these people again with their identifiers"
+    settled = any(each.verdicts[verdict] for each in plan.certificates for verdict in _SETTLED_BY_STATEMENT)
+    if settled and not no_writes_since_restore:
+        advice = (
+            f"if nothing was written since the restore, add --no-writes-since-restore; otherwise {advice}"
+        )
+    warn(f"erased data may be back that is not ordered: {advice}")
