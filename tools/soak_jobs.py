@@ -59,6 +59,7 @@ SERIES = [
     ("simulation/bridges/test_mirror_simulation.py", f"features/bridges {CLUSTER} log workers", 30, 300),
     ("simulation/compaction/test_compaction_crashes.py", LOG, 1_000, 10_000),
     ("simulation/erasure/test_erasure_simulation.py", f"features/erasure {CLUSTER} log remote", 25, 500),
+    ("simulation/erasure/test_redrive_simulation.py", "rivven_client/", 2_000, 20_000),
     ("simulation/fetch/test_both_paths.py", f"api {CLUSTER} log protocol server", 26, 260),
     ("simulation/fetch/test_same_answers.py", f"api {CLUSTER} log workers", 100, 1_000),
     ("simulation/groups/test_consumer_simulation.py", GROUPS, 180, 1_200),
