@@ -6,15 +6,17 @@ from __future__ import annotations
 import codecs
 import re
 import sys
+from collections import Counter
 from collections.abc import Callable, Sequence
-from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 import click
 
 from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.output import warn
 from rivven_client.erasure.people import People
+from rivven_client.erasure.spelling import SCALE_MAX
 from rivven_client.failures import WrongArgument
 
 if TYPE_CHECKING:
@@ -31,6 +33,9 @@ _DOUBTS = {
     r"null|none|nil|nan|n/a|#n/a|undefined|\\N|-+": "stands for no value, and would match other people",
     r"""["'].*|.*\"""": "has one quotation mark",
 }
+_SHAPES = (r"[-+]?[0-9]+", r"\S+@\S+", r"[0-9a-fA-F-]{32,36}")
+"""What all identifiers of a list often are, and its title is not: numbers, e-mail addresses or UUIDs."""
+_TITLE_LINES = 3
 _OPTIONS = (
     click.option("--key", "keys", multiple=True, metavar="ID", help="The record's key."),
     click.option("--header", "headers", multiple=True, metavar="NAME=ID", help="A header."),
@@ -38,6 +43,24 @@ _OPTIONS = (
         "--field", "fields", multiple=True, metavar="PATH=ID", help="A field of the value: customer.id=4711."
     ),
     click.option("--key-field", "key_fields", multiple=True, metavar="PATH=ID", help="A field of the key."),
+    click.option(
+        "--header-field",
+        "header_fields",
+        multiple=True,
+        metavar="PATH=ID",
+        help="A field of a header that holds JSON: __debezium.oldkey.id=4711.",
+    ),
+    click.option(
+        "--ignore-case", is_flag=True, help="Ignore case in identifiers, and in the NAME of --header."
+    ),
+    click.option("--ignore-spelling", is_flag=True, help="Ignore padding, and how a number is spelled."),
+    click.option("--in-text", is_flag=True, help="Also match an identifier that is a word of a longer text."),
+    click.option(
+        "--decimal-scale",
+        type=click.IntRange(0, SCALE_MAX),
+        metavar="N",
+        help="Also match base64 decimals with N decimal places, as in Debezium's JSON.",
+    ),
     click.option(
         "--keyring",
         type=click.Path(path_type=Path, exists=True, dir_okay=False),
@@ -56,39 +79,85 @@ def people_options(command: Command) -> Command:
     return command
 
 
-def people_of(
-    keys: Sequence[str], headers: Sequence[str], fields: Sequence[str], key_fields: Sequence[str]
-) -> People | None:
+class NamedPeople(NamedTuple):
+    """The people that the options name, and where each identifier was given."""
+
+    people: People
+    lists: dict[str, dict[int, str]]
+    """The identifiers of each list, by their line numbers."""
+    typed: dict[str, str]
+    """The identifiers on the command line, by their options, such as "--key number 2"."""
+
+
+def people_of(*places: Sequence[str], **selectors: Any) -> People | None:
+    named = named_people(*places, **selectors)
+    return None if named is None else named.people
+
+
+def named_people(
+    keys: Sequence[str],
+    headers: Sequence[str],
+    fields: Sequence[str],
+    key_fields: Sequence[str],
+    header_fields: Sequence[str] = (),
+    **comparison: Any,
+) -> NamedPeople | None:
     """Returns the people that the options name, or None if there are no such options.
 
     Raises UsageError, which quotes no identifier.
     """
-    read = cache(_listed)  # Several options may name standard input.
+    lists: dict[str, dict[int, str]] = {}
+    typed: dict[str, str] = {}
+    uses = Counter[str]()
 
-    def identifiers(given: str) -> list[str]:
-        if given.startswith("@") and not given.startswith("@@"):
-            return read(given[1:])
-        return [given.removeprefix("@")]  # "@@" stands for a literal "@".
+    def identifiers(option: str, given: str) -> list[str]:
+        uses[option] += 1
+        if not given.startswith("@") or given.startswith("@@"):
+            identifier = given.removeprefix("@")  # "@@" stands for a literal "@".
+            typed[f"{option} number {uses[option]}"] = identifier
+            return [identifier]
+        name = "standard input" if given == "@-" else given[1:]
+        if name not in lists:  # Several options may name standard input.
+            lists[name] = _lines_in(_content_of(given[1:]), name)
+            _warn_of_titles(lists[name], name)
+        return list(lists[name].values())
 
     def by_name(option: str, pairs: Sequence[str]) -> dict[str, list[str]]:
         found: dict[str, list[str]] = {}
         for name, equals, given in (pair.partition("=") for pair in pairs):
             if not equals:
                 raise click.UsageError(f"{option} takes NAME=ID, or NAME=@FILE for a list.")
-            found.setdefault(name.strip(), []).extend(identifiers(given))
+            found.setdefault(name.strip(), []).extend(identifiers(option, given))
         return found
 
-    if not (keys or headers or fields or key_fields):
+    if not (keys or headers or fields or key_fields or header_fields):
+        if any(value is not None and value is not False for value in comparison.values()):
+            raise click.UsageError("Name the person to erase with --key, --header, --field or --key-field.")
         return None
     try:
-        return People(
-            keys=[each for given in keys for each in identifiers(given)],
+        people = People(
+            keys=[each for given in keys for each in identifiers("--key", given)],
             headers=by_name("--header", headers),
             fields=by_name("--field", fields),
             key_fields=by_name("--key-field", key_fields),
+            header_fields=by_name("--header-field", header_fields),
+            **comparison,
         )
     except WrongArgument as error:
         raise click.UsageError(f"{error.reason}.") from None
+    return NamedPeople(people, lists, typed)
+
+
+def _warn_of_titles(lines: dict[int, str], name: str) -> None:
+    """Warns of the first lines of a list if all others have a shape that they lack."""
+    for shape in map(re.compile, _SHAPES):
+        first_lines = list(lines)[:_TITLE_LINES]
+        titles = [number for number in first_lines if not shape.fullmatch(lines[number])]
+        others = list(lines.values())[len(titles) :]
+        if others and all(map(shape.fullmatch, others)):
+            for number in titles:
+                warn(f"{name}: line {number} looks like a title, but is searched for as an identifier")
+            return
 
 
 def payloads_of(keyring: Path | None, topics: Sequence[str]) -> Payloads | None:
@@ -100,7 +169,7 @@ def payloads_of(keyring: Path | None, topics: Sequence[str]) -> Payloads | None:
     return Payloads(keyring_at(keyring), plain=topics)  # The search takes whatever fields were sealed.
 
 
-def _listed(name: str) -> list[str]:
+def _content_of(name: str) -> bytes:
     try:
         if name == "-":
             content = sys.stdin.buffer.read(LIST_BYTES_MAX + 1)
@@ -110,11 +179,15 @@ def _listed(name: str) -> list[str]:
     except OSError as error:
         hint = "@ names a file with a list; write @@ for an identifier that begins with @"
         raise CommandFailed(f"{name}: {error.strerror}", hint, Exit.NOT_FOUND) from None
-    return identifiers_in(content, "standard input" if name == "-" else name)
+    return content
 
 
 def identifiers_in(content: bytes, name: str) -> list[str]:
-    """Reads a file that lists people to erase, with one identifier on each line.
+    return list(_lines_in(content, name).values())
+
+
+def _lines_in(content: bytes, name: str) -> dict[int, str]:
+    """Reads a file that lists people to erase, and returns the identifier on each line by its number.
 
     Raises UsageError for a line that may not be meant as an identifier, unless it is quoted.
     """
@@ -132,7 +205,7 @@ def identifiers_in(content: bytes, name: str) -> list[str]:
         raise click.UsageError(
             f"{name} is not UTF-8: save it as UTF-8 text, with one identifier on each line."
         )
-    found = []
+    found = {}
     for number, line in enumerate(text.splitlines(), 1):
         line = _AROUND.sub("", line)
         if quoted := _QUOTED.fullmatch(line):
@@ -142,7 +215,7 @@ def identifiers_in(content: bytes, name: str) -> list[str]:
                 f"{name}: line {number} {doubt}. If it is an identifier, put it in quotes."
             )
         if line.strip():
-            found.append(line)
+            found[number] = line
     if not found:
         raise click.UsageError(f"{name} has no identifier.")
     return found

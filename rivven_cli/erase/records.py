@@ -11,7 +11,7 @@ import click
 
 from rivven.text import shell_word, span_text
 from rivven_cli.completing import topics as topic_names
-from rivven_cli.erase.people import payloads_of, people_of, people_options
+from rivven_cli.erase.people import named_people, payloads_of, people_options
 from rivven_cli.erase.plan import show_plan
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import (
@@ -46,6 +46,7 @@ if TYPE_CHECKING:
 @click.option("--dead-letters/--no-dead-letters", default=True, help="Search dead-letter topics too.")
 @click.option("--ticket", default="", metavar="TEXT", help="Your reference, which the certificate shows.")
 @click.option("--even-if-empty", is_flag=True, help="Place an order although nothing matches.")
+@click.option("--show-matches", is_flag=True, help="List the offsets of the matches, and of near misses.")
 @yes_option
 @dry_run_option
 @output_option
@@ -60,6 +61,7 @@ def records(
     dead_letters: bool,
     ticket: str,
     even_if_empty: bool,
+    show_matches: bool,
     yes: bool,
     dry_run: bool,
     output: str,
@@ -72,16 +74,16 @@ def records(
     """
     from rivven_client.erasure.search import RecordSearch
 
-    if (people := people_of(**selectors)) is None:
+    if (named := named_people(**selectors)) is None:
         raise click.UsageError("Name the person to erase with --key, --header, --field or --key-field.")
     try:
-        people.check_ticket(ticket)
+        named.people.check_ticket(ticket)
     except WrongArgument as error:
         raise click.UsageError(f"{error.reason}.") from None
     search = RecordSearch(
         session.connection,
         topics,
-        people,
+        named.people,
         undecodable=undecodable,
         dead_letters=dead_letters,
         payloads=payloads_of(keyring, topics),
@@ -90,7 +92,7 @@ def records(
     allowed = _tried(session, search.plan, ticket, dry_run)
     with reading_progress() as progress:
         plan = search.run(progress)
-    facts = show_plan(plan, output)
+    facts = show_plan(plan, named, output, show_matches=show_matches)
     if undecodable == "stop" and plan.undecodable_records:
         reason = f"{plan.undecodable_records:,} records could not be searched, and may be of these people"
         hint = "leave them with --undecodable keep, or erase all of them with --undecodable erase"

@@ -1,4 +1,8 @@
-"""Finds the places that may have copies of a topic's records, as far as the caller may see them."""
+"""Finds the places that may have copies of a topic's records, as far as the caller may see them.
+
+The broker leaves out of most listings what the caller may not describe, and does not say so. Silence would
+read as "there is none", so this module asks for the caller's own rights, and warns of what they may hide.
+"""
 
 from __future__ import annotations
 
@@ -27,6 +31,14 @@ def _unless_hidden() -> Iterator[None]:
             raise
 
 
+def _may_hide_topics(effect: dict[str, Any]) -> bool:
+    """Whether one of the caller's permissions and denials may keep a topic out of listings."""
+    about_topics = effect["resource"] == "*" or effect["resource"].startswith("topic:")
+    about_listings = effect["operation"] in ("*", "ALL", "DESCRIBE")
+    is_limit = effect["effect"] == "deny" or effect["via"].endswith("under conditions")
+    return about_topics and about_listings and is_limit
+
+
 class KnownCopies:
     """Finds where else the searched topics' records may have been copied.
 
@@ -35,15 +47,45 @@ class KnownCopies:
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
-        self.unlisted: list[str] = []
+        self._on_cluster = allowed_on_cluster(connection)
+        self._unlisted: list[str] = []
         """The kinds of copies that the caller has no right to list."""
+        self._may_miss_letters = False
         self._transforms = self._list(rest.list_transforms, "transforms")
+        if AclOperation.DESCRIBE not in self._on_cluster and not self._unlisted:
+            self._unlisted.append("all transforms")
+
+    def warnings(self) -> Iterator[str]:
+        """Says which kinds of copies may exist unseen."""
+        if self._may_miss_letters:
+            yield (
+                "there may be dead letters that you cannot see: to rule that out, you need describe on "
+                "topic:* and on the topics' settings, without a denial"
+            )
+        if self._unlisted:
+            yield f"there may be further copies: you may not list {', '.join(self._unlisted)}"
+
+    def _sees_every_topic(self) -> bool:
+        """Whether the caller's rights prove that no listing of topics leaves one out."""
+        api = admin_api(self._connection)
+        with _unless_hidden():
+            answer = rest.explain(api, query={"action": "DESCRIBE", "resource": "topic:*"})
+            [decision] = answer["operations"]
+            # That setting opens only the topics about which no ACL exists.
+            if not answer["allowed"] or decision["rule"] == "allow_everyone_if_no_acl_found":
+                return False
+            if decision["decided_by"] == "super-users":
+                return True
+            rights = rest.permissions(api)
+            is_whole = rights["complete"] and not rights["not_listed"]
+            return bool(is_whole) and not any(map(_may_hide_topics, rights["effects"]))
+        return False
 
     def _list(self, call: rest.GetAll[()], what: str, *, allowed: bool = True) -> list[Any]:
         with _unless_hidden():
             if allowed:
                 return list(call(admin_api(self._connection)))
-        self.unlisted.append(what)
+        self._unlisted.append(what)
         return []
 
     def letter_topics(self, visible: Collection[str], sources: Collection[str]) -> list[str]:
@@ -59,6 +101,7 @@ class KnownCopies:
             )
         )
         asked = []
+        self._may_miss_letters = not self._sees_every_topic()
         for name, future in described.items():
             with _unless_hidden():
                 if AclOperation.DESCRIBE_CONFIGS in (
@@ -67,6 +110,8 @@ class KnownCopies:
                     asked.append(ConfigResource(ConfigResource.Type.TOPIC, name))
                 elif name.startswith(prefix):
                     found.add(name)
+                elif AclOperation.DESCRIBE_CONFIGS not in self._on_cluster:
+                    self._may_miss_letters = True  # The prefix is only a guess then.
         settings = connection.read_each(lambda admin: admin.describe_configs(asked)) if asked else {}
         for resource, future in settings.items():
             with _unless_hidden():
@@ -89,7 +134,7 @@ class KnownCopies:
                     if output not in reached and output not in searched:
                         reached.append(output)
                         yield f"{output}, which the transform {each['name']} writes"
-        sees = AclOperation.DESCRIBE in allowed_on_cluster(self._connection)  # A denial would be audited.
+        sees = AclOperation.DESCRIBE in self._on_cluster  # A denial would be audited.
         for consent in self._list(rest.list_consents, "consents to bridges", allowed=sees):
             for topic in topics:
                 if any(fnmatchcase(topic, pattern) for pattern in consent["topics"]):

@@ -6,6 +6,9 @@ from array import array
 from bisect import bisect_left
 from dataclasses import dataclass, field
 
+AS_LETTER = "dead letter of a match"
+AS_UNDECODABLE = "undecodable"
+
 
 @dataclass(slots=True)
 class PartitionMatches:
@@ -21,6 +24,9 @@ class PartitionMatches:
     checksums: array[int] = field(default_factory=lambda: array("I"), repr=False)
     """The CRC of each match's key and value, to recognise a copy in a dead letter. They stay in this process.
     """
+
+    reasons: list[tuple[str, ...]] = field(default_factory=list, repr=False)
+    """For each match, the labels of the places with an identifier, or `AS_LETTER` or `AS_UNDECODABLE`."""
 
     @property
     def first(self) -> int:
@@ -41,6 +47,8 @@ class TopicMatches:
     partitions: dict[int, PartitionMatches]
     followed: bool = False
     searched: int = 0
+    disputed: int = 0
+    """How many records match only by their key, while a field that is searched names somebody else."""
     undecodable: dict[str, tuple[int, int, int]] = field(default_factory=dict)
     """The records that could not be searched.
 

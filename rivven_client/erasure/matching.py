@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from rivven_client.connection import Connection
 from rivven_client.erasure.decoding import SubjectDecoder, Unsearchable
 from rivven_client.erasure.people import BINARY_SIZES, People, SoughtPlace, dotted, json_in, values_in
+from rivven_client.erasure.spelling import TextDifference
+from rivven_client.failures import ClientFailed
 from rivven_client.payload_format import HEADER as SEALED_HEADER
 from rivven_client.payload_format import KeyHeader, PayloadError
 from rivven_client.records import UNREADABLE, Headers
@@ -20,6 +22,33 @@ if TYPE_CHECKING:
     from rivven_client.payloads import Payloads
 
 SEALED = "its producer has encrypted the value"
+
+
+class RecordMatch(NamedTuple):
+    """Why a record matches."""
+
+    places: tuple[str, ...] = ()
+    """The labels of the places that have an identifier. Without any, the record does not match."""
+    disputed: bool = False
+    """Whether only the key matches, while a field in which the same identifier is sought has another."""
+
+
+NO_MATCH = RecordMatch()
+
+
+class DecodedRecord(NamedTuple):
+    """A record's key and value, each decoded if possible, and else as bytes."""
+
+    key: Any
+    value: Any
+    is_whole: bool
+    """False if a schema or an encryption key is lacking, so that the bytes may hide an identifier."""
+
+
+class _LastValue(NamedTuple):
+    value: bytes
+    headers: Headers
+    decoded: Any
 
 
 class RecordMatcher:
@@ -33,6 +62,7 @@ class RecordMatcher:
         self, connection: Connection, topic: str, people: People, payloads: Payloads | None, context: str
     ) -> None:
         self._topic, self._places, self._payloads = topic, people.places, payloads
+        self._people = people
         self._paths = [place.name for place in self._places if place.part == "field"]
         self._keys, self._values = (
             SubjectDecoder(
@@ -49,46 +79,135 @@ class RecordMatcher:
         self._lacking = Counter[SchemaId | None]()
         """For each schema id, how many record values had none of the fields that are searched."""
         self._having: set[SchemaId | None] = set()
+        self._last: _LastValue | None = None
+        """The value that was decoded last, which several places and the count of near misses all need."""
+        self._lacks_schemas = False
+        """Whether the registry or a format's library has failed `decoded`, which then asks no more.
+
+        A search by key must not fail, or wait at each record, for the sake of near misses in values.
+        """
 
     def matches(self, key: bytes | None, value: bytes | None, headers: Headers) -> bool:
-        """Whether the record contains the identifier of one of the people to erase.
+        return bool(self.match(key, value, headers).places)
+
+    def match(self, key: bytes | None, value: bytes | None, headers: Headers) -> RecordMatch:
+        """Returns where the record contains the identifier of one of the people to erase.
 
         Raises Unsearchable if nothing matches, but a key, field or header could not be searched.
         """
-        matched, doubt, has_field = False, "", False
-        # The value is decoded on first need, and kept here. A match does not end the loop, because `found`
-        # and the warnings need every place.
-        decoded: list[Any] = []
+        doubt, has_field = "", False
+        matched: dict[int, list[str]] = {}
+        differing: list[SoughtPlace] = []
+        self._last = None
+        # A match does not end the loop, because `found` and the warnings need every place.
         for number, place in enumerate(self._places):
             try:
-                if place.part == "field":
-                    if not value:
-                        continue
-                    decoded = decoded or [self._value(value, headers)]
-                    values = values_in(decoded[0], place.name)
-                else:
-                    values = (
-                        _header(place, headers) if place.part == "header" else self._key(place, key, headers)
-                    )
-                for each in values:
+                for each in self._values_at(place, key, value, headers):
                     self._seen.add(number)
                     has_field |= place.part == "field"
-                    if (identifier := place.named_by(each)) is not None:
-                        self.found.add(identifier)
-                        matched = True
+                    if identifiers := self._people.found_in(place, each):
+                        self.found.update(identifiers)
+                        matched[number] = identifiers
                     elif place.may_be_named_by(each):
                         doubt = f"{place} is an identifier as a binary number, and something else as a text"
+                    elif place.part == "field" and each is not None:
+                        differing.append(place)
             except Unsearchable as error:
                 doubt = str(error)
             except RecursionError:
                 doubt = "the record is nested too deeply"
-        if has_field:
+        if self._last is not None and has_field:
             self._having.add(self._writer)
-        elif decoded:
+        elif self._last is not None:
             self._lacking[self._writer] += 1
-        if doubt and not matched:
+        if matched:
+            labels = tuple(self._places[number].label for number in matched)
+            return RecordMatch(labels, self._is_disputed(matched, differing))
+        if doubt:
             raise Unsearchable(doubt)
-        return matched
+        return NO_MATCH
+
+    def _is_disputed(self, matched: dict[int, list[str]], differing: list[SoughtPlace]) -> bool:
+        if any(self._places[number].part not in ("key", "key field") for number in matched):
+            return False
+        return any(each in place.texts for found in matched.values() for each in found for place in differing)
+
+    def _values_at(
+        self, place: SoughtPlace, key: bytes | None, value: bytes | None, headers: Headers
+    ) -> Iterator[Any]:
+        if place.part == "field":
+            return self._field(place, value, headers) if value else iter(())
+        if place.part in ("key", "key field"):
+            return self._key(place, key, headers)
+        if headers is UNREADABLE:
+            raise Unsearchable("a header's name is not UTF-8")
+        if place.part == "header field":
+            return values_in(tuple(headers), place.name)
+        return _header(place, headers, TextDifference.CASE in self._people.ignored)
+
+    def _field(self, place: SoughtPlace, value: bytes, headers: Headers) -> Iterator[Any]:
+        try:
+            decoded = self._value(value, headers)
+        except Unsearchable:
+            if place.name:
+                raise
+            # The whole value is sought, so its bytes can still match. That they do not proves something
+            # only for a plain text that was searched throughout.
+            content = self._bytes_of(value, headers)
+            yield content
+            is_plain = _is_text(content) and not _is_coded(content, () if content is not value else headers)
+            if TextDifference.IN_TEXT not in self._people.ignored or not is_plain:
+                raise
+        else:
+            yield from values_in(decoded, place.name)
+
+    def decoded(self, key: bytes | None, value: bytes | None, headers: Headers) -> DecodedRecord:
+        """Decodes all of a record that can be decoded, also the parts in which nothing is sought."""
+        decoded_key: Any = key
+        decoded_value: Any = value
+        is_whole = headers is not UNREADABLE
+        if key:
+            try:
+                self._require_schemas(key, headers, "key")
+                decoded_key = self._whole_key(self._people.is_identifier(key), key, headers)
+            except (Unsearchable, ClientFailed) as error:
+                self._lacks_schemas |= isinstance(error, ClientFailed)
+                is_whole = False
+        if value:
+            try:
+                self._require_schemas(value, headers, "value")
+                if not self._is_marked_by_chance(value, headers):
+                    decoded_value = self._value(value, headers)
+            except (Unsearchable, ClientFailed) as error:
+                self._lacks_schemas |= isinstance(error, ClientFailed)
+                decoded_value = self._bytes_of(value, headers)
+                if _is_coded(decoded_value, headers if decoded_value is value else ()):
+                    is_whole = False
+        return DecodedRecord(decoded_key, decoded_value, is_whole)
+
+    def _require_schemas(self, content: bytes, headers: Headers, part: str) -> None:
+        if self._lacks_schemas and _schema_of(content, headers, part):
+            raise Unsearchable("the schemas cannot be had")
+
+    def _is_marked_by_chance(self, value: bytes, headers: Headers) -> bool:
+        """Whether a binary value only seems to begin with a schema id, which the registry must not get.
+
+        As with keys, those bytes may be a part of an identifier. A search for a field has looked them up.
+        """
+        marked = _schema_of(value, headers, "value")
+        if marked is None or len(marked[1]) >= len(value) or SEALED_HEADER in dict(headers):
+            return False
+        if self._people.is_identifier(value):
+            return True
+        is_unlikely = len(value) in BINARY_SIZES or not value.startswith(b"\0\0")
+        return is_unlikely and not self._paths and not self._values.expects(marked[0])
+
+    def _bytes_of(self, value: bytes, headers: Headers) -> bytes:
+        """Returns a value's bytes, decrypted if that is possible."""
+        with suppress(Unsearchable):
+            if headers and SEALED_HEADER in dict(headers):
+                return self._opened(value, headers)
+        return value
 
     def warnings(self) -> Iterator[str]:
         for number, place in enumerate(self._places):
@@ -107,26 +226,28 @@ class RecordMatcher:
     def _key(self, place: SoughtPlace, key: bytes | None, headers: Headers) -> Iterator[Any]:
         if not key:
             return
-        marked = _schema_of(key, headers, "key")
         try:
             if place.part != "key":
+                marked = _schema_of(key, headers, "key")
                 yield from values_in(self._keys.load(*marked) if marked else json_in(key), place.name)
-            elif not isinstance(
-                node := _only_value(self._whole_key(place, key, marked)), (list, tuple, dict)
-            ):
+                return
+            node = _only_value(self._whole_key(place.named_by(key) is not None, key, headers))
+            if not isinstance(node, (list, tuple, dict)):
                 yield node
         except Unsearchable as error:
             raise Unsearchable(f"the record's key cannot be searched: {error}") from None
         except ValueError:
             raise Unsearchable("the key is not JSON, and has no schema id") from None
 
-    def _whole_key(self, place: SoughtPlace, key: bytes, marked: tuple[SchemaId, bytes] | None) -> Any:
+    def _whole_key(self, named: bool, key: bytes, headers: Headers) -> Any:
         """Returns a key decoded by its schema or as JSON, or else its bytes.
+
+        `named` says that these bytes are an identifier.
 
         A Long, a UUID or a hash may look as if it began with a schema id. Looking that id up would send a
         part of the identifier to the registry, so such a key is decoded only if the id is expected.
         """
-        named = place.named_by(key) is not None
+        marked = _schema_of(key, headers, "key")
         if marked is not None:
             in_header = len(marked[1]) >= len(key)
             by_chance = named or len(key) in BINARY_SIZES or not key.startswith(b"\0\0")
@@ -142,6 +263,11 @@ class RecordMatcher:
         return key
 
     def _value(self, value: bytes, headers: Headers) -> Any:
+        if self._last is None or self._last.value is not value or self._last.headers is not headers:
+            self._last = _LastValue(value, headers, self._decode_value(value, headers))
+        return self._last.decoded
+
+    def _decode_value(self, value: bytes, headers: Headers) -> Any:
         if headers and SEALED_HEADER in dict(headers):
             value = self._opened(value, headers)
         marked = _schema_of(value, headers, "value")
@@ -168,11 +294,22 @@ class RecordMatcher:
         raise Unsearchable(SEALED if self._payloads is None else f"{SEALED}, and your keys do not open it")
 
 
-def _header(place: SoughtPlace, headers: Headers) -> Iterator[Any]:
-    if headers is UNREADABLE:
-        raise Unsearchable("a header's name is not UTF-8")
+def _is_text(content: bytes) -> bool:
+    try:
+        return "\0" not in content.decode()
+    except UnicodeDecodeError:
+        return False
+
+
+def _is_coded(value: bytes, headers: Iterable[tuple[str, bytes | None]]) -> bool:
+    """Whether a value is encrypted, or names a schema."""
+    return SEALED_HEADER in dict(headers) or _schema_of(value, headers, "value") is not None
+
+
+def _header(place: SoughtPlace, headers: Headers, ignore_case: bool) -> Iterator[Any]:
     for name, value in headers:
-        if name == place.name and value is not None:
+        is_sought = name.casefold() == place.name.casefold() if ignore_case else name == place.name
+        if is_sought and value is not None:
             yield value
             if value.startswith(b'"'):  # Spring and Connect write some headers as JSON.
                 with suppress(ValueError):
@@ -192,7 +329,9 @@ def _only_value(key: Any) -> Any:
     return key
 
 
-def _schema_of(content: bytes, headers: Headers, part: str) -> tuple[SchemaId, bytes] | None:
+def _schema_of(
+    content: bytes, headers: Iterable[tuple[str, bytes | None]], part: str
+) -> tuple[SchemaId, bytes] | None:
     found = split_id(content, headers, part)
     return found if found and found[0] else None  # Small 8-byte integers look like schema id 0.
 

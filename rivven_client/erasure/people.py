@@ -10,40 +10,43 @@ import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from decimal import Decimal
+from functools import cached_property
 from typing import Any, Literal, NamedTuple
-from unicodedata import normalize
 from uuid import UUID
 
 from rivven_client.arguments import check
+from rivven_client.erasure.spelling import (
+    SCALE_MAX,
+    IdentifierIndex,
+    TextDifference,
+    is_printable,
+    plain_number,
+    spellings_of,
+    text_of,
+    unscaled_number,
+)
 from rivven_client.failures import WrongArgument
 
 Identifier = str | int | UUID
+Part = Literal["key", "header", "field", "key field", "header field"]
 
 IDENTIFIERS_MAX = 100_000
 BINARY_SIZES = (4, 8, 16)
 """The lengths in bytes of a binary identifier: Java's Integer, Java's Long, and a UUID."""
 
-_INTEGER = re.compile(r"0|-?[1-9][0-9]{0,18}")
-_UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|[0-9a-f]{32}", re.IGNORECASE)
-_HEX = re.compile(r"([0-9a-f]{2}){12,}", re.IGNORECASE)
-_PRINTABLE = re.compile(rb"[ -~]*")
-_WRAPPERS = frozenset(("string", "int", "long", "bytes", "$oid", "$numberLong", "$numberInt", "$uuid"))
+WRAPPERS = frozenset(("string", "int", "long", "bytes", "$oid", "$numberLong", "$numberInt", "$uuid"))
 """The member names with which Avro's unions and MongoDB's types wrap a plain value in JSON."""
 
+_FIELD_NAME = re.compile(r"(?!.*[0-9]{3})(?:[^\W\d]|\$\w)[\w$. -]{0,99}")
+_IGNORED = {
+    TextDifference.CASE: "ignoring case",
+    TextDifference.SPELLING: "ignoring padding and the spelling of numbers",
+    TextDifference.IN_TEXT: "also within a text",
+}
 
-def _number(text: str) -> str | None:
-    """Normalizes a number's text, so that 4711.0 and 4.711e3 both become 4711.
-
-    Returns None for a number that is not finite, or whose huge exponent would fill memory with zeros.
-    """
-    number = Decimal(text)
-    if not number.is_finite() or not -100 < number.adjusted() < 100:
-        return None
-    plain = f"{number:f}"
-    return plain.rstrip("0").rstrip(".") if "." in plain else plain
-
-
-_decode = json.JSONDecoder(object_pairs_hook=tuple, parse_int=str, parse_float=_number, strict=False).decode
+_decode = json.JSONDecoder(
+    object_pairs_hook=tuple, parse_int=str, parse_float=plain_number, strict=False
+).decode
 
 
 def json_in(content: bytes | str) -> Any:
@@ -67,6 +70,8 @@ def values_in(node: Any, path: str) -> Iterator[Any]:
         for item in node:
             yield from values_in(item, path if rest is None else rest)
     elif isinstance(node, (tuple, dict)):
+        if not path and (number := decimal_in(node)) is not None:
+            yield number
         for name, inner in node.items() if isinstance(node, dict) else node:
             if path == "~":
                 yield name
@@ -74,13 +79,27 @@ def values_in(node: Any, path: str) -> Iterator[Any]:
                 yield from values_in(inner, path[2:])
             elif path and (path == name or path.startswith(f"{name}.")):  # A name may have dots itself.
                 yield from values_in(inner, path[len(name) + 1 :])
-            elif len(node) == 1 and name in _WRAPPERS:
+            elif len(node) == 1 and name in WRAPPERS:
                 yield from values_in(inner, path)
     elif not path:
         yield node
     elif isinstance(node, (str, bytes)) and node.lstrip()[:1] in ("{", "[", b"{", b"["):
         with suppress(ValueError):
             yield from values_in(json_in(node), path)
+
+
+def decimal_in(node: Any) -> Decimal | None:
+    """Returns the number of an object of `scale` and `value`, which is Debezium's unconstrained `numeric`."""
+    members = dict(node)
+    if members.keys() != {"scale", "value"} or not re.fullmatch(r"[0-9]{1,2}", str(members["scale"])):
+        return None
+    unscaled = unscaled_number(members["value"])
+    return None if unscaled is None else Decimal(f"{unscaled}e-{members['scale']}")
+
+
+def is_field_name(name: str) -> bool:
+    """Whether a name looks like one that a programmer chose, and not like an address or a number."""
+    return _FIELD_NAME.fullmatch(name) is not None and name == name.rstrip()
 
 
 def dotted(path: str) -> str:
@@ -97,26 +116,22 @@ def dotted(path: str) -> str:
 class SoughtPlace(NamedTuple):
     """A key, field or header that is searched, with the identifiers sought there in text and binary form."""
 
-    part: Literal["key", "header", "field", "key field"]
+    part: Part
     name: str
     texts: dict[str, str]
     binary: dict[bytes, str]
+    label: str = ""
+    """The place in words that may be stored, such as "field customer.id". They hold no identifier."""
 
     def __repr__(self) -> str:
-        return "the key" if self.part == "key" else f"the {self.part} {self.name or '.'}"
+        return f"the {self.label or self.part}"
 
     def named_by(self, value: Any) -> str | None:
         """Returns the sought identifier that a decoded value equals, or None if it equals none."""
-        if isinstance(value, bytes):
-            if value in self.binary and not _PRINTABLE.fullmatch(value):
-                return self.binary[value]
-            value = value.decode(errors="surrogateescape")
-        elif isinstance(value, (float, Decimal)):
-            # From 2**53 on, one float stands for several integers.
-            value = None if isinstance(value, float) and abs(value) >= 2**53 else _number(str(value))
-        if value is None or isinstance(value, bool):
-            return None
-        return self.texts.get(str(value))
+        if isinstance(value, bytes) and value in self.binary and not is_printable(value):
+            return self.binary[value]
+        text = text_of(value)
+        return None if text is None else self.texts.get(text)
 
     def may_be_named_by(self, value: Any) -> bool:
         """Whether a value equals the binary form of a sought identifier, which may be a coincidence.
@@ -130,8 +145,12 @@ class SoughtPlace(NamedTuple):
 class People:
     """The people to find: a record matches if any of these places has one of its identifiers.
 
-    `People(keys=[4711], fields={"customer.email": ["ann@example.com"]})`. `fields` are paths in values, and
-    `key_fields` paths in keys. Raises WrongArgument.
+    `People(keys=[4711], fields={"customer.email": ["ann@example.com"]})`. `fields` are paths in values,
+    `key_fields` paths in keys, and `header_fields` paths that begin with a header's name.
+
+    A value must equal an identifier, unless `ignore_case`, `ignore_spelling` (padding, and the spelling of
+    numbers) or `in_text` (as a word of a longer text) allow more. With `decimal_scale`, a text is also read
+    as a base64 decimal with so many decimal places. Raises WrongArgument.
     """
 
     def __init__(
@@ -141,21 +160,45 @@ class People:
         headers: Mapping[str, Collection[Identifier]] | None = None,
         fields: Mapping[str, Collection[Identifier]] | None = None,
         key_fields: Mapping[str, Collection[Identifier]] | None = None,
+        header_fields: Mapping[str, Collection[Identifier]] | None = None,
+        ignore_case: bool = False,
+        ignore_spelling: bool = False,
+        in_text: bool = False,
+        decimal_scale: int | None = None,
     ) -> None:
         check("keys", keys, Collection[Identifier])
-        for what, given in ("headers", headers), ("fields", fields), ("key_fields", key_fields):
-            check(what, given, Mapping[str, Collection[Identifier]] | None)
+        named: dict[Part, Mapping[str, Collection[Identifier]] | None] = {
+            "header": headers,
+            "header field": header_fields,
+            "key field": key_fields,
+            "field": fields,
+        }
+        for part, given in named.items():
+            check(f"{part.replace(' ', '_')}s", given, Mapping[str, Collection[Identifier]] | None)
+        self.ignored = TextDifference.NONE
+        """The differences with which a value still matches."""
+        for what, wanted, difference in (
+            ("ignore_case", ignore_case, TextDifference.CASE),
+            ("ignore_spelling", ignore_spelling, TextDifference.SPELLING),
+            ("in_text", in_text, TextDifference.IN_TEXT),
+        ):
+            check(what, wanted, bool)
+            if wanted:
+                self.ignored |= difference
+        check("decimal_scale", decimal_scale, int | None)
+        if decimal_scale is not None and not 0 <= decimal_scale <= SCALE_MAX:
+            raise WrongArgument(f"the scale of a decimal is between 0 and {SCALE_MAX}")
+        self.decimal_scale = decimal_scale
         self.identifiers: set[str] = set()
-        self.places = [
-            *([self._place("key", "", keys)] if keys else []),
-            *(self._place("header", name, each) for name, each in (headers or {}).items()),
-            *(self._place("key field", name, each) for name, each in (key_fields or {}).items()),
-            *(self._place("field", name, each) for name, each in (fields or {}).items()),
-        ]
-        if not self.places:
+        places = [self._place("key", "", keys)] if keys else []
+        for part, given in named.items():
+            places += [self._place(part, name, each) for name, each in (given or {}).items()]
+        if not places:
             raise WrongArgument("name the person to erase by a key, a header or a field")
+        self.places = places
+        self.places = [place._replace(label=self._label(place)) for place in places]
 
-    def _place(self, part: Any, name: str, identifiers: Iterable[Identifier]) -> SoughtPlace:
+    def _place(self, part: Part, name: str, identifiers: Iterable[Identifier]) -> SoughtPlace:
         if not name and part != "key":
             raise WrongArgument(f"the {part} in which to search for a person needs a name")
         place = SoughtPlace(part, name if part == "header" else dotted(name), {}, {})
@@ -165,40 +208,65 @@ class People:
             self.identifiers.add(plain)
             if len(self.identifiers) > IDENTIFIERS_MAX:
                 raise WrongArgument(f"one search takes at most {IDENTIFIERS_MAX:,} identifiers")
-            texts, binary = _spellings(plain)
-            place.texts.update(dict.fromkeys((text, *texts), plain))
-            place.binary.update(dict.fromkeys(binary, plain))
+            spellings = spellings_of(plain)
+            place.texts.update(dict.fromkeys((text, *spellings.texts), plain))
+            place.binary.update(dict.fromkeys(spellings.binary, plain))
         if not place.texts:
             raise WrongArgument(f"there is no identifier for {place}")
         return place
 
+    def _label(self, place: SoughtPlace) -> str:
+        if place.part == "key":
+            return "key"
+        names = [step for step in place.name.split(".") if step not in ("", "*", "~")]
+        # A path through a map has one of its keys, which may name the person.
+        if not all(map(is_field_name, names)) or self._mentioned_in(place.name):
+            return f"{place.part} number {self.places.index(place) + 1} (its name is withheld)"
+        return f"{place.part} {place.name or '.'}"
+
+    @cached_property
+    def index(self) -> IdentifierIndex:
+        return IdentifierIndex(self.identifiers)
+
+    def is_identifier(self, content: bytes) -> bool:
+        return any(place.named_by(content) is not None for place in self.places)
+
+    def found_in(self, place: SoughtPlace, value: Any) -> list[str]:
+        """Returns the identifiers of a place that a decoded value matches."""
+        equal = place.named_by(value)
+        found = [] if equal is None else [equal]
+        if self.ignored or self.decimal_scale is not None:
+            scales = () if self.decimal_scale is None else (self.decimal_scale,)
+            found += [
+                hit.identifier
+                for hit in self.index.hits(value, scales)
+                if hit.difference in self.ignored and hit.identifier in place.texts
+            ]
+        return found
+
+    def described_places(self) -> list[str]:
+        """Returns what is searched and how, in words that hold no identifier."""
+        manners = [words for difference, words in _IGNORED.items() if difference in self.ignored]
+        if self.decimal_scale is not None:
+            manners.append("also as a base64 decimal")
+        return [", ".join([place.label, *manners]) for place in self.places]
+
     def check_ticket(self, ticket: str) -> None:
         """Raises WrongArgument if an erasure order's ticket text contains a person's identifier, which the
         broker would store.
-
-        A short identifier counts only as a whole word.
         """
-        folded = ticket.casefold()
-        for each in {text.casefold() for place in self.places for text in place.texts}:
-            if each in folded and (
-                len(each) > 3 or re.search(rf"(?<![^\W_]){re.escape(each)}(?![^\W_])", folded)
-            ):
-                raise WrongArgument(
-                    "the ticket contains an identifier of the person to erase, and the broker would store "
-                    "it permanently"
-                )
+        if self._mentioned_in(ticket):
+            raise WrongArgument(
+                "the ticket contains an identifier of the person to erase, and the broker would store "
+                "it permanently"
+            )
 
-
-def _spellings(text: str) -> tuple[list[str], list[bytes]]:
-    texts, binary = [text, normalize("NFC", text), normalize("NFD", text)], []
-    if _INTEGER.fullmatch(text):
-        for size in 4, 8:
-            with suppress(OverflowError):
-                binary.append(int(text).to_bytes(size, "big", signed=text[0] == "-"))
-    if _UUID.fullmatch(text):
-        uuid = UUID(text)
-        texts += [str(uuid), str(uuid).upper(), uuid.hex, uuid.hex.upper()]
-        binary.append(uuid.bytes)
-    elif _HEX.fullmatch(text):
-        binary.append(bytes.fromhex(text))
-    return texts, binary
+    def _mentioned_in(self, text: str) -> bool:
+        """Whether a text contains an identifier. A short one counts only as a whole word."""
+        folded = text.casefold()
+        return any(
+            each in folded
+            and (len(each) > 3 or re.search(rf"(?<![^\W_]){re.escape(each)}(?![^\W_])", folded))
+            for place in self.places
+            for each in map(str.casefold, place.texts)
+        )

@@ -2,13 +2,34 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NamedTuple
 
 from rivven_client.erasure.found import TopicMatches
+from rivven_client.erasure.near_misses import NearMiss
 from rivven_client.erasure.orders import order_bodies
 from rivven_client.erasure.people import People
+
+
+class ListedRecord(NamedTuple):
+    """A record that the erasure would remove. `found_by` has the places in which it matches."""
+
+    topic: str
+    partition: int
+    offset: int
+    timestamp: int
+    found_by: tuple[str, ...]
+
+
+class OptionCount(NamedTuple):
+    """How many records one option of the search has found in a topic, and how many no other option has."""
+
+    topic: str
+    option: str
+    records: int
+    alone: int
 
 
 @dataclass(slots=True)
@@ -29,6 +50,13 @@ class ErasureFindings:
     """Each warning and count of near misses, in words that hold no identifier and no data of a record."""
     places: list[str] = field(default_factory=list)
     """What was searched, without the identifiers, such as "field customer.id, ignoring case"."""
+    near_misses: list[NearMiss] = field(default_factory=list)
+    """Where records that are not listed contain an identifier, and which options would take them."""
+    near_miss_records: int = 0
+    """How many records are near misses, without those that are so only by chance."""
+    chance_records: int = 0
+    not_found: set[str] = field(default_factory=set, repr=False)
+    """The identifiers that no listed record has."""
     ids: list[str] = field(default_factory=list, repr=False)
     """The ids of the erasure orders. They are kept, so that ordering the same findings again adds nothing."""
 
@@ -40,6 +68,29 @@ class ErasureFindings:
     @property
     def undecodable_records(self) -> int:
         return sum(topic.undecodable_records for topic in self.topics)
+
+    @property
+    def options(self) -> list[OptionCount]:
+        """The count of each option in each topic, also of those that have found nothing."""
+        counts = []
+        for topic in self.topics:
+            reasons = Counter(
+                each for part in topic.partitions.values() for each in part.reasons[part.first :]
+            )
+            records = Counter({place.label: 0 for place in self.people.places if not topic.followed})
+            for labels, count in reasons.items():
+                records.update(dict.fromkeys(labels, count))
+            counts += [OptionCount(topic.topic, label, n, reasons[label,]) for label, n in records.items()]
+        return counts
+
+    def matches(self) -> Iterator[ListedRecord]:
+        """Yields each record that the erasure would remove."""
+        for topic in self.topics:
+            for number, part in sorted(topic.partitions.items()):
+                for at in range(part.first, len(part.offsets)):
+                    yield ListedRecord(
+                        topic.topic, number, part.offsets[at], part.timestamps[at], part.reasons[at]
+                    )
 
     def bodies(self, ticket: str) -> Iterator[dict[str, Any]]:
         """Yields the request body of each erasure order, as few as the broker's limits allow.

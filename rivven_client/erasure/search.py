@@ -14,7 +14,11 @@ Terms:
 
 Finding too little must not pass for a complete search. So a topic that the caller reads masked is refused,
 and the result names what may hide records: open transactions, masks on write, and copies that were not
-searched. Records of aborted transactions are searched too, because they are stored.
+searched. It counts the near misses, which are unlisted records with an identifier anywhere. Records of
+aborted transactions are searched too, because they are stored.
+
+Warnings are also doubts, which a certificate keeps. So they name places only by their labels, and quote
+nothing of a record.
 
 The search changes nothing on the broker, so it can be interrupted and repeated.
 """
@@ -30,15 +34,16 @@ import rivven_client.rest as rest
 from rivven_client.connection import Connection
 from rivven_client.erasure.copies import KnownCopies
 from rivven_client.erasure.decoding import Unsearchable
-from rivven_client.erasure.found import PartitionMatches, TopicMatches
-from rivven_client.erasure.matching import RecordMatcher
+from rivven_client.erasure.found import AS_LETTER, AS_UNDECODABLE, PartitionMatches, TopicMatches
+from rivven_client.erasure.matching import NO_MATCH, RecordMatch, RecordMatcher
+from rivven_client.erasure.near_misses import NearMissFinder, NearMissPosition, TopicNearMisses
 from rivven_client.erasure.people import People, SoughtPlace
 from rivven_client.erasure.plan import ErasureFindings
 from rivven_client.erasure.reading import ends_of, starts_of, stored_records, topic_id_of
 from rivven_client.failures import ClientFailed, FailureKind, Refused, WrongArgument
 from rivven_client.groups import admin_api
 from rivven_client.letters import HEADER_PREFIX
-from rivven_client.records import Headers, raw_headers
+from rivven_client.records import UNREADABLE, Headers, raw_headers
 from rivven_client.tables.ranges import OnProgress
 from rivven_client.topics import list_topics
 
@@ -57,6 +62,7 @@ _ORIGINS = [
     for prefix in (HEADER_PREFIX, "rivven.", "__connect.errors.")
 ]
 """The headers with which a share group, a transform and Kafka Connect name the record of a dead letter."""
+_ORIGIN_HEADERS = frozenset(name for _, *names in _ORIGINS for name in names)
 
 
 def masks_of(connection: Connection, topic: str) -> dict[str, Any]:
@@ -96,10 +102,12 @@ class RecordSearch:
         if unknown := [name for name in topics if name not in self._visible]:
             reason = f"{unknown[0]}: there is no such topic, it is internal, or you may not describe it"
             raise Refused(reason, FailureKind.NOT_FOUND)
-        self.plan = ErasureFindings(people, undecodable)
+        self.plan = ErasureFindings(people, undecodable, places=people.described_places())
         self._results = {name: self._begin(name) for name in dict.fromkeys(topics)}
         self.plan.topics = list(self._results.values())
         self._matchers: dict[str, RecordMatcher] = {}
+        self._finder = NearMissFinder(people)
+        self._near_misses: dict[str, TopicNearMisses] = {}
         self._done: set[str] = set()
         self._matches = 0
 
@@ -157,11 +165,33 @@ class RecordSearch:
         for name in named:
             if self._results[name].searched > self._results[name].undecodable_records:
                 plan.warnings += self._matcher(name).warnings()
-        plan.identifiers_found = len(set[str]().union(*(each.found for each in self._matchers.values())))
+        found = set[str]().union(*(each.found for each in self._matchers.values()))
+        plan.not_found = self._people.identifiers - found
+        plan.identifiers_found = len(found)
         plan.copies += known.beside([each.topic for each in plan.topics], [*self._results, *letters])
-        if known.unlisted:
-            plan.warnings.append(f"there may be further copies: you may not list {', '.join(known.unlisted)}")
+        plan.warnings += known.warnings()
+        self._add_doubts()
         return plan
+
+    def _add_doubts(self) -> None:
+        plan, near_misses = self.plan, self._near_misses.values()
+        for topic in plan.topics:
+            if topic.disputed:
+                plan.warnings.append(
+                    f"{topic.topic}: {topic.disputed:,} records match only by their key, while a field that "
+                    "is searched names somebody else; if the key is no person's, leave its option out"
+                )
+        for each in near_misses:
+            if each.undecoded:
+                plan.warnings.append(
+                    f"{each.topic}: {each.undecoded:,} unlisted records could not be decoded whole, for lack "
+                    "of a schema or a key, and may be near misses"
+                )
+        plan.doubts = [*plan.warnings, *(doubt for each in near_misses for doubt in each.doubts())]
+        plan.near_misses = [place for each in near_misses for place in each.places.values()]
+        plan.near_misses.sort(key=lambda each: (each.by_chance, -each.records))
+        plan.near_miss_records = sum(each.records for each in near_misses)
+        plan.chance_records = sum(each.records_by_chance for each in near_misses)
 
     def _matcher(self, topic: str) -> RecordMatcher:
         if topic not in self._matchers:
@@ -177,6 +207,8 @@ class RecordSearch:
         self._matches -= sum(len(each.offsets) for each in result.partitions.values())
         parts = {number: PartitionMatches(each.start, each.end) for number, each in result.partitions.items()}
         result.partitions, result.searched, result.undecodable = parts, 0, {}
+        result.disputed = 0
+        near_misses = self._near_misses[result.topic] = TopicNearMisses(result.topic)
         self._done.discard(result.topic)
         ranges, origins = {number: range(each.start, each.end) for number, each in parts.items()}, set[str]()
 
@@ -188,38 +220,50 @@ class RecordSearch:
         ):
             key, value, headers = message.key(), message.value(), raw_headers(message) or []
             result.searched += 1
+            origin = _origin(headers) if headers else None
+            if origin is not None and origin[1] not in self._results:
+                origin = None
+            is_undecodable = False
             try:
-                origin = _origin(headers) if headers else None
-                if origin is not None and origin[1] in self._results:
+                if origin is not None:
                     origins.add(origin[1])
-                    matched = self._letter_matches(origin, key, value, headers, result)
+                    match = self._letter_match(origin, key, value, headers, result)
+                elif result.followed:
+                    continue
                 else:
-                    matched = not result.followed and self._matcher(result.topic).matches(key, value, headers)
+                    match = self._matcher(result.topic).match(key, value, headers)
             except Unsearchable as error:
-                reason = str(error)
-                if reason not in result.undecodable and len(result.undecodable) >= REASONS_MAX:
-                    reason = "other reasons"
-                count, *first = result.undecodable.get(reason, (0, message.partition(), message.offset()))
-                result.undecodable[reason] = count + 1, first[0], first[1]
-                matched = self.plan.undecodable == "erase"
-            if matched:
-                self._keep(parts[message.partition()], message)
+                _count_undecodable(result, str(error), message)
+                is_undecodable = True
+                match = RecordMatch((AS_UNDECODABLE,)) if self.plan.undecodable == "erase" else NO_MATCH
+            if match.places:
+                self._keep(parts[message.partition()], message, match)
+                result.disputed += match.disputed
+                continue
+            # A letter has the schemas and keys of its origin.
+            of_named_topic = origin is not None and not self._results[origin[1]].followed
+            matcher = self._matcher(origin[1] if origin and of_named_topic else result.topic)
+            record = matcher.decoded(key, value, headers)
+            near_misses.undecoded += not record.is_whole and not is_undecodable
+            if sightings := self._finder.sightings(record.key, record.value, _own_headers(headers)):
+                near_misses.add(sightings, NearMissPosition(message.partition(), message.offset()))
         self._done.add(result.topic)
         return origins
 
-    def _keep(self, part: PartitionMatches, message: Any) -> None:
+    def _keep(self, part: PartitionMatches, message: Any, match: RecordMatch) -> None:
         self._matches += 1
         if self._matches > MATCHES_MAX:
             cure = "check the selectors, or take fewer people or topics at once"
             raise Refused(f"more than {MATCHES_MAX:,} records match: {cure}", FailureKind.INVALID)
         part.offsets.append(message.offset())
         part.timestamps.append(message.timestamp()[1])
+        part.reasons.append(match.places)
         part.checksums.append(_checksum(message.key(), message.value()))
 
-    def _letter_matches(
+    def _letter_match(
         self, origin: tuple[str, str, int, int], key: Any, value: Any, headers: Headers, own: TopicMatches
-    ) -> bool:
-        """Whether a dead letter is a copy of a match, or matches by its own content. Raises Unsearchable.
+    ) -> RecordMatch:
+        """Tests a dead letter as a copy of a match, and by its own content. Raises Unsearchable.
 
         The origin's offset alone is no proof, because a recreated topic reuses offsets.
         """
@@ -228,35 +272,51 @@ class RecordSearch:
         at, copied = bisect_left(part.offsets, offset), (key, value) != (None, None)
         listed = at < len(part.offsets) and part.offsets[at] == offset
         if listed and (not copied or part.checksums[at] == _checksum(key, value)):
-            return True
+            return RecordMatch((AS_LETTER,))
         # A group's letter lacks the headers of its record, and with them a schema id or a wrapped key.
         searched = (
             topic in self._done and part.start <= offset < part.end and not self._results[topic].compacted
         )
         try:
-            if not own.followed and self._matches_as(own.topic, key, value, headers):
-                return True
+            if not own.followed and (match := self._match_as(own.topic, key, value, headers)).places:
+                return match
             # A followed topic also has letters of others, where the same key may mean somebody else.
-            if not self._results[topic].followed and self._matcher(topic).matches(key, value, headers):
-                return True
+            if not self._results[topic].followed:
+                match = self._matcher(topic).match(key, value, headers)
+                if match.places:
+                    return match
         except Unsearchable:
             # If the original was searched and did not match, an unreadable copy raises no doubt.
             if listed or not searched:
                 raise
         if listed:
             raise Unsearchable("the dead letter refers to a matching record, but its copy differs from it")
-        by_headers = all(place.part == "header" for place in self._people.places)
+        by_headers = all(place.part in ("header", "header field") for place in self._people.places)
         if by_headers and copied and not searched and prefix == HEADER_PREFIX:
             raise Unsearchable(
                 "the dead letter lacks the headers of its original record, which no longer exists"
             )
-        return False
+        return NO_MATCH
 
-    def _matches_as(self, topic: str, key: Any, value: Any, headers: Headers) -> bool:
+    def _match_as(self, topic: str, key: Any, value: Any, headers: Headers) -> RecordMatch:
         try:
-            return self._matcher(topic).matches(key, value, headers)
+            return self._matcher(topic).match(key, value, headers)
         except Unsearchable:  # The schemas and keys of its origin are tried next.
-            return False
+            return NO_MATCH
+
+
+def _count_undecodable(result: TopicMatches, reason: str, message: Any) -> None:
+    if reason not in result.undecodable and len(result.undecodable) >= REASONS_MAX:
+        reason = "other reasons"
+    count, *first = result.undecodable.get(reason, (0, message.partition(), message.offset()))
+    result.undecodable[reason] = count + 1, first[0], first[1]
+
+
+def _own_headers(headers: Headers) -> list[tuple[str, bytes | None]]:
+    """Returns the headers that may name a person. A letter's offset is an identifier only by chance."""
+    if headers is UNREADABLE:
+        return []
+    return [header for header in headers if header[0] not in _ORIGIN_HEADERS]
 
 
 def _origin(headers: Headers) -> tuple[str, str, int, int] | None:
@@ -285,7 +345,7 @@ def _replaced(place: SoughtPlace, masks: dict[str, Any]) -> bool:
     if (columns := masks["columns"]) is None or columns["texts"]:
         return True
     if place.part != "field":
-        return bool(columns["headers" if place.part == "header" else "key"])
+        return bool(columns["headers" if place.part in ("header", "header field") else "key"])
     steps = [step for step in place.name.split(".") if step != "*"]
     paths = ([step for step in path if step != "*"] for path in columns["fields"])
     return any(path[: len(steps)] == steps[: len(path)] or path[-1:] == steps[-1:] for path in paths)

@@ -146,7 +146,13 @@ def test_erasure_certificate_verifies_offline_and_survives_a_restart(tmp_path):
             assert verify(http.get(at).content, newer, RECORDS_FORMAT).fields["digest"] == order["digest"]
     fields = verify(content, pem, RECORDS_FORMAT).fields
     assert fields["topics"][0]["partitions"] == [
-        {"partition": 0, "offsets": [1], "timestamps": listed["timestamps"], "searched_from": 0, "searched_to": 2}
+        {
+            "partition": 0,
+            "offsets": [1],
+            "timestamps": listed["timestamps"],
+            "searched_from": 0,
+            "searched_to": 2,
+        }
     ]
     assert (fields["nodes"], fields["bucket"], fields["digest"]) == ([1], "none", order["digest"])
     for named in ("mirrors", "transforms", "snapshots", "earlier versions of objects"):

@@ -1,0 +1,246 @@
+"""Counts the records that a search does not list, although they contain an identifier somewhere.
+
+Terms:
+
+- A *near miss* is such a record. It may be the person's, or somebody else's with the same number, so the
+  search never lists it unasked.
+- A *sighting* is one place where a near miss has an identifier, with the options that would take it.
+- A place is *related* if it is in the key, or is named like a place that is searched.
+- A sighting is *by chance* if its identifier is short and its place is not related, as for a quantity of 17.
+  The plan sums these up instead of showing each.
+
+A name in a record may be data, as in a map keyed by e-mail addresses. A sighting has `*` for each name that
+holds an identifier or does not look like a field's name. Other names may be data too, so sightings are for
+the caller alone: `doubts` has only counts.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import lru_cache
+from typing import Any, NamedTuple
+
+from rivven_client.erasure.people import WRAPPERS, Part, People, decimal_in, is_field_name, json_in
+from rivven_client.erasure.spelling import Hit, TextDifference
+
+SHORT_CHARACTERS = 3
+SIGHTINGS_MAX = 200
+"""How many kinds of sighting are told apart in a topic. The records of further ones are still counted."""
+POSITIONS_KEPT = 20
+
+_SCALES_OF_RELATED = range(7)
+"""JSON without schemas does not say how many decimal places a base64 decimal has, so the usual are tried."""
+_NAMES_KEPT = 4096
+_NAME_WORD = re.compile(r"[A-Z]+(?![a-z])|[A-Z]?[a-z]+")
+_FLAGS = {
+    TextDifference.CASE: "--ignore-case",
+    TextDifference.SPELLING: "--ignore-spelling",
+    TextDifference.IN_TEXT: "--in-text",
+}
+_ITEM = None
+"""The step from a list to its items, which a path need not name."""
+_Steps = tuple[str | None, ...]
+
+
+class Sighting(NamedTuple):
+    """Where records have an identifier, and how it differs there."""
+
+    part: Part
+    name: str
+    difference: TextDifference
+    scale: int | None
+    by_chance: bool
+
+    @property
+    def place(self) -> str:
+        return "the key" if self.part == "key" else f"the {self.part} {self.name}"
+
+    @property
+    def option(self) -> str:
+        """The options of `rivven erase` that take these records. `ID` stands for the identifier or list."""
+        words = ["--" + self.part.replace(" ", "-"), "ID" if self.part == "key" else f"{self.name}=ID"]
+        words += [flag for difference, flag in _FLAGS.items() if difference in self.difference]
+        if self.scale is not None:
+            words += ["--decimal-scale", str(self.scale)]
+        return shlex.join(words)
+
+
+class NearMissPosition(NamedTuple):
+    partition: int
+    offset: int
+
+
+@dataclass(slots=True)
+class NearMiss:
+    """The records of a topic that are not listed, and have an identifier in one place."""
+
+    topic: str
+    sighting: Sighting
+    records: int = 0
+    positions: list[NearMissPosition] = field(default_factory=list)
+    """The first of these records."""
+
+    @property
+    def place(self) -> str:
+        return self.sighting.place
+
+    @property
+    def option(self) -> str:
+        return self.sighting.option
+
+    @property
+    def by_chance(self) -> bool:
+        return self.sighting.by_chance
+
+
+@dataclass(slots=True)
+class TopicNearMisses:
+    """The near misses of one topic. Each record counts once in `records` or in `records_by_chance`."""
+
+    topic: str
+    records: int = 0
+    records_by_chance: int = 0
+    undecoded: int = 0
+    """How many records had a key or value that could not be decoded to look for near misses."""
+    places: dict[Sighting, NearMiss] = field(default_factory=dict)
+
+    def add(self, sightings: Sequence[Sighting], position: NearMissPosition) -> None:
+        if all(each.by_chance for each in sightings):
+            self.records_by_chance += 1
+        else:
+            self.records += 1
+        for sighting in sightings:
+            if sighting not in self.places:
+                # Sightings by chance must leave room for the others.
+                room = SIGHTINGS_MAX // 2 if sighting.by_chance else SIGHTINGS_MAX
+                if len(self.places) >= room:
+                    continue
+                self.places[sighting] = NearMiss(self.topic, sighting)
+            near_miss = self.places[sighting]
+            near_miss.records += 1
+            if len(near_miss.positions) < POSITIONS_KEPT:
+                near_miss.positions.append(position)
+
+    def doubts(self) -> Iterator[str]:
+        if self.records:
+            yield f"{self.topic}: {self.records:,} records contain an identifier, and are not listed"
+        if self.records_by_chance:
+            yield (
+                f"{self.topic}: {self.records_by_chance:,} records contain a short identifier in an "
+                "unrelated place, probably by chance, and are not listed"
+            )
+
+
+class NearMissFinder:
+    """Looks for the people's identifiers in every part of decoded records."""
+
+    def __init__(self, people: People) -> None:
+        self._hits, self._may_hit = people.index.hits, people.index.may_hit
+        given_scale = () if people.decimal_scale is None else (people.decimal_scale,)
+        self._scales_of_related: Sequence[int] = given_scale or _SCALES_OF_RELATED
+        self._scales_of_others: Sequence[int] = given_scale or (0,)
+        self._sought_names = {step for place in people.places for step in place.name.split(".")}
+        self._sought_words = {"id", "key", "x"}.union(*map(_words_of, self._sought_names))
+        # Most records repeat the same names.
+        self._hits_in_name = lru_cache(_NAMES_KEPT)(self._hits_in_name_uncached)
+        self._is_related = lru_cache(_NAMES_KEPT)(self._is_related_uncached)
+        self._found: dict[Sighting, None] = {}
+
+    def sightings(self, key: Any, value: Any, headers: Sequence[tuple[str, bytes | None]]) -> list[Sighting]:
+        """Returns where a record has identifiers. `key` and `value` are decoded, or else bytes."""
+        self._found = {}
+        with suppress(RecursionError):
+            self._walk("key field", key, (), related=True)
+        with suppress(RecursionError):
+            self._walk("field", value, (), related=False)
+        with suppress(RecursionError):
+            self._walk("header field", tuple(headers), (), related=False)
+        return list(self._found)
+
+    def _walk(self, part: Part, node: Any, steps: _Steps, related: bool) -> None:
+        if isinstance(node, list):
+            for item in node:
+                self._walk(part, item, (*steps, _ITEM), related)
+        elif isinstance(node, (tuple, dict)):
+            if len(node) == 2 and (number := decimal_in(node)) is not None:
+                self._walk(part, number, steps, related)
+                return
+            for name, inner in node.items() if isinstance(node, dict) else node:
+                if hits := self._hits_in_name(name):
+                    self._note(part, (*steps, "~"), hits, related)
+                if inner is None or (type(inner) is str and self._is_harmless(inner)):
+                    continue
+                inherits = part == "key field" or (related and name in WRAPPERS)
+                step = "*" if hits or name == "~" else name
+                self._walk(part, inner, (*steps, step), inherits or self._is_related(name))
+        elif node is not None and not (steps and self._walk_embedded(part, node, steps, related)):
+            scales = self._scales_of_related if related else self._scales_of_others
+            if hits := self._hits(node, scales):
+                self._note(part, steps, hits, related)
+
+    def _is_harmless(self, text: str) -> bool:
+        """Whether a text surely holds no identifier. Nearly all do not, so this spares them the walk."""
+        return not text.startswith(("{", "[")) and not self._may_hit(text, self._scales_of_related)
+
+    def _walk_embedded(self, part: Part, node: Any, steps: _Steps, related: bool) -> bool:
+        """Walks the JSON inside a text. Returns False if there is none."""
+        if not isinstance(node, (str, bytes)) or node[:1] not in ("{", "[", b"{", b"["):
+            return False
+        try:
+            inner = json_in(node)
+        except ValueError:
+            return False
+        if isinstance(inner, list):  # A path that ended here would mean the text.
+            for item in inner:
+                self._walk(part, item, (*steps, "*"), related)
+        else:
+            self._walk(part, inner, steps, related)
+        return True
+
+    def _hits_in_name_uncached(self, name: str) -> list[Hit]:
+        # A list's title, such as "email", must not make every record a near miss.
+        return [] if name in self._sought_names else self._hits(name)
+
+    def _is_related_uncached(self, name: str) -> bool:
+        words = _words_of(name)
+        return name in self._sought_names or (bool(words) and words <= self._sought_words)
+
+    def _note(self, part: Part, steps: _Steps, hits: list[Hit], related: bool) -> None:
+        name = _path_of(steps)
+        if part == "key field" and not steps:
+            part = "key"
+        elif part == "header field" and len(steps) == 1 and name not in ("*", "~"):
+            part = "header"
+        # One sighting is enough to take the record: that of a long identifier, which differs least.
+        hit = min(hits, key=lambda each: (_is_short(each), each.scale or 0, each.difference.value))
+        by_chance = _is_short(hit) and not related
+        self._found[Sighting(part, name, hit.difference, hit.scale, by_chance)] = None
+
+
+def _is_short(hit: Hit) -> bool:
+    return len(hit.identifier) <= SHORT_CHARACTERS
+
+
+def _words_of(name: str) -> set[str]:
+    return {word.lower() for word in _NAME_WORD.findall(name)}
+
+
+@lru_cache(_NAMES_KEPT)
+def _path_of(steps: _Steps) -> str:
+    """Returns the path that `values_in` follows along these steps, with `*` for names that may be data."""
+    path: list[str] = []
+    lists = 0
+    for step in steps:
+        if step is _ITEM:
+            lists += 1
+            continue
+        if step == "~" or is_field_name(step):
+            path.append(step)
+        else:
+            path += ["*"] * (lists + 1)  # Each list before a `*` uses one up.
+        lists = 0
+    return ".".join(path) or "."

@@ -1,0 +1,289 @@
+"""Finds identifiers in a value that spells them differently, and says what the difference is.
+
+Terms:
+
+- The *form* of a text is what is left without case, padding and the spelling of a number.
+- A *word* is a run of letters, or of digits. A date, a time, a decimal fraction, a UUID and a hash are one
+  word each, so that 17 is not found in `2026-01-17`.
+- A *difference* is what a search must ignore to take a value for an identifier.
+
+The search and its count of near misses both ask `IdentifierIndex.hits`. So the options that a near miss
+advises are exactly those that make it a match. A value costs a few lookups, however many identifiers there
+are. This module does no I/O.
+"""
+
+from __future__ import annotations
+
+import re
+from base64 import b64decode
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from decimal import Decimal
+from enum import Flag, auto
+from typing import Any, NamedTuple
+from unicodedata import normalize
+from uuid import UUID
+
+SCALE_MAX = 38
+"""The most decimal places of a base64 decimal."""
+
+_INTEGER = re.compile(r"0|-?[1-9][0-9]{0,18}")
+_UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}|[0-9a-f]{32}", re.IGNORECASE)
+_HEX = re.compile(r"([0-9a-f]{2}){12,}", re.IGNORECASE)
+_PRINTABLE = re.compile(rb"[ -~]*")
+_NUMBER = re.compile(r"[-+]?[0-9]+(\.[0-9]*)?(e[-+]?[0-9]{1,2})?")
+_GROUPED_NUMBER = re.compile(r"[0-9]{1,3}([, '\u00a0\u202f][0-9]{3})+(\.[0-9]+)?")
+_BASE64 = re.compile(r"(?:[A-Za-z0-9+/]{4}){0,7}[A-Za-z0-9+/]{2}(?:[A-Za-z0-9+/]{2}|[A-Za-z0-9+/]=|==)")
+_PADDING = " \t\r\n\0\u00a0\u3000\u200b\ufeff"
+_UNSPACED = "\u3040-\u30ff\u3400-\u9fff"
+"""The scripts that have no blanks between words. Each of their characters is a word."""
+_LETTER = rf"[^\W\d_{_UNSPACED}]"
+_WORD = re.compile(
+    "|".join(
+        (
+            r"[0-9a-f]{8}(?:(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}|[0-9a-f]{8,})",
+            rf"{_LETTER}+",
+            r"[0-9]{4}-[0-9]{2}-[0-9]{2}(?![0-9])",
+            r"[0-9]{2}:[0-9]{2}:[0-9]{2}(?:\.[0-9]+)?",
+            r"(?<![0-9])[0-9]+\.0*[1-9][0-9]*",
+            r"[1-9][0-9]*",  # Zeros in front are skipped.
+            rf"[{_UNSPACED}]",
+        )
+    )
+)
+_WITHIN_WORD = re.compile(rf"(?<={_LETTER}){_LETTER}|(?<=[0-9])[0-9]")
+_FEW_WORDS = 16
+"""For up to so many words, looking for each in a text is faster than splitting the text."""
+
+
+class TextDifference(Flag):
+    """How a value differs from the identifier that it holds."""
+
+    NONE = 0
+    CASE = auto()
+    SPELLING = auto()
+    """The value is padded, or spells a number in another way."""
+    IN_TEXT = auto()
+    """The identifier is only a part of the value."""
+
+
+class Hit(NamedTuple):
+    """An identifier that a value holds. With a `scale`, it does so as a base64 decimal of that scale."""
+
+    identifier: str
+    difference: TextDifference
+    scale: int | None = None
+
+
+class Spellings(NamedTuple):
+    """The texts and bytes that are an identifier, without any difference."""
+
+    texts: list[str]
+    binary: list[bytes]
+
+
+def spellings_of(identifier: str) -> Spellings:
+    texts, binary = [identifier], []
+    if not identifier.isascii():
+        texts += [normalize("NFC", identifier), normalize("NFD", identifier)]
+    if _INTEGER.fullmatch(identifier):
+        for size in 4, 8:
+            with suppress(OverflowError):
+                binary.append(int(identifier).to_bytes(size, "big", signed=identifier[0] == "-"))
+    if _UUID.fullmatch(identifier):
+        uuid = UUID(identifier)
+        texts += [str(uuid), str(uuid).upper(), uuid.hex, uuid.hex.upper()]
+        binary.append(uuid.bytes)
+    elif _HEX.fullmatch(identifier):
+        binary.append(bytes.fromhex(identifier))
+    return Spellings(texts, binary)
+
+
+def plain_number(text: str) -> str | None:
+    """Normalizes a number's text, so that 4711.0 and 4.711e3 both become 4711.
+
+    Returns None for a number that is not finite, or whose huge exponent would fill memory with zeros.
+    """
+    number = Decimal(text)
+    if not number.is_finite() or not -100 < number.adjusted() < 100:
+        return None
+    plain = f"{number:f}"
+    return plain.rstrip("0").rstrip(".") if "." in plain else plain
+
+
+def text_of(value: Any) -> str | None:
+    """Returns a decoded value as the text that is compared, or None if it cannot be an identifier."""
+    if isinstance(value, bytes):
+        return value.decode(errors="surrogateescape")
+    if value is None or isinstance(value, bool):
+        return None
+    if isinstance(value, float) and abs(value) >= 2**53:  # One such float stands for several integers.
+        return None
+    if isinstance(value, (float, Decimal)):
+        return plain_number(str(value))
+    return str(value)
+
+
+def is_printable(content: bytes) -> bool:
+    return _PRINTABLE.fullmatch(content) is not None
+
+
+def unscaled_number(value: Any) -> int | None:
+    """Returns the digits of a decimal as Kafka Connect writes it: in two's complement, in JSON as base64."""
+    if isinstance(value, str) and _BASE64.fullmatch(value):
+        value = b64decode(value)
+    if isinstance(value, bytes) and 0 < len(value) <= 24:
+        return int.from_bytes(value, "big", signed=True)
+    return None
+
+
+def _folded(text: str) -> str:
+    return text.lower() if text.isascii() else normalize("NFC", text.casefold())
+
+
+def _form(folded: str) -> str:
+    bare = folded.strip(_PADDING)
+    if bare.isdigit():
+        return bare.lstrip("0") or "0"
+    if bare[:1] not in "+-0123456789":
+        return bare
+    if _NUMBER.fullmatch(bare):
+        return plain_number(bare) or bare
+    if _GROUPED_NUMBER.fullmatch(bare):
+        return plain_number(re.sub(r"[^0-9.]", "", bare)) or bare
+    return bare
+
+
+def _difference(stored: str, identifier: str) -> TextDifference:
+    """Returns how a text differs from an identifier that has the same form."""
+    if stored == identifier or stored in (texts := spellings_of(identifier).texts):
+        return TextDifference.NONE
+    bare = stored.strip(_PADDING)
+    if bare in texts or _folded(bare) not in map(_folded, texts):
+        return TextDifference.SPELLING
+    return TextDifference.CASE if bare == stored else TextDifference.CASE | TextDifference.SPELLING
+
+
+class _Extent(NamedTuple):
+    """Where an identifier lies around its first word."""
+
+    before: int
+    length: int
+
+
+class IdentifierIndex:
+    """All identifiers of a search, by their forms and by their first words."""
+
+    def __init__(self, identifiers: Iterable[str]) -> None:
+        self._by_form: dict[str, tuple[str, ...]] = {}
+        self._binary: dict[bytes, tuple[str, ...]] = {}
+        self._extents: dict[str, tuple[_Extent, ...]] = {}
+        self._has_numbers = False
+        self._has_fractions = False
+        for identifier in identifiers:
+            spellings = spellings_of(identifier)
+            for binary in spellings.binary:
+                self._binary[binary] = (*self._binary.get(binary, ()), identifier)
+            for folded in set(map(_folded, spellings.texts)):
+                self._add(folded, identifier)
+
+    def _add(self, folded: str, identifier: str) -> None:
+        form = _form(folded)
+        self._by_form[form] = (*self._by_form.get(form, ()), identifier)
+        if _NUMBER.fullmatch(form):
+            self._has_numbers = True
+            self._has_fractions |= "." in form
+        for text in {folded, form}:
+            if word := _WORD.search(text):
+                extent, known = _Extent(word.start(), len(text)), self._extents.get(word[0], ())
+                if extent not in known:
+                    self._extents[word[0]] = (*known, extent)
+
+    def hits(self, value: Any, scales: Sequence[int] = ()) -> list[Hit]:
+        """Returns the identifiers that a decoded value holds, each with its difference.
+
+        `scales` ascend, and are those at which a text is tried as a base64 decimal.
+        """
+        text = value if isinstance(value, str) else text_of(value)
+        if isinstance(value, bytes) and value in self._binary and not is_printable(value):
+            return [Hit(identifier, TextDifference.NONE) for identifier in self._binary[value]]
+        if not text:
+            return []
+        folded = _folded(text)
+        equal = self._by_form.get(_form(folded), ())
+        found = [Hit(each, _difference(text, each)) for each in equal] if equal else []
+        if not folded.isdigit():
+            found += self._in_text(text, folded, equal)
+        if scales and self._has_numbers and isinstance(value, str) and len(value) % 4 == 0:
+            found += self._in_base64(value, scales)
+        return found
+
+    def may_hit(self, text: str, scales: Sequence[int]) -> bool:
+        """A quick test for the most common values. If it says no, `hits` finds nothing."""
+        if text.isdigit() and text.isascii():
+            if (text.lstrip("0") or "0") in self._by_form:
+                return True
+        else:
+            folded = _folded(text)
+            if _form(folded) in self._by_form or self._has_first_word(folded.replace("%40", "@")):
+                return True
+        return self._has_numbers and len(text) % 4 == 0 and bool(self._in_base64(text, scales))
+
+    def _has_first_word(self, folded: str) -> bool:
+        """Whether a text has a word with which an identifier begins."""
+        if len(self._extents) <= _FEW_WORDS and not any(map(folded.__contains__, self._extents)):
+            return False
+        return not self._extents.keys().isdisjoint(_WORD.findall(folded))
+
+    def _in_base64(self, text: str, scales: Sequence[int]) -> list[Hit]:
+        unscaled = unscaled_number(text)
+        if unscaled is None:
+            return []
+        found = []
+        for scale in scales:
+            whole, fraction = divmod(unscaled, 10**scale)
+            if fraction and not self._has_fractions:
+                break  # Every larger scale leaves a fraction too.
+            number = plain_number(f"{unscaled}e-{scale}") if fraction else str(whole)
+            found += [Hit(each, TextDifference.NONE, scale) for each in self._by_form.get(number or "", ())]
+        return found
+
+    def _in_text(self, text: str, folded: str, equal: Sequence[str]) -> list[Hit]:
+        if "%40" in text:  # An e-mail address in a URL.
+            text, folded = text.replace("%40", "@"), folded.replace("%40", "@")
+        if not self._has_first_word(folded):
+            return []
+        found: dict[Hit, None] = {}
+        for word in _WORD.finditer(folded):
+            for extent in self._extents.get(word[0], ()):
+                start = word.start() - extent.before
+                end = start + extent.length
+                identifiers = self._by_form.get(_form(folded[start:end]), ()) if start >= 0 else ()
+                if not identifiers or not _stands_alone(folded, start, end):
+                    continue
+                for identifier in identifiers:
+                    if identifier not in equal:
+                        difference = _difference_in_text(text, folded, slice(start, end), identifier)
+                        found[Hit(identifier, difference)] = None
+        return list(found)
+
+
+def _stands_alone(folded: str, start: int, end: int) -> bool:
+    """Whether a piece of a text is more than a part of a longer word, number or e-mail address."""
+    zeros_in_front = folded[start - 1 : start] == "0" and folded[start:end].isdigit()
+    if _WITHIN_WORD.match(folded, end) or (_WITHIN_WORD.match(folded, start) and not zeros_in_front):
+        return False
+    if "@" not in folded[start + 1 : end]:
+        return True
+    longer_name = re.fullmatch(r"\w\.", folded[max(0, start - 2) : start])
+    longer_domain = re.fullmatch(r"\.\w", folded[end : end + 2])
+    return not longer_name and not longer_domain
+
+
+def _difference_in_text(text: str, folded: str, piece: slice, identifier: str) -> TextDifference:
+    if len(text) != len(folded):  # Folding has moved the characters, as it does for "ß".
+        same_case = any(each in text for each in spellings_of(identifier).texts)
+        return TextDifference.IN_TEXT if same_case else TextDifference.IN_TEXT | TextDifference.CASE
+    if folded[piece.start - 1 : piece.start] == "0" and folded[piece].isdigit():
+        return TextDifference.IN_TEXT | TextDifference.SPELLING
+    return TextDifference.IN_TEXT | _difference(text[piece], identifier)
