@@ -111,7 +111,8 @@ def _try_orders(session: CliSession, plan: Reapplication, dry_run: bool) -> None
         if dry_run:
             warn(f"an order would be refused: {failure.reason}")
         elif failure.code == FailureCode.ERASURE_NOT_ALLOWED:
-            alter = f"rivven topic alter {shell_word(failure.facts['topic'])} --set erasure.enable=true"
+            topic = shell_word(failure.facts.get("topic", "TOPIC"))
+            alter = f"rivven topic alter {topic} --set erasure.enable=true"
             hint = f"the backup may be older than that setting; allow it with `{alter}`"
             raise CommandFailed(failure.reason, hint, Exit.REFUSED) from None
         else:

@@ -123,6 +123,11 @@ class PartitionEvidence:
     def needs_reading(self) -> bool:
         return any(self.start <= offset < self.end for offset in self._listed)
 
+    @property
+    def has_signs(self) -> bool:
+        """Whether a record was seen that is newer than one of the certificates."""
+        return bool(self._first_after) or any(self._stranger(each) is not None for each in self.listings)
+
     def read(self, stamp: RecordStamp) -> None:
         """Notes the partition's next record."""
         if stamp.offset in self._listed:

@@ -160,20 +160,14 @@ class CertificateCheck:
         for number, evidence in self._evidence(name, topic_id).items():
             claims, coverage = self._claims[topic_id][number], self._coverage[topic_id, number]
             judged = evidence.verdicts(no_writes_since_restore=self._no_writes)
-            # Several certificates may list one record. The first that proves it gets the order.
-            provers: dict[int, _Claim] = {}
+            if self._no_writes and evidence.has_signs:
+                self._plan.warnings.append(
+                    f"{name}-{number} has records that are newer than a certificate, so the statement that"
+                    " nothing was written since the restore does not count for that certificate there"
+                )
+            provers = _provers(claims, judged)
             for claim, verdicts in zip(claims, judged, strict=True):
-                for offset, verdict in verdicts.items():
-                    if verdict is OffsetVerdict.SAME:
-                        provers.setdefault(offset, claim)
-            for claim, verdicts in zip(claims, judged, strict=True):
-                for offset, verdict in verdicts.items():
-                    if verdict is OffsetVerdict.EXPIRED:
-                        verdicts[offset] = _of_expired(offset, claim, coverage)
-                    elif offset in evidence.stamps and verdict is not OffsetVerdict.OTHER_RECORD:
-                        is_ordered = self._is_ordered(evidence.stamps[offset], coverage)
-                        if is_ordered or provers.get(offset, claim) is not claim:
-                            verdicts[offset] = OffsetVerdict.ORDERED
+                self._defer_to_other_orders(claim, verdicts, evidence, provers)
                 _count(claim, name, verdicts)
                 back_to = min(claim.listed.searched_from, evidence.end)
                 if evidence.start < back_to:
@@ -182,6 +176,23 @@ class CertificateCheck:
                     topic = _topic_in(claim.plan, TopicMatches(name, topic_id, compacted, {}))
                     topic.partitions[number] = _matches_of(claim, evidence, verdicts)
                     coverage.open_floor = max(coverage.open_floor, evidence.start)
+
+    def _defer_to_other_orders(
+        self,
+        claim: _Claim,
+        verdicts: dict[int, OffsetVerdict],
+        evidence: PartitionEvidence,
+        provers: dict[int, _Claim],
+    ) -> None:
+        """Changes the verdicts on the offsets that another order removes, or has removed."""
+        coverage = self._coverage[claim.topic.topic_id, claim.listed.partition]
+        for offset, verdict in verdicts.items():
+            if verdict is OffsetVerdict.EXPIRED:
+                verdicts[offset] = _of_expired(offset, claim, coverage)
+            elif offset in evidence.stamps and verdict is not OffsetVerdict.OTHER_RECORD:
+                is_ordered = self._is_ordered(evidence.stamps[offset], coverage)
+                if is_ordered or provers.get(offset, claim) is not claim:
+                    verdicts[offset] = OffsetVerdict.ORDERED
 
     def _is_ordered(self, stamp: RecordStamp, coverage: _Coverage) -> bool:
         """Whether an open order lists the record. That order is then named in the plan."""
@@ -254,7 +265,7 @@ def _repetition_of(file: Path, certificate: RecordsCertificate, no_writes: bool)
         f" {certificate.finished_at:%Y-%m-%d} after a restore, and nothing was searched again"
     )
     if no_writes:
-        repeats += "; no record was written since the restore"
+        repeats += "; the requester states that no record was written since the restore"
     return RepeatedErasure(
         str(file),
         certificate.certificate_id,
@@ -278,6 +289,16 @@ def _doubts_of(plan: RepeatedErasure) -> Iterator[str]:
             yield f"{plan.verdicts[verdict]:,} records of that certificate are not listed again: {reason}"
     if count := sum(each.end - each.start for each in plan.unsearched):
         yield f"{count:,} offsets below that certificate's searched_from are back, and were never searched"
+
+
+def _provers(claims: list[_Claim], judged: list[dict[int, OffsetVerdict]]) -> dict[int, _Claim]:
+    """Returns the first certificate that proves each offset. Several may list it, and one gets the order."""
+    provers: dict[int, _Claim] = {}
+    for claim, verdicts in zip(claims, judged, strict=True):
+        for offset, verdict in verdicts.items():
+            if verdict is OffsetVerdict.SAME:
+                provers.setdefault(offset, claim)
+    return provers
 
 
 def _of_expired(offset: int, claim: _Claim, coverage: _Coverage) -> OffsetVerdict:

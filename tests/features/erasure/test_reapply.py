@@ -6,6 +6,7 @@ All tests share one restore, and each has its own topics.
 import asyncio
 import json
 from contextlib import chdir
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -69,6 +70,10 @@ def erase_after_the_backup(desk):
     orders = {}
     for name in (*PLAIN, "anew", "batch", "state", "stale"):
         plan = desk.find(name, keys=[ann_of(name)])
+        if name == "twice":  # Two requests of one person have found the same record.
+            Path("twice-before.json").write_bytes(
+                certificate_after(admin, admin.erase(replace(plan, ids=[]))[0])
+            )
         plan.doubts.append("some records lack the field")
         [orders[name]] = admin.erase(plan, ticket=f"GDPR-{len(orders)}")
     for name, order in orders.items():
@@ -136,6 +141,7 @@ def test_reapply_leaves_strangers_at_offsets_given_out_anew_even_with_the_same_t
     send_dated(desk, "anew", ("carl", 9), ("dora", 5))
     facts = reapplied(desk, rivven, "anew.json --no-writes-since-restore", Exit.UNFINISHED)
     assert reasons(facts) == {"other_record": [3], "written_anew": [4]}
+    assert "anew-0 has records that are newer than a certificate" in facts["warnings"][0]
     assert keys_in(desk, "anew") == ["bob", "eve", "carl", "dora"]
     doubts = facts["new"][0]["requester_states"]["doubts"]
     assert sum("1 records of that certificate are not listed again" in each for each in doubts) == 2
@@ -214,6 +220,12 @@ def test_reapply_twice_places_one_order_and_a_compacted_topic_gets_its_tombstone
     certificate_after(desk.admin, {"id": order})
     assert keys_in(desk, "state") == ["bob"]
     assert not holding(desk.broker.directory, ann_of("state").encode())
+
+
+def test_record_that_two_certificates_list_is_ordered_for_the_older_one_only(desk, rivven):
+    rows = rivven(f"erase reapply twice.json twice-before.json {KEY} --dry-run -o json")["certificates"]
+    counts = [(row["file"], row["to_erase"], row["ordered"]) for row in rows]
+    assert counts == [("twice-before.json", 1, 0), ("twice.json", 0, 1)]
 
 
 def test_reapply_reports_a_compacted_key_whose_newest_value_the_backup_lacks(desk, rivven):
