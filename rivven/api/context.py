@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import dataclass
 
 from rivven.api.memory import Lease
@@ -45,6 +46,8 @@ class RequestContext:
     """
     fetched: dict[str, int] | None = None
     """The bytes of each topic in a ShareFetch response, for the quotas. The response has only topic ids."""
+    limited_topics: Collection[str] = ()
+    """The topics whose quotas have bounded this fetch. They throttle it even if its response omits them."""
     masks: dict[object, tuple[DataRule, ...]] | None = None
     """The masks that were applied to the records of each partition read from a masked topic."""
     masking_s: float = 0.0

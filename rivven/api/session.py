@@ -13,6 +13,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from rivven.api.client_metrics.instance import ClientInstance
+from rivven.api.fetch_room import Turns
 from rivven.api.prepared import Prepared
 from rivven.identity.authenticator import NO_CREDENTIAL, Authenticated, Credential
 from rivven.identity.sasl import SaslExchange
@@ -105,7 +106,9 @@ class Session:
     Only connections with a socket can send them so.
     """
     awaits_bucket: bool = False
-    """Whether a fetch blocks on bucket reads. The console would take an empty response for the log's end."""
+    """Whether a fetch blocks on bucket reads, and is not emptied by a client's or a topic's quota. The
+    console would take an empty response for the log's end.
+    """
     named_realm: str = ""
     """The namespace that the client has selected by its TLS server name (SNI)."""
     asked_in_vain: tuple[int, int] = (0, 0)
@@ -118,6 +121,8 @@ class Session:
     """A cache of the quota token buckets that the connection's last request was charged to, with the key that
     `Throttling` found them by.
     """
+    fetch_turns: Turns | None = None
+    """When this connection may next fetch under each overdrawn quota: see `api.fetch_room`."""
     topics: dict[str, Any] = field(default_factory=dict)
     """The session's `TopicHandle`s by name. The type is Any, because that module imports this one."""
     last_fetch: Any = None

@@ -2,6 +2,7 @@
 
 `rights.quotas` has the rules; this module measures requests and answers. A request over its quota is never
 refused: its answer carries ``throttle_time_ms`` and the connection is not read for that long (KIP-219).
+A fetch is also bounded beforehand, by its room (`fetch_room`).
 
 A connection keeps the buckets of its last decoded request, and a repeated Produce has them in its topic
 handle. Both find them with `_on_arrival` and `_on_answer`, and charge them with `take`. The requests of a
@@ -10,12 +11,14 @@ tenant also count in its `Meter`, and have the client quotas of their namespace 
 
 from __future__ import annotations
 
+import math
 import time
 import types
 from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from rivven.api.context import RequestContext
+from rivven.api.fetch_room import FetchRoom, next_turns
 from rivven.api.pacing import Pacing
 from rivven.clock import Clock
 from rivven.errors import ErrorCode
@@ -30,6 +33,7 @@ from rivven.rights.quotas import (
     PRODUCE_BYTES,
     REQUEST_PERCENT,
     REQUESTS,
+    WAIT_MAX_S,
     Quotas,
     RateBucket,
     RequestRates,
@@ -67,6 +71,9 @@ PREFIX_CHARACTERS_KEPT = 90
 
 TOPICS_KEPT = 8
 """A connection caches the quota token buckets of a request that has at most this many topics."""
+
+_OVERDRAWN_MS = round(WAIT_MAX_S * 1000)
+"""The throttle time of a fetch that finds a quota overdrawn."""
 
 _MUTATING = (m.CreateTopicsRequest, m.CreatePartitionsRequest, m.DeleteTopicsRequest)
 
@@ -179,14 +186,17 @@ class Throttling:
         sizes = _produced(request) if isinstance(request, m.ProduceRequest) else fetched or {}
         if usage.mutations and _all_refused(response):
             usage.mutations = 0  # Otherwise a caller without any right could use up a namespace's rate.
-        fetches = fetched is not None
+        # A share fetch that got nothing waits too, or it would be repeated until the debt is paid.
+        fetches = fetched is not None or context.api_key == ApiKey.SHARE_FETCH
+        if context.limited_topics:
+            sizes = dict.fromkeys(context.limited_topics, 0) | sizes
         buckets = self._kept_buckets(context, subject, sizes, fetches=fetches, mutates=usage.mutations > 0)
         throttle_ms = usage.throttle_ms
         if buckets:
             throttle_ms = max(throttle_ms, self.take(buckets, sizes, usage.busy_s, usage.mutations))
+            if fetches and throttle_ms >= _OVERDRAWN_MS:
+                self._line_up(context, buckets, sizes)
         if meter is not None:
-            # A share fetch that got nothing waits too, or it would be repeated until the debt is paid.
-            fetches = fetches or context.api_key == ApiKey.SHARE_FETCH
             size = sum((fetched or {}).values()) if fetches else None
             produces = isinstance(request, m.ProduceRequest)
             throttle_ms = max(throttle_ms, meter.answered(usage.busy_s, size, usage.mutations, produces))
@@ -198,8 +208,36 @@ class Throttling:
         assert subject is not None
         buckets = self._kept_buckets(context, subject, sizes, fetches=True, mutates=False)
         throttle_ms = self.take(buckets, sizes, busy_s) if buckets else 0
+        if throttle_ms >= _OVERDRAWN_MS:
+            self._line_up(context, buckets, sizes)
         meter = self.meter_of(subject)
         return throttle_ms if meter is None else max(throttle_ms, meter.answered(busy_s, sum(sizes.values())))
+
+    def fetch_room(self, context: RequestContext, topics: Iterable[str]) -> FetchRoom | None:
+        """Returns how many bytes a fetch may return under the quotas of its tenant, its client and its
+        topics, or None if it has none of them.
+
+        `topics` are those with records to send. They are looked at only if some byte quota is set.
+        """
+        subject, session = context.access.subject, context.session
+        assert subject is not None
+        who, meter = subject.principal, self.meter_of(subject)
+        quotas = self._quotas_of(who.realm) if who.realm else self._quotas
+        buckets: list[RateBucket] = []
+        if quotas.limits(FETCH_BYTES) and not session.awaits_bucket:
+            buckets += quotas.of_client(FETCH_BYTES, who.name, subject.client_id)
+            buckets += quotas.of_topics(FETCH_BYTES, dict.fromkeys(topics))
+        of_tenant = math.inf if meter is None else meter.fetch_room()
+        if not buckets and of_tenant == math.inf:
+            return None
+        return FetchRoom(buckets, session.fetch_turns or {}, self._clock.monotonic(), of_tenant)
+
+    def _line_up(
+        self, context: RequestContext, buckets: Sequence[RateBucket], sizes: Mapping[str, int]
+    ) -> None:
+        """Gives a connection whose fetch has found quotas overdrawn its turn at each of them."""
+        session = context.session
+        session.fetch_turns = next_turns(session.fetch_turns or {}, buckets, sizes, self._clock.monotonic())
 
     def _kept_buckets(
         self,

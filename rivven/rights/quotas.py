@@ -13,6 +13,7 @@ the allowance: a user's quota is shared by all its clients, a default is one all
 
 from __future__ import annotations
 
+import math
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
@@ -26,7 +27,15 @@ BURST_S = 1.0
 
 WAIT_MAX_S = 10.0
 """The longest throttle time in one response, because clients give up after 30 s. Remaining debt is carried to
-the next response."""
+the next response, and `api.fetch_room` keeps a consumer's debt from growing."""
+
+PRODUCE_WAIT_MAX_S = 300.0
+"""The longest throttle time for a client's or a topic's `producer_byte_rate`.
+
+The client chooses the size of a Produce, so only a throttle that repays the whole debt holds the rate, as in
+Kafka. The bound is librdkafka's default time-out for a delivery, and keeps a mistyped quota from muting a
+connection for days.
+"""
 
 ALLOWANCES_MAX = 50_000
 """The most token buckets, because clients choose their ids. The least recently used one is evicted."""
@@ -36,6 +45,7 @@ RESOLVED_MAX = 20_000
 
 PRODUCE_BYTES = "producer_byte_rate"
 FETCH_BYTES = "consumer_byte_rate"
+TOPIC_FETCH_BYTES = f"topic_{FETCH_BYTES}"
 REQUEST_PERCENT = "request_percentage"
 MUTATIONS = "controller_mutation_rate"
 CONNECTIONS = "connection_creation_rate"
@@ -87,14 +97,14 @@ class TokenBucket:
         self.level = self.burst = burst
         self.at = now
 
-    def use(self, amount: float, now: float) -> float:
+    def use(self, amount: float, now: float, wait_max_s: float = WAIT_MAX_S) -> float:
         """Takes `amount` from the bucket. Returns the seconds for which the client must wait, or 0."""
         rate = self.rate
         self.level = min(self.burst, self.level + max(0.0, now - self.at) * rate) - amount
         self.at = now
         if self.level >= 0:
             return 0.0
-        return min(-self.level / rate, WAIT_MAX_S) if rate > 0 else WAIT_MAX_S
+        return min(-self.level / rate, wait_max_s) if rate > 0 else WAIT_MAX_S
 
 
 class Allowances:
@@ -103,7 +113,15 @@ class Allowances:
     def __init__(self) -> None:
         self._known: OrderedDict[tuple[str, ...], TokenBucket] = OrderedDict()
 
-    def use(self, key: tuple[str, ...], rate: float, burst: float, amount: float, now: float) -> float:
+    def use(
+        self,
+        key: tuple[str, ...],
+        rate: float,
+        burst: float,
+        amount: float,
+        now: float,
+        wait_max_s: float = WAIT_MAX_S,
+    ) -> float:
         """Takes `amount` from the token bucket `key`. Returns the seconds for which the client must wait, or
         0.
 
@@ -117,7 +135,7 @@ class Allowances:
                 known.popitem(last=False)
         else:
             known.move_to_end(key)
-        return bucket.use(amount, now)
+        return bucket.use(amount, now, wait_max_s)
 
 
 class RateBucket(NamedTuple):
@@ -130,10 +148,15 @@ class RateBucket(NamedTuple):
     burst: float
     topic: str | None = None
     """The topic, if the bucket counts the bytes of a single topic."""
+    wait_max_s: float = WAIT_MAX_S
 
     def use(self, amount: float, now: float) -> float:
         """Take `amount` from the token bucket, and return the seconds for which the client must wait."""
-        return self.allowances.use(self.key, self.rate, self.burst, amount, now)
+        return self.allowances.use(self.key, self.rate, self.burst, amount, now, self.wait_max_s)
+
+    def debt_s(self, now: float) -> float:
+        """Returns the seconds until the whole debt is repaid, which may be more than any throttle time."""
+        return self.allowances.use(self.key, self.rate, self.burst, 0, now, math.inf)
 
 
 class Quotas:
@@ -215,7 +238,9 @@ class Quotas:
     def _bucket(self, key: str, limit: Limit, topic: str | None = None) -> RateBucket:
         quota = key if topic is None else f"topic_{key}"
         allowance = (key, *limit.allowance)
-        return RateBucket(quota, self._allowances, allowance, limit.rate, limit.rate * BURST_S, topic)
+        wait_max_s = PRODUCE_WAIT_MAX_S if key == PRODUCE_BYTES else WAIT_MAX_S
+        burst = limit.rate * BURST_S
+        return RateBucket(quota, self._allowances, allowance, limit.rate, burst, topic, wait_max_s)
 
     def _limit(self, key: str, user: str, client_id: str) -> Limit | None:
         if key not in self._keys:

@@ -10,6 +10,7 @@ from rivven.types import Operation, ResourceType
 from tests.conformance.client import Client, fresh
 from tests.conformance.in_a_namespace import NO_GROUP_ID
 from tests.conformance.member import Member, classic_join, listed
+from tests.conformance.settings import set_quotas
 from tests.conformance.sharing import (
     ACCEPT,
     GAP,
@@ -269,6 +270,15 @@ def test_share_fetches_are_audited_and_count_against_quotas(admin, broker, user,
     for action, resource in (("consume", f"topic:{name}"), ("join", f"group:{name}")):
         wanted = {"principal": f"user:{user.user}", "resource": resource, "action": action}
         assert wait_for(broker, lambda event, wanted=wanted: wanted.items() <= event.items())
+
+
+@pytest.mark.parametrize("kind", ["user", "topic"])
+def test_share_fetch_gets_no_more_bytes_than_its_quota_allows(admin, user, reader, kind):
+    name, one, _ = reader
+    set_quotas(admin, ((kind, user.user if kind == "user" else name),), consumer_byte_rate=1000.0)
+    for _ in range(3):
+        admin.produced(name, bytes(5_000))
+    assert len(one.wait()) == 1
 
 
 def test_one_user_cannot_occupy_all_share_sessions(admin, reader):

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import time
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import pytest
 from aiokafka import AIOKafkaProducer
-from confluent_kafka import Consumer, Producer
+from confluent_kafka import Consumer, Producer, TopicPartition
 
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
@@ -17,6 +18,7 @@ from tests.conformance.client import Client
 from tests.conformance.settings import set_quotas
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account, Connection
+from tests.shipped.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.interop]
 
@@ -81,6 +83,39 @@ def test_throttled_librdkafka_idempotent_producer_loses_and_duplicates_nothing(b
     assert stored(broker, topic) == VALUES
 
 
+def test_librdkafka_with_default_request_sizes_is_held_to_its_byte_rates(broker: ShippedBroker) -> None:
+    rate = 10_000
+    connection, account, topic = limited_user(broker, consumer_byte_rate=rate, producer_byte_rate=rate)
+    with Client(broker.connection()) as admin:
+        for first in range(0, len(VALUES), 4):
+            admin.produced(topic, *VALUES[first : first + 4])
+    found: list[bytes] = []
+    started = time.monotonic()
+    settings = {"group.id": "held", "auto.offset.reset": "earliest"}
+    with closing(Consumer(connection.librdkafka() | settings)) as consumer:
+        consumer.assign([TopicPartition(topic, 0, 0)])
+
+        def has_read(count: int) -> bool:
+            found.extend(values(consumer, len(VALUES)))
+            return len(found) >= count
+
+        until(lambda: has_read(30), WAIT_SECONDS_MAX)  # That takes more than one fetch.
+        # A slow host only raises this bound: the burst, the longest throttle, a batch, and the time so far.
+        assert sum(map(len, found)) <= (12 + time.monotonic() - started) * rate
+        set_free(broker, account)
+        until(lambda: has_read(len(VALUES)), WAIT_SECONDS_MAX)
+    assert found == VALUES
+
+    told: list[float] = []
+    errors: list[object] = []
+    settings = {"throttle_cb": lambda event: told.append(event.throttle_time)}
+    producer = Producer(connection.librdkafka() | settings)
+    producer.produce(topic, bytes(50 * rate), on_delivery=lambda error, _: errors.append(error))
+    until(lambda: producer.poll(0.1) is not None and told and errors, WAIT_SECONDS_MAX)
+    assert errors == [None]
+    assert max(told) == pytest.approx(49, abs=0.1), "the throttle repays the whole debt"
+
+
 @pytest.mark.nightly
 async def test_throttled_aiokafka_idempotent_producer_loses_and_duplicates_nothing(
     broker: ShippedBroker,
@@ -138,9 +173,9 @@ def test_members_of_a_throttled_group_keep_their_partitions(broker: ShippedBroke
     consumer.close()
 
 
-def values(consumer: Consumer) -> list[bytes]:
+def values(consumer: Consumer, most: int = 100) -> list[bytes]:
     found = []
-    for message in consumer.consume(100, 0.2):
+    for message in consumer.consume(most, 0.2):
         assert message.error() is None, message.error()
         found.append(message.value() or b"")
     return found

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import groupby
 
 from rivven.api.context import RequestContext
@@ -64,7 +64,7 @@ class ShareFetchHandler:
                 and session.epoch != CLOSE
                 and not request.is_renew_ack
                 and request.max_records > 0
-                and (room := self._room(context)) > 0
+                and (room := self._room(context, session)) > 0
             ):
                 request.max_bytes = min(request.max_bytes, room)
                 acquisition = Acquisition(self._relay, self._handles, self._budget, session, request, answer)
@@ -86,11 +86,17 @@ class ShareFetchHandler:
         response.acquisition_lock_timeout_ms = setting(image, group_id, "share.record.lock.duration.ms")
         return response
 
-    def _room(self, context: RequestContext) -> int:
-        """Returns the most bytes that a response may have: none if the namespace is far over its quota."""
-        subject = context.subject
-        meter = None if subject is None else self._handles.throttling.meter_of(subject)
-        return self._bytes_max if meter is None else math.ceil(min(self._bytes_max, meter.fetch_room()))
+    def _room(self, context: RequestContext, session: ShareSession) -> int:
+        """Returns the most bytes that a response may have: none if a quota is overdrawn.
+
+        It is not yet known which topics will deliver, so the one with the least room bounds the response.
+        """
+        throttling = self._handles.throttling
+        room = throttling.fetch_room(context, _topic_names(context, session)) if throttling.active else None
+        if room is None:
+            return self._bytes_max
+        context.limited_topics = room.topics
+        return math.ceil(min(self._bytes_max, room.total, *room.topics.values()))
 
     def _session(self, answer: Answer, request: _Request, named: dict[Place, list[_Batch]]) -> ShareSession:
         epoch, connection, subject = (
@@ -163,6 +169,12 @@ class ShareFetchHandler:
                 break
             await asyncio.sleep(RETRY_SECONDS)
         return [ErrorCode.REQUEST_TIMED_OUT] * len(command.spans)
+
+
+def _topic_names(context: RequestContext, session: ShareSession) -> Iterator[str]:
+    for topic_id in session.topics:
+        if (topic := context.names.by_id(topic_id)) is not None:
+            yield topic.name
 
 
 def _check_size(topics: Sequence[_Topic | ShareFetchRequest.ForgottenTopic]) -> None:

@@ -27,6 +27,7 @@ from rivven.protocol import codec
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.rights.authorizer import Subject
+from rivven.rights.quotas import WAIT_MAX_S
 from rivven.types import CLUSTER_NAME, Operation, Principal, ResourceType
 
 RELAYED = Self_("the gate decides about the Kafka requests that the route makes")
@@ -85,7 +86,9 @@ class Kafka:
         if throttle_ms:
             now = loop.time()
             self._muted_until = {other: end for other, end in self._muted_until.items() if end > now}
-            self._muted_until[who] = max(self._muted_until.get(who, 0), now + throttle_ms / 1000)
+            # A producer's throttle can be longer, but would lock its user out of the whole console.
+            wait_s = min(throttle_ms / 1000, WAIT_MAX_S)
+            self._muted_until[who] = max(self._muted_until.get(who, 0), now + wait_s)
         body = memoryview(frame)[4:]
         _, position = codec.parse_response_header(key, version, body)
         turn.again()

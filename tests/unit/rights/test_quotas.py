@@ -9,6 +9,7 @@ from rivven.rights.quotas import (
     CONNECTIONS,
     FETCH_BYTES,
     PRODUCE_BYTES,
+    PRODUCE_WAIT_MAX_S,
     WAIT_MAX_S,
     Allowances,
     Quotas,
@@ -106,10 +107,11 @@ def test_default_client_quota_gives_each_client_its_own_allowance() -> None:
     assert limited.use(PRODUCE_BYTES, "u", "b", 100, now=0) == 0
 
 
-def test_throttle_time_is_capped_but_the_quota_debt_remains() -> None:
-    limited = quotas({(("user", "u"),): {PRODUCE_BYTES: 1.0}})
-    assert limited.use(PRODUCE_BYTES, "u", "c", 1000, now=0) == WAIT_MAX_S
-    assert limited.use(PRODUCE_BYTES, "u", "c", 0, now=WAIT_MAX_S) == WAIT_MAX_S
+@pytest.mark.parametrize(("key", "cap_s"), [(FETCH_BYTES, WAIT_MAX_S), (PRODUCE_BYTES, PRODUCE_WAIT_MAX_S)])
+def test_throttle_time_is_capped_but_the_quota_debt_remains(key: str, cap_s: float) -> None:
+    limited = quotas({(("user", "u"),): {key: 1.0}})
+    assert limited.use(key, "u", "c", 1000, now=0) == cap_s
+    assert limited.use(key, "u", "c", 0, now=cap_s) == cap_s
 
 
 def test_quota_of_zero_throttles_for_the_maximum_time() -> None:
