@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import getpass
+import json
 import os
 import socket
 from collections import Counter
@@ -109,14 +110,11 @@ def _cluster_id_beside(trail: str) -> str:
 
     The audit lines themselves do not name their cluster.
     """
-    from rivven.log.files import OsFiles
-    from rivven.log.identity import IDENTITY_NAME, DirectoryRefused, read_identity
-
+    identity = Path(trail).absolute().parent.parent / "identity.json"
     try:
-        identity = read_identity(OsFiles(), str(Path(trail).absolute().parent.parent / IDENTITY_NAME))
-    except (DirectoryRefused, OSError):
+        return str(json.loads(identity.read_bytes())["cluster_id"])
+    except (OSError, ValueError, KeyError, TypeError):
         return ""
-    return "" if identity is None else identity.cluster_id
 
 
 def _local_user() -> str:
