@@ -9,7 +9,15 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from rivven_client.connection import Connection
 from rivven_client.erasure.decoding import SubjectDecoder, Unsearchable
-from rivven_client.erasure.people import BINARY_SIZES, People, SoughtPlace, dotted, json_in, values_in
+from rivven_client.erasure.people import (
+    BINARY_SIZES,
+    People,
+    SoughtPlace,
+    decimal_in,
+    dotted,
+    json_in,
+    values_in,
+)
 from rivven_client.erasure.spelling import TextDifference
 from rivven_client.failures import ClientFailed
 from rivven_client.payload_format import HEADER as SEALED_HEADER
@@ -234,6 +242,8 @@ class RecordMatcher:
             node = _only_value(self._whole_key(place.named_by(key) is not None, key, headers))
             if not isinstance(node, (list, tuple, dict)):
                 yield node
+            elif not isinstance(node, list) and (number := decimal_in(node)) is not None:
+                yield number
         except Unsearchable as error:
             raise Unsearchable(f"the record's key cannot be searched: {error}") from None
         except ValueError:

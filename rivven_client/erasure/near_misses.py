@@ -168,19 +168,22 @@ class NearMissFinder:
         elif isinstance(node, (tuple, dict)):
             if len(node) == 2 and (number := decimal_in(node)) is not None:
                 self._walk(part, number, steps, related)
-                return
-            for name, inner in node.items() if isinstance(node, dict) else node:
-                if hits := self._hits_in_name(name):
-                    self._note(part, (*steps, "~"), hits, related)
-                if inner is None or (type(inner) is str and self._is_harmless(inner)):
-                    continue
-                inherits = part == "key field" or (related and name in WRAPPERS)
-                step = "*" if hits or name == "~" else name
-                self._walk(part, inner, (*steps, step), inherits or self._is_related(name))
+            else:
+                self._walk_members(part, node, steps, related)
         elif node is not None and not (steps and self._walk_embedded(part, node, steps, related)):
             scales = self._scales_of_related if related else self._scales_of_others
             if hits := self._hits(node, scales):
                 self._note(part, steps, hits, related)
+
+    def _walk_members(self, part: Part, node: Any, steps: _Steps, related: bool) -> None:
+        for name, inner in node.items() if isinstance(node, dict) else node:
+            if hits := self._hits_in_name(name):
+                self._note(part, (*steps, "~"), hits, related)
+            if inner is None or (type(inner) is str and self._is_harmless(inner)):
+                continue
+            inherits = part == "key field" or (related and name in WRAPPERS)
+            step = "*" if hits or name == "~" else name
+            self._walk(part, inner, (*steps, step), inherits or self._is_related(name))
 
     def _is_harmless(self, text: str) -> bool:
         """Whether a text surely holds no identifier. Nearly all do not, so this spares them the walk."""
@@ -198,7 +201,7 @@ class NearMissFinder:
             for item in inner:
                 self._walk(part, item, (*steps, "*"), related)
         else:
-            self._walk(part, inner, steps, related)
+            self._walk_members(part, inner, steps, related)
         return True
 
     def _hits_in_name_uncached(self, name: str) -> list[Hit]:

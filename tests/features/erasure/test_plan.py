@@ -92,6 +92,32 @@ def test_near_misses_are_counted_but_not_listed_until_their_advice_is_followed(d
     assert [each["offset"] for each in after["matches"]] == [0, 1, 2, 3, 4, 6]
 
 
+def test_certificate_counts_near_misses_without_the_names_of_their_fields(desk, rivven):
+    topic = desk.topic({"email": ANN}, {"email": "", "by": {"zelda": ANN.upper()}}, settings=ERASABLE)
+    printed = rivven(f"erase {topic} --field email={ANN} --ignore-case --yes")
+    assert "by.zelda" in printed
+    certificate = desk.admin.erasure_certificate(*await_orders(desk, printed)).decode()
+    assert "1 records contain an identifier" in certificate and "field email, ignoring case" in certificate
+    assert "zelda" not in certificate and "ann@" not in certificate.lower()
+
+
+def test_dead_letter_is_a_near_miss_only_if_it_is_about_a_searched_topic(desk, rivven):
+    topic = desk.topic({"email": ""}, settings=ERASABLE)
+    letters = desk.topic(
+        name=f"dlq.{topic}", settings=ERASABLE | {"errors.deadletterqueue.group.enable": "true"}
+    )
+    for origin in topic, "another":
+        named = {"topic": origin, "partition": "0", "offset": "0", "message": f"cannot reach {ANN}"}
+        desk.send(
+            letters, {"email": ""}, headers={f"__dlq.errors.{name}": text for name, text in named.items()}
+        )
+    line = f"erase {topic} --field email={ANN} --dry-run -o json"
+    [near_miss] = rivven(line)["near_misses"]
+    assert (near_miss["topic"], near_miss["records"]) == (letters, 1)
+    after = rivven(f"{line} {near_miss['option'].replace('ID', ANN)}")
+    assert (after["records"], after["near_misses"]) == (1, [])
+
+
 def test_short_identifier_in_unrelated_fields_takes_one_line_of_the_plan(desk, rivven):
     noise = [{"customer": 1, f"size_{letter}": 17, "day": "2026-01-17"} for letter in "abcdefghijklmnop"]
     topic = desk.topic({"customer": 17}, {"customer": 1, "old": {"customer": 17}}, *noise, settings=ERASABLE)

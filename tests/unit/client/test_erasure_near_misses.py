@@ -81,6 +81,12 @@ def takes(option, identifier, stored):
         (4711, record({"id": decimal(4711)}), "--field id=ID --decimal-scale 0"),
         (4711, record({"id": decimal(471100)}), "--field id=ID --decimal-scale 2"),
         (4711, record({"n": {"scale": 1, "value": decimal(47110)}}), "--field n=ID"),
+        (4711, record(key={"scale": 0, "value": decimal(4711)}), "--key ID"),
+        (
+            4711,
+            record(headers={"n": {"scale": 0, "value": decimal(4711)}}),
+            "--header-field n.value=ID --decimal-scale 0",
+        ),
         (4711, record("1,4711,12"), "--field .=ID --in-text"),
         (4711, record((4711).to_bytes(8)), "--field .=ID"),
         (4711, record(key={"id": 4711, "shop": 1}), "--key-field id=ID"),
