@@ -46,7 +46,7 @@ _ITEM = None
 _Steps = tuple[str | None, ...]
 
 
-class Sighting(NamedTuple):
+class IdentifierSighting(NamedTuple):
     """Where records have an identifier, and how it differs there."""
 
     part: Part
@@ -79,7 +79,7 @@ class NearMiss:
     """The records of a topic that are not listed, and have an identifier in one place."""
 
     topic: str
-    sighting: Sighting
+    sighting: IdentifierSighting
     records: int = 0
     positions: list[NearMissPosition] = field(default_factory=list)
     """The first of these records."""
@@ -106,9 +106,9 @@ class TopicNearMisses:
     records_by_chance: int = 0
     undecoded: int = 0
     """How many records had a key or value that could not be decoded to look for near misses."""
-    places: dict[Sighting, NearMiss] = field(default_factory=dict)
+    places: dict[IdentifierSighting, NearMiss] = field(default_factory=dict)
 
-    def add(self, sightings: Sequence[Sighting], position: NearMissPosition) -> None:
+    def add(self, sightings: Sequence[IdentifierSighting], position: NearMissPosition) -> None:
         if all(each.by_chance for each in sightings):
             self.records_by_chance += 1
         else:
@@ -148,9 +148,11 @@ class NearMissFinder:
         # Most records repeat the same names.
         self._hits_in_name = lru_cache(_NAMES_KEPT)(self._hits_in_name_uncached)
         self._is_related = lru_cache(_NAMES_KEPT)(self._is_related_uncached)
-        self._found: dict[Sighting, None] = {}
+        self._found: dict[IdentifierSighting, None] = {}
 
-    def sightings(self, key: Any, value: Any, headers: Sequence[tuple[str, bytes | None]]) -> list[Sighting]:
+    def sightings(
+        self, key: Any, value: Any, headers: Sequence[tuple[str, bytes | None]]
+    ) -> list[IdentifierSighting]:
         """Returns where a record has identifiers. `key` and `value` are decoded, or else bytes."""
         self._found = {}
         with suppress(RecursionError):
@@ -221,7 +223,7 @@ class NearMissFinder:
         # One sighting is enough to take the record: that of a long identifier, which differs least.
         hit = min(hits, key=lambda each: (_is_short(each), each.scale or 0, each.difference.value))
         by_chance = _is_short(hit) and not related
-        self._found[Sighting(part, name, hit.difference, hit.scale, by_chance)] = None
+        self._found[IdentifierSighting(part, name, hit.difference, hit.scale, by_chance)] = None
 
 
 def _is_short(hit: Hit) -> bool:
