@@ -1,7 +1,7 @@
 """The last guard before a search's texts go into an erasure order: it takes the identifiers out of them.
 
 The search words its texts without identifiers, but they quote names that the user or a producer has chosen,
-as in the path `accounts.4711.id`. An identifier is found without regard to case:
+as that of a topic `export-4711` with copies. An identifier is found without regard to case:
 
 - One of more than `SHORT` characters is found anywhere, and a shorter one only as a whole word.
 - A number that stands as a count, as in "17 of 4,711 records", stays, unless a searched place is so named.
