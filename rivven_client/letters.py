@@ -13,7 +13,7 @@ complete.
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Literal, NamedTuple, Protocol
 
 from rivven_client.failures import ClientFailed, FailureKind, Refused
@@ -207,7 +207,7 @@ class LetterRun:
                     for letter in letters:
                         at = partition, letter.offset
                         handled = await self._handle(at, letter, originals, dry_run)
-                        outcome = LetterOutcome(*at, *handled, again=letter.offset in earlier)
+                        outcome = replace(LetterOutcome(*at, *handled), again=letter.offset in earlier)
                         if outcome.result in ("gone", "invalid") and not self._skip:
                             yield outcome
                             raise self._stop(at, "the dead letter cannot be sent back to its original topic")

@@ -125,14 +125,24 @@ def when_erased(session: CliSession) -> str:
 def _order(
     session: CliSession, plan: ErasureFindings, ticket: str, output: str, facts: dict[str, Any]
 ) -> None:
-    from rivven_client.erasure.calls import place_orders
+    from rivven_client.erasure.calls import order_with_late_copies
 
+    shown = len(plan.warnings)
     try:
-        orders = list(place_orders(session.admin, plan, ticket))
+        orders = order_with_late_copies(session.connection, session.admin, plan, ticket)
     except KeyboardInterrupt:
         warn(f"these orders may be placed: {', '.join(plan.ids)}; see `rivven erase list`")
         raise
-    done(output, [line for order in orders for line in next_steps(order)], facts | {"orders": orders})
+    finally:
+        for warning in plan.warnings[shown:]:
+            warn(warning)
+    lines = [line for order in orders for line in next_steps(order)]
+    if plan.letter_topics and any(order["starts_ms"] > order["requested_ms"] for order in orders):
+        lines.append(
+            "a listed job that fails meanwhile gets a dead letter without a copy; if you cancel, run"
+            " `rivven group redrive` before retention removes the job"
+        )
+    done(output, lines, facts | {"records": plan.records, "warnings": plan.warnings, "orders": orders})
 
 
 def next_steps(order: dict[str, Any]) -> list[str]:

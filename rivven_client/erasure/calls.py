@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Literal
 import rivven_client.rest as rest
 from rivven_client.admin import AdminApi
 from rivven_client.calls import Calls, Item, awaited, changes, reads
+from rivven_client.connection import Connection
 from rivven_client.erasure.orders import for_older_broker
 from rivven_client.erasure.people import People
 from rivven_client.erasure.plan import ErasureFindings
@@ -51,6 +52,30 @@ def place_orders(api: AdminApi, plan: ErasureFindings, ticket: str) -> Iterator[
             f"{plan.undecodable_records:,} records could not be searched: {cure}", FailureKind.INVALID
         )
     yield from _placed(api, plan.bodies(ticket), plan.records)
+
+
+def order_with_late_copies(
+    connection: Connection, api: AdminApi, plan: ErasureFindings, ticket: str
+) -> list[Item]:
+    """Submits a plan's erasure orders, with the dead letters that have copied its records since the search.
+
+    The plan gets a warning about each such copy.
+    """
+    from rivven_client.erasure.late_copies import LateCopies
+
+    late = LateCopies(connection, plan)
+    if not plan.ids:  # A repeated call must send the same orders.
+        late.add_to_plan()
+    orders = list(place_orders(api, plan, ticket))
+    plan.late = plan.late or late.as_new_plan()
+    try:
+        return [*orders, *place_orders(api, plan.late, ticket)]
+    except ClientFailed as failure:
+        reason = (
+            f"the records are ordered, by {', '.join(plan.ids)}, but not {plan.late.records:,} dead letters"
+            f" that have copied them meanwhile: {failure.reason}; then search again"
+        )
+        raise type(failure)(reason, failure.kind) from None
 
 
 def try_repeated_orders(api: AdminApi, plan: Reapplication) -> None:
@@ -124,7 +149,7 @@ class ErasureCalls(Calls):
         """Orders the erasure of a plan's records, and returns the orders. A repeated call adds none."""
         if not (plan.records or even_if_empty or (plan.undecodable == "stop" and plan.undecodable_records)):
             return []
-        return list(place_orders(self.api, plan, ticket))
+        return order_with_late_copies(self.connection, self.api, plan, ticket)
 
     @reads
     def find_certified_records(

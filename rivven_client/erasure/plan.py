@@ -57,6 +57,10 @@ class ErasureFindings:
     chance_records: int = 0
     not_found: set[str] = field(default_factory=set, repr=False)
     """The identifiers that no listed record has."""
+    letter_topics: list[TopicMatches] | None = field(default=None, repr=False)
+    """The dead-letter topics that the search has added, even without a match. None if it was to add none."""
+    late: ErasureFindings | None = field(default=None, repr=False)
+    """The dead letters that have copied listed records while the orders were placed (`late_copies`)."""
     ids: list[str] = field(default_factory=list, repr=False)
     """The ids of the erasure orders. They are kept, so that ordering the same findings again adds nothing."""
 

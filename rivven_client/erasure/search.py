@@ -161,6 +161,8 @@ class RecordSearch:
                 left += [
                     other for other, met in origins.items() if name in met and other not in (name, *left)
                 ]
+        if self._follows:
+            plan.letter_topics = [each for each in self._results.values() if each.followed]
         plan.topics = [t for t in self._results.values() if not t.followed or t.records or t.undecodable]
         for name in named:
             if self._results[name].searched > self._results[name].undecodable_records:
@@ -220,7 +222,7 @@ class RecordSearch:
         ):
             key, value, headers = message.key(), message.value(), raw_headers(message) or []
             result.searched += 1
-            origin = _origin(headers) if headers else None
+            origin = origin_of(headers) if headers else None
             if origin is not None and origin[1] not in self._results:
                 origin = None
             is_undecodable = False
@@ -258,7 +260,7 @@ class RecordSearch:
         part.offsets.append(message.offset())
         part.timestamps.append(message.timestamp()[1])
         part.reasons.append(match.places)
-        part.checksums.append(_checksum(message.key(), message.value()))
+        part.checksums.append(checksum_of(message.key(), message.value()))
 
     def _letter_match(
         self, origin: tuple[str, str, int, int], key: Any, value: Any, headers: Headers, own: TopicMatches
@@ -271,7 +273,7 @@ class RecordSearch:
         part = self._results[topic].partitions.get(number, PartitionMatches(0, 0))
         at, copied = bisect_left(part.offsets, offset), (key, value) != (None, None)
         listed = at < len(part.offsets) and part.offsets[at] == offset
-        if listed and (not copied or part.checksums[at] == _checksum(key, value)):
+        if listed and (not copied or part.checksums[at] == checksum_of(key, value)):
             return RecordMatch((AS_LETTER,))
         # A group's letter lacks the headers of its record, and with them a schema id or a wrapped key.
         searched = (
@@ -319,7 +321,7 @@ def _own_headers(headers: Headers) -> list[tuple[str, bytes | None]]:
     return [header for header in headers if header[0] not in _ORIGIN_HEADERS]
 
 
-def _origin(headers: Headers) -> tuple[str, str, int, int] | None:
+def origin_of(headers: Headers) -> tuple[str, str, int, int] | None:
     """Returns the header prefix, topic, partition and offset of a dead letter's original record.
 
     A record that is no dead letter gives None.
@@ -333,7 +335,7 @@ def _origin(headers: Headers) -> tuple[str, str, int, int] | None:
     return None
 
 
-def _checksum(key: bytes | None, value: bytes | None) -> int:
+def checksum_of(key: bytes | None, value: bytes | None) -> int:
     return crc32(value or b"", crc32(key or b""))
 
 

@@ -3,8 +3,9 @@
 import pytest
 
 from rivven.types import Operation, ResourceType
-from rivven_client import letters, sync
+from rivven_client import People, letters, sync
 from rivven_client.admin import path
+from rivven_client.erasure.late_copies import LateCopies
 from rivven_client.failures import ClientFailed, NotAllowed
 from rivven_client.jobs import Reject
 from rivven_client.redrive import Redrive
@@ -223,3 +224,57 @@ def test_tenants_order_holds_only_its_own_job_although_the_neighbour_uses_the_sa
         (["erasure", b"other"], ["listed", "sent"], ["listed"]),
         ([CANARY, b"other"], ["sent", "sent"], []),
     ]
+
+
+def found_by_header(desk, client, **options):
+    """A queue whose second job is known only by a header, which letters lack, and the plan to erase it."""
+    jobs = Jobs(client, desk.admin, b"other", **options)
+    desk.send(jobs.name, CANARY, headers={"customer": "4711"})
+    return jobs, desk.admin.find_records([jobs.name], People(headers={"customer": [4711]}))
+
+
+def listed_offsets(admin, order):
+    topics = admin.api.get(path("erasures", order["id"], "records"))["topics"]
+    return {each["topic"]: each["partitions"][0]["offsets"] for each in topics}
+
+
+def test_letter_between_the_search_and_the_order_joins_the_order(desk, client):
+    jobs, plan = found_by_header(desk, client, letters_erasable=True)
+    assert jobs.fail_all() == [b"other", CANARY]
+    [order] = desk.admin.erase(plan)
+    assert listed_offsets(desk.admin, order) == {jobs.name: [1], jobs.letters: [1]}
+    assert [each["id"] for each in desk.admin.erase(plan)] == [order["id"]]
+
+
+def test_letter_between_the_search_and_the_order_refuses_the_order_if_its_topic_does_not_consent(
+    desk, client
+):
+    jobs, plan = found_by_header(desk, client)
+    jobs.fail_all()
+    before = desk.admin.erasures()
+    with pytest.raises(ClientFailed, match=f"{jobs.letters} does not allow erasure"):
+        desk.admin.erase(plan)
+    assert len(desk.admin.erasures()) == len(before)
+
+
+def test_letter_just_before_the_order_is_stored_gets_a_second_order(desk, client, monkeypatch):
+    jobs, plan = found_by_header(desk, client, letters_erasable=True)
+    look = LateCopies.add_to_plan
+
+    def look_and_fail_jobs(late):
+        look(late)
+        jobs.fail_all()
+
+    monkeypatch.setattr(LateCopies, "add_to_plan", look_and_fail_jobs)
+    orders = desk.admin.erase(plan)
+    assert [listed_offsets(desk.admin, each) for each in orders] == [{jobs.name: [1]}, {jobs.letters: [1]}]
+    assert [each["id"] for each in desk.admin.erase(plan)] == [each["id"] for each in orders]
+
+
+def test_redrive_between_the_search_and_the_order_becomes_a_doubt_of_the_order(desk, client):
+    jobs, plan = found_by_header(desk, client, letters_erasable=True)
+    jobs.fail_all()
+    assert jobs.redrive() == ["sent", "sent"]
+    [order] = desk.admin.erase(plan)
+    twin = f"{jobs.name}: 1 records with the key and value of a listed one"
+    assert twin in " ".join(plan.warnings) and twin in " ".join(order["caveats"]["doubts"])
