@@ -2,7 +2,8 @@
 
 The facts are the rows of `GET /v1/audit/needs`. Revoking can do harm in three ways:
 
-1. It lets somebody in, because a Deny or a `forbid` names the role that a member loses.
+1. It lets somebody in, because a Deny or a `forbid` names a role that a member loses. A deleted user's
+   name loses its roles and groups, and may be taken again.
 2. It lets everybody in, because a resource loses its last ACL under `allow_everyone_if_no_acl_found`.
 3. It stops a *setting*, which is something stored that later acts with a user's rights.
 
@@ -80,6 +81,14 @@ class Objections:
             self._held.setdefault(grant["holder"], []).append(grant)
             if grant["kind"] == "role":
                 self._members.setdefault(grant["name"], []).append(grant)
+        self._groups_of = {
+            f"user:{user['name']}": [f"group:{group}" for group in user.get("groups", ())] for user in users
+        }
+        """The groups of each local user."""
+        self._users_in: dict[str, list[str]] = {}
+        for who, groups in self._groups_of.items():
+            for group in groups:
+                self._users_in.setdefault(group, []).append(who)
         self._named_by_policy = {need["holders"][0] for need in self._of_kind("permit", "condition")}
         self._found: dict[tuple[str, ...], Objection] = {}
         self.denying_roles: set[str] = set()
@@ -91,7 +100,7 @@ class Objections:
             self._keep_login(need, need["holders"], Objection(need["reason"]))
         for need in self._of_kind("condition"):
             self._keep_members(need, Objection(need["reason"], certain=False))
-        self._keep_possible_runners(users)
+        self._keep_possible_runners()
 
     def to_grant(self, grant: Item) -> Objection | None:
         return self._found.get(_key(grant))
@@ -135,15 +144,22 @@ class Objections:
         return (need for kind in kinds for need in self._needs.get(kind, ()))
 
     def _keep_members(self, need: Item, objection: Objection) -> None:
-        """Keeps the memberships of the role that a need names, and the users who would take one with them."""
+        """Keeps the memberships of the role or group that a need names."""
         [named] = need["holders"]
+        if named.startswith("group:"):
+            self._keep_users(named, named, objection)
         for role in self._members if named == "role:*" else [named]:
             for membership in self._members.get(role, ()):
                 if overlap(need, membership):
                     self._found.setdefault(_key(membership), objection)
                     self.denying_roles.add(role)
-                    reason = f"deleting it takes its name out of {role}, and {objection.reason}"
-                    self._found.setdefault(("user", membership["holder"]), objection._replace(reason=reason))
+                    self._keep_users(membership["holder"], role, objection)
+
+    def _keep_users(self, member: str, member_of: str, objection: Objection) -> None:
+        """Keeps a user, or the users of a group, because deleting a user ends its memberships."""
+        reason = f"disable it instead: deleting it takes its name out of {member_of}, and {objection.reason}"
+        for who in self._users_in.get(member, [member]):
+            self._found.setdefault(("user", who), objection._replace(reason=reason))
 
     def _keep_login(self, need: Item, holders: Sequence[str], objection: Objection) -> None:
         """Keeps a login's user, the need's tokens, and every grant that gives the login one of the rights."""
@@ -172,18 +188,17 @@ class Objections:
                     if of_role or membership["name"] in self._named_by_policy:
                         yield membership
 
-    def _keep_possible_runners(self, users: Iterable[Item]) -> None:
+    def _keep_possible_runners(self) -> None:
         """For a source whose runner is unknown, keeps all who may use its transactional id."""
         if "runner" not in self._needs:
             return
         logins = {holder: [holder] for holder in self._held if holder.startswith(("user:", "group:"))}
-        for user in users:
-            who = f"user:{user['name']}"
-            logins[who] = [who, *(f"group:{group}" for group in user["groups"])]
+        logins |= {who: [who, *groups] for who, groups in self._groups_of.items()}
         for need in self._needs["runner"]:
             objection = Objection(need["reason"], certain=False)
             its_id = [each for each in need["rights"] if each["resource"].startswith("transactional-id:")]
             for who, holders in logins.items():
-                if any(self._serving(need, {*holders, "user:*"}, its_id)):
+                names = {*holders, "user:*"}
+                if not names.isdisjoint(need["holders"]) or any(self._serving(need, names, its_id)):
                     self._keep_login(need, holders, objection)
                     self._found.setdefault(("tokens of", who), objection)

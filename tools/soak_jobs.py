@@ -43,6 +43,7 @@ KEYS = "keys rivven_keys/ rivven_shared/ log workers"
 GROUPS = "groups machine shards"
 CLUSTER = "cluster machine peers native/"
 TRANSACTIONS = "transactions shards log workers"
+ACCESS_REPORT = "rights audit http/admin/audit rivven_client/"
 CONNECTIONS = "server tls identity security"
 
 FEATURES_IN = {
@@ -91,6 +92,7 @@ SERIES = [
     ("simulation/replication/test_doubts.py", f"{CLUSTER} log workers", 300, 3_000),
     ("simulation/replication/test_random_nodes.py", f"{CLUSTER} log workers", 100, 1_000),
     ("simulation/replication/test_rules.py", CLUSTER, 10_000, 100_000),
+    ("simulation/rights/test_revoking_unused.py", ACCESS_REPORT, 300, 6_000),
     ("simulation/tiering/test_operator_simulation.py", f"{CLUSTER} remote", 40, 1_000),
     ("simulation/tiering/test_tiering_simulation.py", f"{CLUSTER} log remote", 30, 1_000),
     ("simulation/transactions/test_transactions_simulation.py", TRANSACTIONS, 345, 1_000),
@@ -111,6 +113,7 @@ SERIES = [
     ("cluster/test_wandering_clock.py", f"{CLUSTER} {GROUPS} log core/agreed_clock", 1, 10),
     ("cluster/test_kill_transactions.py", f"{CLUSTER} transactions", 2, 50),
     ("cluster/test_kill_workers.py", f"{GROUPS} api/share core/agreed_clock rivven_client/", 1, 20),
+    ("cli/test_audit_report_revoking.py", ACCESS_REPORT, 8, 80),
     ("client/test_model.py", "rivven_client/ client/", 4, 100),
     ("fuzz/test_fuzz_admin_api.py", "http app/routes", 1, 15),
     ("fuzz/test_fuzz_protocol.py", "protocol", 1, 15),

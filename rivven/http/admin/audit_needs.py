@@ -27,9 +27,9 @@ from rivven.http.admin.services import AdminServices
 from rivven.protocol.namespaces import local, prefix_of
 from rivven.rights.acl import AclAuthorizer, describe_rule
 from rivven.rights.cedar.engine import CedarAuthorizer
-from rivven.rights.cedar.expressions import mentions_of
+from rivven.rights.cedar.expressions import Json, mentions_of
 from rivven.rights.cedar.validated_policies import Policy
-from rivven.rights.cedar.vocabulary import ROLE
+from rivven.rights.cedar.vocabulary import GROUP, RESOURCES, ROLE, USER
 from rivven.rights.rbac import RbacAuthorizer, parse_entry
 from rivven.rights.roles import member_text
 from rivven.rules.rule import MaskField
@@ -75,9 +75,13 @@ def _to_create(topic: str) -> list[Grant]:
     return [*_on(ResourceType.TOPIC, topic, Operation.CREATE), *on_cluster]
 
 
-def _roles_in_conditions(policy: Policy) -> set[str]:
-    unscoped = {**policy.json, "principal": {"op": "All"}}
-    return {name for kind, name in mentions_of(unscoped).entities if kind == ROLE}
+def _roles_in_scopes(scopes: Iterable[tuple[str, ...] | None]) -> tuple[str, ...]:
+    return tuple(sorted({entry for scope in scopes for entry in scope or () if entry.startswith("role:")}))
+
+
+def _named_in(policy: Json) -> set[str]:
+    """Returns the roles and groups that a Cedar policy names, as role:NAME and group:NAME."""
+    return {f"{kind.lower()}:{name}" for kind, name in mentions_of(policy).entities if kind in (ROLE, GROUP)}
 
 
 class NeedSurvey:
@@ -128,28 +132,28 @@ class NeedSurvey:
         return any(isinstance(each, AclAuthorizer) and each.book.allows_without_rule for each in engines)
 
     def _of_policies(self, policies: Iterable[Policy]) -> Iterator[FoundNeed]:
-        # A tenant learns neither the names of the operator's policies, nor those of roles that it lacks.
-        held = {each.role for each in self._own.roles.bindings()}
-        held.update(role for place in self._places for role, _ in place.image.of(Roles).bindings())
+        # A tenant learns neither the names of the operator's policies, nor roles and groups that it lacks.
+        held = {f"role:{each.role}" for each in self._own.roles.bindings()}
+        held.update(f"role:{role}" for place in self._places for role, _ in place.image.of(Roles).bindings())
+        held.update(f"group:{group}" for group in self._own.authentication.users.known_groups())
         for policy in policies:
             which = f"the policy {policy.rule}" if self._tenant is None else "a policy of the operator"
-            for role in held.intersection(name for kind, name in policy.mentions.entities if kind == ROLE):
-                holders = (f"role:{role}",)
+            for named in held & _named_in(policy.json):
                 if not policy.permits:
-                    yield FoundNeed("denial", "", f"{which} is a forbid that names the role", holders)
-                elif role in _roles_in_conditions(policy):
-                    reason = f"a condition of {which} names the role, and may keep its members out"
-                    yield FoundNeed("condition", "", reason, holders)
+                    yield FoundNeed("denial", "", f"{which} is a forbid that names {named}", (named,))
+                elif named in _named_in({**policy.json, "principal": {"op": "All"}}):
+                    reason = f"a condition of {which} names {named}, and may keep its members out"
+                    yield FoundNeed("condition", "", reason, (named,))
                 else:
-                    yield FoundNeed("permit", "", f"{which} permits something to the role", holders)
+                    yield FoundNeed("permit", "", f"{which} permits something to {named}", (named,))
 
     def _of_denials(self, place: _Place) -> Iterator[FoundNeed]:
         is_open = self._is_open
         for acl in place.image.of(Acls).bindings:
             if acl.permission is not Permission.DENY:
                 continue
-            if acl.principal.startswith("Role:"):
-                reason = f"an ACL denies something to the role: {describe_rule(acl)}"
+            if acl.principal.startswith(("Role:", "Group:")):
+                reason = f"an ACL denies access: {describe_rule(acl)}"
                 yield FoundNeed("denial", place.namespace, reason, (member_text(acl.principal),))
             if is_open:
                 pattern = Pattern(acl.resource_type, acl.resource_name, acl.pattern_type)
@@ -173,16 +177,10 @@ class NeedSurvey:
             groups = self._own.authentication.users.groups_of(principal.removeprefix("User:"))
         return member_text(principal), *(f"group:{group}" for group in groups)
 
-    def _setting(
-        self, namespace: str, reason: str, login: tuple[str, ...], scope: Iterable[str] | None
-    ) -> FoundNeed:
-        roles = tuple(entry for entry in scope or () if entry.startswith("role:"))
-        return FoundNeed("setting", namespace, reason, login, scope_roles=roles)
-
     def _through_token(self, namespace: str, reason: str, token: Token, rights: Iterable[Grant]) -> FoundNeed:
         login = self._login(str(token.owner), None if token.local_owner else ())
-        need = self._setting(namespace, reason, login, token.scope)
-        return need._replace(rights=tuple(rights), tokens=(token.token_id,))
+        roles = _roles_in_scopes([token.scope])
+        return FoundNeed("setting", namespace, reason, login, tuple(rights), (token.token_id,), roles)
 
     def _is_active(self, token: Token) -> bool:
         return token.state(self._now_ms) == "active"
@@ -199,11 +197,10 @@ class NeedSurvey:
             to_read = _on(ResourceType.TOPIC, WILDCARD, Operation.READ if copies else Operation.DESCRIBE)
             reason = f"the dead letters of the group {local(group)} need it"
             login = self._login(writer.principal, writer.groups)
-            need = self._setting(place.namespace, reason, login, writer.scope)
-            yield need._replace(rights=tuple(to_write))
-            yield need._replace(
-                reason=f"{reason}, for each topic that the group reads", rights=tuple(to_read)
-            )
+            roles = _roles_in_scopes([writer.scope])
+            yield FoundNeed("setting", place.namespace, reason, login, tuple(to_write), scope_roles=roles)
+            reason += ", for each topic that the group reads"
+            yield FoundNeed("setting", place.namespace, reason, login, tuple(to_read), scope_roles=roles)
 
     def _of_transforms(self, place: _Place) -> Iterator[FoundNeed]:
         for transform in list(place.image.of(Transforms).by_name.values()):
@@ -245,13 +242,37 @@ class NeedSurvey:
             )
             runner = reports[name][0].principal if name in reports else ""
             if runner:
-                owned = self._tokens.of_owner(Principal.parse(runner))
+                owned = list(filter(self._is_active, self._tokens.of_owner(Principal.parse(runner))))
                 tokens = tuple(each.token_id for each in owned)
-                scopes = [entry for each in owned for entry in each.scope or ()]
+                roles = _roles_in_scopes(each.scope for each in owned)
                 reason = f"the source {name} needs the rights and logins of its runner"
-                need = self._setting(place.namespace, reason, self._login(runner), scopes)
-                yield need._replace(rights=rights, tokens=tokens)
+                yield FoundNeed(
+                    "setting", place.namespace, reason, self._login(runner), rights, tokens, roles
+                )
             # The groups of a login from outside are not known, so such a runner counts as unknown too.
             if self._own.authentication.users.find(runner.removeprefix("User:")) is None:
                 reason = f"the source {name} may need it: it is not known who runs it"
-                yield FoundNeed("runner", place.namespace, reason, rights=rights)
+                holders = tuple(sorted(set(self._allowed_without_grant(f"connect.{name}"))))
+                roles = _roles_in_scopes(each.scope for each in self._tokens if self._is_active(each))
+                yield FoundNeed("runner", place.namespace, reason, holders, rights, scope_roles=roles)
+
+    def _allowed_without_grant(self, transactional_id: str) -> Iterator[str]:
+        """Yields the users and groups that may have a transactional id without an ACL or a role."""
+        kind, everybody = ResourceType.TRANSACTIONAL_ID, f"user:{WILDCARD}"
+        yield from map(member_text, self._own.chain.super_users)
+        for engine in self._own.chain.engines.values():
+            if isinstance(engine, AclAuthorizer):
+                engine.book.refresh()
+                if engine.book.allows_without_rule and not engine.book.index.covers(kind, transactional_id):
+                    yield everybody
+            elif isinstance(engine, CedarAuthorizer):
+                for policy in engine.policies:
+                    if not (policy.permits and policy.resource.reaches_type(RESOURCES[kind])):
+                        continue
+                    entity, name = policy.principal.uid or ("", "")
+                    if entity in (USER, GROUP):
+                        yield f"{entity.lower()}:{name}"
+                    elif entity != ROLE:
+                        yield everybody
+            elif not isinstance(engine, RbacAuthorizer):
+                yield everybody

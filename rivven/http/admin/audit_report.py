@@ -91,15 +91,16 @@ class NeedInfo(BaseModel):
     """Something that hangs on today's rights, although the trail may show no use of them."""
 
     kind: str = Field(
-        description="denial: a Deny or a forbid names the role in `holders`. condition: the role, or for "
-        "role:* any role, may keep its members out. permit: a policy permits something to the role. "
+        description="denial: a Deny or a forbid names the role or group in `holders`. condition: it, or for "
+        "role:* any role, may keep its members out. permit: a policy permits something to it. "
         "open: a resource without an ACL is open to all. closed: a Deny covers the resource in `rights`. "
         "internal: the `rights` also need Alter on the cluster. setting: something stored acts with the "
-        "`rights` of `holders`. runner: a source needs the `rights`, but it is not known whose."
+        "`rights` of `holders`. runner: a source needs the `rights`, but it is not known whose. "
+        "Its `holders` may have its transactional id without an ACL or a role."
     )
     namespace: str = Field(description="Empty in the root, and for a whole tenant.")
     reason: str
-    holders: list[str] = Field(description="role:NAME, or for a setting user:NAME and then its groups.")
+    holders: list[str] = Field(description="A role or a group, or for a setting a user and then its groups.")
     rights: list[AllowedActions]
     tokens: list[str] = Field(description="The ids of the tokens with which a setting logs in.")
     scope_roles: list[str] = Field(description="The roles in the scope of a setting's login.")

@@ -1,0 +1,116 @@
+"""Revoking all that the access report calls unused does no harm, whatever the rights and the history.
+
+Every request of the history gets the same answer, nobody may do more, and stored settings keep their rights.
+Needless grants are called unused. Every third seed plays in a tenant with two namespaces.
+"""
+
+import inspect
+import sys
+import textwrap
+
+import pytest
+
+from rivven.http.admin.audit_needs import NeedSurvey
+from rivven_client.audit_access import AccessJudge
+from rivven_client.audit_needs import Objections
+from rivven_client.audit_uses import TrailUses
+from tests.seeds import seeds
+from tests.simulation.rights.plans import Drawing, check_revoking
+from tests.simulation.rights.world import RightsWorld
+
+SEEDS = seeds(30)
+
+
+async def run(seed):
+    plan = Drawing(seed, in_tenant=seed % 3 == 2).plan
+    world = RightsWorld(plan)
+    report = await world.report_after_history()
+    assert report["covered"], report["gaps"]
+    check_revoking(plan, report, world.allowed, world.revoke, plan.all_requests())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", SEEDS)
+async def test_revoking_all_that_is_called_unused_changes_no_answer_and_opens_nothing(seed):
+    await run(seed)
+
+
+MORE, HISTORY, SETTING = "somebody may do more", "gets another answer", "a setting has lost a right"
+NEEDLESS = "needless, but not called unused"
+
+# Each rule: the method that has it, its text there, what takes it out, the harm, and a seed that shows it.
+RULES = {
+    "a Deny names the role": (NeedSurvey._of_denials, '("Role:", "Group:")', '"Group:"', MORE, 16),
+    "a forbid names the role": (NeedSurvey._of_policies, '"denial"', '"permit"', MORE, 0),
+    "a forbid spares the role": (NeedSurvey._of_policies, '"denial"', '"permit"', HISTORY, 128),
+    "a permit excepts the role": (NeedSurvey._of_policies, '"condition"', '"permit"', MORE, 16),
+    "a permit serves a setting": (Objections._serving, "self._named_by_policy", "()", SETTING, 580),
+    "a user takes its roles along": (Objections._keep_users, '("user", ', '("nobody", ', MORE, 0),
+    "a user leaves a denied group": (NeedSurvey._of_denials, '("Role:", "Group:")', '"Role:"', MORE, 474),
+    "a user leaves a group's role": (
+        Objections._keep_users,
+        "self._users_in.get(member, [member])",
+        "[member]",
+        MORE,
+        0,
+    ),
+    "the last ACL": (Objections.to_last_acls, '"open" not in self._needs', "True", MORE, 3),
+    "the last ACLs together": (
+        Objections.to_last_acls,
+        "names in staying",
+        "names in staying or patterns.count(names) > 1",
+        MORE,
+        28,
+    ),
+    "a wider ACL stays": (Objections.to_last_acls, "names.wider()", "()", NEEDLESS, 1),
+    "a Deny stays": (NeedSurvey._of_denials, "if is_open", "if False", NEEDLESS, 3),
+    "dead letters": (NeedSurvey.all, "self._of_dead_letters(place)", "()", SETTING, 1),
+    "dead letters read their source": (NeedSurvey._of_dead_letters, "tuple(to_read)", "()", SETTING, 1),
+    "transforms": (NeedSurvey.all, "self._of_transforms(place)", "()", SETTING, 2),
+    "transforms lift masks": (
+        NeedSurvey._of_transforms,
+        "isinstance(rule.config, MaskField)",
+        "False",
+        SETTING,
+        2,
+    ),
+    "bridges": (NeedSurvey.all, "self._of_bridges()", "()", SETTING, 3),
+    "sources": (NeedSurvey._of_sources, "if runner:", "if False:", SETTING, 0),
+    "forgotten sources": (NeedSurvey._of_sources, ", *stored", "", SETTING, 33),
+    "runners without a grant": (Objections._keep_possible_runners, 'need["holders"]', "()", SETTING, 91),
+    "a setting's user": (Objections._keep_login, '("user", ', '("nobody", ', SETTING, 7),
+    "a setting's token": (Objections._keep_login, 'need["tokens"]', "()", SETTING, 3),
+    "a setting's groups": (Objections._keep_login, "{*holders,", "{holders[0],", SETTING, 0),
+    "a setting's share in User:*": (Objections._keep_login, ', "user:*"', "", SETTING, 0),
+    "a role in a setting's scope": (Objections._keep_login, 'need["scope_roles"]', "()", SETTING, 3),
+    "internal topics need Alter": (NeedSurvey.all, "self._of_internal_topics(place)", "()", HISTORY, 12),
+    "an idempotent producer's start": (AccessJudge._matches, '"only produce"', '"nothing"', HISTORY, 2),
+    "an ACL for one address implies nothing": (TrailUses.allowed, "if for_one_address or", "if", HISTORY, 70),
+    "a policy implies nothing": (TrailUses.allowed, "in self.by_policy", "in ()", HISTORY, 226),
+    "another login implies nothing": (
+        TrailUses.allowed,
+        'decision._replace(rule="") not in implied',
+        "all(each[:2] + each[5:] != decision[:2] + decision[5:] for each in implied)",
+        HISTORY,
+        23,
+    ),
+}
+
+
+def take_out(monkeypatch, method, text, replacement):
+    source = textwrap.dedent(inspect.getsource(method))
+    assert source.count(text) == 1, f"{method.__qualname__} no longer has {text!r} once"
+    module, changed = sys.modules[method.__module__], {}
+    exec(f"from __future__ import annotations\n{source.replace(text, replacement)}", vars(module), changed)
+    owner = getattr(module, method.__qualname__.partition(".")[0])
+    monkeypatch.setattr(owner, method.__name__, changed[method.__name__])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("rule", RULES)
+async def test_revoking_does_harm_if_a_rule_of_the_report_is_taken_out(rule, monkeypatch):
+    method, text, replacement, harm, seed = RULES[rule]
+    await run(seed)
+    take_out(monkeypatch, method, text, replacement)
+    with pytest.raises(AssertionError, match=harm):
+        await run(seed)

@@ -1,0 +1,41 @@
+"""Where the access report cannot know what needs something, it says `cannot tell` and never `unused`."""
+
+from msgspec.structs import replace
+
+from rivven.cluster.metadata.token_records import TokenStored
+from rivven.cluster.metadata.tokens import Tokens
+from rivven.testing.authorizers import AllowAll
+from rivven_client.audit_report import NEEDS
+from tests.simulation.rights.plans import Plan, PlannedToken, Row, rows_called
+from tests.simulation.rights.world import HOUR_MS, RightsWorld
+
+USER, MEMBERSHIP = Row("user", "", "user:ann", ""), Row("role", "", "user:ann", "role:r")
+TOKEN = Row("token", "", "user:ann", "spare")
+
+
+def idle_member():
+    plan = Plan(("",), groups={"ann": ()}, roles={("", "r"): []}, members=[("", "r", "User:ann")])
+    plan.tokens["spare"] = PlannedToken("ann", None)
+    return RightsWorld(plan)
+
+
+async def test_idle_user_with_its_token_and_membership_is_unused_if_nothing_needs_it():
+    assert rows_called("unused", await idle_member().report_after_history()) == {USER, MEMBERSHIP, TOKEN}
+
+
+async def test_report_cannot_tell_about_memberships_if_another_packages_authorizer_may_read_roles():
+    world = idle_member()
+    world.chains[""].engines["theirs"] = AllowAll()
+    assert rows_called("cannot tell", await world.report_after_history()) == {USER, MEMBERSHIP}
+
+
+async def test_report_calls_nothing_unused_if_the_broker_has_not_listed_its_needs():
+    report = await idle_member().report_after_history(left_out={NEEDS: "refused"})
+    assert rows_called("cannot tell", report) == {USER, MEMBERSHIP, TOKEN}
+
+
+async def test_user_is_not_unused_if_a_token_that_would_end_with_it_is_newer_than_the_period():
+    world = idle_member()
+    token = world.image.of(Tokens).find("spare")
+    world.image.apply(TokenStored(replace(token, issued_at_ms=token.issued_at_ms + HOUR_MS)))
+    assert rows_called("cannot tell", await world.report_after_history()) == {USER, TOKEN}
