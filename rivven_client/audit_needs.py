@@ -27,23 +27,23 @@ class Objection(NamedTuple):
     certain: bool = True
 
 
-class _Names(NamedTuple):
+class _Resources(NamedTuple):
     """One resource, or all whose names begin with a prefix."""
 
     resource: str
     prefix: bool
 
     @classmethod
-    def of(cls, allowed: Item) -> _Names:
+    def of(cls, allowed: Item) -> _Resources:
         return cls(allowed["resource"], allowed["prefix"])
 
-    def includes(self, other: _Names) -> bool:
+    def includes(self, other: _Resources) -> bool:
         return other.resource.startswith(self.resource) if self.prefix else other == self
 
-    def wider(self) -> Iterator[_Names]:
+    def wider(self) -> Iterator[_Resources]:
         """Yields every other pattern that includes this one."""
         longest = len(self.resource) - self.prefix
-        return (_Names(self.resource[:length], True) for length in range(1, longest + 1))
+        return (_Resources(self.resource[:length], True) for length in range(1, longest + 1))
 
 
 def overlap(one: Item, other: Item) -> bool:
@@ -58,7 +58,7 @@ def _serves(grant: Item, rights: Iterable[Item]) -> bool:
             implied = (IMPLIED.get(action) for action in allowed["actions"])
             if {*allowed["actions"], *implied}.isdisjoint(wanted["actions"]):
                 continue
-            mine, theirs = _Names.of(allowed), _Names.of(wanted)
+            mine, theirs = _Resources.of(allowed), _Resources.of(wanted)
             if mine.includes(theirs) or theirs.includes(mine):
                 return True
     return False
@@ -125,9 +125,9 @@ class Objections:
         """
         if "open" not in self._needs:
             return [None] * len(spare)
-        staying = {_Names.of(acl["allows"][0]) for acl in used}
-        staying.update(_Names.of(need["rights"][0]) for need in self._of_kind("closed"))
-        patterns = [_Names.of(acl["allows"][0]) for acl in spare]
+        staying = {_Resources.of(acl["allows"][0]) for acl in used}
+        staying.update(_Resources.of(need["rights"][0]) for need in self._of_kind("closed"))
+        patterns = [_Resources.of(acl["allows"][0]) for acl in spare]
         present = staying.union(patterns)
         found: list[Objection | None] = []
         for names in patterns:

@@ -52,7 +52,7 @@ class FoundNeed(NamedTuple):
     scope_roles: tuple[str, ...] = ()
 
 
-class _Place(NamedTuple):
+class _SurveyedPlace(NamedTuple):
     """The root, or one namespace."""
 
     realm: str
@@ -97,10 +97,10 @@ class NeedSurvey:
         self._image = image = services.metadata.image
         self._own = own = tenant or services
         self._tokens = own.metadata.image.of(Tokens)
-        self._places = [_Place("", 0, "", image)]
+        self._places = [_SurveyedPlace("", 0, "", image)]
         if tenant is not None:
             self._places = [
-                _Place(each.name, each.number, each.prefix, image.realms.images[each.name])
+                _SurveyedPlace(each.name, each.number, each.prefix, image.realms.images[each.name])
                 for each in image.realms.namespaces_of(tenant.name)
             ]
 
@@ -147,7 +147,7 @@ class NeedSurvey:
                 else:
                     yield FoundNeed("permit", "", f"{which} permits something to {named}", (named,))
 
-    def _of_denials(self, place: _Place) -> Iterator[FoundNeed]:
+    def _of_denials(self, place: _SurveyedPlace) -> Iterator[FoundNeed]:
         is_open = self._is_open
         for acl in place.image.of(Acls).bindings:
             if acl.permission is not Permission.DENY:
@@ -159,7 +159,7 @@ class NeedSurvey:
                 pattern = Pattern(acl.resource_type, acl.resource_name, acl.pattern_type)
                 yield FoundNeed("closed", rights=(Grant(Operation.DESCRIBE, pattern),))
 
-    def _of_internal_topics(self, place: _Place) -> Iterator[FoundNeed]:
+    def _of_internal_topics(self, place: _SurveyedPlace) -> Iterator[FoundNeed]:
         """Tenant isolation asks for Alter on the cluster before these topics, and leaves no line of that."""
         if self._services.chain.wall is None and self._tenant is None:
             return
@@ -185,7 +185,7 @@ class NeedSurvey:
     def _is_active(self, token: Token) -> bool:
         return token.state(self._now_ms) == "active"
 
-    def _of_dead_letters(self, place: _Place) -> Iterator[FoundNeed]:
+    def _of_dead_letters(self, place: _SurveyedPlace) -> Iterator[FoundNeed]:
         configs = self._image.of(GroupConfigs)
         for group, writer in list(configs.writers.items()):
             if prefix_of(group) != place.prefix or not (topic := configs.text(group, DEAD_LETTER_TOPIC)):
@@ -202,7 +202,7 @@ class NeedSurvey:
             reason += ", for each topic that the group reads"
             yield FoundNeed("setting", place.namespace, reason, login, tuple(to_read), scope_roles=roles)
 
-    def _of_transforms(self, place: _Place) -> Iterator[FoundNeed]:
+    def _of_transforms(self, place: _SurveyedPlace) -> Iterator[FoundNeed]:
         for transform in list(place.image.of(Transforms).by_name.values()):
             for deployed in filter(None, (transform.current, transform.fallback)):
                 token = self._tokens.find(deployed.token_id)
@@ -227,7 +227,7 @@ class NeedSurvey:
             reason = f"the bridge {token.consent.name} needs it"
             yield self._through_token(token.namespace.partition("/")[2], reason, token, rights)
 
-    def _of_sources(self, place: _Place) -> Iterator[FoundNeed]:
+    def _of_sources(self, place: _SurveyedPlace) -> Iterator[FoundNeed]:
         """A source is known by its runner's report, which a restart forgets, or by its position's topic."""
         reports = self._services.source_board().of(place.realm, place.number)
         topics = (local(name) for name in self._image.topics if prefix_of(name) == place.prefix)
