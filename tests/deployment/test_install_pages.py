@@ -122,7 +122,7 @@ def test_service_installed_as_documented_starts_and_survives_later_root_commands
         f"rivven keys init {config}",
         "chown root /var/lib/rivven-keys",
         fails("systemctl restart rivven"),
-        "grep 'run `chown -R rivven /var/lib/rivven-keys`' /run/journal",
+        "grep 'run `chown rivven /var/lib/rivven-keys`' /run/journal",
         "chown rivven /var/lib/rivven-keys",
         "systemctl restart rivven",
         "systemctl reload rivven",
