@@ -100,6 +100,7 @@ SERIES = [
     ("properties/security/test_delegation.py", "rights cluster", 120, 2_400),
     ("properties/security/test_tls_streams.py", "server tls native/", 2_000, 20_000),
     ("properties/rules/test_avro_against_libraries.py", "rules schemas", 500, 5_000),
+    ("unit/client/test_erasure_screening.py", "rivven_client/", 2_000, 10_000),
     ("unit/rules/test_walk_protobuf.py", "rules schemas", 200, 2_000),
     ("durability/test_kill.py", f"{LOG} api", 10, 100),
     ("durability/test_kill_keys.py", KEYS, 100, 200),

@@ -24,12 +24,13 @@ from rivven_client.payload_format import HEADER as SEALED_HEADER
 from rivven_client.payload_format import KeyHeader, PayloadError
 from rivven_client.records import UNREADABLE, Headers
 from rivven_client.registry import in_context
-from rivven_client.schema_ids import SchemaId, split_id
+from rivven_client.schema_ids import SchemaId, id_header, split_id
 
 if TYPE_CHECKING:
     from rivven_client.payloads import Payloads
 
 SEALED = "its producer has encrypted the value"
+_CODING_HEADERS = frozenset((SEALED_HEADER, id_header("key"), id_header("value")))
 
 
 class RecordMatch(NamedTuple):
@@ -186,6 +187,8 @@ class RecordMatcher:
                 self._require_schemas(value, headers, "value")
                 if not self._is_marked_by_chance(value, headers):
                     decoded_value = self._value(value, headers)
+                if self._payloads is None and SEALED_HEADER in dict(headers):
+                    is_whole = False  # Only the fields that are not encrypted were read.
             except (Unsearchable, ClientFailed) as error:
                 self._lacks_schemas |= isinstance(error, ClientFailed)
                 decoded_value = self._bytes_of(value, headers)
@@ -302,6 +305,11 @@ class RecordMatcher:
             if sealed and not any(_overlap(dotted(each), path) for each in sealed for path in self._paths):
                 return value
         raise Unsearchable(SEALED if self._payloads is None else f"{SEALED}, and your keys do not open it")
+
+
+def names_a_coding(headers: Headers) -> bool:
+    """Whether a header says that the record's key or value is encrypted, or written with a schema."""
+    return bool(headers) and any(name in _CODING_HEADERS for name, _ in headers)
 
 
 def _is_text(content: bytes) -> bool:

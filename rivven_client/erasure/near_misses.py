@@ -18,14 +18,16 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Any, NamedTuple
 
+from rivven_client.erasure.matching import RecordMatcher, names_a_coding
 from rivven_client.erasure.people import WRAPPERS, Part, People, decimal_in, is_field_name, json_in
+from rivven_client.erasure.screening import IdentifierScreen
 from rivven_client.erasure.spelling import Hit, TextDifference
+from rivven_client.records import UNREADABLE, Headers
 
 SHORT_CHARACTERS = 3
 SIGHTINGS_MAX = 200
@@ -67,6 +69,17 @@ class IdentifierSighting(NamedTuple):
         if self.scale is not None:
             words += ["--decimal-scale", str(self.scale)]
         return shlex.join(words)
+
+
+class RecordSightings(NamedTuple):
+    """Where one record has identifiers."""
+
+    sightings: Sequence[IdentifierSighting] = ()
+    is_whole: bool = True
+    """False if a part of the record could not be read, and may hide an identifier."""
+
+
+_NO_SIGHTINGS = RecordSightings()
 
 
 class NearMissPosition(NamedTuple):
@@ -136,13 +149,15 @@ class TopicNearMisses:
 
 
 class NearMissFinder:
-    """Looks for the people's identifiers in every part of decoded records."""
+    """Looks for the people's identifiers in every part of records, except in `ignored_headers`."""
 
-    def __init__(self, people: People) -> None:
+    def __init__(self, people: People, ignored_headers: Collection[str] = ()) -> None:
+        self._ignored_headers = ignored_headers
         self._hits, self._may_hit = people.index.hits, people.index.may_hit
         given_scale = () if people.decimal_scale is None else (people.decimal_scale,)
         self._scales_of_related: Sequence[int] = given_scale or _SCALES_OF_RELATED
         self._scales_of_others: Sequence[int] = given_scale or (0,)
+        self._unless_harmless = IdentifierScreen(people.index, self._scales_of_related).unless_harmless
         self._sought_names = {step for place in people.places for step in place.name.split(".")}
         self._sought_words = {"id", "key", "x"}.union(*map(_words_of, self._sought_names))
         # Most records repeat the same names.
@@ -150,18 +165,30 @@ class NearMissFinder:
         self._is_related = lru_cache(_NAMES_KEPT)(self._is_related_uncached)
         self._found: dict[IdentifierSighting, None] = {}
 
-    def sightings(
-        self, key: Any, value: Any, headers: Sequence[tuple[str, bytes | None]]
-    ) -> list[IdentifierSighting]:
-        """Returns where a record has identifiers. `key` and `value` are decoded, or else bytes."""
+    def examine(
+        self, matcher: RecordMatcher, key: bytes | None, value: bytes | None, headers: Headers
+    ) -> RecordSightings:
+        """Returns where a stored record has identifiers. `matcher` has the schemas and keys to decode it."""
+        if not names_a_coding(headers):
+            key, value = self._unless_harmless(key), self._unless_harmless(value)
+        if not (key or value or headers):
+            return _NO_SIGHTINGS
+        record = matcher.decoded(key, value, headers)
+        parts: dict[Part, Any] = {"key field": record.key, "field": record.value}
+        if headers is not UNREADABLE:
+            parts["header field"] = tuple(
+                (name, self._unless_harmless(content))
+                for name, content in headers
+                if name not in self._ignored_headers
+            )
         self._found = {}
-        with suppress(RecursionError):
-            self._walk("key field", key, (), related=True)
-        with suppress(RecursionError):
-            self._walk("field", value, (), related=False)
-        with suppress(RecursionError):
-            self._walk("header field", tuple(headers), (), related=False)
-        return list(self._found)
+        is_whole = record.is_whole
+        for part, node in parts.items():
+            try:
+                self._walk(part, node, (), related=part == "key field")
+            except RecursionError:
+                is_whole = False
+        return RecordSightings(list(self._found), is_whole)
 
     def _walk(self, part: Part, node: Any, steps: _Steps, related: bool) -> None:
         if isinstance(node, list):
@@ -170,6 +197,9 @@ class NearMissFinder:
         elif isinstance(node, (tuple, dict)):
             if len(node) == 2 and (number := decimal_in(node)) is not None:
                 self._walk(part, number, steps, related)
+                # Four digits or letters are base64 too, so the value may be meant as it stands.
+                if hits := self._hits(dict(node)["value"]):
+                    self._note(part, (*steps, "value"), hits, related)
             else:
                 self._walk_members(part, node, steps, related)
         elif node is not None and not (steps and self._walk_embedded(part, node, steps, related)):

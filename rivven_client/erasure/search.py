@@ -43,7 +43,7 @@ from rivven_client.erasure.reading import ends_of, starts_of, stored_records, to
 from rivven_client.failures import ClientFailed, FailureKind, Refused, WrongArgument
 from rivven_client.groups import admin_api
 from rivven_client.letters import HEADER_PREFIX
-from rivven_client.records import UNREADABLE, Headers, raw_headers
+from rivven_client.records import Headers, raw_headers
 from rivven_client.tables.ranges import OnProgress
 from rivven_client.topics import list_topics
 
@@ -63,6 +63,7 @@ _ORIGINS = [
 ]
 """The headers with which a share group, a transform and Kafka Connect name the record of a dead letter."""
 _ORIGIN_HEADERS = frozenset(name for _, *names in _ORIGINS for name in names)
+"""They name no person: a letter's offset is an identifier only by chance."""
 
 
 def masks_of(connection: Connection, topic: str) -> dict[str, Any]:
@@ -106,7 +107,7 @@ class RecordSearch:
         self._results = {name: self._begin(name) for name in dict.fromkeys(topics)}
         self.plan.topics = list(self._results.values())
         self._matchers: dict[str, RecordMatcher] = {}
-        self._finder = NearMissFinder(people)
+        self._finder = NearMissFinder(people, _ORIGIN_HEADERS)
         self._near_misses: dict[str, TopicNearMisses] = {}
         self._done: set[str] = set()
         self._matches = 0
@@ -187,7 +188,7 @@ class RecordSearch:
             if each.undecoded:
                 plan.warnings.append(
                     f"{each.topic}: {each.undecoded:,} unlisted records could not be decoded whole, for lack "
-                    "of a schema or a key, and may be near misses"
+                    "of a schema or a key or for their depth, and may be near misses"
                 )
         plan.doubts = [*plan.warnings, *(doubt for each in near_misses for doubt in each.doubts())]
         plan.near_misses = [place for each in near_misses for place in each.places.values()]
@@ -245,10 +246,10 @@ class RecordSearch:
             # A letter has the schemas and keys of its origin.
             of_named_topic = origin is not None and not self._results[origin[1]].followed
             matcher = self._matcher(origin[1] if origin and of_named_topic else result.topic)
-            record = matcher.decoded(key, value, headers)
-            near_misses.undecoded += not record.is_whole and not is_undecodable
-            if sightings := self._finder.sightings(record.key, record.value, _own_headers(headers)):
-                near_misses.add(sightings, NearMissPosition(message.partition(), message.offset()))
+            seen = self._finder.examine(matcher, key, value, headers)
+            near_misses.undecoded += not seen.is_whole and not is_undecodable
+            if seen.sightings:
+                near_misses.add(seen.sightings, NearMissPosition(message.partition(), message.offset()))
         self._done.add(result.topic)
         return origins
 
@@ -312,13 +313,6 @@ def _count_undecodable(result: TopicMatches, reason: str, message: Any) -> None:
         reason = "other reasons"
     count, *first = result.undecodable.get(reason, (0, message.partition(), message.offset()))
     result.undecodable[reason] = count + 1, first[0], first[1]
-
-
-def _own_headers(headers: Headers) -> list[tuple[str, bytes | None]]:
-    """Returns the headers that may name a person. A letter's offset is an identifier only by chance."""
-    if headers is UNREADABLE:
-        return []
-    return [header for header in headers if header[0] not in _ORIGIN_HEADERS]
 
 
 def origin_of(headers: Headers) -> tuple[str, str, int, int] | None:

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import re
 from base64 import b64decode
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from decimal import Decimal
 from enum import Flag, auto
@@ -26,6 +26,7 @@ from uuid import UUID
 
 SCALE_MAX = 38
 """The most decimal places of a base64 decimal."""
+DECIMAL_BYTES_MAX = 24
 
 _INTEGER = re.compile(r"0|-?[1-9][0-9]{0,18}")
 _UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}|[0-9a-f]{32}", re.IGNORECASE)
@@ -41,7 +42,9 @@ _LETTER = rf"[^\W\d_{_UNSPACED}]"
 _WORD = re.compile(
     "|".join(
         (
-            r"[0-9a-f]{8}(?:(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}|[0-9a-f]{8,})",
+            r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}",
+            # A hash has a letter. Digits alone may be a number that is padded with zeros.
+            r"(?<![0-9])(?=[0-9]*[a-f])[0-9a-f]{16,}",
             rf"{_LETTER}+",
             r"[0-9]{4}-[0-9]{2}-[0-9]{2}(?![0-9])",
             r"[0-9]{2}:[0-9]{2}:[0-9]{2}(?:\.[0-9]+)?",
@@ -132,12 +135,12 @@ def unscaled_number(value: Any) -> int | None:
     """Returns the digits of a decimal as Kafka Connect writes it: in two's complement, in JSON as base64."""
     if isinstance(value, str) and _BASE64.fullmatch(value):
         value = b64decode(value)
-    if isinstance(value, bytes) and 0 < len(value) <= 24:
+    if isinstance(value, bytes) and 0 < len(value) <= DECIMAL_BYTES_MAX:
         return int.from_bytes(value, "big", signed=True)
     return None
 
 
-def _folded(text: str) -> str:
+def without_case(text: str) -> str:
     return text.lower() if text.isascii() else normalize("NFC", text.casefold())
 
 
@@ -159,7 +162,7 @@ def _difference(stored: str, identifier: str) -> TextDifference:
     if stored == identifier or stored in (texts := spellings_of(identifier).texts):
         return TextDifference.NONE
     bare = stored.strip(_PADDING)
-    if bare in texts or _folded(bare) not in map(_folded, texts):
+    if bare in texts or without_case(bare) not in map(without_case, texts):
         return TextDifference.SPELLING
     return TextDifference.CASE if bare == stored else TextDifference.CASE | TextDifference.SPELLING
 
@@ -184,7 +187,7 @@ class IdentifierIndex:
             spellings = spellings_of(identifier)
             for binary in spellings.binary:
                 self._binary[binary] = (*self._binary.get(binary, ()), identifier)
-            for folded in set(map(_folded, spellings.texts)):
+            for folded in set(map(without_case, spellings.texts)):
                 self._add(folded, identifier)
 
     def _add(self, folded: str, identifier: str) -> None:
@@ -199,6 +202,14 @@ class IdentifierIndex:
                 if extent not in known:
                     self._extents[word[0]] = (*known, extent)
 
+    @property
+    def forms(self) -> Collection[str]:
+        return self._by_form.keys()
+
+    @property
+    def binary_spellings(self) -> Collection[bytes]:
+        return self._binary.keys()
+
     def hits(self, value: Any, scales: Sequence[int] = ()) -> list[Hit]:
         """Returns the identifiers that a decoded value holds, each with its difference.
 
@@ -209,7 +220,7 @@ class IdentifierIndex:
             return [Hit(identifier, TextDifference.NONE) for identifier in self._binary[value]]
         if not text:
             return []
-        folded = _folded(text)
+        folded = without_case(text)
         equal = self._by_form.get(_form(folded), ())
         found = [Hit(each, _difference(text, each)) for each in equal] if equal else []
         if not folded.isdigit():
@@ -224,7 +235,7 @@ class IdentifierIndex:
             if (text.lstrip("0") or "0") in self._by_form:
                 return True
         else:
-            folded = _folded(text)
+            folded = without_case(text)
             if _form(folded) in self._by_form or self._has_first_word(folded.replace("%40", "@")):
                 return True
         return self._has_numbers and len(text) % 4 == 0 and bool(self._in_base64(text, scales))

@@ -6,11 +6,12 @@ from base64 import b64encode
 
 import pytest
 
-from rivven_client import People
+from rivven_client import Payloads, People
 from rivven_client.erasure import near_misses, spelling
 from rivven_client.erasure.matching import RecordMatcher
 from rivven_client.erasure.near_misses import NearMissFinder, NearMissPosition, TopicNearMisses
 from rivven_client.failures import WrongArgument
+from rivven_keys.keyring_file import keyring_at
 
 ANN, UUID = "ann@example.com", "c0ffee00-89ab-cdef-0123-456789abcdef"
 
@@ -30,10 +31,13 @@ def record(value=None, key=None, headers=()):
     return content(key), content(value), [(name, content(part)) for name, part in dict(headers).items()]
 
 
-def sightings(stored, people):
+def examined(stored, people):
     """Records without schemas need no connection."""
-    decoded = RecordMatcher(None, "t", people, None, "").decoded(*stored)
-    return NearMissFinder(people).sightings(decoded.key, decoded.value, stored[2])
+    return NearMissFinder(people).examine(RecordMatcher(None, "t", people, None, ""), *stored)
+
+
+def sightings(stored, people):
+    return list(examined(stored, people).sightings)
 
 
 def people_by(option, identifier):
@@ -77,6 +81,9 @@ def takes(option, identifier, stored):
         (4711, record({"id": "4.711E3"}), "--field id=ID --ignore-spelling"),
         ("004711", record({"id": 4711}), "--field id=ID --ignore-spelling"),
         (4711, record({"ref": "C004711"}), "--field ref=ID --ignore-spelling --in-text"),
+        (4711, record(key=f"order-{4711:020}"), "--key ID --ignore-spelling --in-text"),
+        (4711, record({"n": {"scale": 2, "value": 4711}}), "--field n.value=ID"),
+        ("anna", record({"n": {"scale": 5, "value": "Anna"}}), "--field n.value=ID --ignore-case"),
         (4711, record({"before": {"id": 4711}, "after": None}), "--field before.id=ID"),
         (4711, record({"id": decimal(4711)}), "--field id=ID --decimal-scale 0"),
         (4711, record({"id": decimal(471100)}), "--field id=ID --decimal-scale 2"),
@@ -127,6 +134,26 @@ def test_short_identifier_counts_as_chance_only_in_unrelated_places():
     found = sightings(record(value, key="eu-17"), People(fields={"customer.id": [17]}))
     assert [each.name for each in found if not each.by_chance] == [".", "before.id", "customerId.long"]
     assert [each.name for each in found if each.by_chance] == ["quantity", "product_id", "n"]
+
+
+def test_record_with_an_encrypted_field_is_not_whole_without_the_keys(tmp_path):
+    keyring = keyring_at(tmp_path / "keyring")
+    keyring.create()
+    value, headers = Payloads(keyring, fields={"t": ["/email"]}).seal(
+        "t", json.dumps({"id": 1, "email": ANN})
+    )
+    people, stored = People(keys=[ANN]), (b"1", value, list(headers))
+    assert examined(stored, people) == ([], False)
+
+    with_keys = RecordMatcher(None, "t", people, Payloads(keyring, plain=["t"]), "")
+    opened = NearMissFinder(people).examine(with_keys, *stored)
+    assert ([each.option for each in opened.sightings], opened.is_whole) == (["--field email=ID"], True)
+
+
+def test_record_that_is_nested_too_deeply_is_a_near_miss_or_not_whole():
+    stored = record('{"tree": ' + '{"a": ' * 600 + "1" + "}" * 600 + ', "who": 4711}')
+    seen = examined(stored, People(keys=[4711]))
+    assert seen.sightings or not seen.is_whole
 
 
 def test_ignoring_case_also_applies_to_the_name_of_a_header():
