@@ -171,7 +171,8 @@ class Throttling:
         if subject is None:
             return 0
         sizes = _produced(request)
-        usage.throttle_ms = self.take(self._on_arrival(subject, sizes), sizes)
+        # A long Produce is charged piece by piece, and a later piece may have no topic with a quota.
+        usage.throttle_ms = max(usage.throttle_ms, self.take(self._on_arrival(subject, sizes), sizes))
         if meter is None:
             return usage.throttle_ms
         # The topic handle counts what it appends, so this is the debt of the requests before.

@@ -211,7 +211,7 @@ class ClientConnection:
         self._first_answer = first_answer
         self._flush_due = False
         self._continue_reading: asyncio.Handle | None = None
-        self._mute = MuteTimer(self._loop, self._resume)
+        self._mute = MuteTimer(self._loop, self._descriptor, self._resume)
         self._low_water = LowWater(transport.socket, self._loop)
 
     def __repr__(self) -> str:

@@ -1,21 +1,33 @@
 """Mutes a connection that used more than its quota: it is not read until the time has passed (KIP-219).
 
 The answer that tells the client has already left. A client that keeps sending only fills its own socket.
+
+A connection that is not read does not notice that its client has gone, and keeps its place under the limits
+on connections. A producer's mute can last minutes, in which short-lived producers would take all places. So a
+long mute looks at the socket every `WAIT_MAX_S`, and ends if the client has hung up. The connection then
+reads on as usual, because a producer with acks=0 may have left requests behind.
 """
 
 from __future__ import annotations
 
 import asyncio
+import select
 from collections.abc import Callable
+
+from rivven.rights.quotas import WAIT_MAX_S
+
+_PEER_CLOSED = getattr(select, "POLLRDHUP", select.POLLHUP)
+"""Only Linux reports a peer's close that lies behind unread bytes."""
 
 
 class MuteTimer:
     """Mutes a throttled connection, on the event loop. `ended` is called when it may be read again."""
 
-    __slots__ = ("_ended", "_loop", "_timer", "_until", "active")
+    __slots__ = ("_descriptor", "_ended", "_loop", "_timer", "_until", "active")
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, ended: Callable[[], None]) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, descriptor: int, ended: Callable[[], None]) -> None:
         self._loop = loop
+        self._descriptor = descriptor
         self._ended = ended
         self._timer: asyncio.TimerHandle | None = None
         self._until = 0.0
@@ -26,7 +38,7 @@ class MuteTimer:
         self._until = max(self._until, self._loop.time() + milliseconds / 1000)
         self.active = True
         if self._timer is None:
-            self._timer = self._loop.call_at(self._until, self._check)
+            self._schedule_check()
 
     def cancel(self) -> None:
         """Cancel the mute without calling `ended`, because the connection has closed."""
@@ -35,10 +47,18 @@ class MuteTimer:
             self._timer.cancel()
             self._timer = None
 
+    def _schedule_check(self) -> None:
+        self._timer = self._loop.call_at(min(self._until, self._loop.time() + WAIT_MAX_S), self._check)
+
     def _check(self) -> None:
-        if self._loop.time() < self._until:
-            self._timer = self._loop.call_at(self._until, self._check)
+        if self._loop.time() < self._until and not self._peer_has_left():
+            self._schedule_check()
             return
         self._timer = None
         self.active = False
         self._ended()
+
+    def _peer_has_left(self) -> bool:
+        poll = select.poll()
+        poll.register(self._descriptor, _PEER_CLOSED)
+        return bool(poll.poll(0))

@@ -1,18 +1,21 @@
 """Byte quotas hold over time, on the fast and the general paths. The tests set the clock and count bytes."""
 
+import asyncio
 from types import SimpleNamespace
 
 import pytest
 
+from rivven.api.dispatch import PRODUCE_PIECE
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.protocol.codec import parse_response, parse_response_header
 from rivven.records.batch import iterate_batches
-from tests.unit.api.requests import fetch
+from tests.unit.api.requests import fetch, produce
 from tests.unit.cluster.data_plane import View, append, batch_of
 from tests.unit.server.prepared import RELAXED, produce_frame
 from tests.unit.server.prepared import nodes as nodes
 from tests.unit.server.world import Wired, framed
+from tests.unit.waiting import until
 
 RATE = 100
 USER, TOPIC = (("user", None),), (("topic", "t"),)
@@ -173,3 +176,31 @@ async def test_producer_of_requests_worth_a_minute_of_its_quota_gets_the_rate(no
         clock.ms += node.mutes[-1]
     assert node.partition.log_end_offset == 10
     assert node.took(ApiKey.PRODUCE, "fast") == 9 * fast
+
+
+async def test_long_produce_is_throttled_for_a_topic_that_is_not_its_last(nodes):
+    node = await limited(nodes, TOPIC, key="producer_byte_rate")
+    mutes = []
+    node.wired.connection._mute = SimpleNamespace(active=False, extend=mutes.append, cancel=list)
+    request = produce("t", batch_of(bytes(60 * RATE)))
+    others = [produce(f"other-{number}", batch_of(b"a")) for number in range(2 * PRODUCE_PIECE)]
+    request.topic_data += [each.topic_data[0] for each in others]
+    await node.wired.send(framed(ApiKey.PRODUCE, 9, request, 1))
+    await node.plane.settle()
+    response = await node.answer(ApiKey.PRODUCE, 9)
+    assert response.throttle_time_ms >= 59_000
+    assert mutes == [response.throttle_time_ms]
+
+
+@pytest.mark.parametrize("unread", [0, 2])
+async def test_long_throttle_frees_the_connection_of_a_producer_that_has_left(nodes, monkeypatch, unread):
+    monkeypatch.setattr("rivven.server.mute.WAIT_MAX_S", 0.001)
+    node = await limited(nodes, USER, key="producer_byte_rate")
+    frame = produce_frame(9, batch_of(bytes(1000 * RATE)), acks=0)
+    for _ in range(1 + unread):
+        await node.wired.send(frame)
+    await asyncio.sleep(0.02)  # The throttle of a producer that stays outlasts these looks at its socket.
+    assert node.partition.log_end_offset == 1
+    node.wired.peer.close()
+    await until(lambda: node.wired.is_closed, 30)
+    assert node.partition.log_end_offset == 1 + unread

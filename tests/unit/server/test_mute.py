@@ -1,11 +1,24 @@
 """A silence lasts as long as the longest that was asked for, and ends once."""
 
 import asyncio
+import socket
+from collections.abc import Iterator
+
+import pytest
 
 from rivven.server.mute import MuteTimer
 
 
-async def test_connection_throttling_lasts_for_the_longest_requested_duration_and_ends_once() -> None:
+@pytest.fixture
+def descriptor() -> Iterator[int]:
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        yield ours.fileno()
+
+
+async def test_connection_throttling_lasts_for_the_longest_requested_duration_and_ends_once(
+    descriptor: int,
+) -> None:
     loop = asyncio.get_running_loop()
     ended: list[float] = []
     over = asyncio.Event()
@@ -14,7 +27,7 @@ async def test_connection_throttling_lasts_for_the_longest_requested_duration_an
         ended.append(loop.time())
         over.set()
 
-    silence = MuteTimer(loop, end)
+    silence = MuteTimer(loop, descriptor, end)
     assert not silence.active
     started = loop.time()
     silence.extend(1)
