@@ -3,7 +3,8 @@
 The evidence is the sums of `audit_uses`, which also defines the terms. There are four verdicts:
 
 - `USED`: the trail has a request or a login that it covers.
-- `NEEDED`: the trail has none, but it keeps somebody out or a stored setting needs it (see `audit_needs`).
+- `NEEDED`: the trail has none, but it keeps somebody out, a stored setting needs it (see `audit_needs`),
+  or it has been used since the period's end.
 - `UNUSED`: the trail has none, nothing could hide one, and nothing needs it.
 - `CANNOT_TELL`: the trail has none, but it has a gap, a line lacks names, such a use leaves no line, the
   thing was set only after the period, or it is not known whether something needs it.
@@ -253,6 +254,17 @@ class AccessJudge:
                 state = _heeding(state, Objection("its tokens end with it, and not all are unused", False))
             row = {"kind": "user", "namespace": "", "holder": who, "name": ", ".join(marks)}
             yield row | _heeding(state, self._objections.to_user(who))
+
+
+def keep_used_later(rows: Iterable[Item], later_rows: Iterable[Item]) -> list[Item]:
+    """Returns the period's rows, of which none stays unused that is used in its row for the time since."""
+    kept = []
+    for row, later in zip(rows, later_rows, strict=True):
+        objection = None
+        if row["state"] == UNUSED and later["state"] == USED:
+            objection = Objection(f"it was used after the period, at {later['last_used']}")
+        kept.append(_heeding(row, objection))
+    return kept
 
 
 def _heeding(state: Item, objection: Objection | None) -> Item:

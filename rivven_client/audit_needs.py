@@ -100,6 +100,8 @@ class Objections:
             self._keep_login(need, need["holders"], Objection(need["reason"]))
         for need in self._of_kind("condition"):
             self._keep_members(need, Objection(need["reason"], certain=False))
+        for need in self._of_kind("name"):
+            self._found.setdefault(("user", need["holders"][0]), Objection(need["reason"], certain=False))
         self._keep_possible_runners()
 
     def to_grant(self, grant: Item) -> Objection | None:

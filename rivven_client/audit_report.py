@@ -16,8 +16,8 @@ from urllib.parse import urlsplit
 
 import rivven_client.rest as rest
 from rivven_client.admin import AdminApi
-from rivven_client.audit_access import AccessJudge
-from rivven_client.audit_chain import END, EVERYTHING, ChainReading, TrailGaps, shifted, time_text
+from rivven_client.audit_access import AccessJudge, keep_used_later
+from rivven_client.audit_chain import END, EVERYTHING, ChainReading, TrailEvent, TrailGaps, shifted, time_text
 from rivven_client.audit_needs import Objections
 from rivven_client.audit_uses import TrailUses
 from rivven_client.calls import Item
@@ -42,7 +42,7 @@ NOTES = (
     "Dead letters, transforms and the reads of bridges stand under the users whose rights they have.",
     "Grants, tokens and users are those of today. A tenant's are only in its own report.",
     "A grant is used if it covers an allowed request. What it shows in a listing is not recorded.",
-    "Unused means safe to revoke. What keeps somebody out, or serves a stored setting, is called needed.",
+    "Unused means safe to revoke. What keeps somebody out, serves a setting or was used later is needed.",
 )
 
 
@@ -98,14 +98,20 @@ class ReportDraft:
     def __init__(self, since: str, until: str, tenant: str = "") -> None:
         self._gaps, self._tenant = TrailGaps(), tenant
         self.uses = TrailUses(since, until or END, tenant, self._gaps)
+        self._later_uses = TrailUses(until or END, END, tenant, TrailGaps())
+        """The uses after the period. They count for nothing, but what has one is not safe to revoke."""
         self.chains: dict[str, ChainReading] = {}
         self.verdicts: list[Item] = []
 
     def chain(self, name: str) -> ChainReading:
         if name not in self.chains:
-            take = partial(self.uses.take, name)
+            take = partial(self._take, name)
             self.chains[name] = ChainReading(name, self._gaps, take, of_tenant=bool(self._tenant))
         return self.chains[name]
+
+    def _take(self, trail: str, event: TrailEvent) -> None:
+        self.uses.take(trail, event)
+        self._later_uses.take(trail, event)
 
     def missing(self, name: str, reason: str) -> None:
         self._gaps.add(name, "", END, EVERYTHING, "the node's trail could not be read")
@@ -141,12 +147,8 @@ class ReportDraft:
                     self._gaps.add(name, "", at, EVERYTHING, "the node has left the cluster with its trail")
         if any(chain.hides_tenants for chain in self.chains.values()):
             left_out = {**left_out, "topics of tenants": "they need Alter on the cluster"}
-        objections = None
-        if "grants" in held and NEEDS not in left_out:
-            objections = Objections(held.get(NEEDS, ()), held["grants"], held.get("users", ()))
         dated = all(chain.dates_changes for chain in read)
-        judge = AccessJudge(uses, self._gaps, since, objections, dated=dated)
-        tokens = _ordered(judge.tokens(held.get("tokens", ()), held.get("grants")))
+        judged = self._judged(held, since, knows_needs=NEEDS not in left_out, dated=dated)
         verdicts = {each["verdict"] for each in self.verdicts}
         gaps = sorted(self._gaps.within(since, uses.until), key=lambda gap: (gap.since, gap.trail))
         return {
@@ -163,10 +165,26 @@ class ReportDraft:
             "gaps": [gap._asdict() | {"hides": list(gap.hides)} for gap in gaps],
             "left_out": [{"name": name, "reason": reason} for name, reason in left_out.items()],
             "topics": list(uses.topics()),
-            "grants": _ordered(judge.grants(held["grants"])) if "grants" in held else None,
-            "tokens": tokens if "tokens" in held else None,
-            "users": _ordered(judge.users(held["users"], tokens)) if "users" in held else None,
+            **{name: _ordered(judged[name]) if name in held else None for name in SECTIONS},
             "notes": list(NOTES),
+        }
+
+    def _judged(
+        self, held: Mapping[str, list[Item]], since: str, *, knows_needs: bool, dated: bool
+    ) -> dict[str, list[Item]]:
+        """Returns the rows of the grants, tokens and users, each with its verdict."""
+        grants, tokens, users = (held.get(name, []) for name in SECTIONS)
+        known_grants = held.get("grants")
+        objections = None
+        if knows_needs and known_grants is not None:
+            objections = Objections(held.get(NEEDS, ()), grants, users)
+        judge = AccessJudge(self.uses, self._gaps, since, objections, dated=dated)
+        later = AccessJudge(self._later_uses, TrailGaps(), self._later_uses.since, objections, dated=dated)
+        token_rows = keep_used_later(judge.tokens(tokens, known_grants), later.tokens(tokens, known_grants))
+        return {
+            "grants": keep_used_later(judge.grants(grants), later.grants(grants)),
+            "tokens": token_rows,
+            "users": keep_used_later(judge.users(users, token_rows), later.users(users, ())),
         }
 
 

@@ -59,7 +59,7 @@ tbody tr:has(th) { background: #fff3c4 }
 _STATES = {
     UNUSED: "safe to revoke",
     CANNOT_TELL: "no use is recorded, but that proves nothing",
-    NEEDED: "no use is recorded, but it keeps somebody out or a setting needs it",
+    NEEDED: "no use in the period, but it keeps somebody out, a setting needs it, or it was used later",
     USED: "used in the period",
 }
 """What the states of grants, tokens and users mean, in the order in which they need attention."""

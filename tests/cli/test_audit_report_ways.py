@@ -207,5 +207,5 @@ def test_audit_report_accounts_for_sessions_opened_before_its_period(broker, rea
     for section in "grants", "users":
         states = {row["holder"].removeprefix("user:"): row["state"] for row in report[section]}
         assert [states[name] for name in ("stays", "lists", "leaves", "new")] == [
-            *("used", "cannot tell", "cannot tell", "unused")
+            *("used", "cannot tell", "cannot tell", "needed")
         ]

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator
+from functools import cached_property
 from typing import Literal, NamedTuple
 
 from rivven.api.realms import Realm
@@ -19,6 +20,7 @@ from rivven.cluster.metadata.acls import Acls
 from rivven.cluster.metadata.family import Image
 from rivven.cluster.metadata.group_configs import DEAD_LETTER_COPY, DEAD_LETTER_TOPIC, GroupConfigs
 from rivven.cluster.metadata.roles import Roles
+from rivven.cluster.metadata.tenants.idp_issuers import IdpIssuers
 from rivven.cluster.metadata.token_records import Token
 from rivven.cluster.metadata.tokens import Tokens
 from rivven.cluster.metadata.transforms import Transforms, needs_of
@@ -35,7 +37,7 @@ from rivven.rights.roles import member_text
 from rivven.rules.rule import MaskField
 from rivven.types import CLUSTER_NAME, WILDCARD, Operation, PatternType, Permission, Principal, ResourceType
 
-NeedKind = Literal["denial", "condition", "permit", "open", "closed", "internal", "setting", "runner"]
+NeedKind = Literal["denial", "condition", "permit", "name", "open", "closed", "internal", "setting", "runner"]
 
 _POSITION_TOPIC = re.compile(r"connect\.([A-Za-z0-9_-]{1,50})\.position")
 
@@ -106,6 +108,7 @@ class NeedSurvey:
 
     def all(self) -> Iterator[FoundNeed]:
         yield from self._of_engines()
+        yield from self._of_disabled_users()
         yield from self._of_bridges()
         for place in self._places:
             yield from self._of_denials(place)
@@ -146,6 +149,21 @@ class NeedSurvey:
                     yield FoundNeed("condition", "", reason, (named,))
                 else:
                     yield FoundNeed("permit", "", f"{which} permits something to {named}", (named,))
+
+    def _of_disabled_users(self) -> Iterator[FoundNeed]:
+        """No JWT or certificate may take a local user's name, so a disabled user can bar such a login."""
+        root = self._services.authentication
+        if self._tenant is None:
+            has_issuers = root.bearer.jwts is not None
+        else:
+            has_issuers = bool(self._tenant.metadata.image.of(IdpIssuers).by_name)
+        if not has_issuers and root.certificates is None:
+            return
+        users = self._own.authentication.users
+        reason = "it is disabled, and may keep out a JWT or a certificate with its name"
+        for user in map(users.find, users.names()):
+            if user is not None and not user.enabled:
+                yield FoundNeed("name", reason=reason, holders=(f"user:{user.name}",))
 
     def _of_denials(self, place: _SurveyedPlace) -> Iterator[FoundNeed]:
         is_open = self._is_open
@@ -252,9 +270,24 @@ class NeedSurvey:
             # The groups of a login from outside are not known, so such a runner counts as unknown too.
             if self._own.authentication.users.find(runner.removeprefix("User:")) is None:
                 reason = f"the source {name} may need it: it is not known who runs it"
-                holders = tuple(sorted(set(self._allowed_without_grant(f"connect.{name}"))))
+                allowed = set(self._allowed_without_grant(f"connect.{name}"))
+                if self._tenant is not None:  # The operator's policies also name people of other tenants.
+                    allowed &= self._people
+                holders = tuple(sorted(allowed))
                 roles = _roles_in_scopes(each.scope for each in self._tokens if self._is_active(each))
                 yield FoundNeed("runner", place.namespace, reason, holders, rights, scope_roles=roles)
+
+    @cached_property
+    def _people(self) -> set[str]:
+        """The users and groups that exist here, or that an ACL or a role names, and `user:*`."""
+        users = self._own.authentication.users
+        people = {f"user:{WILDCARD}", *(f"user:{name}" for name in users.names())}
+        people.update(f"group:{group}" for group in users.known_groups())
+        people.update(member_text(each.member) for each in self._own.roles.bindings())
+        for place in self._places:
+            people.update(member_text(member) for _, member in place.image.of(Roles).bindings())
+            people.update(member_text(acl.principal) for acl in place.image.of(Acls).bindings)
+        return people
 
     def _allowed_without_grant(self, transactional_id: str) -> Iterator[str]:
         """Yields the users and groups that may have a transactional id without an ACL or a role."""

@@ -93,6 +93,7 @@ class NeedInfo(BaseModel):
     kind: str = Field(
         description="denial: a Deny or a forbid names the role or group in `holders`. condition: it, or for "
         "role:* any role, may keep its members out. permit: a policy permits something to it. "
+        "name: the disabled user in `holders` keeps its name from JWTs and certificates. "
         "open: a resource without an ACL is open to all. closed: a Deny covers the resource in `rights`. "
         "internal: the `rights` also need Alter on the cluster. setting: something stored acts with the "
         "`rights` of `holders`. runner: a source needs the `rights`, but it is not known whose. "

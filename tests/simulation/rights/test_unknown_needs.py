@@ -1,12 +1,15 @@
 """Where the access report cannot know what needs something, it says `cannot tell` and never `unused`."""
 
+import pytest
 from msgspec.structs import replace
 
+from rivven.cluster.metadata.tenants.idp_issuers import IdpIssuer, PutIssuer
 from rivven.cluster.metadata.token_records import TokenStored
 from rivven.cluster.metadata.tokens import Tokens
+from rivven.cluster.metadata.users import AlterUser
 from rivven.testing.authorizers import AllowAll
 from rivven_client.audit_report import NEEDS
-from tests.simulation.rights.plans import Plan, PlannedToken, Row, rows_called
+from tests.simulation.rights.plans import Login, Plan, PlannedToken, Row, Setting, rows_called
 from tests.simulation.rights.world import HOUR_MS, RightsWorld
 
 USER, MEMBERSHIP = Row("user", "", "user:ann", ""), Row("role", "", "user:ann", "role:r")
@@ -39,3 +42,27 @@ async def test_user_is_not_unused_if_a_token_that_would_end_with_it_is_newer_tha
     token = world.image.of(Tokens).find("spare")
     world.image.apply(TokenStored(replace(token, issued_at_ms=token.issued_at_ms + HOUR_MS)))
     assert rows_called("cannot tell", await world.report_after_history()) == {USER, TOKEN}
+
+
+async def test_tenant_does_not_learn_whom_else_the_operators_policies_name():
+    plan = Plan(("a",), groups={"ann": ("staff",)})
+    named = 'User::"ann"', 'User::"of-another-tenant"', 'Group::"staff"', 'Group::"of-another-tenant"'
+    plan.policies += [f"permit(principal in {each}, action, resource)" for each in named]
+    plan.settings.append(Setting("forgotten source", "a", Login("ann"), ()))
+    needs = (await RightsWorld(plan).held())[NEEDS]
+    assert [each["holders"] for each in needs if each["kind"] == "runner"] == [["group:staff", "user:ann"]]
+
+
+@pytest.mark.parametrize("outside", ["nothing", "certificates", "an issuer", "a tenant's issuer"])
+async def test_disabled_user_is_not_unused_if_it_may_keep_a_login_from_outside_out(outside):
+    namespace = "a" if outside == "a tenant's issuer" else ""
+    world = RightsWorld(Plan((namespace,), groups={"ann": (), "bob": ()}))
+    world.change("", AlterUser("ann", enabled=False))
+    if outside == "certificates":
+        world.authentication.certificates = object()
+    elif outside == "an issuer":
+        world.authentication.bearer.jwts = object()
+    elif outside == "a tenant's issuer":
+        world.change("", PutIssuer(IdpIssuer("https://login.example.com", ("rivven",))))
+    states = [row["state"] for row in (await world.report_after_history())["users"]]
+    assert states == ["unused" if outside == "nothing" else "cannot tell", "unused"]

@@ -32,6 +32,7 @@ from rivven.features.tenants.isolation import TenantIsolation
 from rivven.features.tenants.namespace_acls import NamespaceAcls
 from rivven.http.admin import audit_report, tokens
 from rivven.http.admin.pages import PageQuery
+from rivven.identity.services import AuthenticationServices
 from rivven.identity.users import Users
 from rivven.protocol.namespaces import ROOT_TRANSLATION, Translation
 from rivven.protocol.scram import ScramMechanism, derive_verifier
@@ -85,6 +86,7 @@ class RightsWorld:
             for namespace in plan.namespaces:
                 self._submit(CreateNamespace(self._realm(namespace)))
         self.users = Users(DynamicUsers(lambda: self._image_of("")))
+        self.authentication = AuthenticationServices(self.users, None, None)
         self.board = SourceBoard(lambda: 0.0, lambda _realm, _number: True)
         self.policies = CompiledPolicies(parse_policies({"all.cedar": plan.cedar}, "policies", schema()))
         self.roles: dict[str, RoleDirectory] = {}
@@ -114,7 +116,7 @@ class RightsWorld:
         if isinstance(reply := outcome.replies[0][1], RivvenError):
             raise reply
 
-    def _change(self, namespace: str, command) -> None:
+    def change(self, namespace: str, command) -> None:
         self._submit(
             InRealm(self._realm(namespace), self._number(namespace), command) if self.tenant else command
         )
@@ -152,7 +154,7 @@ class RightsWorld:
     def _store_rights(self) -> None:
         plan = self.plan
         for user, groups in plan.groups.items():
-            self._change("", StoreScram(user, (VERIFIER,), new=True, groups=groups))
+            self.change("", StoreScram(user, (VERIFIER,), new=True, groups=groups))
         for name, token in plan.tokens.items():
             owner, lives = Principal("User", token.owner), 24 * HOUR_MS
             setting = next((each for each in plan.settings if each.kind == name == "bridge"), None)
@@ -163,13 +165,13 @@ class RightsWorld:
                 namespace=self._realm(setting.namespace) if setting else "",
                 consent=Consent("eu", "", ("ab",), ("g",), ()) if setting else None,
             )
-            self._change("", command)
+            self.change("", command)
         for (namespace, role), permits in plan.roles.items():
-            self._change(namespace, PutRole(DynamicRole(role, tuple(permits))))
+            self.change(namespace, PutRole(DynamicRole(role, tuple(permits))))
         for namespace, role, member in plan.members:
-            self._change(namespace, GrantRole(role, (member,)))
+            self.change(namespace, GrantRole(role, (member,)))
         for namespace, acl in plan.acls:
-            self._change(namespace, CreateAcls((acl,)))
+            self.change(namespace, CreateAcls((acl,)))
 
     def _store_setting(self, setting: Setting) -> None:
         kind, namespace, login, _ = setting
@@ -252,15 +254,15 @@ class RightsWorld:
             chain.reaches(lines, audit.trail.types)
         draft.verdicts.append(chain.verdict(()))
         await audit.done(audit.trail.close())
-        return draft.finish(await self._held(), left_out or {})
+        return draft.finish(await self.held(), left_out or {})
 
-    async def _held(self) -> dict[str, list[dict]]:
+    async def held(self) -> dict[str, list[dict]]:
         own = SimpleNamespace(
             name=self.tenant,
             metadata=SimpleNamespace(image=self._image_of("")),
             roles=self.roles[""],
             chain=self.chains[""],
-            authentication=SimpleNamespace(users=self.users),
+            authentication=self.authentication,
         )
         of_broker = {"metadata": SimpleNamespace(image=self.image), "source_board": lambda: self.board}
         services = SimpleNamespace(**vars(own) | of_broker)
@@ -290,16 +292,16 @@ class RightsWorld:
     def revoke(self, rows: set[Row]) -> None:
         for namespace, acl in self.plan.acls:
             if acl_row(namespace, acl) in rows:
-                self._change(namespace, RemoveAcls((acl,)))
+                self.change(namespace, RemoveAcls((acl,)))
         for (namespace, role), permits in self.plan.roles.items():
             kept = tuple(each for each in permits if permission_row(namespace, role, each) not in rows)
-            self._change(namespace, PutRole(DynamicRole(role, kept), replace=True))
+            self.change(namespace, PutRole(DynamicRole(role, kept), replace=True))
         for namespace, role, member in self.plan.members:
             if Row("role", namespace, member_text(member), f"role:{role}") in rows:
-                self._change(namespace, RevokeRole(role, (member,)))
+                self.change(namespace, RevokeRole(role, (member,)))
         for row in sorted(rows):
             if row.kind == "token":
-                self._change("", RevokeToken(row.name))
+                self.change("", RevokeToken(row.name))
             elif row.kind == "user":
                 deletion = ScramDeletion(row.holder.removeprefix("user:"), MECHANISM.code)
-                self._change("", AlterScram(deletions=(deletion,)))
+                self.change("", AlterScram(deletions=(deletion,)))

@@ -576,3 +576,23 @@ def test_audit_report_notes_a_recorded_loss_of_lines_without_invalidating_the_re
     verdict = ChainReading("node 1", gaps, lambda _: None).verdict([finding])
     assert verdict["note"] == finding["reason"]
     assert not list(gaps.within(SINCE, UNTIL))
+
+
+def test_audit_report_does_not_call_unused_what_has_been_used_since_its_period():
+    trail = MadeUp().does(200_000, "ann", "consume", "topic:orders")
+    trail.does(200_000, "cat", "consume", "topic:orders", token_id="taken-up")
+    held = {
+        "grants": [acl(), acl(name="spare")],
+        "tokens": [token(name) | {"owner": "User:cat"} for name in ("taken-up", "the-spare")],
+        "users": [user("ann"), user("bob")],
+    }
+    found = report(trail, **held)
+    assert found["topics"] == []
+    for section in held:
+        in_use, spare = found[section]
+        assert (in_use["state"], in_use["note"]) == (
+            "needed",
+            f"it was used after the period, at {at(200_000)}",
+        )
+        assert (in_use["last_used"], in_use["unused_since"]) == (None, None)
+        assert spare["state"] == "unused"
