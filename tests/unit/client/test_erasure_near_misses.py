@@ -174,9 +174,10 @@ def test_places_of_a_search_withhold_a_name_that_may_be_a_persons():
 
 def test_near_misses_in_ever_new_places_are_all_counted_in_bounded_memory():
     people, counted = People(keys=[4711]), TopicNearMisses("t")
+    finder, matcher = NearMissFinder(people), RecordMatcher(None, "t", people, None, "")
     for offset in range(1000):
         name = "".join(chr(ord("a") + int(digit)) for digit in str(offset))
-        counted.add(sightings(record({name: 4711}), people), NearMissPosition(0, offset))
+        counted.add(finder.examine(matcher, *record({name: 4711})).sightings, NearMissPosition(0, offset))
     assert (counted.records, len(counted.places)) == (1000, near_misses.SIGHTINGS_MAX)
 
 
