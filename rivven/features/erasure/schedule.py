@@ -1,5 +1,9 @@
 """Starts each erasure order when its wait is over, and reports its changes of state in the log and the audit
 trail.
+
+A node cannot tell an outage from a restore of an older backup, which brings back orders that were cancelled
+since. Their wait is over by then. So after its own start a controller holds all orders for a while, in which
+they can be cancelled again.
 """
 
 from __future__ import annotations
@@ -22,6 +26,8 @@ from rivven.protocol.namespaces import local, realm_of
 
 WAIT_SETTING = "erasure.wait.ms"
 LOOK_SECONDS = 0.5
+HOLD_MS_MAX = 3_600_000
+"""How long a controller holds an order after its own start, unless the order's whole wait is shorter."""
 
 _log = logging.getLogger("rivven.erasure")
 
@@ -37,14 +43,28 @@ class ErasureSchedule:
         clock: Clock,
         in_charge: Callable[[], bool],
         record: Callable[[AuditEvent], object],
+        started_at: float,
     ) -> None:
         self._metadata = metadata
         self._clock = clock
         self._in_charge = in_charge
         self._record = record
         self._ages = Ages(clock)
+        self._started_at = started_at
+        """When this node started, on the monotonic clock."""
         self._announced: set[str] = set()
         """The waiting orders that the log has named."""
+        self._warned: set[str] = set()
+        """The orders whose hold the log has named."""
+
+    def held_for_ms(self, order: ErasureOrder) -> int:
+        """Returns how much longer this node holds the order because of its own start. Only the controller
+        holds orders.
+        """
+        if not self._in_charge():
+            return 0
+        running_ms = round(1000 * (self._clock.monotonic() - self._started_at))
+        return max(0, min(order.wait_ms, HOLD_MS_MAX) - running_ms)
 
     def announce(self, events: tuple[Any, ...]) -> None:
         """Logs and audits the changes of orders among a metadata commit's events. Call it with every
@@ -92,11 +112,22 @@ class ErasureSchedule:
             ages = self._ages.of((order.requested_ms for order in waiting), self._clock.expiry_ms())
             # One node with a mistyped setting must not be enough to shorten the wait.
             own_ms = self._metadata.broker_number(WAIT_SETTING)
-            due = [
-                StartErasure(order.key)
-                async for order in pausing(waiting if self._in_charge() else (), 16)
-                if ages[order.requested_ms] >= max(order.wait_ms, own_ms) and not held_by(order, image)
-                if not queued_behind(order, image, self._clock.expiry_ms())
-            ]
+            due = []
+            async for order in pausing(waiting if self._in_charge() else (), 16):
+                if ages[order.requested_ms] < max(order.wait_ms, own_ms) or held_by(order, image):
+                    continue
+                if self.held_for_ms(order):
+                    self._warn_of_hold(order)
+                elif not queued_behind(order, image, self._clock.expiry_ms()):
+                    due.append(StartErasure(order.key))
             with suppress(RivvenError):  # One commit starts them all, so that they share their rewrites.
                 await self._metadata.submit_all(due)
+
+    def _warn_of_hold(self, order: ErasureOrder) -> None:
+        if order.key not in self._warned:
+            self._warned.add(order.key)
+            _log.warning(
+                "the wait of erasure %s is over, but this node has just started, so the order is held for"
+                " %d s; if it was cancelled after the backup that was restored here, cancel it again",
+                *(order.id, self.held_for_ms(order) // 1000),
+            )

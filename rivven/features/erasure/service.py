@@ -20,6 +20,7 @@ from rivven.cluster.metadata.erasure_orders import (
     ErasedTopic,
     ErasureOrder,
     ErasureOrders,
+    ErasureStatus,
     NoteTombstones,
     OrderErasure,
 )
@@ -65,9 +66,12 @@ class ErasureService:
     hidden.
     """
 
-    def __init__(self, metadata: MetadataService, shelf: CertificateShelf) -> None:
+    def __init__(
+        self, metadata: MetadataService, shelf: CertificateShelf, held_for_ms: Callable[[ErasureOrder], int]
+    ) -> None:
         self._metadata = metadata
         self._shelf = shelf
+        self._held_for_ms = held_for_ms
         self._news = CatchUp(metadata)
 
     @property
@@ -219,6 +223,13 @@ class ErasureService:
                     " its tombstones need the rights to consume and produce there"
                 )
 
+    def _end_of_wait(self, order: ErasureOrder, status: ErasureStatus, now_ms: int) -> int:
+        """Returns when an order's wait ends, which a recent start of this node may have put off."""
+        end_ms = order.requested_ms + order.wait_ms
+        if status.state == "waiting" and (held_ms := self._held_for_ms(order)):
+            return max(end_ms, now_ms + held_ms)
+        return end_ms
+
     def _info(self, call: AdminRequest, order: ErasureOrder, survey: CopierSurvey | None = None) -> OrderInfo:
         image, status = self._metadata.image, self._family.status[order.key]
         reports = self._family.reports.get(order.key, {})
@@ -261,7 +272,7 @@ class ErasureService:
             state=state,
             requested_by=order.principal,
             requested_ms=order.requested_ms,
-            starts_ms=status.started_ms or order.requested_ms + order.wait_ms,
+            starts_ms=status.started_ms or self._end_of_wait(order, status, call.now_ms),
             finished_ms=status.finished_ms or None,
             ticket=order.ticket,
             digest=order.digest,

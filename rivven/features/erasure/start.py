@@ -9,7 +9,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 from rivven.app.services import Services
-from rivven.cluster.metadata.erasure_orders import ErasureOrders
+from rivven.cluster.metadata.erasure_orders import ErasureOrder, ErasureOrders
 from rivven.keys.agreed_secret import AgreedSecret
 from rivven.keys.secrets import RECORD_ERASURE
 
@@ -37,7 +37,10 @@ class ErasureFeature:
     def service(self) -> ErasureService:
         from rivven.features.erasure.service import ErasureService
 
-        return ErasureService(self._s.metadata, self._shelf)
+        return ErasureService(self._s.metadata, self._shelf, self._held_for_ms)
+
+    def _held_for_ms(self, order: ErasureOrder) -> int:
+        return 0 if self._schedule is None else self._schedule.held_for_ms(order)
 
     @cached_property
     def _shelf(self) -> CertificateShelf:
@@ -49,10 +52,11 @@ class ErasureFeature:
 
     def start(self, compactor: Compactor) -> None:
         s = self._s
+        started_at = s.clock.monotonic()
 
         def committed(events: tuple[Any, ...]) -> None:
             if self._schedule is None and s.metadata.image.of(ErasureOrders).orders:
-                self._schedule = self._begin(compactor)
+                self._schedule = self._begin(compactor, started_at)
             if self._schedule is not None:
                 self._schedule.announce(events)
 
@@ -60,7 +64,7 @@ class ErasureFeature:
         committed(())
         s.metadata.on_commit(committed)
 
-    def _begin(self, compactor: Compactor) -> ErasureSchedule:
+    def _begin(self, compactor: Compactor, started_at: float) -> ErasureSchedule:
         from rivven.features.erasure.eraser import Eraser
         from rivven.features.erasure.replica import Tools
         from rivven.features.erasure.schedule import ErasureSchedule
@@ -75,7 +79,7 @@ class ErasureFeature:
         def in_charge() -> bool:
             return s.membership is None or s.membership.controller == s.metadata.node_id
 
-        schedule = ErasureSchedule(s.metadata, s.clock, in_charge, s.trail.record)
+        schedule = ErasureSchedule(s.metadata, s.clock, in_charge, s.trail.record, started_at)
         s.tasks.spawn(eraser.run(), "erasure")
         s.tasks.spawn(schedule.run(), "start erasures")
         return schedule

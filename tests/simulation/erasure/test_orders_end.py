@@ -234,3 +234,21 @@ def test_steady_stream_of_erasure_orders_lets_the_first_one_finish(queued, monke
     if not queued:
         monkeypatch.setattr("rivven.features.erasure.schedule.queued_behind", lambda *_: False)
     ErasingWorld(size=4, backup=True).prepare(monkeypatch).run(story)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("holds", [True, False])
+def test_erasure_order_whose_wait_ended_during_an_outage_is_held_after_the_start(holds, monkeypatch):
+    async def story(world):
+        await filled(world, **ERASABLE)
+        key = world.submit(1, await world.plan(1, "t"), 60_000)
+        for node in world.ids:
+            await world.stop(node)
+        await asyncio.sleep(70)
+        await world.start(*world.ids)
+        await asyncio.sleep(15)
+        assert (world.status(key).state == "waiting") == holds
+        await completes(world, key)
+
+    monkeypatch.setattr("rivven.features.erasure.schedule.HOLD_MS_MAX", 20_000 if holds else 0)
+    ErasingWorld(size=3).prepare(monkeypatch).run(story)

@@ -139,7 +139,7 @@ class Erasing:
             process.metadata, process.replicas, tools, process.shelf, workers, keys, process.store
         )
         schedule = ErasureSchedule(
-            process.metadata, clock, partial(self.sweeps, process), self.audited.append
+            process.metadata, clock, partial(self.sweeps, process), self.audited.append, clock.monotonic()
         )
         process.metadata.on_commit(schedule.announce)
         for work in (eraser, schedule, process.compactor):

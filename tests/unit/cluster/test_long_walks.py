@@ -144,7 +144,7 @@ async def test_erasure_scheduler_compares_only_a_few_waiting_orders_per_event_lo
     metadata, compared = metadata_with_orders(40, "waiting"), counting(monkeypatch, schedule, "queued_behind")
     submitted = counting(monkeypatch, metadata, "submit_all")
     running = asyncio.ensure_future(
-        schedule.ErasureSchedule(metadata, DataPlane().clock, lambda: True, print).run()
+        schedule.ErasureSchedule(metadata, DataPlane().clock, lambda: True, print, 0.0).run()
     )
     assert await most_in_one_turn(compared, until(submitted)) == 16
     running.cancel()
