@@ -8,13 +8,17 @@ The present copiers are noted when the order is placed, just before any copier i
 the order completes. So one that existed only during a part of the wait is noted too. A controller of 0.5.0
 notes none, which is why the node that takes the request notes the first ones.
 
+A note rewrites the whole order, and the rewrites before a change share that change's commit, whose size is
+limited. So an order that is placed while very many records wait is *unwatched*: it gets notes only when it is
+placed and when it completes, and says so.
+
 A note names only things of the order's own namespace, and only if the requester may list them all.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 from typing import Any, NamedTuple
 from uuid import UUID
@@ -36,12 +40,17 @@ NAMED_COPIERS = 100
 
 TOO_MANY = "the outputs of all further transforms, and the mirrors of all further bridges: too many to name"
 
-_ASK = "an administrator can name them"
-
-_ENDS_A_COPIER = (Transform, TransformDropped, TokensForgotten, ExportDropped)
-"""The events after which the metadata may no longer show a copier. A revoked consent stays until it is
-forgotten, and a mirror is one from its creation.
+WATCHED_RECORDS = 250_000
+"""An order is unwatched if its tenant's open orders then weigh more than this (`erasure_rules.weight_of`). A
+record takes 22 bytes in a commit, which may have 15 MiB.
 """
+
+UNWATCHED = (
+    "the copies of any transform, bridge or export that existed only for a part of the wait: too many records"
+    " waited for their erasure to keep track of those"
+)
+
+_ASK = "an administrator can name them"
 
 
 class _Output(NamedTuple):
@@ -58,6 +67,17 @@ class _Copiers:
     consents: list[Token]
     exported: set[UUID]
     """The ids of the topics that other namespaces may import."""
+    _consents_by_topic: dict[str, list[Token]] = field(default_factory=dict)
+
+    def consents_for(self, topic: str) -> list[Token]:
+        """Returns the consents that cover a topic. Their patterns are compared once for all orders."""
+        if topic not in self._consents_by_topic:
+            self._consents_by_topic[topic] = [
+                each
+                for each in self.consents
+                if each.consent and any(fnmatchcase(topic, pattern) for pattern in each.consent.topics)
+            ]
+        return self._consents_by_topic[topic]
 
 
 class CopierSurvey:
@@ -75,19 +95,42 @@ class CopierSurvey:
         return _noted(order, self._by_realm[realm], self._image)
 
 
+def unwatched(order: ErasureOrder) -> ErasureOrder:
+    """Returns the order with the note that makes it unwatched."""
+    caveats = OrderCaveats.from_sentences(order.copies)
+    caveats.search_again.append(UNWATCHED)
+    return replace(order, copies=caveats.sentences())
+
+
 def noted_before(events: Iterable[Any], image: MetadataImage) -> Iterator[ErasureOrder]:
-    """Yields the open orders that gain a note, if `events` are about to change or remove a copier."""
+    """Yields the watched orders that gain a note, if `events` are about to change or remove a copier."""
     tenants = set()
     for event in events:
         realm, inner = (event.realm, event.event) if isinstance(event, RealmEvent) else ("", event)
-        if isinstance(inner, _ENDS_A_COPIER):
+        if _may_end_a_copier(inner, realm, image):
             tenants.add(tenant_of(realm))
     if not tenants:
         return
     survey = CopierSurvey(image)
     for order in image.of(ErasureOrders).in_state("waiting", "running"):
-        if tenant_of(realm_of(order.prefix)) in tenants and (noted := survey.noted(order)) is not order:
+        if tenant_of(realm_of(order.prefix)) not in tenants:
+            continue
+        if UNWATCHED in OrderCaveats.from_sentences(order.copies).search_again:
+            continue
+        if (noted := survey.noted(order)) is not order:
             yield noted
+
+
+def _may_end_a_copier(event: Any, realm: str, image: MetadataImage) -> bool:
+    """Whether the metadata may no longer show a copier after this event.
+
+    A revoked consent stays until it is forgotten, and a mirror is one from its creation.
+    """
+    if isinstance(event, Transform):  # Most of these only report a new state.
+        owner = image.realms.images[realm] if realm else image
+        former = owner.of(Transforms).by_name.get(event.name)
+        return former is not None and former.current.deployment != event.current.deployment
+    return isinstance(event, TransformDropped | TokensForgotten | ExportDropped)
 
 
 def _copiers_in(image: MetadataImage, realm: str) -> _Copiers:
@@ -134,29 +177,35 @@ def _has_new_owner(order: ErasureOrder, image: MetadataImage) -> bool:
 def _notes(order: ErasureOrder, copiers: _Copiers, image: MetadataImage, *, named: bool) -> Iterator[str]:
     """Yields a note for each copier of the order's topics, and for each copier of their copies."""
     searched = {local(topic.name) for topic in order.topics}
-    valid = [each for each in copiers.consents if each.ended_at_ms() > order.requested_ms]
-    consents = [each.consent for each in valid if each.consent]
+    # For each topic that may have the records: one of the order's topics that they come from.
+    origins: dict[str, str] = {}
     for topic in order.topics:
         name = local(topic.name)
         if topic.topic_id in image.mirrors:
             yield f"the mirror {name}, from where the search ended: its bridge goes on copying to it"
         if topic.topic_id in copiers.exported:
             yield f"whatever the namespaces that import {name} have copied from it, from the beginning"
-        some_outputs = f"the outputs of the transforms that read {name}; {_ASK}"
-        some_mirrors = f"the mirrors with records of {name} in other clusters; {_ASK}"
-        reached = _names_of(topic, order, image)
-        for source in reached:  # It grows by the outputs, which may be copied again.
-            for transform, output in copiers.outputs.get(source, ()):
-                if output not in reached:
-                    reached.append(output)
+        origins |= dict.fromkeys(_names_of(topic, order, image), name)
+    reached = list(origins)
+    for source in reached:  # It grows by the outputs, which may be copied again.
+        origin = origins[source]
+        for transform, output in copiers.outputs.get(source, ()):
+            if output not in origins:
+                origins[output] = origin
+                reached.append(output)
+            if named:
                 start = "where the search ended" if output in searched else "its beginning"
-                note = f"the topic {output}, from {start}: the transform {transform} writes to it"
-                yield note if named else some_outputs
-            for consent in consents:
-                if any(fnmatchcase(source, pattern) for pattern in consent.topics):
-                    cluster = f"the cluster of the bridge {consent.name}"
-                    note = f"the mirror of {source}, from its beginning, in {cluster}"
-                    yield note if named else some_mirrors
+                yield f"the topic {output}, from {start}: the transform {transform} writes to it"
+            else:
+                yield f"the outputs of the transforms that read {origin}; {_ASK}"
+        for token in copiers.consents_for(source):
+            if token.consent is None or token.ended_at_ms() <= order.requested_ms:
+                continue
+            if named:
+                cluster = f"the cluster of the bridge {token.consent.name}"
+                yield f"the mirror of {source}, from its beginning, in {cluster}"
+            else:
+                yield f"the mirrors with records of {origin} in other clusters; {_ASK}"
 
 
 def _names_of(topic: ErasedTopic, order: ErasureOrder, image: MetadataImage) -> list[str]:

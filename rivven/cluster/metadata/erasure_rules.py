@@ -18,7 +18,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from rivven.cluster.metadata.erasure_copiers import CopierSurvey
+from rivven.cluster.metadata.erasure_copiers import WATCHED_RECORDS, CopierSurvey, unwatched
 from rivven.cluster.metadata.erasure_orders import (
     BUCKET,
     BucketScope,
@@ -198,9 +198,13 @@ def _order(order: ErasureOrder, image: MetadataImage) -> Decided:
             )
         return (), known
     order = replace(order, topics=tuple(_checked(topic, image) for topic in order.topics))
-    ledger = Ledger()
+    ledger, by_tenant = Ledger(), Counter[str]()
     for each in family.in_state("waiting", "running"):
-        ledger.add(each.holder, weight_of(each))
+        weight = weight_of(each)
+        ledger.add(each.holder, weight)
+        by_tenant[tenant_of(realm_of(each.prefix))] += weight
+    if by_tenant[tenant_of(realm_of(order.prefix))] + weight_of(order) > WATCHED_RECORDS:
+        order = unwatched(order)
     if not ledger.fits(order.holder, weight_of(order), OPEN_RECORDS_MAX):
         raise _refused("too many records wait for their erasure; order more when earlier orders have ended")
     return (*_dropped(family, order.requested_ms), order), order
