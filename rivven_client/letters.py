@@ -135,6 +135,16 @@ def bookmark_of(group: str, topic: str) -> str:
     return f"{group}.redrive.{topic}"
 
 
+def _close_together(offsets: list[int]) -> list[list[int]]:
+    """Splits ascending offsets at each gap above GAP_MAX, because a read fetches all that lies between."""
+    groups: list[list[int]] = []
+    for offset in offsets:
+        if not groups or offset > groups[-1][-1] + GAP_MAX:
+            groups.append([])
+        groups[-1].append(offset)
+    return groups
+
+
 class LetterRun:
     """One redrive: sends the dead letters that the topic `source` has at `begin` back to their original
     topic.
@@ -170,7 +180,7 @@ class LetterRun:
         self._masked_copies = any(map((await self._masks(source)).get, ("on_write", "on_detection")))
         # The letters come first, so that the ranges of the topic include each letter's record.
         letters, self._marks = await logs.ranges(source), await logs.bookmarks(self._bookmark, source)
-        self._held, self._stable = await logs.ranges(topic, committed=False), await logs.ranges(topic)
+        self._present, self._stable = await logs.ranges(topic, committed=False), await logs.ranges(topic)
         self._letter_ranges = letters
         return {
             partition: range(max(present.start, self._mark(partition).position), present.stop)
@@ -228,9 +238,10 @@ class LetterRun:
         The second result has the offsets in `again` that turn out to have no letter any more.
         """
         logs = self._logs
-        if letters := await logs.read(self._source, partition, again, logs.letters_at_once):
-            passed = {offset for offset in again if offset < letters[-1].offset}
-            return letters, passed - {letter.offset for letter in letters}
+        for offsets in _close_together(again):
+            if letters := await logs.read(self._source, partition, offsets, logs.letters_at_once):
+                passed = {offset for offset in again if offset < letters[-1].offset}
+                return letters, passed - {letter.offset for letter in letters}
         return await logs.read(self._source, partition, new, logs.letters_at_once), set(again)
 
     async def _pass(self, mark: Bookmark, outcome: LetterOutcome, dry_run: bool) -> Bookmark:
@@ -275,7 +286,7 @@ class LetterRun:
                 own = [header for header in record.headers if not header[0].startswith(_OF_THE_BROKER)]
                 record = record._replace(headers=own)
             if not dry_run:
-                await self._logs.send(self._topic, place[0] if place[0] in self._held else -1, record)
+                await self._logs.send(self._topic, place[0] if place[0] in self._present else -1, record)
         except Stuck as stuck:
             if self._skip:
                 return "skipped", stuck.reason
@@ -293,11 +304,12 @@ class LetterRun:
         fate = await self._logs.fate(self._topic, *place) if self._facts.get("erasable") else "unlisted"
         if fate == "listed":
             return "listed", _LISTED
-        # A letter that still has a copy of an erased record deserves attention, so `_choose` stops there.
         if fate == "erased" and (letter.key, letter.value) == (None, None):
             return "erased", "an erasure order has removed its record"
         if self._letters_erasable and await self._logs.fate(self._source, *at) != "unlisted":
             return "listed", _LISTED
+        if fate == "erased":  # The copy has outlived the order. That deserves attention, so the run stops.
+            return "gone", "an erasure has removed its record, so its copy is never sent"
         return None
 
     def _stop(self, at: _Place, reason: str) -> Stuck:
@@ -329,7 +341,7 @@ class LetterRun:
         # A redrive must not bring back what was erased or deleted. So the letter's own copy is sent without
         # doubt only if retention alone can have removed the original.
         (partition, offset), copy = place, (letter.key, letter.value)
-        held, copied = self._held.get(partition, range(0)), copy != (None, None)
+        present, copied = self._present.get(partition, range(0)), copy != (None, None)
         if original is not None:
             same = copy == (original.key, original.value)
             if copied and not same and not self._masked_copies:
@@ -344,13 +356,13 @@ class LetterRun:
                 return original, ""
             newer = original.timestamp > letter.timestamp + CLOCK_SKEW_MS
             return original, "the record in the topic is newer than the letter" if newer else ""
-        if offset in held and offset >= self._stable[partition].stop:
+        if offset in present and offset >= self._stable[partition].stop:
             raise ClientFailed(f"{self._topic}-{partition} has an open transaction", FailureKind.BUSY)
         if not copied:
             return None, ""
-        if offset in held and self._facts.get("erased"):
+        if offset in present and self._facts.get("erased"):
             return None, "an erasure may have removed its record, so its copy is never sent"
-        if offset >= held.start:
+        if offset >= present.start:
             return letter, "its record was aborted, erased, replaced by compaction, or never in this topic"
         if self._facts.get("compacted") and letter.key is not None:
             return letter, "its record is gone, and a tombstone may have erased it"
@@ -369,9 +381,9 @@ class LetterRun:
         self._letters_erasable = bool((await self._masks(self._source)).get("erasable"))
         if not (partitions and self._facts.get("compacted", True)):  # An older broker does not say.
             return
-        held = await self._logs.ranges(self._topic, committed=False)
+        present = await self._logs.ranges(self._topic, committed=False)
         for partition in partitions:
-            new = range(self._searched.get(partition, held[partition].start), held[partition].stop)
+            new = range(self._searched.get(partition, present[partition].start), present[partition].stop)
             found = await self._logs.tombstones(self._topic, partition, new)
             self._tombstones.setdefault(partition, {}).update(found)
             self._searched[partition] = new.stop
@@ -379,14 +391,13 @@ class LetterRun:
     async def _originals(self, letters: list[ReadRecord]) -> dict[_Place, ReadRecord]:
         places = (place for place in map(self._place, letters) if isinstance(place, tuple))
         wanted = {place for place in places if place[1] in self._stable.get(place[0], ())}
-        runs: list[tuple[int, list[int]]] = []
+        by_partition: dict[int, list[int]] = {}
         for partition, offset in sorted(wanted):
-            if not runs or runs[-1][0] != partition or offset > runs[-1][1][-1] + GAP_MAX:
-                runs.append((partition, []))
-            runs[-1][1].append(offset)
+            by_partition.setdefault(partition, []).append(offset)
         return {
             (partition, record.offset): record
-            for partition, offsets in runs
+            for partition, ascending in by_partition.items()
+            for offsets in _close_together(ascending)
             for record in await self._logs.read(self._topic, partition, offsets, len(offsets))
         }
 

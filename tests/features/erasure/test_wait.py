@@ -153,6 +153,8 @@ def test_console_holds_a_listed_job_and_shares_its_held_letters_with_the_command
     step = visitor.do("POST", "/group/redrive", **run, force=True)
     assert (step["counts"], step["more"], step["stopped"]) == ({"listed": 1, "sent": 1}, False, None)
     assert "an erasure order lists" in step["notes"][0]
+    page = visitor.get("/group/letters", group=jobs.name)
+    assert (page["items"], page["held"]) == ([], 1)
     assert jobs.redrive() == ["listed"]
     desk.admin.cancel_erasure(order)
     assert visitor.do("POST", "/group/redrive", **run)["counts"] == {"sent": 1}

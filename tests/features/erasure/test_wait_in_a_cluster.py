@@ -7,15 +7,16 @@ import pytest
 from rivven_client.failures import ClientFailed
 from rivven_client.redrive import Redrive
 from tests.cluster.served import coordinator, write
-from tests.conformance.client import fresh
+from tests.conformance.client import Client, fresh
 from tests.conformance.sharing import REJECT, Sharer, send_dead_letters
-from tests.features.dead_letters.queues import letters
+from tests.features.dead_letters.queues import letters, queue, reject_all
+from tests.features.erasure.desk import desk_in
 from tests.golden.released.sites import initialise
 from tests.shipped.broker import ADMIN, RIVVEN
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.connection import Account
 from tests.shipped.earlier import RELEASED, program_of
-from tests.shipped.erasures import CANARY, let_erase, order_erasure, searched
+from tests.shipped.erasures import CANARY, ERASABLE, let_erase, order_erasure, searched
 from tests.shipped.tenants import admin_of, api_of, rivven_as
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly, pytest.mark.timeout(300)]
@@ -148,3 +149,26 @@ def test_beside_a_released_node_the_order_warns_and_a_redrive_stops_at_a_listed_
         assert redrive(new, name) == ["listed", "sent"]
         with cluster.client(cluster.leader(name)) as client:
             assert client.values(name, 3) == [b"before", b"after"]
+
+
+def test_single_node_that_goes_back_and_returns_keeps_its_held_letter(tmp_path):
+    released = program_of(RELEASED, tmp_path)
+    with desk_in(tmp_path, {"erasure.wait.ms": 3_600_000}) as desk:
+        broker = desk.broker
+        let_erase(desk.admin.api, "admin")
+        with Client(broker.connection()) as client:
+            name = queue(client, CANARY, b"other", **ERASABLE)
+            waiting = order_erasure(desk.admin.api, searched(client, name))
+            reject_all(client, name)
+        assert redrive(broker, name) == ["listed", "sent"]
+
+        broker.program = released
+        broker.restart()
+        with pytest.raises(ClientFailed, match="this broker cannot say which"):
+            redrive(broker, name)
+
+        broker.program = RIVVEN
+        broker.restart()
+        with admin_of(broker) as admin:
+            admin.cancel_erasure(waiting)
+        assert redrive(broker, name) == ["sent"]

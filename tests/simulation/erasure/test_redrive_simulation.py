@@ -120,6 +120,60 @@ def test_redrive_sends_no_listed_job_and_loses_none_of_a_cancelled_order(seed, m
     asyncio.run(play(seed))
 
 
+class BrokerWithCopies(Broker):
+    """Its letters have a copy of their job."""
+
+    async def read(self, topic, partition, offsets, limit):
+        records = await super().read(topic, partition, offsets, limit)
+        return [record._replace(value=b"%d" % record.offset) for record in records]
+
+
+def test_job_that_is_erased_after_its_batch_was_read_is_not_sent():
+    async def results():
+        broker = BrokerWithCopies(0)
+        broker.count, found = 2, []
+        run = LetterRun(broker, "g", JOBS, LETTERS, force=False, skip=True)
+        async for outcome in run.run(await run.begin(), dry_run=False):
+            found.append(outcome.result)
+            broker.fates[JOBS, 1] = "erased"
+        return found
+
+    assert asyncio.run(results()) == ["sent", "gone"]
+
+
+def test_copy_of_an_erased_job_is_not_forced_back_once_retention_has_passed_its_offset():
+    class TrimmedBroker(BrokerWithCopies):
+        async def ranges(self, topic, *, committed=True):
+            return {0: range(1, 1) if topic == JOBS else range(1)}
+
+    async def results():
+        broker = TrimmedBroker(0)
+        broker.fates[JOBS, 0] = "erased"
+        run = LetterRun(broker, "g", JOBS, LETTERS, force=True, skip=True)
+        return [outcome.result async for outcome in run.run(await run.begin(), dry_run=False)]
+
+    assert asyncio.run(results()) == ["gone"]
+
+
+def test_redrive_does_not_read_the_letters_between_held_ones_that_lie_far_apart():
+    """A read fetches everything from its first offset to its last. The console gives up on a long one."""
+
+    class CountingBroker(Broker):
+        fetched = 0
+
+        async def read(self, topic, partition, offsets, limit):
+            self.fetched += offsets[-1] + 1 - offsets[0] if offsets else 0
+            return await super().read(topic, partition, offsets, limit)
+
+    broker = CountingBroker(0)
+    broker.count = 9_000_000
+    broker.marks[0] = Bookmark(broker.count, frozenset({0, 2, 3_000_000, 6_000_000, 8_000_000}))
+    broker.fates = {(LETTERS, 0): "erased", (LETTERS, 3_000_000): "erased", (JOBS, 6_000_000): "listed"}
+    asyncio.run(redrive(broker, disturbed=False))
+    assert (list(broker.sent), broker.marks[0].held) == ([2, 8_000_000], {6_000_000})
+    assert broker.fetched < 20
+
+
 EXCLUDED = LetterRun._excluded
 
 
