@@ -37,6 +37,7 @@ HELD_MAX = 1_000
 
 Result = Literal["sent", "duplicate", "other", "gone", "invalid", "skipped", "listed", "erased"]
 _LISTED = "an erasure order lists its job; a later redrive sends it if the order is cancelled"
+_ERASED = "an erasure may have removed its record, so its copy is never sent"
 _Place = tuple[int, int]
 """A record's position in a topic: its partition and offset."""
 
@@ -309,7 +310,7 @@ class LetterRun:
         if self._letters_erasable and await self._logs.fate(self._source, *at) != "unlisted":
             return "listed", _LISTED
         if fate == "erased":  # The copy has outlived the order. That deserves attention, so the run stops.
-            return "gone", "an erasure has removed its record, so its copy is never sent"
+            return "gone", _ERASED
         return None
 
     def _stop(self, at: _Place, reason: str) -> Stuck:
@@ -361,7 +362,7 @@ class LetterRun:
         if not copied:
             return None, ""
         if offset in present and self._facts.get("erased"):
-            return None, "an erasure may have removed its record, so its copy is never sent"
+            return None, _ERASED
         if offset >= present.start:
             return letter, "its record was aborted, erased, replaced by compaction, or never in this topic"
         if self._facts.get("compacted") and letter.key is not None:

@@ -177,10 +177,10 @@ def test_redrive_never_silently_resends_the_copy_of_an_erased_record(broker, cli
 
     tiered.delete_records(client, name, 1)
     done = rivven_as(broker, None, *forced, "--skip", "--dry-run")
-    assert f"offset 0 of dlq.{name}-0 is forced: its record is gone, and an erasure" in done.stderr
+    assert f"offset 0 of dlq.{name}-0 is not sent: an erasure may have removed" in done.stderr
     plan = {"group": name, "topic": name, "source": f"dlq.{name}", "force": True, "skip": True}
     plan = Visitor(web_of(broker)).do("POST", "/group/redrive/plan", **plan)
-    assert (plan["counts"], len(plan["notes"])) == ({"sent": 2, "gone": 1}, 2)
+    assert (plan["counts"], len(plan["notes"])) == ({"sent": 1, "gone": 2}, 2)
 
 
 def test_tenant_needs_an_explicit_grant_to_erase_records_and_cannot_erase_an_imported_topic(broker):
