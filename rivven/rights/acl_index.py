@@ -14,6 +14,7 @@ from collections.abc import Iterable, Iterator
 from typing import TypeVar
 
 from rivven.rights.authorizer import canonical_host
+from rivven.rights.user_resources import spellings
 from rivven.types import WILDCARD, AclBinding, PatternType, ResourceType
 
 K = TypeVar("K")
@@ -148,7 +149,10 @@ class AclIndex:
         """
         found: list[AclBinding] = []
         for patterns in self._groups(principals, host, resource_type):
-            found.extend(patterns.matching(name))
+            for spelling in spellings(resource_type, name):
+                found.extend(patterns.matching(spelling))
+        if resource_type is ResourceType.USER:  # A wildcard matches both spellings.
+            return list(dict.fromkeys(found))
         return found
 
     def of_type(self, principals: Iterable[str], host: str, resource_type: ResourceType) -> list[AclBinding]:
@@ -160,7 +164,8 @@ class AclIndex:
 
     def covers(self, resource_type: ResourceType, name: str) -> bool:
         """Whether any rule, for anybody, is about the named resource."""
-        return any(True for _ in self._of_type(resource_type).matching(name))
+        patterns = self._of_type(resource_type)
+        return any(True for spelling in spellings(resource_type, name) for _ in patterns.matching(spelling))
 
     def covers_all(self, resource_type: ResourceType) -> bool:
         """Whether any rule, for anybody, is about every resource of the type (the literal ``*``)."""

@@ -15,12 +15,13 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from msgspec import Struct
 from msgspec.structs import replace
 
-from rivven.core.actions import ACTIONS, RBAC_ACTIONS, TYPE_WORDS, pattern_text
+from rivven.core.actions import ACTIONS, RBAC_ACTIONS, TYPE_WORDS, Pattern, pattern_text
 from rivven.rights.acl import ENGINE as ACL
 from rivven.rights.authorizer import Action
 from rivven.rights.operations import ALLOWED_BITS, NAMEABLE_BITS
 from rivven.rights.rbac import ENGINE as RBAC
 from rivven.rights.roles import Role, RoleDirectory, realm_text, rules_of
+from rivven.rights.user_resources import as_requested, spellings
 from rivven.text import shell_word
 from rivven.types import WILDCARD, Operation, PatternType, ResourceType
 from rivven_shared.rule_names import doubt_about_acl
@@ -174,8 +175,8 @@ def _allows_exactly(role: Role, action: Action) -> bool:
     for rule, _ in rules_of(f"Role:{role.name}", role.permits, in_namespace=True):
         if rule.operation in RBAC_ACTIONS.values():
             return False
-        about = rule.resource_type, rule.resource_name, rule.pattern_type
-        if about != (action.resource_type, action.resource_name, PatternType.LITERAL):
+        about = Pattern(rule.resource_type, rule.resource_name, rule.pattern_type)
+        if as_requested(about) != (action.resource_type, action.resource_name, PatternType.LITERAL):
             return False
         granted |= ALLOWED_BITS[rule.operation]
     return granted & NAMEABLE_BITS[action.resource_type] == _granted(action)
@@ -192,7 +193,8 @@ def _described(action: Action) -> str:
 
 
 def _resource(action: Action) -> str:
-    return pattern_text(action.resource_type, action.resource_name, PatternType.LITERAL)
+    plain = spellings(action.resource_type, action.resource_name)[-1]
+    return pattern_text(action.resource_type, plain, PatternType.LITERAL)
 
 
 def _verb(action: Action) -> str:

@@ -37,13 +37,25 @@ from rivven.rights.chain import SCOPE, AuthorizerChain, Explanation
 from rivven.rights.operations import NAMEABLE_OPERATIONS, VALID_OPERATIONS
 from rivven.rights.rbac import ENGINE as RBAC
 from rivven.rights.roles import RoleDirectory, member_text, roles_of_subject, rules_of
-from rivven.types import CLUSTER_NAME, WILDCARD, AclBinding, Operation, Permission, Principal, ResourceType
+from rivven.rights.user_resources import as_requested
+from rivven.types import (
+    ANONYMOUS,
+    CLUSTER_NAME,
+    WILDCARD,
+    AclBinding,
+    Operation,
+    Permission,
+    Principal,
+    ResourceType,
+)
 
 ANY_ADDRESS = "127.0.0.1"
 """The client address that is assumed when a request for an explanation gives none."""
 
 _NOBODY = ""
 """The name of a placeholder user without permissions of its own. No real user can have it."""
+
+_OWN_TOKENS = Decision.allow("a user needs no right for its own tokens", engine="owner", rule="own tokens")
 
 
 class LocalUsers(Protocol):
@@ -96,7 +108,7 @@ def parse_question(action: str, resource: str) -> list[Action]:
         raise WordError(f"The action {action} has no meaning on a {TYPE_WORDS[kind]}.")
     if Operation.ALL in operations:
         operations = tuple(sorted(VALID_OPERATIONS[kind]))
-    return [Action(operation, kind, pattern.name) for operation in operations]
+    return [Action(operation, kind, as_requested(pattern).name) for operation in operations]
 
 
 class Explainer:
@@ -169,7 +181,7 @@ class Explainer:
         if denial := self._walled(subject, action):
             return Account(Explanation(subject, action, denial, ((denial.engine, denial),)), (denial,), ())
         found = self._chain.explain(subject, action)
-        found = replace(found, decision=self._through_cluster(subject, action, found.decision))
+        found = replace(found, decision=self._as_served(subject, action, found.decision))
         if found.decision.allowed:
             return Account(found, (), ())
         if denials := tuple(self._denials(found)):
@@ -193,6 +205,12 @@ class Explainer:
     def _names_role(self, name: str) -> bool:
         in_acl = any(rule.principal == f"Role:{name}" for rule in self._rules()[1])
         return in_acl or len(self._roles.parts_of(name)) > 1 or policies_name_role(self._chain, name)
+
+    def _as_served(self, subject: Subject, action: Action, decision: Decision) -> Decision:
+        """Adds to the chain's decision what the handlers of requests allow without it."""
+        if not decision.allowed and _is_about_own_tokens(subject, action):
+            return _OWN_TOKENS
+        return self._through_cluster(subject, action, decision)
 
     def _through_cluster(self, subject: Subject, action: Action, decision: Decision) -> Decision:
         """Apply cluster permissions: Create covers creating any topic, and Alter the RBAC actions."""
@@ -228,7 +246,7 @@ class Explainer:
         """
         subject = self.anybody(host) if member == "user:*" else self.subject(member, host)
         decision = self._chain.decide(subject, action)
-        return self._walled(subject, action) or self._through_cluster(subject, action, decision)
+        return self._walled(subject, action) or self._as_served(subject, action, decision)
 
     def effects(self, subject: Subject) -> Iterator[Effect]:
         """Yield the subject's permissions and denials from ACLs, roles and policies, for any address."""
@@ -268,6 +286,15 @@ class Explainer:
         if self._roles.realm:
             return []
         return [engine for engine in self._chain.engines.values() if isinstance(engine, CedarAuthorizer)]
+
+
+def _is_about_own_tokens(subject: Subject, action: Action) -> bool:
+    """Whether the subject sees or creates its own tokens. Tokens and anonymous sessions create none."""
+    if action.resource_type is not ResourceType.USER or action.resource_name != str(subject.principal):
+        return False
+    if action.operation is Operation.CREATE_TOKENS:
+        return subject.scope is None and not subject.token_id and subject.principal.plain != ANONYMOUS
+    return action.operation is Operation.DESCRIBE_TOKENS
 
 
 def policies_name_role(chain: AuthorizerChain, name: str) -> bool:

@@ -22,6 +22,7 @@ from rivven.rights.chain import AuthorizerChain
 from rivven.rights.operations import ALLOWED_BITS, NAMEABLE_BITS, VALID_BITS, bits
 from rivven.rights.rbac import SCOPE_ENTRIES_MAX, RbacAuthorizer, parse_entry
 from rivven.rights.roles import RoleDirectory, rules_of
+from rivven.rights.user_resources import as_requested
 from rivven.types import CLUSTER_NAME, WILDCARD, AclBinding, Operation, PatternType, Permission, ResourceType
 
 COMPARISONS_MAX = 10_000
@@ -148,6 +149,7 @@ def _denied(acls: AclAuthorizer, subject: Subject, pattern: Pattern) -> int:
     """Returns the bit field of the operations that ACLs deny on every resource that `pattern` matches. A
     prefix is tested with a name that no resource has.
     """
+    pattern = as_requested(pattern)
     literal = pattern.pattern_type is PatternType.LITERAL and not _is_every(pattern)
     name = pattern.name if literal else pattern.name + "\0"
     return bits(
@@ -160,6 +162,7 @@ def _is_every(pattern: Pattern) -> bool:
 
 
 def _contains(outer: Pattern, inner: Pattern) -> bool:
+    outer, inner = as_requested(outer), as_requested(inner)
     if outer.pattern_type is PatternType.LITERAL:
         return _is_every(outer) or outer == inner
     return not _is_every(inner) and inner.name.startswith(outer.name)

@@ -27,6 +27,7 @@ from rivven.rights.authorizer import Action, canonical_host
 from rivven.rights.cedar.vocabulary import CONTEXT
 from rivven.rights.operations import NAMEABLE_OPERATIONS, VALID_OPERATIONS
 from rivven.rights.trial import Candidate, Question, TrialAnswer
+from rivven.rights.user_resources import as_requested
 from rivven.types import Operation, PatternType, Principal, ResourceType
 
 TESTS_MAX = 10_000
@@ -168,7 +169,7 @@ def _resource(text: str) -> tuple[ResourceType, str]:
     patterns = parse_resource(text, None if not colon or kind.lower() == "cluster" else "literal")
     if len(patterns) != 1 or patterns[0].pattern_type is not PatternType.LITERAL or name == "*":
         raise ValueError(f"resource: must name one resource, TYPE:NAME or cluster, not {text!r}")
-    return patterns[0].resource_type, patterns[0].name
+    return patterns[0].resource_type, as_requested(patterns[0]).name
 
 
 def _operations(text: str, kind: ResourceType) -> tuple[Operation, ...]:

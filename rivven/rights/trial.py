@@ -27,6 +27,7 @@ from rivven.rights.cedar.vocabulary import ACTIONS, CONTEXT, GROUP, RESOURCES, R
 from rivven.rights.chain import combine
 from rivven.rights.rbac import RbacAuthorizer, ScopeCeiling
 from rivven.rights.roles import FileRoles, RoleDirectory
+from rivven.rights.user_resources import spellings
 from rivven.types import WILDCARD, AclBinding, Operation, Principal, ResourceType
 
 _LACKING = re.compile(r"record does not have the attribute `(\w+)`")
@@ -264,7 +265,9 @@ def _looked_at(acls: Iterable[AclBinding]) -> dict[ResourceType, set[str]]:
 def _reaching(rules: CompiledPolicies, question: Question, asked: Operation) -> Iterator[Policy]:
     """Returns the Cedar policies whose scope can match the authorization request."""
     action = ACTIONS[asked]
-    kind = RESOURCES[question.action.resource_type]
+    _operation, resource_type, name = question.action
+    kind = RESOURCES[resource_type]
+    named = [(kind, spelling) for spelling in spellings(resource_type, name)]
     for policy in rules.book.policies.values():
         if not can_match(policy.json, action):
             continue
@@ -274,7 +277,7 @@ def _reaching(rules: CompiledPolicies, question: Question, asked: Operation) -> 
             continue
         if not target.reaches_type(kind):
             continue
-        covers_resource = target.uid in (None, (kind, question.action.resource_name))
+        covers_resource = target.uid in (None, *named)
         # A permit for any single resource also answers whether some resource is allowed.
         if covers_resource or (question.about_some and policy.permits):
             yield policy

@@ -27,6 +27,7 @@ from rivven.identity.session_audit import connected
 from rivven.rights.acl import describe_rule
 from rivven.rights.cedar.engine import CedarAuthorizer
 from rivven.rights.roles import member_text, rules_of
+from rivven.rights.user_resources import as_requested
 from rivven.types import KAFKA_OPERATIONS, WILDCARD, AclBinding, Operation, PatternType, ResourceType
 from rivven.types import Permission as Effect
 
@@ -248,7 +249,7 @@ def _shown_need(need: FoundNeed) -> NeedInfo:
 
 
 def _allowed(grant: Grant) -> AllowedActions:
-    kind, name, pattern_type = grant.pattern
+    kind, name, pattern_type = as_requested(grant.pattern)
     literal = pattern_type is PatternType.LITERAL
     every = literal and name == WILDCARD
     operations = KAFKA_OPERATIONS if grant.operation is Operation.ALL else (grant.operation,)

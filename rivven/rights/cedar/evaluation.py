@@ -21,8 +21,10 @@ from typing import Any
 from rivven.rights.cedar import binding
 from rivven.rights.cedar.expressions import Json, Uid, actions_of, constraint_of, mentions_of
 from rivven.rights.cedar.nesting import joined
+from rivven.rights.cedar.user_comparisons import for_both_spellings, stand_ins
 from rivven.rights.cedar.vocabulary import ACTION, ACTIONS, GROUP, RESOURCES, ROLE, TENANT, USER
 from rivven.rights.operations import NAMEABLE_OPERATIONS
+from rivven.rights.user_resources import spellings
 from rivven.types import Operation, ResourceType
 
 PRINCIPALS_MAX = 4_096
@@ -92,7 +94,7 @@ _ScopeGroup = dict[tuple[str, str], Compiled]
 def _compile_group(policies: Mapping[str, Json]) -> _ScopeGroup:
     """Compile policies per action and resource type, because Cedar evaluates every policy it is given."""
     targets = {name: constraint_of(policy["resource"]) for name, policy in policies.items()}
-    compiled: dict[tuple[str, ...], Compiled] = {}
+    compiled: dict[tuple[bool, tuple[str, ...]], Compiled] = {}
     by_action: _ScopeGroup = {}
     for resource_type, operations in NAMEABLE_OPERATIONS.items():
         kind = RESOURCES[resource_type]
@@ -103,9 +105,14 @@ def _compile_group(policies: Mapping[str, Json]) -> _ScopeGroup:
                 if can_match(policy, action) and targets[name].reaches_type(kind)
             )
             if names:
-                if names not in compiled:
-                    compiled[names] = Compiled({name: policies[name] for name in names})
-                by_action[action, kind] = compiled[names]
+                chosen = {name: policies[name] for name in names}
+                if kind == USER:
+                    chosen = {name: for_both_spellings(policy) for name, policy in chosen.items()}
+                rewritten = kind == USER and any(chosen[name] != policies[name] for name in names)
+                key = (rewritten, names)
+                if key not in compiled:
+                    compiled[key] = Compiled(chosen)
+                by_action[action, kind] = compiled[key]
     return by_action
 
 
@@ -154,17 +161,24 @@ class Evaluator:
         reached = self.reached(asker, operation, resource_type, name)
         if not reached:
             return outcome
+        context = asker.context
+        resources = {resource}
+        if resource_type is ResourceType.USER:
+            others = stand_ins(name)
+            context = context | {key: {"__entity": _json_uid(uid)} for key, uid in others.items()}
+            resources.update(others.values())
         request = {
             "principal": _json_uid((USER, asker.user)),
             "action": _json_uid((ACTION, action)),
             "resource": _json_uid(resource),
-            "context": asker.context,
+            "context": context,
         }
         entities = self._principal((asker.user, asker.groups, asker.roles, asker.scope, asker.tenants))
         # If the resource is the asking user, its entity is there already.
-        if resource != (USER, asker.user):
-            entity = _resource_entity(resource, asker.tenants)
-            entities = entities.with_added_json_str(binding.as_json([entity]))
+        resources.discard((USER, asker.user))
+        if resources:
+            added = [_resource_entity(each, asker.tenants) for each in resources]
+            entities = entities.with_added_json_str(binding.as_json(added))
         for compiled in reached:
             _join(outcome, *binding.ask(compiled.handle, request, entities))
         return outcome
@@ -178,9 +192,10 @@ class Evaluator:
         kind = RESOURCES[resource_type]
         found = []
         question = (ACTIONS[operation], kind)
+        named = [(kind, spelling) for spelling in spellings(resource_type, name)]
         # None stands for the policies whose scope names no particular principal, or no particular resource.
         for principal in (None, *dict.fromkeys(asker.uids)):
-            for target in (None, (kind, name), *asker.tenants):
+            for target in (None, *named, *asker.tenants):
                 by_action = self._groups.get((principal, target))
                 if by_action is not None and question in by_action:
                     found.append(by_action[question])

@@ -130,7 +130,7 @@ def without_resource(policy: Json) -> Json | None:
     resources only if neither its scope nor a condition depends on one; otherwise the result is None.
     """
     resource = constraint_of(policy["resource"])
-    independent = [c for c in policy["conditions"] if not _looks_at_resource(c["body"])]
+    independent = [c for c in policy["conditions"] if not reads_variable(c["body"], "resource")]
     if policy["effect"] == "permit":
         kind = resource.kind or (resource.uid and resource.uid[0])
         scope = {"op": "is", "entity_type": kind} if kind else {"op": "All"}
@@ -140,8 +140,9 @@ def without_resource(policy: Json) -> Json | None:
     return policy
 
 
-def _looks_at_resource(body: Any) -> bool:
-    return any(name == "Var" and node == "resource" for name, node in _nodes(body))
+def reads_variable(body: Any, variable: str) -> bool:
+    """Whether an expression reads `variable`, which is ``principal`` or ``resource``."""
+    return any(name == "Var" and node == variable for name, node in _nodes(body))
 
 
 def _nodes(body: Any) -> Iterator[tuple[str, Any]]:
