@@ -142,6 +142,10 @@ def describe(session: CliSession, order: str, wait: bool, output: str) -> int:
         if caveats := found.get("caveats"):
             _show_lines("searched", caveats["places"])
             _show_lines("doubt", caveats["doubts"])
+            if not caveats["places"]:
+                click.echo("doubt: the order does not say what was searched")
+            if kept := caveats["undecodable"]:
+                click.echo(f"not covered: {kept:,} records that the search could not decode")
             _show_lines("not covered", caveats["copies"])
             _show_lines("search again", caveats["search_again"])
         elif "caveats" in found:

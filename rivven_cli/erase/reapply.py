@@ -49,6 +49,11 @@ _SETTLED_BY_STATEMENT = (
     is_flag=True,
     help="State that no record was written since the restore. If one was, it may be erased by mistake.",
 )
+@click.option(
+    "--dead-letters/--no-dead-letters",
+    default=True,
+    help="Erase the records' dead letters too, or only report them.",
+)
 @yes_option
 @dry_run_option
 @output_option
@@ -59,14 +64,15 @@ def reapply(
     certificates: tuple[Path, ...],
     public_keys: tuple[Path, ...],
     no_writes_since_restore: bool,
+    dead_letters: bool,
     yes: bool,
     dry_run: bool,
     output: str,
 ) -> int:
     """After a restore, erase the records of certificates again.
 
-    A CERTIFICATE is a file, or a folder of *.json files. Only records that are proved to be the same are
-    ordered. Ends with code 9 when others may be back too.
+    A CERTIFICATE is a file, or a folder with *.json files at any depth. Only records that are proved to be
+    the same are ordered, with their dead letters. Ends with code 9 when others may be back too.
     """
     from rivven_client.erasure.calls import place_repeated_orders
     from rivven_client.erasure.certified import read_certificates
@@ -75,7 +81,11 @@ def reapply(
     verified = read_certificates(certificates, b"\n".join(each.read_bytes() for each in public_keys))
     with reading_progress() as progress:
         plan = CertificateCheck(
-            session.connection, verified, no_writes_since_restore=no_writes_since_restore, progress=progress
+            session.connection,
+            verified,
+            no_writes_since_restore=no_writes_since_restore,
+            dead_letters=dead_letters,
+            progress=progress,
         ).run()
     facts = _show_plan(plan, output)
     _warn_of_the_rest(plan, no_writes_since_restore)
@@ -114,6 +124,8 @@ def _try_orders(session: CliSession, plan: Reapplication, dry_run: bool) -> None
             topic = shell_word(failure.facts.get("topic", "TOPIC"))
             alter = f"rivven topic alter {topic} --set erasure.enable=true"
             hint = f"the backup may be older than that setting; allow it with `{alter}`"
+            if any(failure.facts.get("topic") in each.letters for each in plan.certificates):
+                hint += ", or leave its letters with --no-dead-letters"
             raise CommandFailed(failure.reason, hint, Exit.REFUSED) from None
         else:
             raise
@@ -125,6 +137,7 @@ def _row(each: RepeatedErasure) -> dict[str, Any]:
         "certificate_id": each.certificate_id,
         "ticket": each.ticket or None,
         "to_erase": each.records,
+        "letters": dict(each.letters),
         "expired": each.verdicts[OffsetVerdict.EXPIRED],
         "ordered": each.verdicts[OffsetVerdict.ORDERED],
         "gone": each.verdicts[OffsetVerdict.GONE],
@@ -141,8 +154,11 @@ def _show_plan(plan: Reapplication, output: str) -> dict[str, Any]:
     rows = [_row(each) for each in plan.certificates]
     if output == "table":
         show_rows(output, rows, ("file", "ticket", "to_erase", "expired", "ordered", "gone", "unproved"))
-        lines = []
+        lines = [f"read {len(rows):,} certificates"]
+        lines += [f"passed over: {file}: it is no *.json file" for file in plan.passed_over]
         for each in plan.certificates:
+            for topic, count in each.letters.items():
+                lines.append(f"dead letters: {count:,} in {topic} are about the records of {each.file}")
             for left in each.unproved:
                 offsets = ",".join(map(str, left.offsets[:OFFSETS_SHOWN]))
                 if len(left.offsets) > OFFSETS_SHOWN:
@@ -161,6 +177,8 @@ def _show_plan(plan: Reapplication, output: str) -> dict[str, Any]:
         "records": plan.records,
         "proved": plan.proved,
         "open_orders": plan.open_orders,
+        "passed_over": plan.passed_over,
+        "unread_letter_topics": plan.unread_letter_topics,
         "warnings": plan.warnings,
         "orders": [],
     }
@@ -169,6 +187,8 @@ def _show_plan(plan: Reapplication, output: str) -> dict[str, Any]:
 def _warn_of_the_rest(plan: Reapplication, no_writes_since_restore: bool) -> None:
     for warning in plan.warnings:
         warn(warning)
+    for topic in plan.unread_letter_topics:
+        warn(f"the dead-letter topic {topic} may have copies again: you may not read it unmasked")
     if plan.proved:
         return
     advice = "search for these people again with their identifiers"

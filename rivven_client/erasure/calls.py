@@ -153,19 +153,28 @@ class ErasureCalls(Calls):
 
     @reads
     def find_certified_records(
-        self, certificates: Sequence[str | Path], *, public_key: str, no_writes_since_restore: bool = False
+        self,
+        certificates: Sequence[str | Path],
+        *,
+        public_key: str,
+        no_writes_since_restore: bool = False,
+        dead_letters: bool = True,
     ) -> Reapplication:
         """After a restore, finds the records of erasure certificates that are back. Takes files and folders.
 
         `public_key` has one or more keys as PEM, from before the restore. Returns the plan that `erase_again`
         takes, which lists only records that are proved to be the same. Check its `proved` first.
+        Without `dead_letters`, it only reports the letters about these records.
         """
         from rivven_client.erasure.certified import read_certificates
         from rivven_client.erasure.rereading import CertificateCheck
 
         verified = read_certificates(certificates, public_key.encode())
         return CertificateCheck(
-            self.connection, verified, no_writes_since_restore=no_writes_since_restore
+            self.connection,
+            verified,
+            no_writes_since_restore=no_writes_since_restore,
+            dead_letters=dead_letters,
         ).run()
 
     @changes

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Sequence
 from datetime import datetime
 from pathlib import Path
+from typing import NamedTuple, NoReturn
 
 import msgspec
 
@@ -63,8 +65,15 @@ class RecordsCertificate(msgspec.Struct, frozen=True):
         return round(self.finished_at.timestamp() * 1000)
 
 
-def read_certificates(paths: Sequence[str | Path], public_keys: bytes) -> dict[Path, RecordsCertificate]:
-    """Returns the certificates in these files and in these folders' `*.json`, oldest first and each once.
+class CertificateFiles(NamedTuple):
+    certificates: dict[Path, RecordsCertificate]
+    """Oldest first, and each once."""
+    passed_over: list[Path]
+    """The folders' other files, and their links to folders."""
+
+
+def read_certificates(paths: Sequence[str | Path], public_keys: bytes) -> CertificateFiles:
+    """Reads the certificates in these files, and in the `*.json` of these folders and their subfolders.
 
     `public_keys` has one or more keys as PEM. One file that does not verify raises Refused, so that nobody
     takes a partial run for a whole one.
@@ -73,29 +82,46 @@ def read_certificates(paths: Sequence[str | Path], public_keys: bytes) -> dict[P
         raise WrongArgument("name a certificate, or a folder of certificates")
     files: dict[str, Path] = {}
     certificates: dict[Path, RecordsCertificate] = {}
+    passed_over: list[Path] = []
     for path in map(Path, paths):
-        for file in _files_at(path):
+        chosen = [path]
+        if path.is_dir():
+            entries = _entries_below(path)
+            chosen = [each for each in entries if _is_json(each)]
+            passed_over += [each for each in entries if not _is_json(each)]
+        if not chosen:
+            reason = f"the folder {path} has no readable file whose name ends in .json"
+            raise Refused(reason, FailureKind.NOT_FOUND)
+        for file in chosen:
             certificate = _verified(file, public_keys)
             first = files.setdefault(f"{certificate.namespace} {certificate.certificate_id}", file)
             # A newer node may have issued the same order's certificate again, now with timestamps.
             if first == file or _has_timestamps(certificate):
                 certificates[first] = certificate
-    return dict(sorted(certificates.items(), key=lambda item: item[1].finished_at))
+    oldest_first = dict(sorted(certificates.items(), key=lambda item: item[1].finished_at))
+    named = set(map(Path, paths))
+    return CertificateFiles(oldest_first, [each for each in passed_over if each not in named])
 
 
 def _has_timestamps(certificate: RecordsCertificate) -> bool:
     return all(each.timestamps is not None for topic in certificate.topics for each in topic.partitions)
 
 
-def _files_at(path: Path) -> list[Path]:
-    if not path.is_dir():
-        return [path]
-    files = sorted(path.glob("*.json"))
-    if not files:
-        raise Refused(
-            f"the folder {path} has no readable file whose name ends in .json", FailureKind.NOT_FOUND
-        )
-    return files
+def _entries_below(folder: Path) -> list[Path]:
+    """Returns the files at any depth, and the links to folders, which are not followed for fear of loops."""
+
+    def refuse(error: OSError) -> NoReturn:
+        raise Refused(f"{error.filename}: {error.strerror}", FailureKind.NOT_FOUND)
+
+    entries = []
+    for parent, folders, files in os.walk(folder, onerror=refuse):
+        entries += [Path(parent, name) for name in files]
+        entries += [Path(parent, name) for name in folders if Path(parent, name).is_symlink()]
+    return sorted(entries)
+
+
+def _is_json(entry: Path) -> bool:
+    return entry.name.lower().endswith(".json") and not entry.is_dir()
 
 
 def _verified(file: Path, public_keys: bytes) -> RecordsCertificate:

@@ -17,9 +17,12 @@ from confluent_kafka.admin import AclOperation, ConfigResource, ConfigSource
 import rivven_client.rest as rest
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
-from rivven_client.groups import admin_api
+from rivven_client.groups import admin_api, committed_offsets, list_groups
 from rivven_client.queues import TAKES_LETTERS, dead_letter_prefix
 from rivven_client.security import allowed_on_cluster
+
+_TRANSFORM_GROUP = "transform."
+"""With a transform's name, it is the group that has the transform's position."""
 
 
 @contextmanager
@@ -57,13 +60,17 @@ class KnownCopies:
 
     def warnings(self) -> Iterator[str]:
         """Says which kinds of copies may exist unseen."""
+        yield from self.letter_warnings()
+        if self._unlisted:
+            yield f"there may be further copies: you may not list {', '.join(self._unlisted)}"
+
+    def letter_warnings(self) -> Iterator[str]:
+        """Says so if `letter_topics` may have missed one."""
         if self._may_miss_letters:
             yield (
                 "there may be dead letters that you cannot see: to rule that out, you need describe on "
                 "topic:* and on the topics' settings, without a denial"
             )
-        if self._unlisted:
-            yield f"there may be further copies: you may not list {', '.join(self._unlisted)}"
 
     def _sees_every_topic(self) -> bool:
         """Whether the caller's rights prove that no listing of topics leaves one out."""
@@ -121,11 +128,40 @@ class KnownCopies:
                     found.add(resource.name)
         return sorted(found)
 
+    def _inputs(self, topics: Collection[str], searched: Collection[str]) -> Iterator[str]:
+        """Names the topics from which transforms have made these topics' records."""
+        reached = list(topics)
+        for topic in reached:  # It grows by the inputs, which may be outputs again.
+            for each in self._transforms:
+                if topic in each["outputs"] and each["input"] not in (*reached, *searched):
+                    reached.append(each["input"])
+                    yield f"the originals in {each['input']}, which the transform {each['name']} reads"
+
+    def _of_former_transforms(self, topics: Collection[str]) -> Iterator[str]:
+        """Names the deleted transforms that have read these topics.
+
+        Only the offsets of a transform's group outlive it, and they do not say where it wrote.
+        """
+        present = {each["name"] for each in self._transforms}
+        try:
+            for summary in list_groups(self._connection):
+                name = summary.group.removeprefix(_TRANSFORM_GROUP)
+                if name == summary.group or name in present:
+                    continue
+                read = {each.topic for each in committed_offsets(self._connection, summary.group)}
+                for topic in sorted(read.intersection(topics)):
+                    yield (
+                        f"the outputs of the transform {name}, which has read {topic}, and is deleted or"
+                        " hidden from you"
+                    )
+        except ClientFailed:
+            self._unlisted.append("the groups of deleted transforms")
+
     def beside(self, topics: Collection[str], searched: Collection[str]) -> Iterator[str]:
         """Describes each other place that may hold copies of these topics' records.
 
-        These are the outputs of transforms, unless `searched` too, both ends of bridges, and deleted topics
-        that are still kept.
+        These are the inputs and outputs of transforms, unless `searched` too, both ends of bridges, and
+        deleted topics that are still kept.
         """
         reached = list(topics)
         for topic in reached:  # It grows by the outputs, which may be inputs again.
@@ -134,6 +170,8 @@ class KnownCopies:
                     if output not in reached and output not in searched:
                         reached.append(output)
                         yield f"{output}, which the transform {each['name']} writes"
+        yield from self._inputs(topics, searched)
+        yield from self._of_former_transforms({*reached, *searched})
         sees = AclOperation.DESCRIBE in self._on_cluster  # A denial would be audited.
         for consent in self._list(rest.list_consents, "consents to bridges", allowed=sees):
             for topic in topics:

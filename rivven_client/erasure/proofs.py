@@ -59,6 +59,10 @@ class OffsetVerdict(StrEnum):
     OLDER_VALUE = "older_value"
     TOPIC_NOT_FOUND = "topic_not_found"
 
+    UNPROVED_LETTER = "unproved_letter"
+    """This and the next are about a dead letter that names a certificate's offset (`restored_letters`)."""
+    LEFT_LETTER = "left_letter"
+
 
 DOUBTS = {
     OffsetVerdict.OTHER_RECORD: "the offset holds a record with another timestamp",
@@ -68,7 +72,10 @@ DOUBTS = {
     OffsetVerdict.NO_TIMESTAMP: "the certificate has no timestamps",
     OffsetVerdict.OLDER_VALUE: "the backup lacks the record, but may have an older value of its key",
     OffsetVerdict.TOPIC_NOT_FOUND: "no topic that you may describe has the certificate's topic id",
+    OffsetVerdict.UNPROVED_LETTER: "the dead letter names an erased offset, but is no proved copy of it",
+    OffsetVerdict.LEFT_LETTER: "the dead letter is about an erased record, but letters were to be left",
 }
+LETTER_DOUBTS = OffsetVerdict.UNPROVED_LETTER, OffsetVerdict.LEFT_LETTER
 
 
 class RecordStamp(NamedTuple):

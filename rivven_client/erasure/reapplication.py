@@ -50,6 +50,8 @@ class RepeatedErasure:
     places: list[str]
     verdicts: Counter[OffsetVerdict] = field(default_factory=Counter)
     topics: list[TopicMatches] = field(default_factory=list)
+    letters: Counter[str] = field(default_factory=Counter)
+    """By topic, how many dead letters about its records are ordered, beyond those that it lists."""
     unproved: list[UnprovedOffsets] = field(default_factory=list)
     unsearched: list[UnsearchedOffsets] = field(default_factory=list)
     ids: list[str] = field(default_factory=list, repr=False)
@@ -59,7 +61,7 @@ class RepeatedErasure:
 
     @property
     def records(self) -> int:
-        return self.verdicts[OffsetVerdict.SAME]
+        return self.verdicts[OffsetVerdict.SAME] + self.letters.total()
 
     @property
     def unproved_records(self) -> int:
@@ -74,6 +76,10 @@ class Reapplication:
     open_orders: list[str] = field(default_factory=list)
     """The ids of the orders that were open already, and that remove some of the records."""
     warnings: list[str] = field(default_factory=list)
+    unread_letter_topics: list[str] = field(default_factory=list)
+    """The dead-letter topics that the caller may not read unmasked."""
+    passed_over: list[str] = field(default_factory=list)
+    """What the folders of certificates hold that was not read."""
 
     @property
     def records(self) -> int:
@@ -87,6 +93,8 @@ class Reapplication:
     @property
     def proved(self) -> bool:
         """Whether all that the certificates had removed is gone, or will be once the orders are complete."""
+        if self.unread_letter_topics:
+            return False
         return not any(each.unproved or each.unsearched for each in self.certificates)
 
     def bodies(self) -> Iterator[dict[str, Any]]:

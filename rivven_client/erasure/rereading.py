@@ -2,7 +2,7 @@
 
 A topic is recognised by its id alone, which every kind of restore keeps. So it may have another name now, and
 a new topic of the old name is never touched. Each partition is read once for all certificates, under the
-caller's rights, and `proofs` judges its listed offsets.
+caller's rights, and `proofs` judges its listed offsets. `restored_letters` adds their dead letters.
 
 Nothing is changed here, and what an open order removes is not planned again. So a run can be repeated.
 """
@@ -10,7 +10,7 @@ Nothing is changed here, and what an open order removes is not planned again. So
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -21,9 +21,21 @@ from confluent_kafka.admin import OffsetSpec
 
 import rivven_client.rest as rest
 from rivven_client.connection import Connection
-from rivven_client.erasure.certified import CertifiedPartition, CertifiedTopic, RecordsCertificate
+from rivven_client.erasure.certified import (
+    CertificateFiles,
+    CertifiedPartition,
+    CertifiedTopic,
+    RecordsCertificate,
+)
 from rivven_client.erasure.found import PartitionMatches, TopicMatches
-from rivven_client.erasure.proofs import DOUBTS, ListedOffsets, OffsetVerdict, PartitionEvidence, RecordStamp
+from rivven_client.erasure.proofs import (
+    DOUBTS,
+    LETTER_DOUBTS,
+    ListedOffsets,
+    OffsetVerdict,
+    PartitionEvidence,
+    RecordStamp,
+)
 from rivven_client.erasure.reading import ends_of, starts_of, stored_records, topic_id_of
 from rivven_client.erasure.reapplication import (
     Reapplication,
@@ -31,13 +43,25 @@ from rivven_client.erasure.reapplication import (
     UnprovedOffsets,
     UnsearchedOffsets,
 )
-from rivven_client.erasure.search import masks_of
+from rivven_client.erasure.restored_letters import (
+    CertifiedOriginal,
+    OriginalState,
+    RecordAddress,
+    RecordTrace,
+    RestoredLetters,
+)
+from rivven_client.erasure.search import checksum_of, masks_of
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.groups import admin_api
 from rivven_client.tables.ranges import OnProgress
 from rivven_client.topics import list_topics
 
 _OPEN_STATES = ("waiting", "held", "running", "needs_tombstones")
+_ORIGINAL_STATES = {
+    OffsetVerdict.SAME: OriginalState.PROVED,
+    OffsetVerdict.ORDERED: OriginalState.PROVED,
+    OffsetVerdict.OTHER_RECORD: OriginalState.STRANGER,
+}
 
 
 class _Claim(NamedTuple):
@@ -75,19 +99,24 @@ class CertificateCheck:
     def __init__(
         self,
         connection: Connection,
-        certificates: Mapping[Path, RecordsCertificate],
+        files: CertificateFiles,
         *,
         no_writes_since_restore: bool = False,
+        dead_letters: bool = True,
         progress: OnProgress = lambda _topic, _done, _total: None,
     ) -> None:
         self._connection = connection
         self._no_writes = no_writes_since_restore
         self._progress = progress
-        self._plan = Reapplication()
+        self._takes_letters = dead_letters
+        self._plan = Reapplication(passed_over=list(map(str, files.passed_over)))
+        self._traces: dict[RecordAddress, RecordTrace] = {}
+        """Of the records at the listed offsets."""
+        self._originals: dict[RecordAddress, CertifiedOriginal] = {}
         self._claims: dict[str, dict[int, list[_Claim]]] = defaultdict(lambda: defaultdict(list))
         """By topic id and partition, oldest certificate first."""
         self._coverage: dict[tuple[str, int], _Coverage] = defaultdict(_Coverage)
-        for file, certificate in certificates.items():
+        for file, certificate in files.certificates.items():
             plan = _repetition_of(file, certificate, no_writes_since_restore)
             self._plan.certificates.append(plan)
             for topic in certificate.topics:
@@ -104,8 +133,12 @@ class CertificateCheck:
                 self._check_topic(names[topic_id], topic_id)
             else:
                 self._note_missing([claim for claims in partitions.values() for claim in claims])
+        letters = RestoredLetters(
+            self._connection, self._plan, self._is_ordered, self._progress, take=self._takes_letters
+        )
+        letters.add(self._originals)
         for plan in self._plan.certificates:
-            plan.doubts[1:1] = _doubts_of(plan)
+            plan.doubts[1:1] = _doubts_of(plan, len(self._plan.unread_letter_topics))
         return self._plan
 
     def _names(self) -> dict[str, str]:
@@ -127,7 +160,8 @@ class CertificateCheck:
             is_open = order["state"] in _OPEN_STATES
             if not is_open and order["state"] != "complete":
                 continue
-            if not any(topic["topic_id"] in self._claims for topic in order["topics"]):
+            # An open order for any topic may list dead letters.
+            if not is_open and not any(topic["topic_id"] in self._claims for topic in order["topics"]):
                 continue
             with _unless_not_found():  # The caller may not see all its topics.
                 for topic in rest.erasure_records(api, order["id"])["topics"]:
@@ -146,6 +180,7 @@ class CertificateCheck:
         for claim in claims:
             verdicts = dict.fromkeys(claim.listed.offsets, OffsetVerdict.TOPIC_NOT_FOUND)
             _count(claim, claim.topic.name, verdicts)
+            self._note_originals(claim, claim.topic.name, verdicts)
         certificate, topic = claims[0].certificate, claims[0].topic
         where = f"the cluster {certificate.cluster_id}"
         if certificate.namespace:
@@ -169,6 +204,7 @@ class CertificateCheck:
             for claim, verdicts in zip(claims, judged, strict=True):
                 self._defer_to_other_orders(claim, verdicts, evidence, provers)
                 _count(claim, name, verdicts)
+                self._note_originals(claim, name, verdicts)
                 back_to = min(claim.listed.searched_from, evidence.end)
                 if evidence.start < back_to:
                     claim.plan.unsearched.append(UnsearchedOffsets(name, number, evidence.start, back_to))
@@ -176,6 +212,21 @@ class CertificateCheck:
                     topic = _topic_in(claim.plan, TopicMatches(name, topic_id, compacted, {}))
                     topic.partitions[number] = _matches_of(claim, evidence, verdicts)
                     coverage.open_floor = max(coverage.open_floor, evidence.start)
+
+    def _note_originals(self, claim: _Claim, name: str, verdicts: dict[int, OffsetVerdict]) -> None:
+        """Remembers a claim's offsets for the search of their letters, which may have the former name."""
+        number = claim.listed.partition
+        for offset, verdict in verdicts.items():
+            trace = None
+            if verdict is not OffsetVerdict.TOPIC_NOT_FOUND:
+                trace = self._traces.get(RecordAddress(name, number, offset))
+            state = _ORIGINAL_STATES.get(verdict, OriginalState.UNKNOWN)
+            original = CertifiedOriginal(claim.plan, claim.certificate.finished_ms, state, trace)
+            for topic in name, claim.topic.name:
+                address = RecordAddress(topic, number, offset)
+                # Of several certificates, the one whose order lists the record also gets its letters.
+                if verdict is OffsetVerdict.SAME or address not in self._originals:
+                    self._originals[address] = original
 
     def _defer_to_other_orders(
         self,
@@ -190,13 +241,15 @@ class CertificateCheck:
             if verdict is OffsetVerdict.EXPIRED:
                 verdicts[offset] = _of_expired(offset, claim, coverage)
             elif offset in evidence.stamps and verdict is not OffsetVerdict.OTHER_RECORD:
-                is_ordered = self._is_ordered(evidence.stamps[offset], coverage)
+                is_ordered = self._is_ordered(
+                    claim.topic.topic_id, claim.listed.partition, offset, evidence.stamps[offset].timestamp
+                )
                 if is_ordered or provers.get(offset, claim) is not claim:
                     verdicts[offset] = OffsetVerdict.ORDERED
 
-    def _is_ordered(self, stamp: RecordStamp, coverage: _Coverage) -> bool:
+    def _is_ordered(self, topic_id: str, partition: int, offset: int, timestamp: int) -> bool:
         """Whether an open order lists the record. That order is then named in the plan."""
-        order = coverage.records.get((stamp.offset, stamp.timestamp))
+        order = self._coverage[topic_id, partition].records.get((offset, timestamp))
         if order is not None and order not in self._plan.open_orders:
             self._plan.open_orders.append(order)
         return order is not None
@@ -234,7 +287,11 @@ class CertificateCheck:
             epoch = message.leader_epoch()
             by_broker = kind == TIMESTAMP_LOG_APPEND_TIME
             stamp = RecordStamp(message.offset(), timestamp, by_broker, -1 if epoch is None else epoch)
-            evidence[message.partition()].read(stamp)
+            partition = evidence[message.partition()]
+            partition.read(stamp)
+            if stamp.offset in partition.stamps:
+                trace = RecordTrace(timestamp, checksum_of(message.key(), message.value()))
+                self._traces[RecordAddress(name, message.partition(), stamp.offset)] = trace
         return evidence
 
 
@@ -281,12 +338,17 @@ def _repetition_of(file: Path, certificate: RecordsCertificate, no_writes: bool)
     )
 
 
-def _doubts_of(plan: RepeatedErasure) -> Iterator[str]:
+def _doubts_of(plan: RepeatedErasure, unread_letter_topics: int) -> Iterator[str]:
     """Yields what the new certificate says about the records that it leaves. It names no topic, because
     whoever may see an order's own topics reads it."""
     for verdict, reason in DOUBTS.items():
-        if plan.verdicts[verdict]:
-            yield f"{plan.verdicts[verdict]:,} records of that certificate are not listed again: {reason}"
+        count = plan.verdicts[verdict]
+        if count and verdict in LETTER_DOUBTS:
+            yield f"{count:,} dead letters are not listed: {reason}"
+        elif count:
+            yield f"{count:,} records of that certificate are not listed again: {reason}"
+    if unread_letter_topics:
+        yield f"{unread_letter_topics:,} dead-letter topics could not be read, and may have copies again"
     if count := sum(each.end - each.start for each in plan.unsearched):
         yield f"{count:,} offsets below that certificate's searched_from are back, and were never searched"
 

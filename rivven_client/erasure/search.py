@@ -110,6 +110,8 @@ class RecordSearch:
         self._finder = NearMissFinder(people, _ORIGIN_HEADERS)
         self._near_misses: dict[str, TopicNearMisses] = {}
         self._done: set[str] = set()
+        self._unsearched_origins: set[str] = set()
+        """The topics that matching letters name, and whose own records were not searched."""
         self._matches = 0
 
     def _begin(self, topic: str, *, followed: bool = False) -> TopicMatches:
@@ -171,6 +173,9 @@ class RecordSearch:
         found = set[str]().union(*(each.found for each in self._matchers.values()))
         plan.not_found = self._people.identifiers - found
         plan.identifiers_found = len(found)
+        for name in sorted(self._unsearched_origins):
+            where = name or "a topic that is deleted or hidden from you"
+            plan.copies.append(f"the originals in {where}, which matching dead letters name")
         plan.copies += known.beside([each.topic for each in plan.topics], [*self._results, *letters])
         plan.warnings += known.warnings()
         self._add_doubts()
@@ -223,7 +228,7 @@ class RecordSearch:
         ):
             key, value, headers = message.key(), message.value(), raw_headers(message) or []
             result.searched += 1
-            origin = origin_of(headers) if headers else None
+            origin = stated_origin = origin_of(headers) if headers else None
             if origin is not None and origin[1] not in self._results:
                 origin = None
             is_undecodable = False
@@ -242,6 +247,8 @@ class RecordSearch:
             if match.places:
                 self._keep(parts[message.partition()], message, match)
                 result.disputed += match.disputed
+                if stated_origin is not None:
+                    self._note_origin(stated_origin[1], match)
                 continue
             # A letter has the schemas and keys of its origin.
             of_named_topic = origin is not None and not self._results[origin[1]].followed
@@ -252,6 +259,13 @@ class RecordSearch:
                 near_misses.add(seen.sightings, NearMissPosition(message.partition(), message.offset()))
         self._done.add(result.topic)
         return origins
+
+    def _note_origin(self, topic: str, match: RecordMatch) -> None:
+        """Remembers the topic that a matching letter names, unless its original was looked for."""
+        is_named = topic in self._results and not self._results[topic].followed
+        if not is_named and AS_LETTER not in match.places:
+            # Anybody can write headers, so only the name of a real topic may reach the certificate.
+            self._unsearched_origins.add(topic if topic in self._visible else "")
 
     def _keep(self, part: PartitionMatches, message: Any, match: RecordMatch) -> None:
         self._matches += 1

@@ -108,11 +108,12 @@ class OrderedTopic(BaseModel):
 
 
 class CaveatsInfo(BaseModel):
-    """What an order's certificate admits. The first three are the requester's word."""
+    """What an order's certificate admits. The first four are the requester's word."""
 
     places: list[str] = Field(description="The keys, headers and fields that were searched.")
     doubts: list[str] = Field(description="Why the search may have missed records.")
     copies: list[str] = Field(description="Known copies that the order omits.")
+    undecodable: int = Field(description="Records that the search could not decode, and has kept.")
     search_again: list[str] = Field(description="Where transforms and bridges copy to while it is open.")
 
 

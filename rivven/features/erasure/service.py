@@ -204,7 +204,14 @@ class ErasureService:
     def _caveats(self, order: ErasureOrder, survey: CopierSurvey) -> CaveatsInfo:
         if self._family.status[order.key].open:  # The metadata has no note yet of the newest copiers.
             order = survey.noted(order)
-        return CaveatsInfo.model_validate(OrderCaveats.from_sentences(order.copies), from_attributes=True)
+        caveats = OrderCaveats.from_sentences(order.copies)
+        return CaveatsInfo(
+            places=caveats.places,
+            doubts=caveats.doubts,
+            copies=caveats.copies,
+            undecodable=order.undecodable,
+            search_again=caveats.search_again,
+        )
 
     def _moved_topics(self, call: AdminRequest, order: ErasureOrder) -> Iterator[str]:
         """Yields what became of each topic that still needs tombstones, and has lost its name."""

@@ -7,6 +7,7 @@ import pytest
 
 from rivven_cli.exits import Exit
 from rivven_client import People
+from rivven_client.groups import commit_offsets
 from tests.conformance.client import Client, fresh
 from tests.features.erasure.desk import desk_in
 from tests.features.transforms import guests
@@ -61,6 +62,39 @@ def test_order_and_certificate_show_the_doubts_and_places_but_not_the_identifier
     Path("key").write_text(rivven("erase export-public-key"))
     for printed in rivven(f"erase describe {order}"), rivven("erase verify erased.json --public-key key"):
         assert all(each in printed for each in stated["doubts"] + stated["places"])
+
+
+def test_describe_counts_the_undecodable_records_that_were_kept(desk, rivven):
+    topic = desk.topic({"who": "ann"}, b"\xff no JSON", settings=ERASABLE)
+    [order] = rivven(f"erase {topic} --field who=ann --undecodable keep --yes -o json")["orders"]
+    assert "not covered: 1 records that the search could not decode" in rivven(
+        f"erase describe {order['id']}"
+    )
+
+
+def test_erasing_dead_letters_names_their_originals_but_quotes_no_other_header(desk):
+    queue, letters = desk.topic({"who": "ann"}), desk.topic()
+    for origin, who in (queue, "ann"), ("forged-name", "ann"), (desk.topic(), "bob"):
+        headers = {"__dlq.errors.topic": origin, "__dlq.errors.partition": "0", "__dlq.errors.offset": "0"}
+        desk.send(letters, {"who": who}, headers=headers)
+    people = People(fields={"who": ["ann"]})
+    hidden = "the originals in a topic that is deleted or hidden from you, which matching dead letters name"
+    named = f"the originals in {queue}, which matching dead letters name"
+    assert desk.admin.find_records([letters], people).copies == [hidden, named]
+    assert desk.admin.find_records([letters, queue], people).copies == [hidden]
+
+
+def test_plan_names_the_input_of_a_transform_and_a_deleted_transform_that_has_read_the_topic(desk):
+    admin, source, output = desk.admin, desk.topic(("ann", "v")), desk.topic(("ann", "v"))
+    admin.deploy_transform("former", module="copy", input=source, outputs=[output])
+    commit_offsets(admin.connection, "transform.former", {(source, 0): 1})
+    assert desk.find(source, keys=["ann"]).copies == [f"{output}, which the transform former writes"]
+    assert desk.find(output, keys=["ann"]).copies == [
+        f"the originals in {source}, which the transform former reads"
+    ]
+    admin.delete_transform("former")
+    [copy] = desk.find(source, keys=["ann"]).copies
+    assert f"the outputs of the transform former, which has read {source}" in copy
 
 
 def test_certificate_names_the_transforms_and_bridges_of_the_whole_wait(desk, rivven):

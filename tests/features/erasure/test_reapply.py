@@ -183,6 +183,18 @@ def test_reapply_of_a_folder_orders_nothing_if_one_certificate_does_not_verify(d
     assert len(facts["certificates"]) == 1
 
 
+def test_reapply_reads_subfolders_counts_the_certificates_and_names_what_it_passes_over(rivven, tmp_path):
+    (year := tmp_path / "2026" / "12").mkdir(parents=True)
+    (tmp_path / "a.json").write_text(Path("twice.json").read_text())
+    (year / "B.JSON").write_text(Path("awaited.json").read_text())
+    (year / "c.json.bak").write_text(Path("masked.json").read_text())
+    (year / "loop").symlink_to(tmp_path)
+    line = f"erase reapply {tmp_path} {KEY} --dry-run"
+    printed = rivven(line)
+    assert "read 2 certificates" in printed and f"passed over: {year / 'c.json.bak'}" in printed
+    assert rivven(f"{line} -o json")["passed_over"] == [str(year / "c.json.bak"), str(year / "loop")]
+
+
 def test_reapply_needs_the_topics_consent_and_the_right_to_erase_and_then_orders_nothing(desk, rivven):
     line, before = f"erase reapply awaited.json guarded.json {KEY}", desk.admin.erasures()
     assert "rivven topic alter guarded --set erasure.enable=true" in rivven(f"{line} --yes", Exit.REFUSED)
