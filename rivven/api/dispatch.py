@@ -112,6 +112,17 @@ class LongRequest(Exception):
     """Raised by `Dispatch.accept` for a request that must be decoded in chunks, by `_accept_long`."""
 
 
+class Postponed(Exception):
+    """Raised by `Dispatch.serve` for a frame that must be served again after `milliseconds`.
+
+    Nothing of it has been authorised, appended or charged.
+    """
+
+    def __init__(self, milliseconds: int) -> None:
+        super().__init__(milliseconds)
+        self.milliseconds = milliseconds
+
+
 class KafkaRequest(GatedRequest[Answer]):
     """A decoded Kafka request, until it is answered."""
 
@@ -245,7 +256,7 @@ class Dispatch:
         mute: Callable[[int], None],
         failed: Callable[[], None],
     ) -> PendingAnswer | PreparedFetch | None:
-        """Serve one frame. Raises ProtocolError when the connection must close.
+        """Serve one frame. Raises ProtocolError if the connection must close, and Postponed if it must wait.
 
         A short Produce is appended at once, and None is returned. `produced` gets its answer, possibly before
         this returns; after an unexpected error, `failed` is called instead. For any other frame, the
@@ -303,6 +314,15 @@ class Dispatch:
             return None
         return call.row.prepare_fetch(call.context, Header.of(frame, body_at), prepared.fetch_backoff)
 
+    def _postpone_if_in_debt(self, session: Session, frame: memoryview) -> None:
+        """Raises Postponed if a connection's first Produce must wait for its user's quota."""
+        if self._throttling is None or not self._throttling.active:
+            return
+        header, _ = parse_request_header(frame)
+        subject = session.subject_of(header.client_id or "")
+        if subject is not None and (wait_ms := self._throttling.first_produce_wait_ms(subject)):
+            raise Postponed(wait_ms)
+
     def _decode(
         self,
         session: Session,
@@ -320,6 +340,9 @@ class Dispatch:
             if frame[0:2] == _FETCH_KEY:
                 self._metrics.took_path(_FETCH, "general")
             return partial(self._answer, session, frame, mute)
+        if session.may_postpone_produce:  # No fast path exists before the first Produce.
+            session.may_postpone_produce = False
+            self._postpone_if_in_debt(session, frame)
         self._metrics.took_path(_PRODUCE, "general")
         try:
             call = self.accept(session, frame)

@@ -121,6 +121,8 @@ class Session:
     """A cache of the quota token buckets that the connection's last request was charged to, with the key that
     `Throttling` found them by.
     """
+    may_postpone_produce: bool = True
+    """Whether the next Produce may be postponed for its user's quota. Only a connection's first may."""
     fetch_turns: Turns | None = None
     """When this connection may next fetch under each overdrawn quota: see `api.fetch_room`."""
     topics: dict[str, Any] = field(default_factory=dict)

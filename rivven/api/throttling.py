@@ -2,7 +2,8 @@
 
 `rights.quotas` has the rules; this module measures requests and answers. A request over its quota is never
 refused: its answer carries ``throttle_time_ms`` and the connection is not read for that long (KIP-219).
-A fetch is also bounded beforehand, by its room (`fetch_room`).
+A fetch is also bounded beforehand, by its room (`fetch_room`). A connection's first Produce follows no
+throttle, so it may have to wait beforehand (`first_produce_wait_ms`).
 
 A connection keeps the buckets of its last decoded request, and a repeated Produce has them in its topic
 handle. Both find them with `_on_arrival` and `_on_answer`, and charge them with `take`. The requests of a
@@ -73,7 +74,7 @@ TOPICS_KEPT = 8
 """A connection caches the quota token buckets of a request that has at most this many topics."""
 
 _OVERDRAWN_MS = round(WAIT_MAX_S * 1000)
-"""The throttle time of a fetch that finds a quota overdrawn."""
+"""The wait of a fetch, or of a connection's first Produce, that finds a quota overdrawn."""
 
 _MUTATING = (m.CreateTopicsRequest, m.CreatePartitionsRequest, m.DeleteTopicsRequest)
 
@@ -82,6 +83,9 @@ PartitionsOf = Callable[[str], int]
 
 _Sizes = Callable[[], Mapping[str, int]]
 """Returns the bytes of a Produce by topic. It is a function, because most requests meet no quota on them."""
+
+_Taken = dict[tuple[str, ...], float]
+"""What one request has taken from token buckets, by their keys."""
 
 _Result = TypeVar("_Result")
 
@@ -96,7 +100,7 @@ class RealmLimits(NamedTuple):
 class Usage:
     """The resources that one request has used so far, which are charged to quotas."""
 
-    __slots__ = ("busy_s", "meter", "mutations", "throttle_ms")
+    __slots__ = ("busy_s", "meter", "mutations", "taken", "throttle_ms")
 
     def __init__(self, meter: Meter | None = None) -> None:
         self.meter = meter
@@ -104,6 +108,8 @@ class Usage:
         """The seconds that the event loop spent on the request, not counting waits."""
         self.mutations = 0
         """The number of partitions that the request has created or deleted."""
+        self.taken: _Taken = {}
+        """The bytes that the pieces of a Produce have been charged so far."""
         self.throttle_ms = 0
         """The throttle time from the charges made before the request was handled."""
 
@@ -164,6 +170,23 @@ class Throttling:
             usage.mutations = self._mutations(request)
         return usage
 
+    def first_produce_wait_ms(self, subject: Subject) -> int:
+        """Returns how long a connection's first Produce must wait before it is handled.
+
+        Without this wait, a producer that connects anew for each request would never be throttled. It is no
+        longer than `WAIT_MAX_S`, because the request's time-out is running, and because another connection
+        of the user may have made the debt.
+        """
+        who = subject.principal
+        quotas = self._quotas_of(who.realm) if who.realm else self._quotas
+        if (
+            quotas.own_debt_s(PRODUCE_BYTES, who.name, subject.client_id, self._clock.monotonic())
+            <= WAIT_MAX_S
+        ):
+            return 0
+        self._metrics.throttled(PRODUCE_BYTES, WAIT_MAX_S)
+        return _OVERDRAWN_MS
+
     def charge_produced(self, context: RequestContext, usage: Usage, request: m.ProduceRequest) -> int:
         """Charge the bytes of a Produce before it is handled: its wait for the disk overlaps with those of
         the requests behind it, which must not all be read before the first is answered."""
@@ -171,8 +194,9 @@ class Throttling:
         if subject is None:
             return 0
         sizes = _produced(request)
+        piece_ms = self.take(self._on_arrival(subject, sizes), sizes, taken=usage.taken)
         # A long Produce is charged piece by piece, and a later piece may have no topic with a quota.
-        usage.throttle_ms = max(usage.throttle_ms, self.take(self._on_arrival(subject, sizes), sizes))
+        usage.throttle_ms = max(usage.throttle_ms, piece_ms)
         if meter is None:
             return usage.throttle_ms
         # The topic handle counts what it appends, so this is the debt of the requests before.
@@ -293,18 +317,27 @@ class Throttling:
         return buckets + quotas.of_client(REQUEST_PERCENT, user, client_id)
 
     def take(
-        self, buckets: Sequence[RateBucket], sizes: Mapping[str, int], busy_s: float = 0.0, mutations: int = 0
+        self,
+        buckets: Sequence[RateBucket],
+        sizes: Mapping[str, int],
+        busy_s: float = 0.0,
+        mutations: int = 0,
+        taken: _Taken | None = None,
     ) -> int:
         """Charge a request's usage to each quota bucket, and return the longest wait in milliseconds.
 
-        `sizes` are the bytes of each topic.
+        `sizes` are the bytes of each topic. A request that is charged in pieces keeps its sums in `taken`.
         """
         now, longest, cause = self._clock.monotonic(), 0.0, ""
         amounts = {REQUESTS: 1, REQUEST_PERCENT: busy_s * 100, MUTATIONS: mutations}
         total = sum(sizes.values())
         for bucket in buckets:
             amount = amounts.get(bucket.quota, total) if bucket.topic is None else sizes[bucket.topic]
-            if (wait := bucket.use(amount, now)) > longest:
+            earlier = 0.0
+            if taken is not None:
+                earlier = taken.get(bucket.key, 0.0)
+                taken[bucket.key] = earlier + amount
+            if (wait := bucket.use(amount, now, earlier)) > longest:
                 longest, cause = wait, bucket.quota
         if not longest:
             return 0

@@ -32,8 +32,9 @@ the next response, and `api.fetch_room` keeps a consumer's debt from growing."""
 PRODUCE_WAIT_MAX_S = 300.0
 """The longest throttle time for a client's or a topic's `producer_byte_rate`.
 
-The client chooses the size of a Produce, so only a throttle that repays the whole debt holds the rate, as in
-Kafka. The bound is librdkafka's default time-out for a delivery, and keeps a mistyped quota from muting a
+The client chooses the size of a Produce, so only a throttle that pays for the whole request holds the rate.
+Only the request's own bytes can take a throttle beyond `WAIT_MAX_S`: the rest of the debt may be that of
+others. The bound is librdkafka's default time-out for a delivery, and keeps a mistyped quota from muting a
 connection for days.
 """
 
@@ -85,6 +86,10 @@ class Limit(NamedTuple):
 
     allowance: tuple[str, ...]
     rate: float
+
+    @property
+    def shared_by_users(self) -> bool:
+        return self.allowance[0] not in ("user", "both")
 
 
 class TokenBucket:
@@ -149,10 +154,18 @@ class RateBucket(NamedTuple):
     topic: str | None = None
     """The topic, if the bucket counts the bytes of a single topic."""
     wait_max_s: float = WAIT_MAX_S
+    """The longest wait for a request's own usage. For older debt it is `WAIT_MAX_S`."""
 
-    def use(self, amount: float, now: float) -> float:
-        """Take `amount` from the token bucket, and return the seconds for which the client must wait."""
-        return self.allowances.use(self.key, self.rate, self.burst, amount, now, self.wait_max_s)
+    def use(self, amount: float, now: float, earlier: float = 0) -> float:
+        """Take `amount` from the token bucket, and return the seconds for which the client must wait.
+
+        `earlier` is what earlier pieces of the same request have taken.
+        """
+        wait_s = self.allowances.use(self.key, self.rate, self.burst, amount, now, self.wait_max_s)
+        if wait_s <= WAIT_MAX_S:
+            return wait_s
+        own_s = (earlier + amount) / self.rate
+        return min(wait_s, max(WAIT_MAX_S, own_s))
 
     def debt_s(self, now: float) -> float:
         """Returns the seconds until the whole debt is repaid, which may be more than any throttle time."""
@@ -197,6 +210,14 @@ class Quotas:
         self._refresh()
         limit = self._limit(key, user, client_id)
         return [] if limit is None else [self._bucket(key, limit)]
+
+    def own_debt_s(self, key: str, user: str, client_id: str, now: float) -> float:
+        """Returns the seconds of debt on a client's quota, or 0 if other users may have made it."""
+        self._refresh()
+        limit = self._limit(key, user, client_id)
+        if limit is None or limit.shared_by_users:
+            return 0.0
+        return self._bucket(key, limit).debt_s(now)
 
     def of_topics(self, key: str, topics: Iterable[str]) -> list[RateBucket]:
         """Returns the buckets of topics with this quota. A topic's debt throttles all its clients."""

@@ -36,7 +36,7 @@ from enum import Enum
 from functools import partial
 
 from rivven.api.authentication import CertificateIdentities
-from rivven.api.dispatch import PRODUCE_KEY, Dispatch, PendingAnswer
+from rivven.api.dispatch import PRODUCE_KEY, Dispatch, PendingAnswer, Postponed
 from rivven.api.memory import Lease, MemoryBudget
 from rivven.api.prepared import Buffers, PreparedFetch
 from rivven.api.session import Session
@@ -547,6 +547,10 @@ class ClientConnection:
             pending = self._dispatch.serve(
                 self.session, frame.data, produced, self._throttle, self._produce_failed
             )
+        except Postponed as postponed:
+            self._produces -= 1
+            self._queue.appendleft(frame)
+            self._throttle(postponed.milliseconds)
         except ProtocolError as error:
             self._produces -= 1
             self.close_after_answers(str(error))

@@ -498,6 +498,18 @@ def test_console_produces_with_the_callers_rights_quota_and_audit_trail(broker, 
     assert throttled.search(web.get("/metrics").text)
 
 
+def test_console_produces_for_a_user_whose_client_has_overdrawn_its_quota(broker, kafka):
+    topic, account = kafka.create_topic(), kafka.create_user()
+    kafka.allow(account.user, Operation.WRITE, ResourceType.TOPIC, topic)
+    quota = {"entity": {"user": account.user}, "values": {"producer_byte_rate": 100}}
+    assert web_of(broker).post("/v1/quotas", quota).status < 300
+    with Client(broker.connection(account=account)) as client:
+        client.produced(topic, bytes(100_000))
+    visitor = Visitor(web_of(broker).as_user(account))
+    visitor.do("POST", f"/topics/{topic}/messages", value={"text": "small"})
+    assert kafka.list_offset(topic, -1).offset == 2
+
+
 def test_console_api_deletes_messages_and_groups(broker, kafka, admin):
     topic, group, began = kafka.create_topic(partitions=2), fresh(), now_ms()
     route = f"/topics/{topic}/messages"

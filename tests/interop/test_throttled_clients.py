@@ -113,7 +113,27 @@ def test_librdkafka_with_default_request_sizes_is_held_to_its_byte_rates(broker:
     producer.produce(topic, bytes(50 * rate), on_delivery=lambda error, _: errors.append(error))
     until(lambda: producer.poll(0.1) is not None and told and errors, WAIT_SECONDS_MAX)
     assert errors == [None]
-    assert max(told) == pytest.approx(49, abs=0.1), "the throttle repays the whole debt"
+    assert max(told) == pytest.approx(49, abs=0.1), "the throttle pays for the whole request"
+
+
+def test_librdkafka_waits_ten_seconds_for_the_debt_of_another_connection(broker: ShippedBroker) -> None:
+    rate = 1_000
+    connection, _, topic = limited_user(broker, producer_byte_rate=rate)
+    with Client(connection) as other:
+        other.produced(topic, bytes(500 * rate))
+    told: list[float] = []
+    errors: list[object] = []
+    producer = Producer(
+        connection.librdkafka() | {"throttle_cb": lambda event: told.append(event.throttle_time)}
+    )
+    started = time.monotonic()
+    producer.produce(topic, b"small", on_delivery=lambda error, _: errors.append(error))
+    until(lambda: producer.poll(0.1) is not None and told and errors, WAIT_SECONDS_MAX)
+    assert time.monotonic() - started >= 10, (
+        "the first Produce is postponed, and a slow host only adds to that"
+    )
+    assert errors == [None]
+    assert told == [10]
 
 
 @pytest.mark.nightly

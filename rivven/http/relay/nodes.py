@@ -376,6 +376,7 @@ class NodeRelay:
         listener = ListenerFacts(subject.listener, subject.tls, False, "", 0)
         session = Session(listener, subject.host, None, subject=subject, awaits_bucket=True)
         session.id = call.request_id
+        session.may_postpone_produce = False  # The console keeps a user's throttle across its requests.
         throttles = [0]
         answered: asyncio.Future[Buffers | None] = asyncio.get_running_loop().create_future()
         frame = memoryview(bytearray(call.frame))  # Writable, because offsets are patched in place.

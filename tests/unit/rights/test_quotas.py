@@ -111,7 +111,7 @@ def test_default_client_quota_gives_each_client_its_own_allowance() -> None:
 def test_throttle_time_is_capped_but_the_quota_debt_remains(key: str, cap_s: float) -> None:
     limited = quotas({(("user", "u"),): {key: 1.0}})
     assert limited.use(key, "u", "c", 1000, now=0) == cap_s
-    assert limited.use(key, "u", "c", 0, now=cap_s) == cap_s
+    assert limited.use(key, "u", "c", 0, now=cap_s) == WAIT_MAX_S
 
 
 def test_quota_of_zero_throttles_for_the_maximum_time() -> None:

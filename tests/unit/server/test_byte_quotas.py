@@ -1,6 +1,7 @@
 """Byte quotas hold over time, on the fast and the general paths. The tests set the clock and count bytes."""
 
 import asyncio
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -10,6 +11,7 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.protocol.codec import parse_response, parse_response_header
 from rivven.records.batch import iterate_batches
+from rivven.types import Principal
 from tests.unit.api.requests import fetch, produce
 from tests.unit.cluster.data_plane import View, append, batch_of
 from tests.unit.server.prepared import RELAXED, produce_frame
@@ -19,6 +21,7 @@ from tests.unit.waiting import until
 
 RATE = 100
 USER, TOPIC = (("user", None),), (("topic", "t"),)
+CLIENT_ID = (("client-id", None),)
 LONGEST_FETCH_THROTTLE_S = 10
 
 entities = pytest.mark.parametrize("entity", [USER, TOPIC], ids=["user", "topic"])
@@ -176,6 +179,125 @@ async def test_producer_of_requests_worth_a_minute_of_its_quota_gets_the_rate(no
         clock.ms += node.mutes[-1]
     assert node.partition.log_end_offset == 10
     assert node.took(ApiKey.PRODUCE, "fast") == 9 * fast
+
+
+class Writer:
+    """A producer with a connection of its own, whose mutes last until the test ends them."""
+
+    def __init__(self, node, user):
+        self.node, self.wired = node, Wired(dispatch=node.dispatch, observer=node.metrics)
+        self.wired.session.subject = replace(self.wired.session.subject, principal=Principal("User", user))
+        self.mute = self.wired.connection._mute = SimpleNamespace(
+            active=False, extend=self.extend, cancel=list
+        )
+        self.muted_ms = 0
+
+    def extend(self, milliseconds):
+        self.mute.active, self.muted_ms = True, milliseconds
+
+    async def send(self, worth_s):
+        """Sends a Produce for which the quota needs about this many seconds."""
+        await self.wired.send(produce_frame(9, batch_of(bytes(worth_s * RATE))))
+        await self.node.plane.settle()
+
+    async def wait(self):
+        """Lets the current mute pass, and returns its seconds."""
+        muted_ms, self.muted_ms, self.mute.active = self.muted_ms, 0, False
+        self.node.plane.clock.ms += muted_ms
+        self.wired.connection._resume()
+        await self.node.plane.settle()
+        return muted_ms / 1000
+
+
+@pytest.fixture
+async def writers():
+    made = []
+
+    def connect(node, user):
+        made.append(Writer(node, user))
+        return made[-1]
+
+    yield connect
+    for writer in made:
+        writer.wired.connection.abort("")
+        writer.wired.peer.close()
+        await writer.wired.tasks.cancel_all()
+
+
+@paths
+@pytest.mark.parametrize(
+    ("entity", "other_user"),
+    [(TOPIC, "cron"), (CLIENT_ID, "cron"), (USER, "app")],
+    ids=["topic", "client id", "user"],
+)
+async def test_producer_waits_more_than_ten_seconds_only_for_its_own_bytes(
+    nodes, writers, entity, other_user, fast
+):
+    node = await limited(nodes, entity, fast, "producer_byte_rate")
+    quiet = writers(node, "app")
+    await quiet.send(0)
+    await writers(node, other_user).send(1000)
+    await quiet.send(0)
+    assert await quiet.wait() == 10
+    await quiet.send(40)
+    assert await quiet.wait() == pytest.approx(40, abs=1)
+    await quiet.send(0)
+    assert await quiet.wait() == 10
+    assert node.took(ApiKey.PRODUCE, "fast") == 3 * fast
+
+
+@paths
+async def test_first_produce_of_a_user_deep_in_debt_is_stored_once_after_ten_seconds(nodes, writers, fast):
+    node = await limited(nodes, USER, fast, "producer_byte_rate")
+    await writers(node, "cron").send(100)
+    again = writers(node, "cron")
+    await again.send(1)
+    assert node.partition.log_end_offset == 1
+    assert await again.wait() == 10
+    assert node.partition.log_end_offset == 2
+    await again.wired.answers(1)
+    await again.wait()
+    await again.send(1)
+    assert node.partition.log_end_offset == 3, "a later Produce has waited in the throttle before it"
+
+
+@pytest.mark.parametrize(
+    ("entity", "debt_s", "user"),
+    [(USER, 9, "cron"), (USER, 100, "app"), (TOPIC, 100, "app"), (CLIENT_ID, 100, "app")],
+    ids=["small debt", "another user's quota", "topic", "client id"],
+)
+async def test_first_produce_does_not_wait_for_a_small_debt_or_another_users(
+    nodes, writers, entity, debt_s, user
+):
+    node = await limited(nodes, entity, key="producer_byte_rate")
+    await writers(node, "cron").send(debt_s)
+    await writers(node, user).send(0)
+    assert node.partition.log_end_offset == 2
+
+
+async def test_postponed_produce_without_acks_is_stored_after_its_producer_has_left(nodes, writers):
+    node = await limited(nodes, USER, key="producer_byte_rate")
+    await writers(node, "cron").send(100)
+    leaving = writers(node, "cron")
+    leaving.wired.peer.sendall(produce_frame(9, batch_of(b"a"), acks=0))
+    leaving.wired.peer.close()
+    await until(lambda: leaving.mute.active, 30)
+    await node.plane.settle()
+    assert node.partition.log_end_offset == 1
+    await leaving.wait()
+    assert node.partition.log_end_offset == 2
+
+
+async def test_long_produce_is_throttled_for_the_bytes_of_all_its_pieces(nodes, writers):
+    node = await limited(nodes, USER, key="producer_byte_rate")
+    batch = batch_of(b"a")
+    request = produce("t", batch)
+    request.topic_data = [produce(f"t{number}", batch).topic_data[0] for number in range(3 * PRODUCE_PIECE)]
+    writer = writers(node, "app")
+    await writer.wired.send(framed(ApiKey.PRODUCE, 9, request, 1))
+    await node.plane.settle()
+    await writer.wired.answers(1)
+    assert await writer.wait() == pytest.approx(3 * PRODUCE_PIECE * len(batch) / RATE - 1)
 
 
 async def test_long_produce_is_throttled_for_a_topic_that_is_not_its_last(nodes):
