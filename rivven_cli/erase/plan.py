@@ -75,6 +75,7 @@ def _facts(plan: ErasureFindings, named: NamedPeople) -> dict[str, Any]:
             "place": each.place,
             "records": each.records,
             "option": each.option,
+            "doubtful": each.is_doubtful,
             "by_chance": each.by_chance,
             "first": [position._asdict() for position in each.positions],
         }
@@ -154,4 +155,7 @@ def _near_miss_lines(plan: ErasureFindings, *, in_full: bool) -> Iterator[str]:
 def _near_miss_line(near_miss: NearMiss, in_full: bool) -> str:
     positions = near_miss.positions if in_full else near_miss.positions[:1]
     first = ", ".join(f"{near_miss.topic}-{each.partition}@{each.offset}" for each in positions)
-    return f"  {near_miss.records:,} in {near_miss.place}, first {first}; to take them: {near_miss.option}"
+    advice = "to take them"
+    if near_miss.is_doubtful:
+        advice = "only similar; to take one, give its whole value as an identifier"
+    return f"  {near_miss.records:,} in {near_miss.place}, first {first}; {advice}: {near_miss.option}"

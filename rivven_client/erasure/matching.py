@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -30,6 +30,13 @@ if TYPE_CHECKING:
     from rivven_client.payloads import Payloads
 
 SEALED = "its producer has encrypted the value"
+HEADERS = "headers"
+KEY_FIELDS = "key fields"
+_KINDS_OF_PARTS = {"header": HEADERS, "header field": HEADERS, "key field": KEY_FIELDS}
+_CURES = {
+    HEADERS: "a redriven job has lost its headers, so search by a key or a field too",
+    KEY_FIELDS: "was one renamed?",
+}
 _CODING_HEADERS = frozenset((SEALED_HEADER, id_header("key"), id_header("value")))
 
 
@@ -40,6 +47,8 @@ class RecordMatch(NamedTuple):
     """The labels of the places that have an identifier. Without any, the record does not match."""
     disputed: bool = False
     """Whether only the key matches, while a field in which the same identifier is sought has another."""
+    lacking: tuple[str, ...] = ()
+    """`HEADERS` or `KEY_FIELDS`, if the record does not match and has none of those that are searched."""
 
 
 NO_MATCH = RecordMatch()
@@ -84,6 +93,7 @@ class RecordMatcher:
         self.found: set[str] = set()
         """The identifiers of the people to erase that were found in at least one record."""
         self._seen: set[int] = set()
+        self._kinds = tuple(self._kinds_of(range(len(self._places))))
         self._writer: SchemaId | None = None
         self._lacking = Counter[SchemaId | None]()
         """For each schema id, how many record values had none of the fields that are searched."""
@@ -107,12 +117,13 @@ class RecordMatcher:
         doubt, has_field = "", False
         matched: dict[int, list[str]] = {}
         differing: list[SoughtPlace] = []
+        present: set[int] = set()
         self._last = None
         # A match does not end the loop, because `found` and the warnings need every place.
         for number, place in enumerate(self._places):
             try:
                 for each in self._values_at(place, key, value, headers):
-                    self._seen.add(number)
+                    present.add(number)
                     has_field |= place.part == "field"
                     if identifiers := self._people.found_in(place, each):
                         self.found.update(identifiers)
@@ -125,6 +136,7 @@ class RecordMatcher:
                 doubt = str(error)
             except RecursionError:
                 doubt = "the record is nested too deeply"
+        self._seen |= present
         if self._last is not None and has_field:
             self._having.add(self._writer)
         elif self._last is not None:
@@ -134,7 +146,15 @@ class RecordMatcher:
             return RecordMatch(labels, self._is_disputed(matched, differing))
         if doubt:
             raise Unsearchable(doubt)
+        if self._kinds and len(present) < len(self._places):
+            had = self._kinds_of(present)
+            return RecordMatch(lacking=tuple(kind for kind in self._kinds if kind not in had))
         return NO_MATCH
+
+    def _kinds_of(self, numbers: Iterable[int]) -> set[str]:
+        """Returns which of `HEADERS` and `KEY_FIELDS` are among the places with these numbers."""
+        parts = (self._places[number].part for number in numbers)
+        return {_KINDS_OF_PARTS[part] for part in parts if part in _KINDS_OF_PARTS}
 
     def _is_disputed(self, matched: dict[int, list[str]], differing: list[SoughtPlace]) -> bool:
         if any(self._places[number].part not in ("key", "key field") for number in matched):
@@ -219,6 +239,15 @@ class RecordMatcher:
             if headers and SEALED_HEADER in dict(headers):
                 return self._opened(value, headers)
         return value
+
+    def warnings_of_lack(self, lacking: Mapping[str, int]) -> Iterator[str]:
+        """`lacking` counts the topic's own records by `RecordMatch.lacking`.
+
+        The matcher cannot count them, because it also gets dead letters, which never have the headers.
+        """
+        for kind in sorted(self._kinds_of(self._seen)):
+            if count := lacking.get(kind):
+                yield f"{self._topic}: {count:,} unlisted records have none of the {kind}; {_CURES[kind]}"
 
     def warnings(self) -> Iterator[str]:
         for number, place in enumerate(self._places):
@@ -326,7 +355,7 @@ def _is_coded(value: bytes, headers: Iterable[tuple[str, bytes | None]]) -> bool
 
 def _header(place: SoughtPlace, headers: Headers, ignore_case: bool) -> Iterator[Any]:
     for name, value in headers:
-        is_sought = name.casefold() == place.name.casefold() if ignore_case else name == place.name
+        is_sought = name.lower() == place.name.lower() if ignore_case else name == place.name
         if is_sought and value is not None:
             yield value
             if value.startswith(b'"'):  # Spring and Connect write some headers as JSON.

@@ -5,6 +5,7 @@ Terms:
 - A *near miss* is such a record. It may be the person's, or somebody else's with the same number, so the
   search never lists it unasked.
 - A *sighting* is one place where a near miss has an identifier, with the options that would take it.
+- A sighting is *doubtful* if no option takes it. Only its whole value, given as an identifier, does.
 - A place is *related* if it is in the key, or is named like a place that is searched.
 - A sighting is *by chance* if its identifier is short and its place is not related, as for a quantity of 17.
   The plan sums these up instead of showing each.
@@ -62,9 +63,20 @@ class IdentifierSighting(NamedTuple):
         return "the key" if self.part == "key" else f"the {self.part} {self.name}"
 
     @property
+    def is_doubtful(self) -> bool:
+        return self.difference is TextDifference.DOUBTFUL
+
+    @property
     def option(self) -> str:
-        """The options of `rivven erase` that take these records. `ID` stands for the identifier or list."""
-        words = ["--" + self.part.replace(" ", "-"), "ID" if self.part == "key" else f"{self.name}=ID"]
+        """The options of `rivven erase` that take these records.
+
+        `ID` stands for the identifier or list, and `VALUE` for the whole value that a record has there.
+        """
+        sought = "VALUE" if self.is_doubtful else "ID"
+        words = [
+            "--" + self.part.replace(" ", "-"),
+            sought if self.part == "key" else f"{self.name}={sought}",
+        ]
         words += [flag for difference, flag in _FLAGS.items() if difference in self.difference]
         if self.scale is not None:
             words += ["--decimal-scale", str(self.scale)]
@@ -104,6 +116,10 @@ class NearMiss:
     @property
     def option(self) -> str:
         return self.sighting.option
+
+    @property
+    def is_doubtful(self) -> bool:
+        return self.sighting.is_doubtful
 
     @property
     def by_chance(self) -> bool:

@@ -5,6 +5,7 @@ This module does no I/O, and none of its messages quotes an identifier.
 
 from __future__ import annotations
 
+import html
 import json
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -12,6 +13,8 @@ from contextlib import suppress
 from decimal import Decimal
 from functools import cached_property
 from typing import Any, Literal, NamedTuple
+from unicodedata import normalize
+from urllib.parse import unquote
 from uuid import UUID
 
 from rivven_client.arguments import check
@@ -37,6 +40,9 @@ BINARY_SIZES = (4, 8, 16)
 WRAPPERS = frozenset(("string", "int", "long", "bytes", "$oid", "$numberLong", "$numberInt", "$uuid"))
 """The member names with which Avro's unions and MongoDB's types wrap a plain value in JSON."""
 
+_SHORT_CHARACTERS = 3
+_ESCAPED_TIMES_MAX = 3
+"""A link inside a link is escaped again."""
 _FIELD_NAME = re.compile(r"(?!.*[0-9]{3})(?:[^\W\d]|\$\w)[\w$. -]{0,99}")
 _IGNORED = {
     TextDifference.CASE: "ignoring case",
@@ -113,6 +119,15 @@ def dotted(path: str) -> str:
     return re.sub(r"^\$?\.", "", re.sub(r"\[\*?\]", ".*", path))
 
 
+def _readings_of(text: str) -> set[str]:
+    """Returns a text as it is, and without the escapes of URLs, forms and HTML."""
+    readings = {text}
+    for _ in range(_ESCAPED_TIMES_MAX):
+        text = normalize("NFKC", html.unescape(unquote(text)))
+        readings.add(text)
+    return readings | {each.replace("+", " ") for each in readings}
+
+
 class SoughtPlace(NamedTuple):
     """A key, field or header that is searched, with the identifiers sought there in text and binary form."""
 
@@ -149,8 +164,8 @@ class People:
     `key_fields` paths in keys, and `header_fields` paths that begin with a header's name.
 
     A value must equal an identifier, unless `ignore_case`, `ignore_spelling` (padding, and the spelling of
-    numbers) or `in_text` (as a word of a longer text) allow more. With `decimal_scale`, a text is also read
-    as a base64 decimal with so many decimal places. Raises WrongArgument.
+    numbers) or `in_text` (as a whole word or address in a text) allow more. With `decimal_scale`, a text
+    is also read as a base64 decimal with so many decimal places. Raises WrongArgument.
     """
 
     def __init__(
@@ -262,11 +277,20 @@ class People:
             )
 
     def _mentioned_in(self, text: str) -> bool:
-        """Whether a text contains an identifier. A short one counts only as a whole word."""
+        """Whether a text contains an identifier, also escaped, or in a spelling that is a near miss."""
+        return any(self._quoted_in(each) or self._spelled_in(each) for each in _readings_of(text))
+
+    def _spelled_in(self, text: str) -> bool:
+        return any(len(hit.identifier) > _SHORT_CHARACTERS for hit in self.index.hits(text))
+
+    def _quoted_in(self, text: str) -> bool:
+        """Whether a text has an identifier's characters. A short one counts only as a whole word."""
         folded = text.casefold()
         return any(
             each in folded
-            and (len(each) > 3 or re.search(rf"(?<![^\W_]){re.escape(each)}(?![^\W_])", folded))
+            and (
+                len(each) > _SHORT_CHARACTERS or re.search(rf"(?<![^\W_]){re.escape(each)}(?![^\W_])", folded)
+            )
             for place in self.places
             for each in map(str.casefold, place.texts)
         )

@@ -7,9 +7,10 @@ an identifier. It rests on this:
 - The *skeleton* of a text is its ASCII letters and digits, without case. Every spelling of an identifier has
   the identifier's *needle* in its skeleton. For a number, that is its digits without the zeros at both ends,
   which also `4,711` and `4.711e3` have. For any other identifier it is its own skeleton.
+- An identifier that is found in any grouping of its digits, as a phone number is, has a number's needle too.
 - A base64 decimal has no needle, but few possible texts, each of which stands between quotation marks.
-- Whatever else can hide a needle is never ruled out: a `\\u` escape, `%40`, UTF-16, a schema id, a binary
-  number, and a decimal with its own `scale`.
+- Whatever else can hide a needle is never ruled out: a `\\u` escape, `%40`, the `(0)` of a phone number,
+  UTF-16, a schema id, a binary number, and a decimal with its own `scale`.
 
 A new spelling in `spelling` needs its rule here. This module does no I/O.
 """
@@ -21,11 +22,13 @@ import string
 from base64 import b64encode
 from collections.abc import Iterator, Sequence
 
+from rivven_client.erasure.digit_groups import TRUNK_PREFIX
 from rivven_client.erasure.spelling import DECIMAL_BYTES_MAX, IdentifierIndex, without_case
 
 FORMS_MAX = 50
 """Each needle costs a pass over the record, so a search for more identifiers is not screened."""
 
+_TRUNK_PREFIX = TRUNK_PREFIX.encode()
 _KEPT = (string.ascii_letters + string.digits).encode()
 _DROPPED = bytes(byte for byte in range(256) if byte not in _KEPT)
 _LOWER_CASE = bytes(range(256)).lower()
@@ -38,7 +41,8 @@ class IdentifierScreen:
 
     def __init__(self, index: IdentifierIndex, scales: Sequence[int]) -> None:
         self._binary = index.binary_spellings
-        self._needles = [_needle_of(form) for form in index.forms] if len(index.forms) <= FORMS_MAX else []
+        forms = [*index.forms, *index.digit_runs] if len(index.forms) <= FORMS_MAX else []
+        self._needles = {_needle_of(form) for form in forms}
         self._is_usable = bool(self._needles) and all(self._needles)
         self._decimal_texts: set[bytes] = set()
         """The JSON texts that are, or announce, a base64 decimal which may be an identifier."""
@@ -59,7 +63,7 @@ class IdentifierScreen:
         # A schema id begins with the byte 0 or 1, and JSON in UTF-16 has the byte 0.
         if content[0] == 1 or b"\0" in content or content in self._binary:
             return content
-        if b"\\u" in content or b"%40" in content:
+        if b"\\u" in content or b"%40" in content or _TRUNK_PREFIX in content:
             return content
         skeleton = _skeleton_of(content)
         for needle in self._needles:

@@ -26,6 +26,7 @@ The search changes nothing on the broker, so it can be interrupted and repeated.
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections import Counter
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 from zlib import crc32
@@ -109,6 +110,8 @@ class RecordSearch:
         self._matchers: dict[str, RecordMatcher] = {}
         self._finder = NearMissFinder(people, _ORIGIN_HEADERS)
         self._near_misses: dict[str, TopicNearMisses] = {}
+        self._lacking: dict[str, Counter[str]] = {}
+        """For each topic, how many unlisted records had none of the headers, or none of the key fields."""
         self._done: set[str] = set()
         self._unsearched_origins: set[str] = set()
         """The topics that matching letters name, and whose own records were not searched."""
@@ -170,6 +173,7 @@ class RecordSearch:
         for name in named:
             if self._results[name].searched > self._results[name].undecodable_records:
                 plan.warnings += self._matcher(name).warnings()
+                plan.warnings += self._matcher(name).warnings_of_lack(self._lacking[name])
         found = set[str]().union(*(each.found for each in self._matchers.values()))
         plan.not_found = self._people.identifiers - found
         plan.identifiers_found = len(found)
@@ -217,6 +221,7 @@ class RecordSearch:
         result.partitions, result.searched, result.undecodable = parts, 0, {}
         result.disputed = 0
         near_misses = self._near_misses[result.topic] = TopicNearMisses(result.topic)
+        lacking = self._lacking[result.topic] = Counter[str]()
         self._done.discard(result.topic)
         ranges, origins = {number: range(each.start, each.end) for number, each in parts.items()}, set[str]()
 
@@ -250,6 +255,8 @@ class RecordSearch:
                 if stated_origin is not None:
                     self._note_origin(stated_origin[1], match)
                 continue
+            if match.lacking:
+                lacking.update(match.lacking)
             # A letter has the schemas and keys of its origin.
             of_named_topic = origin is not None and not self._results[origin[1]].followed
             matcher = self._matcher(origin[1] if origin and of_named_topic else result.topic)

@@ -6,6 +6,8 @@ Terms:
 - A *word* is a run of letters, or of digits. A date, a time, a decimal fraction, a UUID and a hash are one
   word each, so that 17 is not found in `2026-01-17`.
 - A *difference* is what a search must ignore to take a value for an identifier.
+- A difference is *doubtful* if the value may as well name somebody else: `mary-ann@example.com` for
+  `ann@example.com`, `weiß` for `weiss`, or `4.711` for 4711. No option ignores it, as erasure is for good.
 
 The search and its count of near misses both ask `IdentifierIndex.hits`. So the options that a near miss
 advises are exactly those that make it a match. A value costs a few lookups, however many identifiers there
@@ -16,13 +18,19 @@ from __future__ import annotations
 
 import re
 from base64 import b64decode
+from bisect import bisect_left
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from decimal import Decimal
 from enum import Flag, auto
+from functools import cached_property
+from itertools import accumulate
 from typing import Any, NamedTuple
 from unicodedata import normalize
 from uuid import UUID
+
+from rivven_client.erasure.boundaries import UNSPACED, is_whole
+from rivven_client.erasure.digit_groups import digit_runs_in, digits_of, is_same_phone_number
 
 SCALE_MAX = 38
 """The most decimal places of a base64 decimal."""
@@ -36,9 +44,7 @@ _NUMBER = re.compile(r"[-+]?[0-9]+(\.[0-9]*)?(e[-+]?[0-9]{1,2})?")
 _GROUPED_NUMBER = re.compile(r"[0-9]{1,3}([, '\u00a0\u202f][0-9]{3})+(\.[0-9]+)?")
 _BASE64 = re.compile(r"(?:[A-Za-z0-9+/]{4}){0,7}[A-Za-z0-9+/]{2}(?:[A-Za-z0-9+/]{2}|[A-Za-z0-9+/]=|==)")
 _PADDING = " \t\r\n\0\u00a0\u3000\u200b\ufeff"
-_UNSPACED = "\u3040-\u30ff\u3400-\u9fff"
-"""The scripts that have no blanks between words. Each of their characters is a word."""
-_LETTER = rf"[^\W\d_{_UNSPACED}]"
+_LETTER = rf"[^\W\d_{UNSPACED}]"
 _WORD = re.compile(
     "|".join(
         (
@@ -50,7 +56,7 @@ _WORD = re.compile(
             r"[0-9]{2}:[0-9]{2}:[0-9]{2}(?:\.[0-9]+)?",
             r"(?<![0-9])[0-9]+\.0*[1-9][0-9]*",
             r"[1-9][0-9]*",  # Zeros in front are skipped.
-            rf"[{_UNSPACED}]",
+            rf"[{UNSPACED}]",
         )
     )
 )
@@ -68,6 +74,8 @@ class TextDifference(Flag):
     """The value is padded, or spells a number in another way."""
     IN_TEXT = auto()
     """The identifier is only a part of the value."""
+    DOUBTFUL = auto()
+    """The value may name somebody else, so it is never more than a near miss. This is never combined."""
 
 
 class Hit(NamedTuple):
@@ -140,7 +148,13 @@ def unscaled_number(value: Any) -> int | None:
     return None
 
 
+def _lower_case(text: str) -> str:
+    """Changes nothing but the case, so "ß" and "ss" stay apart."""
+    return normalize("NFC", text.lower())
+
+
 def without_case(text: str) -> str:
+    """Folds a text to look it up. This also joins different letters, such as "ß" and "ss"."""
     return text.lower() if text.isascii() else normalize("NFC", text.casefold())
 
 
@@ -164,6 +178,8 @@ def _difference(stored: str, identifier: str) -> TextDifference:
     bare = stored.strip(_PADDING)
     if bare in texts or without_case(bare) not in map(without_case, texts):
         return TextDifference.SPELLING
+    if _lower_case(bare) not in map(_lower_case, texts):
+        return TextDifference.DOUBTFUL
     return TextDifference.CASE if bare == stored else TextDifference.CASE | TextDifference.SPELLING
 
 
@@ -175,12 +191,13 @@ class _Extent(NamedTuple):
 
 
 class IdentifierIndex:
-    """All identifiers of a search, by their forms and by their first words."""
+    """All identifiers of a search, by their forms, their first words and their digits."""
 
     def __init__(self, identifiers: Iterable[str]) -> None:
         self._by_form: dict[str, tuple[str, ...]] = {}
         self._binary: dict[bytes, tuple[str, ...]] = {}
         self._extents: dict[str, tuple[_Extent, ...]] = {}
+        self._by_digits: dict[str, tuple[str, ...]] = {}
         self._has_numbers = False
         self._has_fractions = False
         for identifier in identifiers:
@@ -189,6 +206,8 @@ class IdentifierIndex:
                 self._binary[binary] = (*self._binary.get(binary, ()), identifier)
             for folded in set(map(without_case, spellings.texts)):
                 self._add(folded, identifier)
+            if digits := digits_of(identifier):
+                self._by_digits[digits] = (*self._by_digits.get(digits, ()), identifier)
 
     def _add(self, folded: str, identifier: str) -> None:
         form = _form(folded)
@@ -205,6 +224,11 @@ class IdentifierIndex:
     @property
     def forms(self) -> Collection[str]:
         return self._by_form.keys()
+
+    @property
+    def digit_runs(self) -> Collection[str]:
+        """The digits of the identifiers that are found in any grouping."""
+        return self._by_digits.keys()
 
     @property
     def binary_spellings(self) -> Collection[bytes]:
@@ -225,6 +249,13 @@ class IdentifierIndex:
         found = [Hit(each, _difference(text, each)) for each in equal] if equal else []
         if not folded.isdigit():
             found += self._in_text(text, folded, equal)
+        if regrouped := self._with_same_digits(folded):
+            certain = {hit.identifier for hit in found if hit.difference is not TextDifference.DOUBTFUL}
+            for identifier in dict.fromkeys(regrouped):
+                if is_same_phone_number(folded.strip(_PADDING), identifier) and identifier not in equal:
+                    found.append(Hit(identifier, TextDifference.SPELLING))
+                elif identifier not in certain:
+                    found.append(Hit(identifier, TextDifference.DOUBTFUL))
         if scales and self._has_numbers and isinstance(value, str) and len(value) % 4 == 0:
             found += self._in_base64(value, scales)
         return found
@@ -232,11 +263,14 @@ class IdentifierIndex:
     def may_hit(self, text: str, scales: Sequence[int]) -> bool:
         """A quick test for the most common values. If it says no, `hits` finds nothing."""
         if text.isdigit() and text.isascii():
-            if (text.lstrip("0") or "0") in self._by_form:
+            digits = text.lstrip("0") or "0"
+            if digits in self._by_form or digits in self._by_digits:
                 return True
         else:
             folded = without_case(text)
             if _form(folded) in self._by_form or self._has_first_word(folded.replace("%40", "@")):
+                return True
+            if self._with_same_digits(folded):
                 return True
         return self._has_numbers and len(text) % 4 == 0 and bool(self._in_base64(text, scales))
 
@@ -265,36 +299,64 @@ class IdentifierIndex:
         if not self._has_first_word(folded):
             return []
         found: dict[Hit, None] = {}
+        stored = _StoredText(text, folded)
         for word in _WORD.finditer(folded):
             for extent in self._extents.get(word[0], ()):
                 start = word.start() - extent.before
                 end = start + extent.length
                 identifiers = self._by_form.get(_form(folded[start:end]), ()) if start >= 0 else ()
-                if not identifiers or not _stands_alone(folded, start, end):
+                if not identifiers or _splits_a_word(folded, start, end):
                     continue
                 for identifier in identifiers:
                     if identifier not in equal:
-                        difference = _difference_in_text(text, folded, slice(start, end), identifier)
-                        found[Hit(identifier, difference)] = None
+                        found[Hit(identifier, stored.difference_of(start, end, identifier))] = None
         return list(found)
 
+    def _with_same_digits(self, folded: str) -> list[str]:
+        """Returns the identifiers whose digits a text has, if their grouping is left aside."""
+        if not self._by_digits:
+            return []
+        return [each for digits in digit_runs_in(folded) for each in self._by_digits.get(digits, ())]
 
-def _stands_alone(folded: str, start: int, end: int) -> bool:
-    """Whether a piece of a text is more than a part of a longer word, number or e-mail address."""
-    zeros_in_front = folded[start - 1 : start] == "0" and folded[start:end].isdigit()
-    if _WITHIN_WORD.match(folded, end) or (_WITHIN_WORD.match(folded, start) and not zeros_in_front):
-        return False
-    if "@" not in folded[start + 1 : end]:
+
+def _splits_a_word(folded: str, start: int, end: int) -> bool:
+    """Whether a piece of a text begins or ends in the middle of a run of letters, or of digits."""
+    if _WITHIN_WORD.match(folded, end):
         return True
-    longer_name = re.fullmatch(r"\w\.", folded[max(0, start - 2) : start])
-    longer_domain = re.fullmatch(r"\.\w", folded[end : end + 2])
-    return not longer_name and not longer_domain
+    return _WITHIN_WORD.match(folded, start) is not None and not _has_zeros_in_front(folded, start, end)
 
 
-def _difference_in_text(text: str, folded: str, piece: slice, identifier: str) -> TextDifference:
-    if len(text) != len(folded):  # Folding has moved the characters, as it does for "ß".
-        same_case = any(each in text for each in spellings_of(identifier).texts)
-        return TextDifference.IN_TEXT if same_case else TextDifference.IN_TEXT | TextDifference.CASE
-    if folded[piece.start - 1 : piece.start] == "0" and folded[piece].isdigit():
-        return TextDifference.IN_TEXT | TextDifference.SPELLING
-    return TextDifference.IN_TEXT | _difference(text[piece], identifier)
+def _has_zeros_in_front(folded: str, start: int, end: int) -> bool:
+    return folded[start - 1 : start] == "0" and folded[start:end].isdigit()
+
+
+class _StoredText:
+    """A text as it is stored, whose pieces are named by their positions in its folded form."""
+
+    def __init__(self, text: str, folded: str) -> None:
+        self._text, self._folded = normalize("NFC", text), folded
+
+    def difference_of(self, start: int, end: int, identifier: str) -> TextDifference:
+        """Returns the difference for a piece that has the identifier's form."""
+        piece = self._piece(start, end)
+        if piece is None or not is_whole(self._folded, start, end):
+            return TextDifference.DOUBTFUL
+        difference = _difference(piece, identifier)
+        if difference is TextDifference.DOUBTFUL:
+            return difference
+        if _has_zeros_in_front(self._folded, start, end):
+            difference |= TextDifference.SPELLING
+        return difference | TextDifference.IN_TEXT
+
+    def _piece(self, start: int, end: int) -> str | None:
+        """Returns the stored characters that became this piece, or None if that cannot be told."""
+        if self._text.isascii():
+            return self._text[start:end]
+        first, last = bisect_left(self._positions, start), bisect_left(self._positions, end)
+        piece = self._text[first:last]
+        return piece if without_case(piece) == self._folded[start:end] else None
+
+    @cached_property
+    def _positions(self) -> list[int]:
+        """Where each character begins in the folded form. One may become several, as "ß" does."""
+        return list(accumulate((len(without_case(each)) for each in self._text), initial=0))

@@ -92,6 +92,36 @@ def test_near_misses_are_counted_but_not_listed_until_their_advice_is_followed(d
     assert [each["offset"] for each in after["matches"]] == [0, 1, 2, 3, 4, 6]
 
 
+def test_loosest_search_leaves_similar_addresses_until_their_whole_value_is_given(desk, rivven):
+    values = f"Ann <{ANN}>", f"mary-{ANN}", f"{ANN}-shop.de", f"customer-{ANN}"
+    topic = desk.topic(*({"to": each} for each in values), settings=ERASABLE)
+    line = f"erase {topic} --field to={ANN} --in-text --ignore-case --ignore-spelling --dry-run"
+    printed = rivven(line)
+    assert "would erase 1 records" in printed and "near misses: 3 records" in printed
+    assert "give its whole value as an identifier: --field to=VALUE\n" in printed
+
+    after = rivven(f"{line} --field to=customer-{ANN} --show-matches -o json")
+    assert [each["offset"] for each in after["matches"]] == [0, 3]
+    assert [(each["records"], each["doubtful"]) for each in after["near_misses"]] == [(2, True)]
+
+
+def test_records_without_the_searched_header_or_key_field_are_a_doubt(desk):
+    topic = desk.topic(('{"customer": 5}', {"name": "Ann"}), settings=ERASABLE)
+    for who in "4711", "5":
+        desk.send(topic, ('{"id": 5}', {"name": ""}), headers={"who": who})
+    letters = desk.topic(
+        name=f"dlq.{topic}", settings=ERASABLE | {"errors.deadletterqueue.group.enable": "true"}
+    )
+    origin = {"topic": topic, "partition": "0", "offset": "2"}
+    desk.send(letters, {"name": ""}, headers={f"__dlq.errors.{name}": text for name, text in origin.items()})
+
+    [doubt] = desk.find(topic, options={"dead_letters": True}, headers={"who": [4711]}).doubts
+    assert doubt.startswith(f"{topic}: 1 unlisted records have none of the headers; a redriven job")
+    assert desk.find(topic, headers={"who": [4711]}, fields={"name": ["Ann"]}).doubts == []
+    [doubt] = desk.find(topic, key_fields={"id": [9000]}).doubts
+    assert doubt.startswith(f"{topic}: 1 unlisted records have none of the key fields")
+
+
 def test_certificate_counts_near_misses_without_the_names_of_their_fields(desk, rivven):
     topic = desk.topic({"email": ANN}, {"email": "", "by": {"zelda": ANN.upper()}}, settings=ERASABLE)
     printed = rivven(f"erase {topic} --field email={ANN} --ignore-case --yes")

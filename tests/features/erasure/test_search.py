@@ -129,7 +129,9 @@ def test_erasure_search_reports_a_mistyped_field_and_undecodable_records(desk):
     desk.send(topic, "text", headers=[("who", "1"), ("who", "4711"), ("who", None)])
     plan = desk.find(topic, fields={"custmer": [4711]}, headers={"who": [4711], "whom": [4711]})
     assert offsets(plan) == {topic: [4]}
-    assert [each.split("value in ")[1].split(";")[0] for each in plan.warnings] == [
+    *mistyped, without_headers = plan.warnings
+    assert "2 unlisted records have none of the headers" in without_headers
+    assert [each.split("value in ")[1].split(";")[0] for each in mistyped] == [
         "the header whom",
         "the field custmer",
     ]

@@ -103,6 +103,25 @@ def test_erasure_ticket_containing_a_persons_identifier_is_refused():
             people.check_ticket(ticket)
 
 
+@pytest.mark.parametrize(
+    ("identifier", "ticket"),
+    [
+        ("ann.lee@example.com", "ann.lee%40example.com"),
+        ("ann.lee@example.com", "https://desk/?next=%2Fu%2Fann%252Elee%2540example.com"),
+        ("ann.lee@example.com", "ann.lee&#64;example.com"),
+        ("ann.lee@example.com", "ann.lee\uff20example.com"),
+        ("Zoë Day", "q=Zo%C3%AB+Day"),
+        ("+491701234567", "call of +49 170 1234567"),
+        ("4711", "customer 4.711"),
+    ],
+)
+def test_erasure_ticket_with_an_escaped_or_regrouped_identifier_is_refused(identifier, ticket):
+    people = People(keys=[identifier])
+    people.check_ticket("GDPR-17, 100% done & filed 2026-01-17")
+    with pytest.raises(WrongArgument, match="the ticket contains an identifier"):
+        people.check_ticket(ticket)
+
+
 def plan_of(topics, partitions, count):
     numbers = array("q", range(2**62, 2**62 + count))
     parts = {n: PartitionMatches(2**62, 2**63 - 1) for n in range(partitions)}

@@ -14,6 +14,8 @@ from rivven_client.failures import WrongArgument
 from rivven_keys.keyring_file import keyring_at
 
 ANN, UUID = "ann@example.com", "c0ffee00-89ab-cdef-0123-456789abcdef"
+PHONE = "+491701234567"
+LOOSEST = "--field id=ID --ignore-case --ignore-spelling --in-text"
 
 
 def decimal(unscaled):
@@ -70,7 +72,21 @@ def takes(option, identifier, stored):
         (ANN, record({"body": json.dumps([ANN])}), "--field 'body.*=ID'"),
         (ANN, record(headers={f"seen-by {ANN}": "1"}), "--header-field '~=ID' --in-text"),
         (ANN, record(headers={"bob@example.com": ANN}), "--header-field '*=ID'"),
-        ("Straße", record({"id": "STRASSE"}), "--field id=ID --ignore-case"),
+        (ANN, record({"to": f"Ann <{ANN}>, mary-{ANN}"}), "--field to=ID --in-text"),
+        (ANN, record({"sql": f"where email='{ANN}'"}), "--field sql=ID --in-text"),
+        (ANN, record({"note": f"请联系{ANN}吧"}), "--field note=ID --in-text"),
+        (ANN, record({"note": f"Gru\u0308ße an {ANN}."}), "--field note=ID --in-text"),
+        (
+            ANN,
+            record({"note": f"Grüße, ANN@example.com, jo{ANN}"}),
+            "--field note=ID --ignore-case --in-text",
+        ),
+        ("Straße", record({"id": "STRAẞE"}), "--field id=ID --ignore-case"),
+        ("Straße", record({"id": "die STRAßE 1"}), "--field id=ID --ignore-case --in-text"),
+        (PHONE, record({"id": "+49 170 1234567"}), "--field id=ID --ignore-spelling"),
+        (PHONE, record({"id": "+49-170-1234567"}), "--field id=ID --ignore-spelling"),
+        (PHONE, record({"id": "+49 (0)170 / 123 45 67"}), "--field id=ID --ignore-spelling"),
+        ("+49 170 1234567", record({"id": PHONE}), "--field id=ID --ignore-spelling"),
         ("Zoë", record({"id": "ZOE\u0308"}), "--field id=ID --ignore-case"),
         ("+49 170 555", record({"note": "call +49 170 555!"}), "--field note=ID --in-text"),
         ("张三丰先生", record({"note": "请联系张三丰先生吧"}), "--field note=ID --in-text"),
@@ -80,7 +96,7 @@ def takes(option, identifier, stored):
         (4711, record({"id": "4,711"}), "--field id=ID --ignore-spelling"),
         (4711, record({"id": "4.711E3"}), "--field id=ID --ignore-spelling"),
         ("004711", record({"id": 4711}), "--field id=ID --ignore-spelling"),
-        (4711, record({"ref": "C004711"}), "--field ref=ID --ignore-spelling --in-text"),
+        (4711, record({"ref": "C-004711"}), "--field ref=ID --ignore-spelling --in-text"),
         (4711, record(key=f"order-{4711:020}"), "--key ID --ignore-spelling --in-text"),
         (4711, record({"n": {"scale": 2, "value": 4711}}), "--field n.value=ID"),
         ("anna", record({"n": {"scale": 5, "value": "Anna"}}), "--field n.value=ID --ignore-case"),
@@ -118,7 +134,10 @@ def test_near_miss_advises_the_fewest_options_that_take_its_record(identifier, s
     [
         (4711, [47110, 14711, 104711, 4711.5, "0.4711", "x 47110", True, None, "c0ffee00-4711" + UUID[13:]]),
         (17, ["2026-01-17", "2026-01-02T17:17:17.17Z", "17.99", 170, "ab17" * 8]),
-        (ANN, [f"jo{ANN}", f"jo.{ANN}", f"{ANN}.au", f"{ANN}munity"]),
+        (ANN, [f"jo{ANN}", f"{ANN}munity"]),
+        (4711, ["47.11", "471.1", "4.7110", "4.711,5", "14.711", "1.4.711", "47-11", "9f3ab4711cd02e77"]),
+        (20260117, ["2026-01-17", "2026-01-17 10:11", "202601.17"]),
+        (PHONE, ["+49 170 1234568", "+49 170 12345678"]),
     ],
 )
 def test_value_that_only_shares_characters_with_an_identifier_is_no_near_miss_and_no_match(
@@ -126,7 +145,35 @@ def test_value_that_only_shares_characters_with_an_identifier_is_no_near_miss_an
 ):
     stored = record({"id": values})
     assert sightings(stored, People(fields={"id": [identifier]})) == []
-    assert not takes("--field id=ID --ignore-case --ignore-spelling --in-text", identifier, stored)
+    assert not takes(LOOSEST, identifier, stored)
+
+
+@pytest.mark.parametrize(
+    ("identifier", "value"),
+    [
+        *((ANN, front + ANN) for front in ("mary-", "jo_", "d'", "d\u2019", "jo.", "jo+", "_", "1", "r&")),
+        *((ANN, ANN + back) for back in ("-shop.de", ".pdf", ".au", "2", "_old", "\u0331", "@relay.de")),
+        (ANN, f"Mary <mary-{ANN}>"),
+        (ANN, "/join?who=mary-ann%40example.com"),
+        *(("ann", value) for value in (f"mary-{ANN}", "bob@mail.ann.de", "ann2")),
+        *((4711, value) for value in ("ab4711cd", "ab4711", "4711cd", "C004711", "bob.4711@example.com")),
+        ("weiss@x.de", "weiß@x.de"),
+        ("weiß@x.de", "WEISS@x.de"),
+        ("weiss@x.de", "Weiß <weiß@x.de>, edelweiss@x.de"),
+        ("fin@x.de", "\ufb01n@x.de"),
+        *((4711, value) for value in ("4.711", "4.711,00", "Kunde 4.711.", "customer 4,711", "+49 30 4711")),
+        ("4.711", "4711"),
+        (PHONE, "0049 170 1234567"),
+        (PHONE, "call +49 170 1234567 (2 times)"),
+        ("0170 1234567", "0170/123 45 67"),
+    ],
+)
+def test_value_that_may_be_somebody_elses_is_a_near_miss_that_only_its_whole_value_takes(identifier, value):
+    stored = record(json.dumps({"id": value}, ensure_ascii=False))
+    assert not takes(LOOSEST, identifier, stored)
+    [sighting] = sightings(stored, People(fields={"id": [identifier]}))
+    assert (sighting.option, sighting.is_doubtful) == ("--field id=VALUE", True)
+    assert takes("--field id=ID", value, stored)
 
 
 def test_short_identifier_counts_as_chance_only_in_unrelated_places():

@@ -11,12 +11,13 @@ import pytest
 from rivven_client import People
 from rivven_client.erasure import screening
 from rivven_client.erasure.decoding import SubjectDecoder
+from rivven_client.erasure.digit_groups import digits_of
 from rivven_client.erasure.matching import RecordMatcher
 from rivven_client.erasure.near_misses import NearMissFinder
 from rivven_client.erasure.spelling import spellings_of
 from tests.seeds import seeds
 
-SEEDS = seeds(42)
+SEEDS = seeds(48)
 
 NUMBERS = ["0", "17", "4711", "004711", "1200000", "875966769", "9007199254740993", "-4711", "47.11", "1e3"]
 TEXTS = [
@@ -28,6 +29,9 @@ TEXTS = [
     "a/b\\c",
     'an "x"',
     "+49 170 555",
+    "+491701234567",
+    "0170 1234500",
+    "4.711",
     "10.0.0.1",
     "张三丰先生",
     str(UUID(int=2**127 + 0x1234_5678_9ABC_DEF1_1234_5678_9ABC_DEF1)),
@@ -60,14 +64,25 @@ def spelled_number(rng, identifier):
             Number(f"{number * 100}E-2"),
             Number(f"{str(number).rstrip('0') or 0}e{len(str(number)) - len(str(number).rstrip('0'))}"),
             f"{number:020}",
-            f"{number:,}".replace(",", rng.choice(", '\u00a0\u202f")),
+            f"{number:,}".replace(",", rng.choice(",. '\u00a0\u202f")),
             base64_of(rng, number * 10**scale),
             {"scale": Number(scale + 9), "value": base64_of(rng, number * 10 ** (scale + 9))},
         ]
     )
 
 
+def regrouped(rng, digits):
+    """Returns the digits as a phone number, or as a number with an exponent."""
+    if rng.random() < 0.2:
+        return Number(f"{digits.rstrip('0')}e{len(digits) - len(digits.rstrip('0'))}")
+    separators = ["", "", "", "", " ", "-", "/", ".", " (0)", "\u00a0", "\u2013"]
+    groups = "".join(digit + rng.choice(separators) for digit in digits[:-1])
+    return rng.choice(["+", "00", "", "call +"]) + groups + digits[-1]
+
+
 def spelled(rng, identifier):
+    if (digits := digits_of(identifier)) and rng.random() < 0.4:
+        return regrouped(rng, digits)
     if identifier in NUMBERS and rng.random() < 0.8:
         return spelled_number(rng, identifier)
     text = rng.choice(spellings_of(identifier).texts)
@@ -82,7 +97,11 @@ def spelled(rng, identifier):
             text,
         ]
     )
-    return rng.choice(["", "", " ", "\n", "to ", "é-", "0"]) + text + rng.choice(["", "", "\t", "\0", "/x"])
+    return (
+        rng.choice(["", "", " ", "\n", "to ", "é-", "0", "ab"])
+        + text
+        + rng.choice(["", "", "\t", "\0", "/x", ".pdf"])
+    )
 
 
 def json_of(rng, node):
