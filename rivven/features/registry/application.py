@@ -157,7 +157,10 @@ def _target(row: RegistryRoute, request: RegistryRequest) -> str:
 def _authorize(row: RegistryRoute, request: RegistryRequest) -> None:
     target = _target(row, request)
     if row.needs is not None and split_subject(target)[1]:
-        request.require(row.needs, target)
+        # A request is checked again after each catch-up, but the audit trail must count it once.
+        if target != request.authorized_for or not request.sees(target, row.needs):
+            request.require(row.needs, target)
+        request.authorized_for = target
     elif row.needs is not None and row.changes:
         request.call.require(Operation.ALTER_CONFIGS, ResourceType.CLUSTER)
     else:

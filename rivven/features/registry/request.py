@@ -50,6 +50,8 @@ class RegistryRequest(RegistryView):
         self.backend, self.query, self.context = backend, query, context
         self.named = call.path.get("subject", in_context(context or "", ""))
         self.body = b""
+        self.authorized_for: str | None = None
+        """The subject for which the audit trail already has this request's permission."""
 
     async def submit(self, command: Any) -> Any:
         code, value = await self.call.submit(self.metadata, command)
