@@ -47,7 +47,9 @@ class AccessJudge:
         self._knows_needs = objections is not None
         self._objections = objections or Objections((), (), ())
         self._uses, self._since, self._until = uses, since, uses.until
-        self._allowed = uses.allowed()
+        self._allowed = uses.allowed(self._objections.groups_today)
+        self._active = {name for _, name, _ in self._allowed}
+        """The users, groups and rules under which some allowed request stands."""
         self._gaps_end = {
             hidden: max(
                 (gap.until for gap in gaps.within(since, uses.until) if hidden in gap.hides), default=""
@@ -92,7 +94,8 @@ class AccessJudge:
         last, unnamed = "", False
         for name in names:
             for each in allows:
-                implied = {f"only {IMPLIED[action]}" for action in each["actions"] if action in IMPLIED}
+                implying = each["actions"] if each.get("implies", True) else ()
+                implied = {f"only {IMPLIED[action]}" for action in implying if action in IMPLIED}
                 if "produce" in each["actions"] and each["resource"].startswith("topic:"):
                     last = max(
                         last, self._allowed.get((namespace, name, "only produce"), {}).get(ANY_TOPIC, "")
@@ -193,6 +196,8 @@ class AccessJudge:
         doubt = self._doubt(member, found, [one for each in parts for one in each["allows"]])
         if member in self._uses.by_policy:
             doubt = "a policy has allowed this member something, perhaps for this role"
+        elif role in self._objections.named_by_policy and member in self._active:
+            doubt = "a policy permits something to this role, and may by now decide this member's requests"
         made = self._uses.changed.get(f"{namespace}/{member} in {role}", "")
         return self._state(last, doubt, made, [REQUESTS], dated=grant["source"] == "metadata")
 
@@ -239,8 +244,11 @@ class AccessJudge:
             state = self._state(last, doubt, made, [REQUESTS, LOGINS])
             yield row | _heeding(state, self._objections.to_token(token["id"], owner))
 
-    def users(self, users: Iterable[Item], token_rows: Iterable[Item]) -> Iterator[Item]:
-        """Yields each user's row. Deleting a user ends its tokens, whose verdicts are in `token_rows`."""
+    def users(self, users: Iterable[Item], token_rows: Iterable[Item], *, all_tokens: bool) -> Iterator[Item]:
+        """Yields each user's row. Deleting a user ends its tokens, whose verdicts are in `token_rows`.
+
+        `all_tokens` is False if the report's author may not see every token.
+        """
         with_tokens = {row["holder"] for row in token_rows if row["state"] != UNUSED}
         for user in users:
             who = f"user:{user['name']}"
@@ -252,6 +260,8 @@ class AccessJudge:
             state = self._state(last, doubt, made, [REQUESTS, LOGINS], dated=user["source"] == "metadata")
             if state["state"] == UNUSED and who in with_tokens:
                 state = _heeding(state, Objection("its tokens end with it, and not all are unused", False))
+            elif state["state"] == UNUSED and not all_tokens and who in self._objections.token_owners:
+                state = _heeding(state, Objection("its tokens end with it, and you may not see all", False))
             row = {"kind": "user", "namespace": "", "holder": who, "name": ", ".join(marks)}
             yield row | _heeding(state, self._objections.to_user(who))
 

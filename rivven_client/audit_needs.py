@@ -1,11 +1,13 @@
 """Finds the grants, tokens and users that are not safe to revoke, although the trail may show no use of them.
 
-The facts are the rows of `GET /v1/audit/needs`. Revoking can do harm in three ways:
+The facts are the rows of `GET /v1/audit/needs`. Revoking can do harm in four ways:
 
 1. It lets somebody in, because a Deny or a `forbid` names a role that a member loses. A deleted user's
    name loses its roles and groups, and may be taken again.
 2. It lets everybody in, because a resource loses its last ACL under `allow_everyone_if_no_acl_found`.
 3. It stops a *setting*, which is something stored that later acts with a user's rights.
+4. It takes a right that requests need without a decision in the trail: a tenant's delegate must hold what it
+   passes on, and a reader of a quiet topic lifts its mask only when a record comes.
 
 Any set of unused things may be revoked at once. So a setting keeps every grant that could serve it, and not
 just one. And an ACL counts as spare only beside another one that the report does not call unused.
@@ -13,11 +15,16 @@ just one. And an ACL counts as spare only beside another one that the report doe
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from rivven_client.audit_uses import IMPLIED
+from rivven_client.audit_uses import DELEGATING_ACTIONS, IMPLIED, RBAC_ACTIONS, RoleManager
 from rivven_client.calls import Item
+
+_ALTER_CLUSTER: Item = {"actions": ["alter"], "resource": "cluster", "prefix": False}
+_REACH_USERS: Item = {"actions": ["describe-tokens"], "resource": "user:*", "prefix": False}
+_IN_ANY_NAMESPACE: Item = {"namespace": "", "tokens": (), "scope_roles": ()}
+"""The fields of a need that the broker has not listed, because the grants alone show it."""
 
 
 class Objection(NamedTuple):
@@ -64,14 +71,28 @@ def _serves(grant: Item, rights: Iterable[Item]) -> bool:
     return False
 
 
+def _on_anything(actions: Iterable[str]) -> Item:
+    return {"actions": list(actions), "resource": "", "prefix": True}
+
+
 def _key(grant: Item) -> tuple[str, ...]:
     return grant["kind"], grant["namespace"], grant["holder"], grant["name"]
 
 
 class Objections:
-    """The reasons not to revoke each grant, token and user. `needs` are the broker's facts."""
+    """The reasons not to revoke each grant, token and user. `needs` are the broker's facts.
 
-    def __init__(self, needs: Iterable[Item], grants: Sequence[Item], users: Iterable[Item]) -> None:
+    The trail gives `stated_groups`, each principal's last known groups, and the `role_managers`.
+    """
+
+    def __init__(
+        self,
+        needs: Iterable[Item],
+        grants: Sequence[Item],
+        users: Sequence[Item],
+        stated_groups: Mapping[str, Sequence[str]] | None = None,
+        role_managers: Iterable[RoleManager] = (),
+    ) -> None:
         self._needs: dict[str, list[Item]] = {}
         for need in sorted(needs, key=lambda need: need["reason"]):  # The same facts give the same notes.
             self._needs.setdefault(need["kind"], []).append(need)
@@ -89,7 +110,18 @@ class Objections:
         for who, groups in self._groups_of.items():
             for group in groups:
                 self._users_in.setdefault(group, []).append(who)
-        self._named_by_policy = {need["holders"][0] for need in self._of_kind("permit", "condition")}
+        self.groups_today = dict(stated_groups or {})
+        """The names of each user's groups. For a login from outside, they are those of its last request."""
+        self.groups_today.update((f"user:{user['name']}", user.get("groups", ())) for user in users)
+        self.named_by_policy = {need["holders"][0] for need in self._of_kind("permit", "condition")}
+        self.token_owners = {need["holders"][0] for need in self._of_kind("tokens")}
+        self._lifts: dict[tuple[str, str], list[Item]] = {}
+        """By namespace and mask, the reads that would get other records without the right to lift it."""
+        for need in self._of_kind("mask"):
+            lift, read = need["rights"]
+            self._lifts.setdefault((need["namespace"], lift["resource"]), []).append(
+                read | {"implies": False}
+            )
         self._found: dict[tuple[str, ...], Objection] = {}
         self.denying_roles: set[str] = set()
         """The roles whose deletion would take a denial from some member."""
@@ -98,6 +130,8 @@ class Objections:
             self._keep_members(need, Objection(need["reason"]))
         for need in self._of_kind("setting"):
             self._keep_login(need, need["holders"], Objection(need["reason"]))
+        self._keep_for_role_managers(role_managers, grants)
+        self._keep_for_delegates(grants)
         for need in self._of_kind("condition"):
             self._keep_members(need, Objection(need["reason"], certain=False))
         for need in self._of_kind("name"):
@@ -115,10 +149,17 @@ class Objections:
 
     def unrecorded_rights(self, grant: Item) -> list[Item]:
         """Returns the requests that need this grant too, although their decisions do not say so."""
-        alters_cluster = [{"actions": ["alter"], "resource": "cluster", "prefix": False}]
-        if "internal" not in self._needs or not _serves(grant, alters_cluster):
-            return []
-        return [each for need in self._needs["internal"] if overlap(grant, need) for each in need["rights"]]
+        found: list[Item] = []
+        for need in self._of_kind("internal"):
+            # In a tenant, a token with a scope must also prove that its Alter is not just a namespace's.
+            proofs = [_ALTER_CLUSTER, _REACH_USERS] if need["namespace"] else [_ALTER_CLUSTER]
+            if overlap(grant, need) and _serves(grant, proofs):
+                found += need["rights"]
+        for (namespace, mask), reads in self._lifts.items():
+            lift = {"actions": ["unmask"], "resource": mask, "prefix": False}
+            if overlap(grant, {"namespace": namespace}) and _serves(grant, [lift]):
+                found += reads
+        return found
 
     def to_last_acls(self, spare: Sequence[Item], used: Iterable[Item]) -> list[Objection | None]:
         """Returns for each of the `spare` ACLs whether revoking them all would open its resource.
@@ -168,6 +209,10 @@ class Objections:
         self._found.setdefault(("user", holders[0]), objection)
         for token_id in need["tokens"]:
             self._found.setdefault(("token", token_id), objection)
+        self._keep_grants(need, holders, objection)
+
+    def _keep_grants(self, need: Item, holders: Sequence[str], objection: Objection) -> None:
+        """Keeps every grant that gives a login one of the need's rights."""
         for grant in self._serving(need, {*holders, "user:*"}, need["rights"]):
             self._found.setdefault(_key(grant), objection)
         # A role in a token's scope lets a request pass by its permissions, and needs no membership.
@@ -187,8 +232,40 @@ class Objections:
                 if membership["kind"] == "role" and overlap(need, membership):
                     of_role = self._rights_of(membership["name"], need, rights)
                     yield from of_role
-                    if of_role or membership["name"] in self._named_by_policy:
+                    if of_role or membership["name"] in self.named_by_policy:
                         yield membership
+
+    def _with_groups(self, who: str, further: Iterable[str] = ()) -> list[str]:
+        return [who, *(f"group:{group}" for group in (*self.groups_today.get(who, ()), *further))]
+
+    def _keep_for_role_managers(self, managers: Iterable[RoleManager], grants: Iterable[Item]) -> None:
+        """The decision about a policy or a grouping names neither the resources nor the right that passed."""
+        objection = Objection("it has served to view or change the tenant's policies or groupings")
+        to_manage = _IN_ANY_NAMESPACE | {"rights": [_ALTER_CLUSTER, _on_anything(RBAC_ACTIONS)]}
+        scope_roles: set[str] = set()
+        for manager in managers:
+            self._keep_grants(to_manage, self._with_groups(manager.principal, manager.groups), objection)
+            scope_roles.update(entry for entry in manager.scope if entry.startswith("role:"))
+        for grant in grants:  # A token's scope must also contain all that it passes on.
+            if grant["kind"] == "permission" and grant["holder"] in scope_roles:
+                self._found.setdefault(_key(grant), objection)
+
+    def _keep_for_delegates(self, grants: Iterable[Item]) -> None:
+        """Keeps the rights that a delegate has on the resources whose permissions it may pass on."""
+        actions = {action for grant in grants for each in grant["allows"] for action in each["actions"]}
+        if actions.isdisjoint(DELEGATING_ACTIONS):
+            return
+        passed_on = list(actions.difference(RBAC_ACTIONS))
+        objection = Objection("a delegate must hold the rights that it passes on")
+        to_delegate = [_on_anything(DELEGATING_ACTIONS)]
+        members = (holder for holder in self._held if holder.startswith(("user:", "group:")))
+        for who in {*members, *self.groups_today}:
+            holders = self._with_groups(who)
+            for grant in self._serving(_IN_ANY_NAMESPACE, {*holders, "user:*"}, to_delegate):
+                covered = (each for each in grant["allows"] if _serves({"allows": [each]}, to_delegate))
+                rights = [each | {"actions": passed_on} for each in covered]
+                need = _IN_ANY_NAMESPACE | {"namespace": grant["namespace"], "rights": rights}
+                self._keep_grants(need, holders, objection)
 
     def _keep_possible_runners(self) -> None:
         """For a source whose runner is unknown, keeps all who may use its transactional id."""
@@ -196,11 +273,21 @@ class Objections:
             return
         logins = {holder: [holder] for holder in self._held if holder.startswith(("user:", "group:"))}
         logins |= {who: [who, *groups] for who, groups in self._groups_of.items()}
+        groups = [holder for holder in logins if holder.startswith("group:")]
+        outsiders = [who for who in logins if who.startswith("user:") and who not in self._groups_of]
         for need in self._needs["runner"]:
             objection = Objection(need["reason"], certain=False)
             its_id = [each for each in need["rights"] if each["resource"].startswith("transactional-id:")]
+            runners = set(need["holders"])
             for who, holders in logins.items():
                 names = {*holders, "user:*"}
                 if not names.isdisjoint(need["holders"]) or any(self._serving(need, names, its_id)):
-                    self._keep_login(need, holders, objection)
-                    self._found.setdefault(("tokens of", who), objection)
+                    runners.add(who)
+            # A login from outside may be in any group, and get its id and its topics through different ones.
+            if any(who.startswith("group:") for who in runners):
+                runners.update(outsiders)
+            if not runners.issubset(self._groups_of):
+                runners.update(groups)
+            for who in runners.intersection(logins):
+                self._keep_login(need, logins[who], objection)
+                self._found.setdefault(("tokens of", who), objection)

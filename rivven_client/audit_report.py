@@ -21,6 +21,7 @@ from rivven_client.audit_chain import END, EVERYTHING, ChainReading, TrailEvent,
 from rivven_client.audit_needs import Objections
 from rivven_client.audit_uses import TrailUses
 from rivven_client.calls import Item
+from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind, WrongArgument
 from rivven_client.nodes import NodeFinder, together
 
@@ -28,6 +29,7 @@ VERIFY_SECONDS = 120.0
 SECTIONS = "grants", "tokens", "users"
 NEEDS = "denials and settings"
 """The name under which a report holds, or says that it lacks, the facts of `audit_needs`."""
+_OTHERS_TOKENS = "tokens of others"
 
 NOTES = (
     "Topics show what the trail has recorded. Whatever has no row may still have been used in a gap.",
@@ -148,7 +150,7 @@ class ReportDraft:
         if any(chain.hides_tenants for chain in self.chains.values()):
             left_out = {**left_out, "topics of tenants": "they need Alter on the cluster"}
         dated = all(chain.dates_changes for chain in read)
-        judged = self._judged(held, since, knows_needs=NEEDS not in left_out, dated=dated)
+        judged = self._judged(held, since, left_out, dated=dated)
         verdicts = {each["verdict"] for each in self.verdicts}
         gaps = sorted(self._gaps.within(since, uses.until), key=lambda gap: (gap.since, gap.trail))
         return {
@@ -170,21 +172,25 @@ class ReportDraft:
         }
 
     def _judged(
-        self, held: Mapping[str, list[Item]], since: str, *, knows_needs: bool, dated: bool
+        self, held: Mapping[str, list[Item]], since: str, left_out: Mapping[str, str], *, dated: bool
     ) -> dict[str, list[Item]]:
         """Returns the rows of the grants, tokens and users, each with its verdict."""
         grants, tokens, users = (held.get(name, []) for name in SECTIONS)
         known_grants = held.get("grants")
         objections = None
-        if knows_needs and known_grants is not None:
-            objections = Objections(held.get(NEEDS, ()), grants, users)
+        if NEEDS not in left_out and "users" in held and known_grants is not None:
+            stated_groups = self.uses.latest_groups() | self._later_uses.latest_groups()
+            managers = self.uses.role_managers() | self._later_uses.role_managers()
+            objections = Objections(held.get(NEEDS, ()), grants, users, stated_groups, managers)
         judge = AccessJudge(self.uses, self._gaps, since, objections, dated=dated)
         later = AccessJudge(self._later_uses, TrailGaps(), self._later_uses.since, objections, dated=dated)
         token_rows = keep_used_later(judge.tokens(tokens, known_grants), later.tokens(tokens, known_grants))
+        all_tokens = "tokens" in held and _OTHERS_TOKENS not in left_out
+        user_rows = judge.users(users, token_rows, all_tokens=all_tokens)
         return {
             "grants": keep_used_later(judge.grants(grants), later.grants(grants)),
             "tokens": token_rows,
-            "users": keep_used_later(judge.users(users, token_rows), later.users(users, ())),
+            "users": keep_used_later(user_rows, later.users(users, (), all_tokens=all_tokens)),
         }
 
 
@@ -218,7 +224,7 @@ def report_of(api: AdminApi, since: str, until: str) -> Item:
         cluster_id = status["cluster_id"]
         draft, coverage = _read_nodes(api, status, since, until)
     if "tokens" in held and not coverage["all_tokens"]:
-        left_out["tokens of others"] = "you see only some; all need describe on user:*"
+        left_out[_OTHERS_TOKENS] = "you see only some; all need describe on user:*"
     return draft.finish(held, left_out, ReportOrigin(cluster_id, _address(api), _author(caller)))
 
 
@@ -291,7 +297,13 @@ def _read_nodes(api: AdminApi, status: Item, since: str, until: str) -> tuple[Re
 
 
 def _read_tenant(api: AdminApi, since: str, until: str) -> tuple[ReportDraft, Item]:
-    coverage = _coverage(api)
+    try:
+        coverage = _coverage(api)
+    except ClientFailed as failure:
+        if failure.code != FailureCode.RIGHT_MISSING:
+            raise
+        reason = "a tenant's audit report needs ALTER on the whole tenant, as `tenant.manage` gives it"
+        raise ClientFailed(reason, failure.kind, code=failure.code, facts=failure.facts) from None
     draft = ReportDraft(since, min(until or END, coverage["complete_until"]), coverage["tenant"])
     draft.uses.had_sessions(coverage["connected"])
     page = rest.audit_lines(api)

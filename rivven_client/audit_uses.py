@@ -25,7 +25,7 @@ from __future__ import annotations
 import math
 import re
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from typing import NamedTuple
 
@@ -49,6 +49,11 @@ IMPLIED = {
     "alter-configs": "describe-configs",
 }
 """For an action, the other action that a grant of it also allows."""
+
+DELEGATING_ACTIONS = ("rbac-policy-manage", "rbac-assignment-manage")
+"""The actions with which a tenant's delegate passes rights on."""
+
+RBAC_ACTIONS = ("rbac-view", *DELEGATING_ACTIONS)
 
 UNKNOWN_RESOURCE = "?"
 """Stands for the resource of a decision whose line does not name it."""
@@ -86,6 +91,14 @@ class _AllowedRequest(NamedTuple):
     rule: str
     action: str
     resource: str
+
+
+class RoleManager(NamedTuple):
+    """A login that has viewed or changed a tenant's policies or groupings."""
+
+    principal: str
+    groups: tuple[str, ...]
+    scope: tuple[str, ...]
 
 
 class _Lift(NamedTuple):
@@ -462,8 +475,25 @@ class TrailUses:
             for name in names:
                 _keep_latest(self.changed, name, event.timestamp)
 
-    def allowed(self) -> dict[tuple[str, str, str], dict[str, str]]:
+    def latest_groups(self) -> dict[str, tuple[str, ...]]:
+        """Returns the groups that each principal had in its last allowed request."""
+        in_order = sorted(self._decided, key=self._decided.__getitem__)
+        return {decision.principal: decision.groups for decision in in_order}
+
+    def role_managers(self) -> set[RoleManager]:
+        return {
+            RoleManager(decision.principal, decision.groups, decision.scope)
+            for decision in self._decided
+            if decision.action in RBAC_ACTIONS
+        }
+
+    def allowed(
+        self, groups_today: Mapping[str, Sequence[str]]
+    ) -> dict[tuple[str, str, str], dict[str, str]]:
         """When each resource was last allowed, by namespace ("" for any), holder or rule, and action.
+
+        A request stands under the groups that its user had then, and under those of today, through which the
+        same request would now be allowed.
 
         An action that another can imply, such as describe, also stands as `only ACTION` unless the same login
         did something that implies it.
@@ -482,7 +512,7 @@ class TrailUses:
         index: dict[tuple[str, str, str], dict[str, str]] = {}
         for decision, at in self._decided.items():
             namespace, who, groups, scope, rule, action, resource = decision
-            members = [who, *(f"group:{group}" for group in groups)]
+            members = [who, *(f"group:{group}" for group in {*groups, *groups_today.get(who, ())})]
             names = [*members, "user:*", rule, *(entry for entry in scope if entry.startswith("role:"))]
             actions = [action]
             is_implicit = action in IMPLIED.values() or (action, resource) == ("produce", ANY_TOPIC)

@@ -2,7 +2,7 @@
 
 import json
 from contextlib import closing
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 
 import pytest
 from confluent_kafka import AcknowledgeType, Consumer, KafkaError, ShareConsumer, TopicPartition
@@ -10,6 +10,8 @@ from confluent_kafka import AcknowledgeType, Consumer, KafkaError, ShareConsumer
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.security import Rule
 from tests.conformance.client import Client
+from tests.features.caches.web import web
+from tests.features.data_rules.masks import mask
 from tests.features.transforms import guests
 from tests.features.transforms.modules import import_module
 from tests.shipped.broker import ShippedBroker
@@ -62,17 +64,22 @@ def topic_acl(principal, topic, permission="allow", pattern="literal"):
     return Rule(principal, "*", "topic", topic, pattern, "read", permission)
 
 
+def report_until_now(admin):
+    """Returns a report that has all requests so far."""
+    now = datetime.now(UTC)
+
+    def complete():
+        report = admin.audit_report()
+        return datetime.fromisoformat(report["until"]) > now and report
+
+    return until(complete)
+
+
 def quiet_report(admin):
     """Returns the report of a period that begins after all requests so far."""
-
-    def report_after(moment, **period):
-        report = admin.audit_report(**period)
-        return datetime.fromisoformat(report["until"]) > moment and report
-
-    now = datetime.now(UTC)
-    until(lambda: report_after(now))  # A report has the waiting counts written.
+    report_until_now(admin)  # A report has the waiting counts written.
     since = datetime.now(UTC)
-    until(lambda: report_after(since))
+    report_until_now(admin)
     return admin.audit_report(since=since)
 
 
@@ -243,6 +250,74 @@ def test_needs_are_shown_only_to_whoever_may_describe_the_cluster(broker, admin)
     with admin_of(broker, stranger) as own, pytest.raises(ClientFailed) as refused:
         own.api.get("/v1/audit/needs")
     assert refused.value.kind is FailureKind.DENIED
+
+
+def test_role_of_a_group_is_used_if_it_covers_what_a_user_did_before_joining(broker, admin):
+    admin.create_topic("moved", partitions=1)
+    job = Account("job", admin.api.post("/v1/users", {"name": "job"})["password"])
+    admin.add_rules(Rule("User:job", "*", "topic", "moved", "literal", "write", "allow"))
+    admin.create_role("team", {"topic:moved": ["produce"], "topic:never": ["produce"]})
+    admin.grant("team", "group:team")
+    with Client(broker.connection(account=job)) as client:
+        client.produced("moved", b"a job")
+    assert rivven_as(broker, None, "user", "groups", "job", "--add", "team").returncode == 0
+    admin.remove_rules(principal="User:job")
+    assert states(rows_of(report_until_now(admin), "group:team", "role:team")) == {
+        "group:team role:team": "used",
+        "role:team produce on topic:moved": "used",
+        "role:team produce on topic:never": "unused",
+    }
+
+
+def test_right_to_unmask_is_used_by_a_reader_of_a_masked_topic_without_records(broker, admin):
+    admin.create_topic("quiet", partitions=1)
+    admin.add_data_rules([mask("quiet") | {"name": "of-quiet"}])
+    rights = {"topic:quiet": ["consume"], "rule:of-quiet": ["unmask"]}
+    with Client(broker.connection(account=user_with(admin, "poller", rights))) as client:
+        assert not client.fetch("quiet", 0, max_wait_ms=0).error_code
+    with Client(broker.connection(account=user_with(admin, "looker", rights))) as client:
+        assert not client.describe_topic("quiet").error_code
+    found = states(rows_of(report_until_now(admin), "role:poller", "role:looker"))
+    assert [found[f"role:{who} unmask on rule:of-quiet"] for who in ("poller", "looker")] == [
+        "used",
+        "unused",
+    ]
+
+
+def test_request_to_a_cache_or_the_registry_counts_once(broker, admin):
+    admin.create_cache("counted", timedelta(hours=1), partitions=1)
+    rights = {"topic:cache.counted": ["produce", "consume"], "topic:typed": ["produce"]}
+    with web(broker, user_with(admin, "caller", rights)) as http:
+        key = "/v1/caches/counted/key"
+        answers = [
+            *(http.put(key, content=b"value") for _ in range(5)),
+            http.put(f"{key}?ttl=2h", content=b"outlives the cache"),
+            *(http.get(key), http.delete(key), http.get(key)),
+            http.post("/registry/subjects/typed-value/versions", json={"schema": '"string"'}),
+        ]
+        assert [each.status_code for each in answers] == [204] * 5 + [422, 200, 204, 404, 200]
+        admin.add_rules(topic_acl("User:caller", "cache.counted", "deny"))
+        assert http.get(key).status_code == 403
+    rows = [row for row in report_until_now(admin)["topics"] if row["principal"] == "user:caller"]
+    assert {row["topic"]: (row["wrote"], row["read"], row["refused"]) for row in rows} == {
+        "cache.counted": (7, 2, 1),
+        "typed": (1, 0, 0),
+    }
+
+
+def test_delegate_keeps_what_it_passes_on_and_a_tenants_report_needs_its_administrator(broker):
+    with make_tenant(broker, "ship").admin() as owner:
+        rights = {
+            "topic:ship-*": ["rbac.assignment.manage"],
+            "topic:ship-a": ["consume"],
+            "topic:b": ["consume"],
+        }
+        lead = user_with(owner, "lead", rights, "@ship/prod")
+        owner.grant("readonly", "user:lead")
+        found = states(rows_of(quiet_report(owner), "role:lead"))
+    assert [found[f"role:lead consume on topic:{name}"] for name in ("ship-a", "b")] == ["needed", "unused"]
+    refused = rivven_as(broker, lead, "audit", "report")
+    assert (refused.returncode, "ALTER on the whole tenant" in refused.stderr) == (12, True)
 
 
 @pytest.mark.nightly

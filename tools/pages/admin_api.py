@@ -94,6 +94,7 @@ All others answer them with 403.
 - `/v1/tenants/{tenant}` or `/v1/tenants/{tenant}/namespaces/{namespace}` in the place of `/v1` names one.
   The OpenAPI document lists these paths as `x-rivven-other-paths`.
 - "The cluster" is then that tenant or namespace. For users, tokens and revocations it is always the tenant.
+- Every route under `/v1/audit` needs Alter on the whole tenant, which `tenant.manage` includes.
 - The root may use a tenant's path only where the table says what the operator needs.
 
 ## In a cluster

@@ -350,7 +350,7 @@ def routes(services: AuditServices, trails: Callable[[], TenantTrailAccess]) -> 
         of_any_trail(
             "/v1/audit/verification",
             verify,
-            "Check the chain and the signatures of this node's trail, or of a tenant's",
+            "Check the chain and the signatures of this node's trail, or of a tenant's; a tenant needs Alter",
             Verification,
         ),
         of_any_trail(
@@ -367,8 +367,16 @@ def routes(services: AuditServices, trails: Callable[[], TenantTrailAccess]) -> 
             ExposedTokens,
             query=ExposedQuery,
         ),
-        of_any_trail("/v1/audit/lines", lines, "The lines of a tenant's trail", TrailLines, query=LinesQuery),
-        of_any_trail("/v1/audit/keys", keys, "The public keys that check a tenant's trail", TrailKeys),
+        of_any_trail(
+            "/v1/audit/lines",
+            lines,
+            "The lines of a tenant's trail; needs Alter",
+            TrailLines,
+            query=LinesQuery,
+        ),
+        of_any_trail(
+            "/v1/audit/keys", keys, "The public keys that check a tenant's trail; needs Alter", TrailKeys
+        ),
         Route(
             "GET",
             "/v1/audit/head",
@@ -381,7 +389,7 @@ def routes(services: AuditServices, trails: Callable[[], TenantTrailAccess]) -> 
         of_any_trail(
             "/v1/audit/events",
             partial(_search, services, trails),
-            "The newest audit events of this node or of a tenant, page by page",
+            "The newest audit events of this node or of a tenant, page by page; a tenant needs Alter",
             Events,
             query=SearchQuery,
         ),

@@ -37,7 +37,19 @@ from rivven.rights.roles import member_text
 from rivven.rules.rule import MaskField
 from rivven.types import CLUSTER_NAME, WILDCARD, Operation, PatternType, Permission, Principal, ResourceType
 
-NeedKind = Literal["denial", "condition", "permit", "name", "open", "closed", "internal", "setting", "runner"]
+NeedKind = Literal[
+    "denial",
+    "condition",
+    "permit",
+    "name",
+    "open",
+    "closed",
+    "internal",
+    "mask",
+    "tokens",
+    "setting",
+    "runner",
+]
 
 _POSITION_TOPIC = re.compile(r"connect\.([A-Za-z0-9_-]{1,50})\.position")
 
@@ -109,10 +121,12 @@ class NeedSurvey:
     def all(self) -> Iterator[FoundNeed]:
         yield from self._of_engines()
         yield from self._of_disabled_users()
+        yield from self._of_token_owners()
         yield from self._of_bridges()
         for place in self._places:
             yield from self._of_denials(place)
             yield from self._of_internal_topics(place)
+            yield from self._of_masks(place)
             yield from self._of_dead_letters(place)
             yield from self._of_transforms(place)
             yield from self._of_sources(place)
@@ -186,6 +200,22 @@ class NeedSurvey:
             if topic.internal and prefix_of(name) == place.prefix:
                 rights = _on(ResourceType.TOPIC, local(name), *operations)
                 yield FoundNeed("internal", place.namespace, rights=tuple(rights))
+
+    def _of_masks(self, place: _SurveyedPlace) -> Iterator[FoundNeed]:
+        """Only a fetch that has records asks to lift a mask, so a quiet topic shows no use of that."""
+        for name in list(self._image.topics):
+            if prefix_of(name) != place.prefix:
+                continue
+            for rule in self._image.rules_covering(name):
+                if isinstance(rule.config, MaskField) and rule.config.when == "read":
+                    lift = _on(ResourceType.RULE, rule.name, Operation.UNMASK)
+                    read = _on(ResourceType.TOPIC, local(name), Operation.READ)
+                    yield FoundNeed("mask", place.namespace, rights=(*lift, *read))
+
+    def _of_token_owners(self) -> Iterator[FoundNeed]:
+        """Tokens end with their user. This says nothing of the tokens, which the caller may not see."""
+        for owner in {str(token.owner) for token in self._tokens if self._is_active(token)}:
+            yield FoundNeed("tokens", holders=(member_text(owner),))
 
     # -- what settings need ----------------------------------------------------------------------------------
 

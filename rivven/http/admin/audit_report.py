@@ -96,7 +96,9 @@ class NeedInfo(BaseModel):
         "role:* any role, may keep its members out. permit: a policy permits something to it. "
         "name: the disabled user in `holders` keeps its name from JWTs and certificates. "
         "open: a resource without an ACL is open to all. closed: a Deny covers the resource in `rights`. "
-        "internal: the `rights` also need Alter on the cluster. setting: something stored acts with the "
+        "internal: the `rights` also need Alter on the cluster. mask: the first of the `rights` lifts a mask "
+        "for the second. tokens: the user in `holders` owns an active token. "
+        "setting: something stored acts with the "
         "`rights` of `holders`. runner: a source needs the `rights`, but it is not known whose. "
         "Its `holders` may have its transactional id without an ACL or a role."
     )
@@ -270,7 +272,8 @@ def routes(services: AdminServices) -> list[Route]:
             Reach.TENANT,
             look,
             partial(_coverage, services),
-            "Record the waiting counts, and say how far the trail of this node or of a tenant is complete",
+            "Record the waiting counts, and say how far the trail of this node or of a tenant is complete"
+            "; a tenant needs Alter",
             TrailCoverage,
             in_realms=True,
         ),
@@ -290,7 +293,7 @@ def routes(services: AdminServices) -> list[Route]:
             Reach.TENANT,
             look,
             partial(_grants, services),
-            "What gives access in the root or in a tenant, in the words of the trail",
+            "What gives access in the root or in a tenant, in the words of the trail; a tenant needs Alter",
             Listing[GrantInfo],
             query=PageQuery,
             in_realms=True,
@@ -301,7 +304,8 @@ def routes(services: AdminServices) -> list[Route]:
             Reach.TENANT,
             look,
             partial(_needs, services),
-            "The denials and stored settings that hang on the rights of the root or of a tenant",
+            "The denials and stored settings that hang on the rights of the root or of a tenant"
+            "; a tenant needs Alter",
             Listing[NeedInfo],
             query=PageQuery,
             in_realms=True,

@@ -132,6 +132,8 @@ class Plan:
     settings: list[Setting] = field(default_factory=list)
     history: list[Request] = field(default_factory=list)
     needless: set[Row] = field(default_factory=set)
+    before_moving: set[Request] = field(default_factory=set)
+    """The requests of the history whose user had no groups then, but an ACL of its own that is gone now."""
 
     @property
     def cedar(self) -> str:
@@ -354,6 +356,99 @@ class Drawing:
         # If everybody may use its transactional id, anybody may be the runner of a forgotten source.
         if not any(setting.kind == "forgotten source" for setting in plan.settings):
             plan.needless |= {Row("user", "", f"user:{IDLE}", ""), Row("token", "", f"user:{IDLE}", NEEDLESS)}
+
+    # -- rights that no recorded decision names. Only `world` can play these. -------------------------------
+
+    def with_indirect_rights(self) -> Plan:
+        self._draw_mover()
+        self._draw_quiet_reader()
+        if self.plan.namespaces != ("",):
+            self._draw_scoped_auditor()
+        if self.chance(0.5) and not any("source" in setting.kind for setting in self.plan.settings):
+            self._draw_outside_runner()
+        if self.plan.policies:
+            self._draw_setting_allowed_by_policy()
+        return self.plan
+
+    def _own_role(self, role: str, member: str, *permits: Permit) -> None:
+        self.plan.roles["", role] = list(permits)
+        self.plan.members.append(("", role, member))
+
+    def _allow_group(self, namespace: str, group: str, action: Action) -> None:
+        """Gives a group, which has no other grant, the right by an ACL or by a role."""
+        operation, kind, name = action
+        way = self.random.choice(["acl", "role", "acl of a role"])
+        if way == "role":
+            permit = Permit(pattern_text(kind, name, PatternType.LITERAL), (operation.name,))
+            self._own_role(group, f"Group:{group}", permit)
+            return
+        if way == "acl of a role":
+            self._own_role(group, f"Group:{group}")
+        principal = f"Group:{group}" if way == "acl" else f"Role:{group}"
+        acl = AclBinding(kind, name, PatternType.LITERAL, principal, "*", operation, Permission.ALLOW)
+        self.plan.acls.append((namespace, acl))
+
+    def _draw_mover(self) -> None:
+        request = Request(self._namespace(), Login("mover"), Action(WRITE, TOPIC, "moved"))
+        self.plan.groups["mover"] = ("movers",)
+        self.plan.history.append(request)
+        self.plan.before_moving.add(request)
+        if self.plan.policies and self.chance(0.5):
+            self._own_role("movers", "Group:movers")
+            self.plan.policies.append(
+                'permit(principal in Role::"movers", action, resource == Topic::"moved")'
+            )
+        else:
+            self._allow_group(request.namespace, "movers", request.action)
+
+    def _draw_quiet_reader(self) -> None:
+        """Its fetches have returned nothing, so it has not yet asked to lift the mask."""
+        namespace, login = self._namespace(), Login("quiet")
+        self.plan.groups["quiet"] = ()
+        self._own_role("reads", "User:quiet", Permit(f"topic:{MASKED_TOPIC}", ("consume",)))
+        self._own_role(
+            "lifts", "User:quiet", Permit(self.random.choice(["rule:cards", "rule:*"]), ("unmask",))
+        )
+        other_mask = Permit(f"rule:{NEEDLESS}", ("unmask",))
+        self.plan.roles["", "lifts"].append(other_mask)
+        self.plan.needless.add(permission_row("", "lifts", other_mask))
+        # A policy may forbid the topic, and whoever cannot read it needs no right to lift its mask.
+        if not any(f'Topic::"{MASKED_TOPIC}"' in policy for policy in self.plan.policies):
+            self.plan.history.append(Request(namespace, login, Action(READ, TOPIC, MASKED_TOPIC)))
+            self.plan.settings.append(Setting("quiet reader", namespace, login, (UNMASK,)))
+
+    def _draw_scoped_auditor(self) -> None:
+        self.plan.groups["auditor"] = ()
+        self.plan.tokens["scoped"] = PlannedToken("auditor", ("role:audits",))
+        permits = (
+            Permit("cluster", ("ALTER",)),
+            Permit("user:*", ("create", "describe")),
+            Permit(f"topic:{AUDIT_TOPIC}", ("consume",)),
+        )
+        self._own_role("audits", "User:auditor", *permits)
+        self.plan.history.append(
+            Request(self._namespace(), Login("auditor", token="scoped"), READ_AUDIT_TOPIC)
+        )
+
+    def _draw_setting_allowed_by_policy(self) -> None:
+        self.plan.groups["setter"] = ()
+        self._own_role("setters", "User:setter")
+        self.plan.policies.append('permit(principal in Role::"setters", action, resource == Topic::"dlq.a")')
+        later = (Action(WRITE, TOPIC, "dlq.a"),)
+        self.plan.settings.append(
+            Setting("dead letters by policy", self._namespace(), Login("setter"), later)
+        )
+
+    def _draw_outside_runner(self) -> None:
+        namespace, write = self._namespace(), Action(WRITE, TOPIC, "shop.orders")
+        login = Login(OUTSIDER, stated_groups=("runs", "writes"))
+        self._allow_group(namespace, "runs", SOURCE_ID)
+        self._allow_group(namespace, "writes", write)
+        self.plan.settings.append(Setting("forgotten source", namespace, login, (SOURCE_ID, write)))
+        self.plan.needless -= {
+            Row("user", "", f"user:{IDLE}", ""),
+            Row("token", "", f"user:{IDLE}", NEEDLESS),
+        }
 
 
 def check_revoking(

@@ -2,6 +2,7 @@
 
 Every request of the history gets the same answer, nobody may do more, and stored settings keep their rights.
 Needless grants are called unused. Every third seed plays in a tenant with two namespaces.
+Every second one adds rights that no recorded decision names, such as those of a group that was joined later.
 """
 
 import inspect
@@ -21,8 +22,9 @@ from tests.simulation.rights.world import RightsWorld
 SEEDS = seeds(30)
 
 
-async def run(seed):
-    plan = Drawing(seed, in_tenant=seed % 3 == 2).plan
+async def run(seed, *, indirect=False):
+    drawing = Drawing(seed, in_tenant=seed % 3 == 2)
+    plan = drawing.with_indirect_rights() if indirect else drawing.plan
     world = RightsWorld(plan)
     report = await world.report_after_history()
     assert report["covered"], report["gaps"]
@@ -32,7 +34,7 @@ async def run(seed):
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_revoking_all_that_is_called_unused_changes_no_answer_and_opens_nothing(seed):
-    await run(seed)
+    await run(seed, indirect=seed % 2 == 1)
 
 
 MORE, HISTORY, SETTING = "somebody may do more", "gets another answer", "a setting has lost a right"
@@ -42,9 +44,8 @@ NEEDLESS = "needless, but not called unused"
 RULES = {
     "a Deny names the role": (NeedSurvey._of_denials, '("Role:", "Group:")', '"Group:"', MORE, 16),
     "a forbid names the role": (NeedSurvey._of_policies, '"denial"', '"permit"', MORE, 0),
-    "a forbid spares the role": (NeedSurvey._of_policies, '"denial"', '"permit"', HISTORY, 128),
+    "a forbid spares the role": (NeedSurvey._of_policies, '"denial"', '"nothing"', HISTORY, 128),
     "a permit excepts the role": (NeedSurvey._of_policies, '"condition"', '"permit"', MORE, 16),
-    "a permit serves a setting": (Objections._serving, "self._named_by_policy", "()", SETTING, 580),
     "a user takes its roles along": (Objections._keep_users, '("user", ', '("nobody", ', MORE, 0),
     "a user leaves a denied group": (NeedSurvey._of_denials, '("Role:", "Group:")', '"Role:"', MORE, 474),
     "a user leaves a group's role": (
@@ -77,12 +78,12 @@ RULES = {
     "bridges": (NeedSurvey.all, "self._of_bridges()", "()", SETTING, 3),
     "sources": (NeedSurvey._of_sources, "if runner:", "if False:", SETTING, 0),
     "forgotten sources": (NeedSurvey._of_sources, ", *stored", "", SETTING, 33),
-    "runners without a grant": (Objections._keep_possible_runners, 'need["holders"]', "()", SETTING, 91),
+    "runners without a grant": (NeedSurvey._of_sources, "tuple(sorted(allowed))", "()", SETTING, 91),
     "a setting's user": (Objections._keep_login, '("user", ', '("nobody", ', SETTING, 7),
     "a setting's token": (Objections._keep_login, 'need["tokens"]', "()", SETTING, 3),
-    "a setting's groups": (Objections._keep_login, "{*holders,", "{holders[0],", SETTING, 0),
-    "a setting's share in User:*": (Objections._keep_login, ', "user:*"', "", SETTING, 0),
-    "a role in a setting's scope": (Objections._keep_login, 'need["scope_roles"]', "()", SETTING, 3),
+    "a setting's groups": (Objections._keep_grants, "{*holders,", "{holders[0],", SETTING, 0),
+    "a setting's share in User:*": (Objections._keep_grants, ', "user:*"', "", SETTING, 0),
+    "a role in a setting's scope": (Objections._keep_grants, 'need["scope_roles"]', "()", SETTING, 3),
     "internal topics need Alter": (NeedSurvey.all, "self._of_internal_topics(place)", "()", HISTORY, 12),
     "an idempotent producer's start": (AccessJudge._matches, '"only produce"', '"nothing"', HISTORY, 2),
     "an ACL for one address implies nothing": (TrailUses.allowed, "if for_one_address or", "if", HISTORY, 70),
@@ -93,6 +94,21 @@ RULES = {
         "all(each[:2] + each[5:] != decision[:2] + decision[5:] for each in implied)",
         HISTORY,
         23,
+    ),
+}
+
+INDIRECT_RULES = {
+    "a permit serves a setting": (Objections._serving, "self.named_by_policy", "()", SETTING, 0),
+    "today's groups": (TrailUses.allowed, "groups_today.get(who, ())", "()", HISTORY, 0),
+    "a policy may decide by now": (AccessJudge._membership, "in self._active", "in ()", HISTORY, 0),
+    "a quiet topic's mask": (NeedSurvey.all, "self._of_masks(place)", "()", SETTING, 0),
+    "a scope needs a right on users": (Objections.unrecorded_rights, ", _REACH_USERS", "", HISTORY, 2),
+    "a runner has several groups": (
+        Objections._keep_possible_runners,
+        "runners.update(groups)",
+        "pass",
+        SETTING,
+        1,
     ),
 }
 
@@ -107,10 +123,10 @@ def take_out(monkeypatch, method, text, replacement):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("rule", RULES)
+@pytest.mark.parametrize("rule", RULES | INDIRECT_RULES)
 async def test_revoking_does_harm_if_a_rule_of_the_report_is_taken_out(rule, monkeypatch):
-    method, text, replacement, harm, seed = RULES[rule]
-    await run(seed)
+    method, text, replacement, harm, seed = (RULES | INDIRECT_RULES)[rule]
+    await run(seed, indirect=rule in INDIRECT_RULES)
     take_out(monkeypatch, method, text, replacement)
     with pytest.raises(AssertionError, match=harm):
-        await run(seed)
+        await run(seed, indirect=rule in INDIRECT_RULES)

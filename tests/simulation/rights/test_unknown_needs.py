@@ -44,6 +44,12 @@ async def test_user_is_not_unused_if_a_token_that_would_end_with_it_is_newer_tha
     assert rows_called("cannot tell", await world.report_after_history()) == {USER, TOKEN}
 
 
+async def test_user_with_a_token_is_not_unused_for_a_caller_who_may_not_see_all_tokens():
+    plan = Plan(("",), groups={"ann": (), "bob": ()}, tokens={"spare": PlannedToken("ann", None)})
+    report = await RightsWorld(plan).report_after_history(left_out={"tokens of others": "refused"})
+    assert [row["state"] for row in report["users"]] == ["cannot tell", "unused"]
+
+
 async def test_tenant_does_not_learn_whom_else_the_operators_policies_name():
     plan = Plan(("a",), groups={"ann": ("staff",)})
     named = 'User::"ann"', 'User::"of-another-tenant"', 'Group::"staff"', 'Group::"of-another-tenant"'

@@ -47,7 +47,7 @@ from rivven.rights.rbac import RbacAuthorizer, ScopeCeiling
 from rivven.rights.roles import RoleDirectory, member_text
 from rivven.rules.rule import DataRule, MaskField
 from rivven.telemetry.source_board import SourceBoard, SourceFacts, SourceKey
-from rivven.types import Consent, Principal
+from rivven.types import AclBinding, Consent, PatternType, Permission, Principal
 from rivven_client.audit_report import NEEDS, ReportDraft
 from tests.simulation.rights.plans import (
     ANY_TOPIC,
@@ -194,14 +194,20 @@ class RightsWorld:
                 dead_letter="dlq.a",
                 deployer=principal,
             )
-            mask = DataRule(UNMASK.resource_name, (MASKED_TOPIC,), MaskField(fields=("card",)))
-            self._image_of(namespace).apply(RulesRevision(1, (mask,), principal, 0))
+            self._store_mask(namespace)
             self._image_of(namespace).apply(Transform("t", 1, Deployed(deployment, login.token, True), 0))
         elif kind == "source":
             key = SourceKey(self._realm(namespace), self._number(namespace), "shop")
             self.board.keep(key, SourceFacts("runner", "ended", principal=principal))
         elif kind == "forgotten source":
             self._create_topic(namespace, "connect.shop.position")
+        elif kind == "quiet reader":
+            self._create_topic(namespace, MASKED_TOPIC)
+            self._store_mask(namespace)
+
+    def _store_mask(self, namespace: str) -> None:
+        mask = DataRule(UNMASK.resource_name, (MASKED_TOPIC,), MaskField(fields=("card",)))
+        self._image_of(namespace).apply(RulesRevision(1, (mask,), "User:admin", 0))
 
     # -- requests --------------------------------------------------------------------------------------------
 
@@ -232,6 +238,15 @@ class RightsWorld:
             for each in self.plan.settings
         )
 
+    def _ask_before_moving(self, request: Request) -> None:
+        namespace, login, (operation, kind, name) = request
+        own = AclBinding(
+            kind, name, PatternType.LITERAL, f"User:{login.user}", "*", operation, Permission.ALLOW
+        )
+        self.change(namespace, CreateAcls((own,)))
+        assert self.allowed(request._replace(login=login._replace(stated_groups=())))
+        self.change(namespace, RemoveAcls((own,)))
+
     async def report_after_history(self, left_out: dict[str, str] | None = None) -> dict:
         sink = MemorySink()
         audit = await memory_world((sink, True), lines_max=10_000)
@@ -242,7 +257,10 @@ class RightsWorld:
         for request in self.plan.history:
             audit.clock.ms += 5_000
             self.chains[request.namespace].observer = audit.trail
-            self.allowed(request)
+            if request in self.plan.before_moving:
+                self._ask_before_moving(request)
+            else:
+                self.allowed(request)
             self.chains[request.namespace].observer = Unobserved()
         audit.clock.ms += 5_000
         until_ms, lines = await audit.done(audit.trail.catch_up())

@@ -596,3 +596,16 @@ def test_audit_report_does_not_call_unused_what_has_been_used_since_its_period()
         )
         assert (in_use["last_used"], in_use["unused_since"]) == (None, None)
         assert spare["state"] == "unused"
+
+
+def test_audit_report_counts_earlier_requests_of_an_outside_login_for_the_groups_that_it_had_last():
+    trail = MadeUp().does(2_000, "jo", "consume", "topic:orders", groups=["old"])
+    trail.does(200_000, "jo", "consume", "topic:other", groups=["new"])
+    assert states(trail, acl("Group:new"), acl("Group:others")) == ["used", "unused"]
+
+
+def test_audit_report_keeps_the_alter_of_an_administrator_who_has_only_changed_groupings():
+    alter = {"operation": Operation.ALTER, "name": "kafka-cluster", "kind": ResourceType.CLUSTER}
+    grants = [acl(who, namespace="prod", **alter) for who in ("User:ann", "User:bob")]
+    trail = MadeUp().does(2_000, "ann", "rbac-assignment-manage", "cluster", realm="acme", engine="rbac")
+    assert states(trail, *grants, acl(namespace="prod"), tenant="acme") == ["needed", "unused", "unused"]
