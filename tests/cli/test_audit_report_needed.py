@@ -284,7 +284,7 @@ def test_right_to_unmask_is_used_by_a_reader_of_a_masked_topic_without_records(b
     ]
 
 
-def test_request_to_a_cache_or_the_registry_counts_once(broker, admin):
+def test_registry_request_counts_once_and_cache_request_also_for_its_produce_or_fetch(broker, admin):
     admin.create_cache("counted", timedelta(hours=1), partitions=1)
     rights = {"topic:cache.counted": ["produce", "consume"], "topic:typed": ["produce"]}
     with web(broker, user_with(admin, "caller", rights)) as http:
@@ -300,7 +300,7 @@ def test_request_to_a_cache_or_the_registry_counts_once(broker, admin):
         assert http.get(key).status_code == 403
     rows = [row for row in report_until_now(admin)["topics"] if row["principal"] == "user:caller"]
     assert {row["topic"]: (row["wrote"], row["read"], row["refused"]) for row in rows} == {
-        "cache.counted": (7, 2, 1),
+        "cache.counted": (7 + 6, 2 + 1, 1),  # The refused PUT and the miss relay nothing.
         "typed": (1, 0, 0),
     }
 

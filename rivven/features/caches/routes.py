@@ -65,17 +65,7 @@ def routes(entry_of: Callable[[AdminRequest, bytes], CacheEntry]) -> list[Route]
     read = Permission(Operation.READ, ResourceType.TOPIC, "cache.{cache}")
     write = Permission(Operation.WRITE, ResourceType.TOPIC, "cache.{cache}")
     return [
-        Route(
-            "GET",
-            path,
-            Reach.DATA,
-            read,
-            get,
-            "Get a value from a cache",
-            _BYTES,
-            in_realms=True,
-            relays_permission=True,
-        ),
+        Route("GET", path, Reach.DATA, read, get, "Get a value from a cache", _BYTES, in_realms=True),
         Route(
             "PUT",
             path,
@@ -86,7 +76,6 @@ def routes(entry_of: Callable[[AdminRequest, bytes], CacheEntry]) -> list[Route]
             query=PutQuery,
             status=204,
             relayed=True,
-            relays_permission=True,
             in_realms=True,
             raw_body=True,
         ),
@@ -99,7 +88,6 @@ def routes(entry_of: Callable[[AdminRequest, bytes], CacheEntry]) -> list[Route]
             "Delete a value from a cache",
             status=204,
             relayed=True,
-            relays_permission=True,
             in_realms=True,
             raw_body=True,
             rehearses=True,

@@ -133,7 +133,6 @@ class CacheEntry:
         topics = [kind.TopicProduceData(name=self._name, partition_data=partitions)]
         request = kind(acks=-1, timeout_ms=TIMEOUT_MS, topic_data=topics)
         response: m.ProduceResponse = await self._kafka.send(self._call, ApiKey.PRODUCE, request, leader)
-        self._call.permission_relayed = True
         checked(response.responses[0].partition_responses[0])
 
     async def _read(self, leader: int) -> bytes | None:
@@ -152,7 +151,6 @@ class CacheEntry:
         topics = [kind.FetchTopic(topic=self._name, partitions=[asked])]
         request = kind(isolation_level=READ_COMMITTED, topics=topics)
         response: m.FetchResponse = checked(await self._kafka.send(self._call, ApiKey.FETCH, request, leader))
-        self._call.permission_relayed = True
         entry = response.responses[0].partitions[0]
         if entry.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
             return None

@@ -31,7 +31,7 @@ from rivven.http.admin.problems import Problem, from_error, not_found, unexpecte
 from rivven.http.admin.routes import AdminRequest, Raw, Route, filled, lacks
 from rivven.http.peer import HttpPeer
 from rivven.identity.authenticator import Authenticated
-from rivven.rights.authorizer import Action, Subject
+from rivven.rights.authorizer import Subject
 from rivven.text import cut_short
 from rivven.types import ANONYMOUS, ResourceType
 
@@ -115,11 +115,8 @@ class AdminDispatch:
         call = AdminRequest(place.subject, identity, access, parameters, self._clock.now_ms(), number)
         call.realm, call.chosen, call.translation = place.realm, place.chosen, place.translation
         CURRENT.set(call)  # decisions of this request are audited under its number
-        request = _RouteRequest(route, call, place.rule)
-        # A grant that is relayed is audited later. A denial always takes the usual way.
-        if not (route.relays_permission and access.sees(*request.needed())):
-            for _ in place.gate.authorize(request):
-                pass
+        for _ in place.gate.authorize(_RouteRequest(route, call, place.rule)):
+            pass
         if place.chosen and place.realm is None:
             raise not_found(f"there is no such {'namespace' if '/' in place.chosen else 'tenant'}")
         return call
@@ -183,13 +180,6 @@ class _RouteRequest(GatedRequest[BaseModel | Raw | Problem | None]):
             name = translation.stored_topic(name) if of_topic else translation.stored(name)
         return [(name, None)]
 
-    def needed(self) -> Action:
-        """Returns what the route's `Permission` asks for, with the resource's stored name."""
-        [rule] = self.rules
-        assert isinstance(rule, Permission)
-        [(name, _)] = self.resources(rule)
-        return Action(rule.operation, rule.resource_type, name)
-
     def deny(self, rule: Permission | Split, _denied: list[Any], _allowed: list[Any]) -> None:
         assert isinstance(rule, Permission)
         raise lacks(rule.operation, rule.resource_type, filled(rule.name, self._call.path))
@@ -199,9 +189,6 @@ class _RouteRequest(GatedRequest[BaseModel | Raw | Problem | None]):
             return await self._route.handler(self._call)
         except Problem as problem:
             return problem
-        finally:
-            if self._route.relays_permission and not self._call.permission_relayed:
-                self.access.decide(*self.needed())  # Such as a cache miss, which has used the right too.
 
     async def failure(self, error: Exception | None) -> Problem:
         return from_error(error) if isinstance(error, RivvenError) else unexpected()

@@ -111,8 +111,6 @@ class AdminRequest:
     """Maps the caller's topic, group and transactional names to stored ones; None without tenants."""
     dry_run: bool = False
     """Whether this is a dry run, in which the handler checks all that it can and changes nothing."""
-    permission_relayed: bool = False
-    """Set by the handler of a route with `relays_permission`, once its Kafka request has been answered."""
 
     @property
     def prefix(self) -> str:
@@ -182,10 +180,6 @@ class Route:
     """The action that the route's audit event records, if the HTTP method does not imply it."""
     relayed: bool = False
     """Whether the handler acts only through Kafka requests, which are audited in place of the route."""
-    relays_permission: bool = False
-    """Whether the handler usually sends one Kafka request that needs the route's own permission. The audit
-    trail then has that request's decision instead of the route's, so that it counts one use and not two.
-    """
     only_asks: bool = False
     """Whether the route has a body but changes nothing, and so needs no audit event."""
     revokes: bool = False
