@@ -39,15 +39,23 @@ class AccessJudge:
 
     `dated` is False if changes to them may be missing from the trail even where it shows no gap.
     `objections` is None if the broker has not said what hangs on its rights. Then nothing is unused.
+    `earlier` are the uses of a preceding period. Its used rights stay, and may imply requests of this one.
     """
 
     def __init__(
-        self, uses: TrailUses, gaps: TrailGaps, since: str, objections: Objections | None, *, dated: bool
+        self,
+        uses: TrailUses,
+        gaps: TrailGaps,
+        since: str,
+        objections: Objections | None,
+        *,
+        dated: bool,
+        earlier: TrailUses | None = None,
     ) -> None:
         self._knows_needs = objections is not None
         self._objections = objections or Objections((), (), ())
         self._uses, self._since, self._until = uses, since, uses.until
-        self._allowed = uses.allowed(self._objections.groups_today)
+        self._allowed = uses.allowed(self._objections.groups_today, earlier)
         self._active = {name for _, name, _ in self._allowed}
         """The users, groups and rules under which some allowed request stands."""
         self._gaps_end = {

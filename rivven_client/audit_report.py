@@ -183,7 +183,9 @@ class ReportDraft:
             managers = self.uses.role_managers() | self._later_uses.role_managers()
             objections = Objections(held.get(NEEDS, ()), grants, users, stated_groups, managers)
         judge = AccessJudge(self.uses, self._gaps, since, objections, dated=dated)
-        later = AccessJudge(self._later_uses, TrailGaps(), self._later_uses.since, objections, dated=dated)
+        later = AccessJudge(
+            self._later_uses, TrailGaps(), self._later_uses.since, objections, dated=dated, earlier=self.uses
+        )
         token_rows = keep_used_later(judge.tokens(tokens, known_grants), later.tokens(tokens, known_grants))
         all_tokens = "tokens" in held and _OTHERS_TOKENS not in left_out
         user_rows = judge.users(users, token_rows, all_tokens=all_tokens)

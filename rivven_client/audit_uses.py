@@ -487,17 +487,8 @@ class TrailUses:
             if decision.action in RBAC_ACTIONS
         }
 
-    def allowed(
-        self, groups_today: Mapping[str, Sequence[str]]
-    ) -> dict[tuple[str, str, str], dict[str, str]]:
-        """When each resource was last allowed, by namespace ("" for any), holder or rule, and action.
-
-        A request stands under the groups that its user had then, and under those of today, through which the
-        same request would now be allowed.
-
-        An action that another can imply, such as describe, also stands as `only ACTION` unless the same login
-        did something that implies it.
-        """
+    def _implied(self) -> set[_AllowedRequest]:
+        """Returns the requests, without their rules, that the rights behind other requests allow as well."""
         implied: set[_AllowedRequest] = set()
         for decision in self._decided:
             # A policy, or an ACL for one address, need not hold for the login's other requests.
@@ -509,6 +500,22 @@ class TrailUses:
             names_topic = decision.resource.startswith("topic:") and decision.resource != ANY_TOPIC
             if decision.action == "produce" and names_topic:
                 implied.add(decision._replace(rule="", resource=ANY_TOPIC))
+        return implied
+
+    def allowed(
+        self, groups_today: Mapping[str, Sequence[str]], earlier: TrailUses | None = None
+    ) -> dict[tuple[str, str, str], dict[str, str]]:
+        """When each resource was last allowed, by namespace ("" for any), holder or rule, and action.
+
+        A request stands under the groups that its user had then, and under those of today, through which the
+        same request would now be allowed.
+
+        An action that another can imply, such as describe, also stands as `only ACTION` unless the same login
+        did something that implies it, in this period or in the `earlier` one.
+        """
+        implied = self._implied()
+        if earlier is not None:
+            implied |= earlier._implied()
         index: dict[tuple[str, str, str], dict[str, str]] = {}
         for decision, at in self._decided.items():
             namespace, who, groups, scope, rule, action, resource = decision

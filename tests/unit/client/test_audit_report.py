@@ -598,6 +598,14 @@ def test_audit_report_does_not_call_unused_what_has_been_used_since_its_period()
         assert spare["state"] == "unused"
 
 
+def test_later_describe_keeps_no_spare_right_if_a_used_one_implies_it():
+    spare, writes = acl(), acl(operation=Operation.WRITE)
+    trail = MadeUp().does(2_000, "ann", "produce", "topic:orders")
+    assert states(trail.does(200_000, "ann", "describe", "topic:orders"), spare, writes) == ["unused", "used"]
+    only_describes = MadeUp().does(200_000, "ann", "describe", "topic:orders")
+    assert states(only_describes, spare) == ["needed"]
+
+
 def test_audit_report_counts_earlier_requests_of_an_outside_login_for_the_groups_that_it_had_last():
     trail = MadeUp().does(2_000, "jo", "consume", "topic:orders", groups=["old"])
     trail.does(200_000, "jo", "consume", "topic:other", groups=["new"])
