@@ -76,6 +76,7 @@ nav:
       - operate/kubernetes.md
       - operate/kustomize.md
       - operate/apply.md
+      - operate/proxies.md
       - operate/processes.md
       - operate/speed.md
       - operate/regions.md
