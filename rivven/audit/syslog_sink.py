@@ -21,6 +21,7 @@ from rivven.audit.chain import Line
 from rivven.audit.events import DENIED, FAILURE, AuditEvent
 from rivven.audit.sinks import Opened, SinkFailed
 from rivven.config.audit import FACILITIES
+from rivven.core.keepalive import keep_alive
 
 CONNECT_SECONDS_MAX: Final = 5.0
 SEND_SECONDS_MAX: Final = 10.0
@@ -124,6 +125,7 @@ class SyslogSink:
                 sock.connect(address)
             else:
                 sock = socket.create_connection((server.host, server.port), CONNECT_SECONDS_MAX)
+                keep_alive(sock)
                 if server.transport == "tls":
                     sock = self._tls_context(server.ca_path).wrap_socket(sock, server_hostname=server.host)
             sock.settimeout(SEND_SECONDS_MAX)

@@ -14,6 +14,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from rivven.config.values import Address, parse_address
+from rivven.core.keepalive import keep_alive
 from rivven.core.tasks import Tasks
 from rivven.server.transport import Transport
 
@@ -124,6 +125,7 @@ class HttpListener(ABC):
                 with contextlib.suppress(OSError):
                     sock.setblocking(False)
                     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                    keep_alive(sock)
                     transport = self._admit(sock, address[0])
                 if transport is None:
                     sock.close()

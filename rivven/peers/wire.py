@@ -23,6 +23,7 @@ from collections.abc import Callable
 from typing import Final
 
 from rivven.cluster.links import Buffers
+from rivven.core.keepalive import keep_alive
 from rivven.peers.securing import Securing
 from rivven.protocol.buffers import LARGEST, SMALLEST, BufferPool
 from rivven.server.low_water import LowWater
@@ -93,6 +94,7 @@ class Wire:
     async def handshake(self) -> bytes:
         """Set up TLS, and return the verified certificate (DER) of the other end. Raises OSError."""
         self._transport.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        keep_alive(self._transport.socket)
         while self.ended is None:
             try:
                 self._transport.handshake()

@@ -17,6 +17,7 @@ from rivven.api.dispatch import Dispatch
 from rivven.api.memory import MemoryBudget
 from rivven.api.session import ListenerFacts, Session
 from rivven.clock import Clock
+from rivven.core.keepalive import keep_alive
 from rivven.core.tasks import Tasks
 from rivven.identity.admission import Admission
 from rivven.identity.sasl import SaslExchange
@@ -205,7 +206,7 @@ class Listener:
         try:
             sock.setblocking(False)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+            keep_alive(sock)
             transport = self._transport(sock)
         except OSError:
             self._admission.release(host)
