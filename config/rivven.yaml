@@ -20,7 +20,8 @@ node:
 listeners:
     # The listener's unique name in logs, metrics and responses.
   - name: main
-    # Address and port to listen on; port 0 lets the system choose.
+    # Address and port to listen on; port 0 lets the system choose. Every bind takes `:PORT` for all
+    # addresses of IPv4 and IPv6.
     bind: 127.0.0.1:9092
     # Address told to clients; needed when bind covers all addresses. If it begins with `{namespace}.`,
     # the server name of TLS (SNI) selects a tenant's namespace.
@@ -414,7 +415,7 @@ storage:
 limits:
   # Connections in total; lowered if ulimit -n would leave too few descriptors for log files.
   max_connections: 10000
-  # Connections from one address.
+  # Connections from one address. An IPv6 /64 may have eight times as many.
   max_connections_per_ip: 1000
   # Time a client has from connecting to being authenticated.
   connection_timeout_secs: 30

@@ -12,7 +12,7 @@ from rivven.config.oidc import Text, split_url
 from rivven.config.quotas import NETWORKS_MAX, Cidr
 from rivven.config.secrets import SecretReference
 from rivven.config.tls import TlsConfig
-from rivven.config.values import Address, HostPort, Strict, parse_address
+from rivven.config.values import Address, BindAddress, Strict, parse_bind
 from rivven.text import is_address
 
 NAMES_MAX = 32  # compared with the Host header of every request
@@ -54,7 +54,7 @@ class AdminConfig(Strict):
     """
 
     enabled: bool = Field(default=True, description="Whether the Admin API is served.")
-    bind: HostPort = Field(default="127.0.0.1:9094", description="The Admin API's address and port.")
+    bind: BindAddress = Field(default="127.0.0.1:9094", description="The Admin API's address and port.")
     console: bool | None = Field(
         default=None,
         description="Whether /console is served; by default only on a loopback address.",
@@ -78,7 +78,7 @@ class AdminConfig(Strict):
     @property
     def address(self) -> Address:
         """The host and port of `bind`."""
-        return parse_address(self.bind)
+        return parse_bind(self.bind)
 
     @property
     def serves_console(self) -> bool:
@@ -99,7 +99,7 @@ class AdminConfig(Strict):
 class SchemaRegistryConfig(Strict):
     """A separate port for the schema registry, which is also always under /registry of the Admin API."""
 
-    bind: HostPort | None = Field(
+    bind: BindAddress | None = Field(
         default=None, description="An extra listener for the registry, with the Admin API's TLS settings."
     )
     names: list[str] = Field(
@@ -110,7 +110,7 @@ class SchemaRegistryConfig(Strict):
 
     @property
     def own_names(self) -> frozenset[str]:
-        return frozenset() if self.bind is None else _names_of(parse_address(self.bind), self.names)
+        return frozenset() if self.bind is None else _names_of(parse_bind(self.bind), self.names)
 
     @field_validator("names")
     @classmethod

@@ -10,7 +10,7 @@ from rivven.config.listeners import WILDCARD_HOSTS
 from rivven.config.regions import RegionConfig
 from rivven.config.secrets import SecretReference
 from rivven.config.tls import CertificatePair
-from rivven.config.values import FilePath, HostPort, Strict, parse_address
+from rivven.config.values import BindAddress, FilePath, HostPort, Strict, parse_bind
 
 SECRET_VARIABLE = "RIVVEN_CLUSTER_SECRET"  # noqa: S105 - the name of a variable
 
@@ -25,14 +25,14 @@ CLUSTER_DEFAULTS = {"min.insync.replicas": 2}
 class PeerListenerConfig(Strict):
     """The address that the other nodes connect to."""
 
-    bind: HostPort = Field(description="Address and port to listen on for other nodes.")
+    bind: BindAddress = Field(description="Address and port to listen on for other nodes.")
     advertised: HostPort | None = Field(
         default=None, description="Address told to other nodes; needed when bind covers all addresses."
     )
 
     @model_validator(mode="after")
     def _can_be_reached(self) -> PeerListenerConfig:
-        if parse_address(self.advertised or self.bind).host in WILDCARD_HOSTS:
+        if parse_bind(self.advertised or self.bind).host in WILDCARD_HOSTS:
             raise ValueError("advertised must name one address that the other nodes can reach")
         return self
 

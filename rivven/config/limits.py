@@ -30,7 +30,7 @@ class LimitsConfig(Strict):
         default=_kafka_default("max.connections.per.ip"),
         ge=1,
         le=INT_MAX,
-        description="Connections from one address.",
+        description="Connections from one address. An IPv6 /64 may have eight times as many.",
     )
     connection_timeout_secs: Seconds = Field(
         default=30.0, description="Time a client has from connecting to being authenticated."

@@ -9,14 +9,22 @@ from pydantic import Field, field_validator, model_validator
 
 from rivven.config.quotas import NETWORKS_MAX, Cidr
 from rivven.config.tls import TlsConfig
-from rivven.config.values import Address, HostPort, Strict, parse_address
+from rivven.config.values import (
+    BOTH_FAMILIES,
+    Address,
+    BindAddress,
+    HostPort,
+    Strict,
+    parse_address,
+    parse_bind,
+)
 from rivven.text import is_address
 
 MECHANISMS_MAX = 8  # offered in one SaslHandshake answer
 """Limit (Configuration): mechanisms of a listener. Refusal: exit code 3; the error names file and key.
 Setting: listeners[].sasl."""
 
-WILDCARD_HOSTS = frozenset({"0.0.0.0", "::"})  # noqa: S104 - compared with, never bound here
+WILDCARD_HOSTS = frozenset({"0.0.0.0", "::", BOTH_FAMILIES})  # noqa: S104 - compared with, never bound here
 
 NAMESPACE_LABEL = "{namespace}."
 """A placeholder at the start of an advertised host. Clients of `acme/prod` get ``prod--acme.`` there."""
@@ -30,7 +38,10 @@ class ListenerConfig(Strict):
     """One address clients connect to."""
 
     name: str = Field(description="The listener's unique name in logs, metrics and responses.")
-    bind: HostPort = Field(description="Address and port to listen on; port 0 lets the system choose.")
+    bind: BindAddress = Field(
+        description="Address and port to listen on; port 0 lets the system choose. Every bind takes"
+        " `:PORT` for all addresses of IPv4 and IPv6."
+    )
     advertised: HostPort | None = Field(
         default=None,
         description="Address told to clients; needed when bind covers all addresses. If it "
@@ -57,12 +68,12 @@ class ListenerConfig(Strict):
     @property
     def address(self) -> Address:
         """The host and port of `bind`."""
-        return parse_address(self.bind)
+        return parse_bind(self.bind)
 
     @property
     def advertised_address(self) -> Address:
         """The address given to clients. Its port is 0 if `bind` has port 0 and `advertised` is not set."""
-        return parse_address((self.advertised or self.bind).removeprefix(NAMESPACE_LABEL))
+        return parse_bind((self.advertised or self.bind).removeprefix(NAMESPACE_LABEL))
 
     @property
     def by_server_name(self) -> bool:

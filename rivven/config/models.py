@@ -41,7 +41,7 @@ from rivven.config.tenants import TenantsConfig
 from rivven.config.tls import TlsConfig
 from rivven.config.topic_settings import topic_config
 from rivven.config.tracing import ClientMetricsConfig, TracingConfig
-from rivven.config.values import FilePath, HostPort, Seconds, Strict, parse_address
+from rivven.config.values import BindAddress, FilePath, Seconds, Strict, parse_bind
 
 LISTENERS_MAX = 16  # each takes a socket and an entry in every Metadata answer
 """Limit (Configuration): listeners. Refusal: exit code 3; the error names file and key.
@@ -100,7 +100,7 @@ class MetricsConfig(Strict):
     """The HTTP listener with /metrics, /livez, /healthz and /readyz."""
 
     enabled: bool = Field(default=True, description="Whether metrics are served.")
-    bind: HostPort = Field(
+    bind: BindAddress = Field(
         default="127.0.0.1:9644", description="Address for metrics; loopback, as it is unauthenticated."
     )
 
@@ -291,7 +291,7 @@ class Config(Strict):
         self._check_issuers()
         self._check_sso()
         self._check_certificates()
-        if self.metrics.enabled and not parse_address(self.metrics.bind).loopback and not self.insecure:
+        if self.metrics.enabled and not parse_bind(self.metrics.bind).loopback and not self.insecure:
             raise ValueError("metrics.bind: must be a loopback address unless insecure: true")
         if self.admin and self.admin.enabled and self.admin_tls is None and not self.insecure:
             raise ValueError("admin: needs server.tls or admin.tls, or insecure: true at the top")

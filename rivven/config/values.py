@@ -12,9 +12,12 @@ from pydantic import AfterValidator, BaseModel, ConfigDict, Field, model_validat
 
 from rivven.config.amounts import plain_amount
 
+BOTH_FAMILIES = ""
+"""The host of a `bind` such as ``:9092``, which listens on all addresses of IPv4 and of IPv6."""
+
 
 class Address(NamedTuple):
-    """A host (name, IPv4 or IPv6 without brackets) and a TCP port."""
+    """A host (name, IPv4 or IPv6 without brackets, or `BOTH_FAMILIES`) and a TCP port."""
 
     host: str
     port: int
@@ -58,12 +61,25 @@ def parse_address(text: str) -> Address:
     return Address(host, int(port))
 
 
+def parse_bind(text: str) -> Address:
+    """Parses an address to listen on, whose host may be left out. Raises ValueError with the reason."""
+    if text.rfind(":") == 0:
+        return Address(BOTH_FAMILIES, parse_address(f"*{text}").port)
+    return parse_address(text)
+
+
+def _is_bind(text: str) -> str:
+    parse_bind(text)
+    return text
+
+
 def _is_address(text: str) -> str:
     parse_address(text)
     return text
 
 
 HostPort = Annotated[str, AfterValidator(_is_address)]
+BindAddress = Annotated[str, AfterValidator(_is_bind)]
 FilePath = Annotated[Path, AfterValidator(Path.expanduser)]
 Seconds = Annotated[float, Field(gt=0, le=86_400)]
 

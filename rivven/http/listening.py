@@ -13,7 +13,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from rivven.config.values import Address, parse_address
+from rivven.config.values import BOTH_FAMILIES, Address, parse_bind
 from rivven.core.keepalive import keep_alive
 from rivven.core.tasks import Tasks
 from rivven.server.transport import Transport
@@ -35,12 +35,17 @@ T = TypeVar("T")
 
 def listening_socket(address: Address) -> socket.socket:
     """Returns a non-blocking socket that listens on the address. Raises OSError with nothing left open."""
+    both_families = address.host == BOTH_FAMILIES and socket.has_dualstack_ipv6()
+    if address.host == BOTH_FAMILIES:
+        address = address._replace(host="::" if both_families else "0.0.0.0")  # noqa: S104 - as configured
     family, kind, protocol, _name, where = socket.getaddrinfo(
         address.host, address.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
     )[0]
     sock = socket.socket(family, kind, protocol)
     try:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if both_families:
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
         sock.bind(where)
         sock.listen(BACKLOG)
         sock.setblocking(False)
@@ -65,7 +70,7 @@ class HttpListener(ABC):
     """Serves an ASGI application on one address. Belongs to the event loop."""
 
     def __init__(self, bind: str) -> None:
-        self._bind = parse_address(bind)
+        self._bind = parse_bind(bind)
         self._socket: socket.socket | None = None
         self._application: Any = None
         self._accepting, self._serving, self._requests = Tasks(), Tasks(), Tasks()
@@ -121,16 +126,19 @@ class HttpListener(ABC):
                 except OSError:
                     await asyncio.sleep(ACCEPT_RETRY_SECONDS)
                     break
+                host = address[0]
+                if "." in host:  # A socket for both families names an IPv4 client ::ffff:a.b.c.d.
+                    host = host.removeprefix("::ffff:")
                 transport = None
                 with contextlib.suppress(OSError):
                     sock.setblocking(False)
                     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                     keep_alive(sock)
-                    transport = self._admit(sock, address[0])
+                    transport = self._admit(sock, host)
                 if transport is None:
                     sock.close()
                     continue
-                connection = HttpConnection(transport, address[0], self._forget)
+                connection = HttpConnection(transport, host, self._forget)
                 self._connections[connection] = None
                 self._serving.spawn(self._serve_and_close(connection), "HTTP connection")
 

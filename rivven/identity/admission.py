@@ -4,6 +4,10 @@ share of the connections that a principal has afterwards.
 All listeners of a server share one instance, which uses bounded memory. A *peer* is a client's IPv4 address
 or IPv6 /64 network, and a *stranger* is a connection that has not logged in. This module only decides; the
 listener does the waiting and closes the sockets. The protocol layer limits the bytes before authentication.
+
+A /64 may be one subscriber, who can take any of its addresses, or a subnet of many machines. So what anybody
+can cause, strangers and failed logins, counts by peer. Connections count by address, and a /64 has a larger
+limit beside that.
 """
 
 from __future__ import annotations
@@ -35,11 +39,14 @@ takes less time. Without this, connections that never log in could lock out othe
 """
 
 _IPV6_SITE_BITS = 64
-"""One IPv6 subscriber owns at least a /64, so it counts as one address."""
+"""One IPv6 subscriber owns at least a /64, so it counts as one peer."""
+
+ADDRESSES_PER_SITE = 8
+"""An IPv6 /64 may hold as many connections as this many addresses."""
 
 
 def peer_of(host: str) -> str:
-    """The key for counting connections: the IPv4 address, or the /64 of an IPv6 address."""
+    """The key for counting strangers and failed logins: the IPv4 address, or the /64 of an IPv6 address."""
     try:
         address = ipaddress.ip_address(host.partition("%")[0])
     except ValueError:
@@ -49,6 +56,17 @@ def peer_of(host: str) -> str:
     if address.ipv4_mapped is not None:
         return str(address.ipv4_mapped)
     return str(ipaddress.IPv6Network((address, _IPV6_SITE_BITS), strict=False))
+
+
+def _origins_of(host: str) -> dict[str, int]:
+    """Returns the keys under which a host's connections count, each with its multiple of one address's limit.
+
+    The host's peer comes last.
+    """
+    peer = peer_of(host)
+    if "/" not in peer:
+        return {peer: 1}
+    return {str(ipaddress.IPv6Address(host.partition("%")[0])): 1, peer: ADDRESSES_PER_SITE}
 
 
 class PendingConnection(Protocol):
@@ -83,8 +101,8 @@ class ConnectionShares:
         self._total_max = total_max
         self._per_peer_max = per_peer_max
         self._all = Ledger()
-        self._of_peer: dict[str, Ledger] = {}
-        self._holders: dict[Hashable, tuple[Principal, str]] = {}
+        self._of_origin: dict[str, Ledger] = {}
+        self._holders: dict[Hashable, tuple[Principal, tuple[str, ...]]] = {}
 
     def resize(self, total_max: int, per_peer_max: int) -> None:
         self._total_max, self._per_peer_max = total_max, per_peer_max
@@ -95,26 +113,29 @@ class ConnectionShares:
         """
         if connection in self._holders:
             return None
-        peer = peer_of(host)
-        here = self._of_peer.get(peer) or Ledger()
+        origins = _origins_of(host)
         if principal != ANONYMOUS:
             if not self._all.fits(principal, 1, self._total_max):
                 return f"{principal} has its share of the {self._total_max} connections"
-            if not here.fits(principal, 1, self._per_peer_max):
-                return f"{principal} has its share of the {self._per_peer_max} connections from {peer}"
+            for origin, multiple in origins.items():
+                limit = multiple * self._per_peer_max
+                if not (self._of_origin.get(origin) or Ledger()).fits(principal, 1, limit):
+                    return f"{principal} has its share of the {limit} connections from {origin}"
         self._all.add(principal)
-        here.add(principal)
-        self._of_peer[peer], self._holders[connection] = here, (principal, peer)
+        for origin in origins:
+            self._of_origin.setdefault(origin, Ledger()).add(principal)
+        self._holders[connection] = principal, tuple(origins)
         return None
 
     def release(self, connection: Hashable) -> None:
         """Forget a connection, whether it was counted or not."""
         if (holder := self._holders.pop(connection, None)) is not None:
-            principal, peer = holder
+            principal, origins = holder
             self._all.add(principal, -1)
-            self._of_peer[peer].add(principal, -1)
-            if not self._of_peer[peer].used:
-                del self._of_peer[peer]
+            for origin in origins:
+                self._of_origin[origin].add(principal, -1)
+                if not self._of_origin[origin].used:
+                    del self._of_origin[origin]
 
 
 class Admission:
@@ -142,7 +163,7 @@ class Admission:
         self.shares = ConnectionShares(max_connections, max_connections_per_ip)
         self.tenants: TenantConnections | None = None
         self._open = 0
-        self._per_peer: dict[str, int] = {}
+        self._per_origin: dict[str, int] = {}
         self._failures: OrderedDict[str, tuple[int, float]] = OrderedDict()
         self._held: dict[str, int] = {}
         # Pending connections, in order of arrival. Those that have logged in are removed lazily.
@@ -163,27 +184,46 @@ class Admission:
         """Count a new connection; returns None, or why it is refused (then it is not counted)."""
         if self._open >= self._max:
             return f"all {self._max} connections are in use (limits.max_connections)"
-        peer = peer_of(host)
-        held = self._per_peer.get(peer, 0)
-        if held >= self._max_per_peer:
-            return f"{peer} holds {held} connections already (limits.max_connections_per_ip)"
-        self._per_peer[peer] = held + 1
+        origins = _origins_of(host)
+        if full := self._full_origin(origins):
+            held = self._per_origin[full]
+            return f"{full} holds {held} connections already (limits.max_connections_per_ip)"
+        *address, peer = origins
+        if address and (pending := self._pending(peer)) >= self._max_per_peer:
+            return f"{peer} holds {pending} connections without a login (limits.max_connections_per_ip)"
+        for origin in origins:
+            self._per_origin[origin] = self._per_origin.get(origin, 0) + 1
         self._open += 1
         return None
 
+    def _full_origin(self, origins: dict[str, int]) -> str | None:
+        """Returns the first of a host's origins that has no room for another connection."""
+        for origin, multiple in origins.items():
+            if self._per_origin.get(origin, 0) >= multiple * self._max_per_peer:
+                return origin
+        return None
+
+    def _pending(self, peer: str) -> int:
+        """Counts a peer's strangers. Below the limit the count may include some that have logged in."""
+        strangers = self._strangers_of.get(peer, {})
+        if len(strangers) >= self._max_per_peer:
+            for connection in [each for each in strangers if each.authenticated]:
+                del strangers[connection]
+        return len(strangers)
+
     def release(self, host: str) -> None:
         """Forget a connection that was admitted."""
-        peer = peer_of(host)
-        held = self._per_peer.get(peer, 0)
-        if held == 0:
-            raise ValueError(
-                f"the connection limiter cannot release a connection from {peer}, because none was admitted;"
-                " call release() only once for each admitted connection"
-            )
-        if held == 1:
-            del self._per_peer[peer]
-        else:
-            self._per_peer[peer] = held - 1
+        for origin in _origins_of(host):
+            held = self._per_origin.get(origin, 0)
+            if held == 0:
+                raise ValueError(
+                    f"the connection limiter cannot release a connection from {origin}, because none was"
+                    " admitted; call release() only once for each admitted connection"
+                )
+            if held == 1:
+                del self._per_origin[origin]
+            else:
+                self._per_origin[origin] = held - 1
         self._open -= 1
 
     def entered(self, stranger: PendingConnection, host: str) -> None:
@@ -191,21 +231,25 @@ class Admission:
         caller must call `left` later.
         """
         self._strangers[stranger] = None
-        self._strangers_of.setdefault(peer_of(host), {})[stranger] = None
+        for origin in _origins_of(host):
+            self._strangers_of.setdefault(origin, {})[stranger] = None
 
     def left(self, stranger: PendingConnection, host: str) -> None:
         """Unregister a connection that was passed to `entered`."""
         self._strangers.pop(stranger, None)
-        peer = peer_of(host)
-        of_peer = self._strangers_of.get(peer, {})
-        of_peer.pop(stranger, None)
-        if not of_peer:
-            self._strangers_of.pop(peer, None)
+        for origin in _origins_of(host):
+            of_origin = self._strangers_of.get(origin, {})
+            of_origin.pop(stranger, None)
+            if not of_origin:
+                self._strangers_of.pop(origin, None)
 
     def make_room(self, host: str, now: float) -> bool:
         """After `admit` refused, try to close an unauthenticated connection. True if one was closed."""
-        full = self._open >= self._max
-        candidates = self._strangers if full else self._strangers_of.get(peer_of(host), {})
+        if self._open >= self._max:
+            candidates = self._strangers
+        else:
+            origin = self._full_origin(_origins_of(host)) or peer_of(host)
+            candidates = self._strangers_of.get(origin, {})
         while candidates:
             first = next(iter(candidates))
             if first.authenticated:

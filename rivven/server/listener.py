@@ -341,10 +341,13 @@ class Listener:
 def bind_sockets(bind: str) -> list[socket.socket]:
     """Listening non-blocking sockets for ``host:port`` (``[::1]:9092``, ``localhost:0``, ``*:9092``).
 
+    Without a host (``:9092``) they take both address families, or IPv4 on a machine without IPv6.
     Several addresses of one name share the port (port 0 takes one free port for all).
     Raises OSError (EADDRINUSE, EACCES, EADDRNOTAVAIL, gaierror) with nothing left open.
     """
     host, port = split_host_port(bind)
+    if not host and not socket.has_dualstack_ipv6():
+        host = "0.0.0.0"  # noqa: S104 - as configured
     found = socket.getaddrinfo(
         None if host in ("*", "") else host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
     )

@@ -13,7 +13,7 @@ from rivven.config.cluster import SECRET_VARIABLE
 from rivven.config.load import ConfigError, validate
 from rivven.config.models import Config
 from rivven.config.processes import PROCESSES_MAX, PROCESSES_NAME
-from rivven.config.values import Address, parse_address
+from rivven.config.values import Address, parse_bind
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.log.directory import PARTITIONS_NAME
 from rivven.log.files import OsFiles
@@ -99,10 +99,10 @@ def set_aside(config: Config, node_id: int, now_ms: int) -> list[str]:
 def wanted_configs(config: Config) -> list[Config]:
     """The configurations of the processes that should serve. Raises StartFailed."""
     configs = [config_of(config, each) for each in node_ids(config.node.id, config.processes.count or 1)]
-    users = {parse_address(config.metrics.bind): "metrics"} if config.metrics.enabled else {}
+    users = {parse_bind(config.metrics.bind): "metrics"} if config.metrics.enabled else {}
     for own in configs:
         for name, bind in addresses_of(own):
-            address, user = parse_address(bind), f"{name} of node {own.node.id}"
+            address, user = parse_bind(bind), f"{name} of node {own.node.id}"
             if address.port and users.setdefault(address, user) != user:
                 raise _refused(f"processes.port_step: {users[address]} and {user} would share {bind}")
     return configs
@@ -121,8 +121,8 @@ def config_of(config: Config, node_id: int) -> Config:
             "processes.peer_port: the setting has no effect when cluster.listener is set", "remove it"
         )
     peers = settings["cluster"]["listener"]
-    host, port = parse_address(peers.get("advertised") or peers["bind"])
-    if not (port := port or parse_address(peers["bind"]).port):
+    host, port = parse_bind(peers.get("advertised") or peers["bind"])
+    if not (port := port or parse_bind(peers["bind"]).port):
         raise _refused("processes: the processes cannot find each other on port 0", "name a port")
     if not first:
         settings["node"] = {"id": node_id, "rack": config.node.rack}
@@ -152,7 +152,7 @@ def _shift_ports(config: Config, settings: dict[str, Any], steps: int) -> None:
         places.append(settings["schema_registry"])
     for place in places:
         for key in filter(place.get, ("bind", "advertised")):
-            host, port = parse_address(place[key])
+            host, port = parse_bind(place[key])
             place[key] = str(Address(host, port and port + steps * step))
 
 

@@ -86,7 +86,13 @@ RULES = {
     "a role in a setting's scope": (Objections._keep_grants, 'need["scope_roles"]', "()", SETTING, 3),
     "internal topics need Alter": (NeedSurvey.all, "self._of_internal_topics(place)", "()", HISTORY, 12),
     "an idempotent producer's start": (AccessJudge._matches, '"only produce"', '"nothing"', HISTORY, 2),
-    "an ACL for one address implies nothing": (TrailUses._implied, "if for_one_address or", "if", HISTORY, 70),
+    "an ACL for one address implies nothing": (
+        TrailUses._implied,
+        "if for_one_address or",
+        "if",
+        HISTORY,
+        70,
+    ),
     "a policy implies nothing": (TrailUses._implied, "in self.by_policy", "in ()", HISTORY, 226),
     "another login implies nothing": (
         TrailUses.allowed,

@@ -8,9 +8,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from rivven.config.listeners import ListenerConfig
 from rivven.config.load import ConfigError, load, parse_yaml, validate
 from rivven.config.models import Config
-from rivven.config.values import parse_address
+from rivven.config.values import parse_address, parse_bind
 
 LISTENER = "listeners: [{name: main, bind: '127.0.0.1:9093', protocol: sasl_ssl}]\n"
 TLS = "server: {tls: {cert_path: server.crt, key_path: server.key}}\n"
@@ -256,6 +257,17 @@ def test_configured_addresses_are_parsed_and_printed(text: str, host: str, port:
     address = parse_address(text)
     assert address == (host, port)
     assert str(address) == text
+
+
+@pytest.mark.parametrize("text", [":", ":x", ":65536", "::1"])
+def test_invalid_bind_without_a_host_is_refused(text: str) -> None:
+    with pytest.raises(ValueError, match=r"is not a port|needs brackets"):
+        parse_bind(text)
+
+
+def test_listener_without_a_host_needs_an_advertised_address() -> None:
+    with pytest.raises(ValueError, match="advertised must name"):
+        ListenerConfig(name="both", bind=":9093", protocol="ssl")
 
 
 @pytest.mark.parametrize("text", ["", ":1", "h", "h:", "h:x", "h:٣", "[h]:1", "::1:9092", "h:65536", "h:-1"])

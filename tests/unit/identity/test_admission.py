@@ -8,6 +8,7 @@ import pytest
 
 from rivven.identity import admission as module
 from rivven.identity.admission import Admission, peer_of
+from rivven.types import Principal
 
 
 def admission(total: int = 10, each: int = 3) -> Admission:
@@ -55,15 +56,7 @@ def test_admission_keeps_no_state_for_disconnected_peers() -> None:
         host = f"10.0.{i // 250}.{i % 250}"
         door.admit(host)
         door.release(host)
-    assert door._per_peer == {}
-
-
-def test_addresses_of_one_ipv6_prefix_count_as_one_peer() -> None:
-    door = admission(each=2)
-    assert door.admit("2001:db8:1:2::1") is None
-    assert door.admit("2001:db8:1:2:ffff::99") is None
-    assert door.admit("2001:db8:1:2::3") is not None
-    assert door.admit("2001:db8:1:3::1") is None
+    assert door._per_origin == {}
 
 
 def test_connection_limit_key_unmaps_ipv4_and_reduces_ipv6_to_its_64_bit_prefix() -> None:
@@ -177,3 +170,45 @@ def test_admission_keeps_no_state_for_closed_unauthenticated_connections() -> No
     assert door.connections == 0
     assert not door._strangers
     assert not door._strangers_of
+
+
+def test_each_ipv6_address_has_the_connection_limit_and_its_prefix_a_larger_one() -> None:
+    door = admission(total=100, each=2)
+    hosts = [f"2001:db8:1:2::{number}" for number in range(1, module.ADDRESSES_PER_SITE + 1)]
+    guests = [Guest(door, hosts[0], authenticated=True) for _ in range(2)]
+    assert door.admit(hosts[0]).startswith("2001:db8:1:2::1 holds 2 connections already")
+    guests += [Guest(door, host, authenticated=True) for host in hosts[1:] * 2]
+    assert door.admit("2001:db8:1:2::99").startswith("2001:db8:1:2::/64 holds 16 connections already")
+    guests.append(Guest(door, "2001:db8:1:3::1"))
+    for guest in guests:
+        guest.abort("the end")
+    assert (door._per_origin, door._strangers_of) == ({}, {})
+
+
+def test_connections_without_a_login_count_by_ipv6_prefix() -> None:
+    door = admission(total=100, each=2)
+    first, second = Guest(door, "2001:db8::1"), Guest(door, "2001:db8::2")
+    assert door.admit("2001:db8::3").startswith("2001:db8::/64 holds 2 connections without a login")
+    assert door.make_room("2001:db8::3", 10.0) and first.closed
+    Guest(door, "2001:db8::3")
+    second.authenticated = True
+    assert door.admit("2001:db8::4") is None
+
+
+def test_full_ipv6_address_evicts_no_stranger_of_its_neighbour() -> None:
+    door = admission(total=100, each=2)
+    neighbour = Guest(door, "2001:db8::2")
+    for _ in range(2):
+        Guest(door, "2001:db8::1", authenticated=True)
+    assert door.admit("2001:db8::1") is not None
+    assert not door.make_room("2001:db8::1", 10.0)
+    assert not neighbour.closed
+
+
+def test_principal_has_its_share_of_an_ipv6_address_and_of_its_prefix() -> None:
+    shares, ann = admission(total=1000, each=10).shares, Principal("User", "ann")
+
+    def taken(host: str) -> int:
+        return sum(shares.take(object(), ann, host) is None for _ in range(10))
+
+    assert [taken(f"2001:db8::{number}") for number in range(1, 10)] == [9] * 8 + [0]

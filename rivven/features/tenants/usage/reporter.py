@@ -23,7 +23,7 @@ from rivven.app.services import Services, Stage
 from rivven.cluster.links import Buffers, Call, Peer, decoded
 from rivven.cluster.metadata.quotas import QuotaFamily
 from rivven.cluster.metadata.tenants.realms import Namespace
-from rivven.config.values import parse_address
+from rivven.config.values import parse_bind
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.tenants.usage.audit_events import UsageEvents
 from rivven.features.tenants.usage.cpu_shares import loop_parts
@@ -77,7 +77,7 @@ class NodeUsage:
         s.admission.tenants = ConnectionCounts(self.limits_of, s.clock)
         s.meters = self.meters.by_number
         s.metrics.of_tenants = self._families
-        s.metrics.tenants_public = parse_address(s.config.metrics.bind).loopback
+        s.metrics.tenants_public = parse_bind(s.config.metrics.bind).loopback
         s.handles.throttling.measure_realms(self.limits_of)
         s.on_stop(Stage.WORK, self.events.write_at_stop)
         if s.links is not None:
