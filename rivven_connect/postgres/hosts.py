@@ -1,4 +1,4 @@
-"""Finds the primary among a source's hosts, and notices when another host is promoted."""
+"""Finds the primary among a source's hosts, and watches the others for a promotion or a leftover slot."""
 
 from __future__ import annotations
 
@@ -9,13 +9,17 @@ from typing import NamedTuple
 
 import psycopg2
 
+from rivven.telemetry.logs import get_logger
 from rivven_connect.postgres.database import Database, cut_connections
 from rivven_connect.postgres.settings import PostgresSettings, SourceStopped
+from rivven_connect.postgres.standbys import is_unsynced
 
 LOOKOUT_S = 10
 """How often a source asks its other hosts whether one of them was promoted."""
 
 _TIMELINE = "select left(pg_walfile_name(pg_current_wal_lsn()), 8)"
+
+_log = get_logger("rivven.connect")
 
 
 class Primary(NamedTuple):
@@ -28,14 +32,25 @@ class Primary(NamedTuple):
     """Another PostgreSQL host that also accepts writes, but on an earlier timeline."""
 
 
+class _HostSurvey(NamedTuple):
+    """What the hosts have answered."""
+
+    primaries: list[Primary]
+    """Each is listed once, even if it has two names."""
+    faults: list[str]
+    """For each other host, why it is not a primary."""
+    with_leftover_slot: list[str]
+    """The standbys that have the source's slot as their own, and not as a synced copy."""
+
+
 def primary_of(settings: PostgresSettings) -> Primary:
     """Returns the only host, or else the primary of the latest timeline. Raises psycopg2.Error if none is."""
     if len(settings.hosts) == 1:
         return Primary(settings.hosts[0])
-    primaries, faults = _ask(settings, settings.hosts)
-    if not primaries:
-        raise psycopg2.OperationalError(f"no host is a primary: {'; '.join(faults)}")
-    latest, *others = sorted(primaries, key=lambda each: -each.timeline)
+    survey = _ask(settings, settings.hosts)
+    if not survey.primaries:
+        raise psycopg2.OperationalError(f"no host is a primary: {'; '.join(survey.faults)}")
+    latest, *others = sorted(survey.primaries, key=lambda each: -each.timeline)
     if others and others[0].timeline == latest.timeline:
         raise two_primaries(latest.host, others[0].host)
     return latest._replace(rival=others[0].host if others else None)
@@ -48,19 +63,27 @@ def two_primaries(one: str, other: str) -> SourceStopped:
 
 
 @contextmanager
-def lookout(settings: PostgresSettings, primary: Primary) -> Iterator[None]:
+def lookout(settings: PostgresSettings, primary: Primary, slot: str) -> Iterator[None]:
     """Watches the other hosts during the block, and cuts the connections to `primary` if one is promoted.
 
     An old primary that stays up never reports the promotion, and a frozen one answers nothing.
+
+    It also warns of a standby that has kept `slot` from its time as the primary. It does not drop that slot,
+    because it cannot prove that nobody else has made it there.
     """
     promoted, ended = Event(), Event()
 
     def watch() -> None:
+        warned_of: set[str] = set()
         while not ended.wait(LOOKOUT_S):
             with suppress(SourceStopped):  # The password's file may be in the middle of a rotation.
-                for other in _ask(settings, others)[0]:
+                survey = _ask(settings, others, slot)
+                for other in survey.primaries:
                     if other.timeline >= primary.timeline and other.started != primary.started:
                         promoted.set()
+                for host in set(survey.with_leftover_slot) - warned_of:
+                    _warn_of_leftover_slot(host, slot)
+                warned_of = set(survey.with_leftover_slot)
             if promoted.is_set() and not ended.is_set():
                 cut_connections(settings.at(primary.host))
 
@@ -76,21 +99,29 @@ def lookout(settings: PostgresSettings, primary: Primary) -> Iterator[None]:
         ended.set()
 
 
-def _ask(settings: PostgresSettings, hosts: Iterable[str]) -> tuple[list[Primary], list[str]]:
-    """Asks each database host whether it is a primary.
+def _warn_of_leftover_slot(host: str, slot: str) -> None:
+    _log.warning(
+        f"the standby {host} has a slot {slot} of its own, as a former primary does; it retains WAL there, "
+        "can hold back the primary's vacuum, and prevents the sync for the next failover; "
+        f"on that standby, run: SELECT pg_drop_replication_slot('{slot}')"
+    )
 
-    Returns the primaries, each once even if it has two names, and for each other host why it is not one.
-    """
+
+def _ask(settings: PostgresSettings, hosts: Iterable[str], slot: str | None = None) -> _HostSurvey:
+    """Asks each database host whether it is a primary, and each standby for `slot`, if one is given."""
     primaries: dict[str, Primary] = {}
     faults = []
+    with_leftover_slot = []
     for host in hosts:
         try:
             with closing(Database(settings.at(host), brief=True)) as database:
                 if database.is_standby():
                     faults.append(f"{host} is a standby")
+                    if slot is not None and is_unsynced(database.slot(slot)):
+                        with_leftover_slot.append(host)
                 else:
                     found = Primary(host, int(database.ask(_TIMELINE)[0][0], 16), database.started())
                     primaries.setdefault(found.started, found)
         except psycopg2.Error as error:
             faults.append(f"{host}: {error}")
-    return list(primaries.values()), faults
+    return _HostSurvey(list(primaries.values()), faults, with_leftover_slot)

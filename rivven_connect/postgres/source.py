@@ -80,9 +80,10 @@ def _capture(
     """Makes one run of the source: finds the primary, waits for the source's lock, and captures changes."""
     primary = primary_of(source.config)
     settings, status.host = source.config.at(primary.host), primary.host
-    with lookout(source.config, primary), closing(Database(settings, replication=True)) as replication:
+    slot = settings.slot_of(name)
+    with lookout(source.config, primary, slot), closing(Database(settings, replication=True)) as replication:
         # The lock stops two runners from fencing each other repeatedly. Exactly-once needs only fencing.
-        lock = int.from_bytes(sha256(f"{name} {settings.slot_of(name)}".encode()).digest()[:7])
+        lock = int.from_bytes(sha256(f"{name} {slot}".encode()).digest()[:7])
         while not replication.ask("select pg_try_advisory_lock(%s)", lock)[0][0]:
             if status.state != "standby":
                 _log.info("the source stands by: another runner has it")

@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from contextlib import closing
+from typing import Any
 
 import psycopg2
 
@@ -53,6 +54,11 @@ def has_standbys(settings: PostgresSettings, primary: Database) -> bool:
     return len(settings.hosts) > 1 or bool(primary.ask(_HAS_STANDBYS)[0][0])
 
 
+def is_unsynced(slot: dict[str, Any] | None) -> bool:
+    """Whether a standby's slot exists, and is no copy of the primary's. Before PostgreSQL 17 none is."""
+    return slot is not None and not slot.get("synced")
+
+
 def failover_faults(settings: PostgresSettings, primary: Database, slot: str) -> Iterator[str]:
     """Yields each reason for which the source might have to start over after a failover."""
     if primary.version < 17:
@@ -89,8 +95,8 @@ def _lacks(standby: Database, awaited: list[str], slot: str) -> Iterator[str]:
     if conninfo is not None and not re.search(r"\bdbname\s*=|://[^/]*/[^?]", conninfo):
         yield "needs a dbname in primary_conninfo"
     found = standby.slot(slot)
-    if found is not None and not found.get("synced"):
-        yield f"has a slot {slot} of its own, which prevents the sync; drop it there"
+    if is_unsynced(found):
+        yield f"has a slot {slot} of its own, which retains WAL and prevents the sync; drop it there"
     elif found is None or found["temporary"] or found["invalidation_reason"]:
         yield (
             f"has not synced the slot {slot} yet; that takes a running source, some writes, and a dbname in "

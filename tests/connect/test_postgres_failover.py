@@ -1,6 +1,7 @@
 """A real primary and its standbys: after a promotion the topic gives the table, or the source stops."""
 
 import random
+import re
 import signal
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
@@ -70,6 +71,18 @@ class Servers:
             standby.execute("select pg_create_physical_replication_slot(%s, true)", [each.name])
             each.configure(primary_conninfo=standby.conninfo())
         self.wait_for(*followers)
+
+    def switch_over(self, standby):
+        """Stop the primary cleanly, promote `standby`, and start the former primary as its standby."""
+        former = self.shop.postgres
+        former.configure(primary_conninfo=standby.conninfo(), primary_slot_name=former.name)
+        former.configure(hot_standby_feedback="on", sync_replication_slots="on")
+        former.stop()
+        self.promote(standby)
+        standby.execute("select pg_create_physical_replication_slot(%s, true)", [former.name])
+        (former.data / "standby.signal").touch()
+        former.start()
+        self.wait_for(former)
 
     def runner(self, directory, **more):
         config = self.shop.postgres.source_config(self.shop.name, ["orders"], host=self.hosts)
@@ -157,6 +170,22 @@ def test_cdc_topic_matches_the_table_after_each_of_three_postgres_failovers_unde
         assert runner.logged().count("the source goes on after a failover") == 3
         assert runner.logged().count("the source takes a snapshot") == 1
         assert len(runner.children(shop.name)) == 1
+
+
+def test_postgres_source_warns_of_its_slot_on_the_former_primary_after_a_switchover(servers, tmp_path):
+    shop, former, standby = servers.shop, servers.shop.postgres, servers.standby()
+    servers.wait_for(standby)
+    with servers.runner(tmp_path) as runner:
+        runner.says("the source streams")
+        servers.synced(standby)
+        servers.switch_over(standby)
+        runner.says(f"the standby {former.host} has a slot {shop.slot} of its own")
+        assert f"the standby {standby.host} has a slot" not in runner.logged()
+
+        former.execute(re.search(r"on that standby, run: (SELECT .*?\))", runner.logged())[1])
+        servers.synced(former)
+        shop.sql("insert into orders values (1)")
+        servers.agree(runner.logged)
 
 
 def test_postgres_source_publishes_no_change_that_an_awaited_standby_lacks(servers):
