@@ -146,6 +146,12 @@ class KubernetesLoginsConfig(Strict):
         description="The broker's own token, which names the issuer and goes only to api_server.",
     )
     ca_path: FilePath = Field(default=_OF_THE_POD / "ca.crt", description="CAs trusted for api_server.")
+    former_issuer_secs: int = Field(
+        default=86_400,  # A kubelet replaces every token once it is a day old.
+        ge=0,
+        le=604_800,
+        description="For how long the former issuer is trusted after the broker's own token names a new one.",
+    )
 
     @field_validator("api_server")
     @classmethod

@@ -1,5 +1,5 @@
-"""Loads the trusted issuers from the configuration and a watched file, keeps their keys, and ends the
-sessions of removed issuers. It does not verify tokens."""
+"""Loads the trusted issuers from the configuration, a watched file and the broker's own Kubernetes token,
+keeps their keys, and ends the sessions of removed issuers. It does not verify tokens."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import stat
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
+from typing import NamedTuple
 
 from rivven.clock import Clock
 from rivven.cluster.metadata.revocations import Revocations
@@ -16,7 +17,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.config.issuers_file import parse_issuers
 from rivven.config.load import CONFIG_BYTES_MAX
 from rivven.config.models import Config
-from rivven.config.oidc import KubernetesLoginsConfig, OidcIssuerConfig, issuers_problem, url_problem
+from rivven.config.oidc import OidcIssuerConfig, issuers_problem
 from rivven.config.problems import ConfigError
 from rivven.core.extensions import how_to_install
 from rivven.core.failures import ExitCode, StartFailed
@@ -27,10 +28,10 @@ from rivven.identity.authenticator import Credential
 from rivven.identity.external_names import ExternalNames
 from rivven.identity.issuers import Issuers, TrustedIssuer
 from rivven.identity.jwks import Jwks
-from rivven.identity.jwt_format import MalformedJwt, parse_jwt, shown
 from rivven.identity.jwt_verifier import JwtVerifier
-from rivven.identity.oidc_fetch import FetchFailed, KeySource, fetch_keys, own_token
+from rivven.identity.oidc_fetch import KeySource, fetch_keys
 from rivven.identity.service import Authentication
+from rivven.identity.service_accounts import ClusterIssuers, own_issuer
 from rivven.identity.sessions import Sessions
 from rivven.rights.authorizer import Subject
 from rivven.rights.roles import RoleBinding, RoleDirectory
@@ -41,8 +42,19 @@ EXTRA_MODULES = ("jwt", "httpx")
 """The import names of the packages that the `oidc` extra installs."""
 
 ISSUERS_FILE = "auth.oidc.issuers_file"
+OWN_TOKEN = "auth.oidc.kubernetes.token_path"  # noqa: S105
 
 _log = logging.getLogger("rivven.oidc")
+
+
+class FirstIssuers(NamedTuple):
+    """What a broker trusts at its start."""
+
+    listed: list[OidcIssuerConfig]
+    """The issuers of the configuration and of the issuers file."""
+    file_content: bytes
+    of_kubernetes: str | None
+    """The issuer in the broker's own token, if service accounts may log in."""
 
 
 class Oidc:
@@ -70,26 +82,31 @@ class Oidc:
         self._config = config
         self._file = issuers_file(config, metrics)
         self._names = names
-        self._revoked = revoked
+        self._listed: list[OidcIssuerConfig] = []
+        self._cluster: ClusterIssuers | None = None
+        self._own_token_problems: list[str] = []
+        self._revocation_of = revoked
         self._tasks = tasks
         self._jwks = Jwks(fetch_keys, clock, tasks, metrics)
-        self.verifier = JwtVerifier(self.issuers, self._jwks, names, revoked)
+        self.verifier = JwtVerifier(self.issuers, self._jwks, names, self._revoked)
 
     def start(self, sessions: Sessions) -> None:
-        """Trust the configured issuers and watch their file. Later changes end the affected sessions.
+        """Trust the configured issuers and watch their files. Later changes end the affected sessions.
 
         Raises StartFailed.
         """
-        watched = None
-        if self._file is not None:
-            path = self._file.path
-            watched = WatchedFiles(ISSUERS_FILE, lambda: [path], self._reload, refused=self._file.problems)
-            watched.mark()
-        self._trust(*first_issuers(self._config, self._file))
+        watchers = self._watchers()
+        for watcher in watchers:
+            watcher.mark()
+        first = first_issuers(self._config, self._file)
+        kubernetes = self._config.auth.oidc.kubernetes
+        if kubernetes is not None and first.of_kubernetes is not None:
+            self._cluster = ClusterIssuers(kubernetes, first.of_kubernetes, self._tasks, self._trust)
+        self._take_listed(first.listed, first.file_content)
         sessions.validators.append(self.session_problem)
         self.issuers.on_change.append(lambda: self._changed(sessions))
-        if watched is not None:
-            self._tasks.spawn(watched.run(), "follow the file of issuers")
+        for watcher in watchers:
+            self._tasks.spawn(watcher.run(), "follow a file that names issuers")
 
     def session_problem(self, subject: Subject, credential: Credential) -> str | None:
         """Why a JWT session must end: its issuer was removed or reconfigured, the token was revoked, or its
@@ -120,27 +137,81 @@ class Oidc:
     def _changed(self, sessions: Sessions) -> None:
         sessions.recheck_soon("other issuers are trusted now")
 
-    def _reload(self) -> None:
+    def _revoked(self, credential: Credential) -> str | None:
+        """Why a JWT is revoked. The issuers of the Kubernetes cluster sign for the same accounts, so a
+        revocation that names one of them holds for all."""
+        if self._cluster is None or credential.issuer not in self._cluster.names():
+            return self._revocation_of(credential)
+        for issuer in self._cluster.names():
+            if reason := self._revocation_of(replace(credential, issuer=issuer)):
+                return reason
+        return None
+
+    def _watchers(self) -> list[WatchedFiles]:
+        """Each file has its own watcher, so that a fault in one holds up no change of the other."""
+        watchers = []
+        if (file := self._file) is not None:
+            watchers.append(
+                WatchedFiles(ISSUERS_FILE, lambda: [file.path], self._reload_file, refused=file.problems)
+            )
+        if (kubernetes := self._config.auth.oidc.kubernetes) is not None:
+            watchers.append(
+                WatchedFiles(
+                    OWN_TOKEN,
+                    lambda: [kubernetes.token_path],
+                    self._reload_own_token,
+                    refused=lambda: self._own_token_problems,
+                )
+            )
+        return watchers
+
+    def _reload_file(self) -> None:
         try:
-            self._trust(*_configured(self._config, self._file))
+            listed, content = _listed_issuers(self._config, self._file)
+            _check_together(self._config, listed, self._cluster.current if self._cluster else None)
         except ConfigError as error:
             if self._file is not None:
                 self._file.refused()
             _log.error("%s: not taken over, the issuers stay as they were: %s", ISSUERS_FILE, error)
         else:
+            self._take_listed(listed, content)
             _log.info("%s: taken over, %d issuers are trusted", ISSUERS_FILE, len(self.issuers.names()))
 
-    def _trust(self, configured: list[OidcIssuerConfig], content: bytes) -> None:
-        """Replace the trusted issuers. `content` is the file that some of them come from."""
-        # Only here does a source get the broker's token, so a tenant's never has it.
-        self.sources = {
-            each.issuer: replace(key_source(each, self._config.insecure), token_path=each.token_path)
-            for each in configured
-        }
-        self._jwks.follow(list(self.sources.values()))
-        self.issuers.replace([trusted_issuer(issuer) for issuer in configured])
+    def _reload_own_token(self) -> None:
+        if self._cluster is None:
+            return
+        try:
+            issuer = own_issuer(self._cluster.settings)
+            _check_together(self._config, self._listed, issuer)
+        except ConfigError as error:
+            problem = f"{OWN_TOKEN}: not taken over, the issuers stay as they were: {error}"
+            self._own_token_problems = [problem]
+            _log.error("%s", problem)
+        else:
+            self._own_token_problems = []
+            self._cluster.change_to(issuer)
+
+    def _take_listed(self, listed: list[OidcIssuerConfig], content: bytes) -> None:
+        """Replace the listed issuers. `content` is the file that some of them come from."""
+        self._listed = listed
+        self._trust()
         if self._file is not None:
             self._file.taken(content)
+
+    def _trust(self) -> None:
+        """Trust exactly the listed issuers and those of the Kubernetes cluster."""
+        trusted = {each.issuer: each for each in self._listed}
+        if self._cluster is not None:
+            for each in self._cluster.as_issuers():
+                # If the operator lists a former issuer of the cluster, those settings hold.
+                trusted.setdefault(each.issuer, each)
+        # Only here does a source get the broker's token, so a tenant's never has it.
+        self.sources = {
+            name: replace(key_source(each, self._config.insecure), token_path=each.token_path)
+            for name, each in trusted.items()
+        }
+        self._jwks.follow(list(self.sources.values()))
+        self.issuers.replace([trusted_issuer(each) for each in trusted.values()])
 
 
 def issuers_file(config: Config, metrics: Metrics) -> FollowedFile | None:
@@ -151,10 +222,8 @@ def issuers_file(config: Config, metrics: Metrics) -> FollowedFile | None:
     return FollowedFile(ISSUERS_FILE, path, CONFIG_BYTES_MAX, "`issuers: []`", metrics)
 
 
-def first_issuers(config: Config, file: FollowedFile | None) -> tuple[list[OidcIssuerConfig], bytes]:
-    """Load the trusted issuers when the broker starts. Returns their settings and the content of the issuers
-    file. Raises StartFailed.
-    """
+def first_issuers(config: Config, file: FollowedFile | None) -> FirstIssuers:
+    """Load the trusted issuers when the broker starts. Raises StartFailed."""
     if config.auth.oidc.given:
         _require_extra()
     if config.admin and config.admin.sso and config.admin.sso.client_secret:
@@ -164,17 +233,21 @@ def first_issuers(config: Config, file: FollowedFile | None) -> tuple[list[OidcI
             hint = "put the secret there, or remove the key for a public client"
             raise StartFailed(f"admin.sso.client_secret: {error}", hint, ExitCode.CONFIG) from None
     try:
-        return _configured(config, file)
+        listed, content = _listed_issuers(config, file)
+        kubernetes = config.auth.oidc.kubernetes
+        of_kubernetes = None if kubernetes is None else own_issuer(kubernetes)
+        _check_together(config, listed, of_kubernetes)
     except ConfigError as error:
         raise StartFailed(
             f"auth.oidc: {error}",
             "correct the issuers; `rivven config check` knows the keys",
             ExitCode.CONFIG,
         ) from None
+    return FirstIssuers(listed, content, of_kubernetes)
 
 
-def _configured(config: Config, file: FollowedFile | None) -> tuple[list[OidcIssuerConfig], bytes]:
-    """The issuers of the configuration and of the file, checked together. Raises ConfigError."""
+def _listed_issuers(config: Config, file: FollowedFile | None) -> tuple[list[OidcIssuerConfig], bytes]:
+    """The issuers of the configuration and of the file, and the file's content. Raises ConfigError."""
     configured, content = list(config.auth.oidc.issuers), b""
     if file is not None:
         _check_writers(file.path)
@@ -183,33 +256,17 @@ def _configured(config: Config, file: FollowedFile | None) -> tuple[list[OidcIss
         except (OSError, ValueError) as error:
             raise ConfigError.of(str(file.path), why(error)) from None
         configured += parse_issuers(content, str(file.path))
-    if config.auth.oidc.kubernetes is not None:
-        configured.append(_service_accounts(config.auth.oidc.kubernetes))
-    problem = issuers_problem(configured, config.insecure, config.other_name_sources)
-    if problem is not None:
-        raise ConfigError.of("auth.oidc", problem)
     return configured, content
 
 
-def _service_accounts(settings: KubernetesLoginsConfig) -> OidcIssuerConfig:
-    """Build the issuer's settings for Kubernetes service accounts. Each Kubernetes cluster has its own issuer
-    name, which is read from the broker's own token. Raises ConfigError.
-    """
-    try:
-        claims = parse_jwt(own_token(settings.token_path)).claims
-    except FetchFailed as error:
-        raise ConfigError.of("kubernetes", f"{error}; is a service account's token mounted?") from None
-    except MalformedJwt as error:
-        raise ConfigError.of("kubernetes", f"token_path: {settings.token_path}: {error}") from None
-    issuer, own = claims.get("iss"), claims.get("aud")
-    if not isinstance(issuer, str) or url_problem(issuer, insecure=False):
-        reason = "is no https URL, so the API server has no keys for it; use a projected token"
-        raise ConfigError.of("kubernetes", f"token_path: the issuer {shown(issuer)} {reason}")
-    for audience in own if isinstance(own, list) else [own]:
-        if audience in settings.audiences:
-            reason = "is the API server's: whoever gets a pod's usual token could log in with it"
-            raise ConfigError.of("kubernetes", f"audiences: {shown(audience)} {reason}")
-    return settings.as_issuer(issuer)
+def _check_together(config: Config, listed: list[OidcIssuerConfig], of_kubernetes: str | None) -> None:
+    """Raises ConfigError if the listed issuers and the current one of Kubernetes cannot all be trusted."""
+    issuers = list(listed)
+    if config.auth.oidc.kubernetes is not None and of_kubernetes is not None:
+        issuers.append(config.auth.oidc.kubernetes.as_issuer(of_kubernetes))
+    problem = issuers_problem(issuers, config.insecure, config.other_name_sources)
+    if problem is not None:
+        raise ConfigError.of("auth.oidc", problem)
 
 
 def _check_writers(path: Path) -> None:

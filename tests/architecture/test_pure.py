@@ -51,6 +51,7 @@ PURE = (
     "!rivven.identity.oidc_fetch",  # fetches them
     "!rivven.identity.verification",  # derives keys on threads
     "!rivven.identity.*service",  # joins the mechanisms to files, tasks and the metadata
+    "!rivven.identity.service_accounts",  # reads the broker's token, and ends former issuers in tasks
     "!rivven.identity.session*",  # ends live sessions
     "!rivven.identity.bootstrap",  # names files
     "!rivven.identity.dev_profile",  # writes client files

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import os
 import time
+from contextlib import closing
 
 import pytest
 
 from rivven_cli.exits import Exit
 from rivven_client import TLS, sync
-from tests.conformance.bearer import LISTENER, refusal
+from tests.conformance.bearer import LISTENER, login, refusal, works
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.command import RIVVEN, execute
 from tests.shipped.service_accounts import CLUSTER, ScriptedCluster, project
@@ -47,10 +48,10 @@ def rivven(broker, tmp_path):
     file = broker.connection().librdkafka_file(tmp_path / "admin.conf")
 
     def run(line, *, pod=False, code=0):
-        login = (
+        options = (
             ["--profile=pod"] if pod else [f"--command-config={file}", f"--admin-url={broker.admin_url()}"]
         )
-        done = execute([RIVVEN, *login, *line.split()], env=os.environ | {"XDG_CONFIG_HOME": str(tmp_path)})
+        done = execute([RIVVEN, *options, *line.split()], env=os.environ | {"XDG_CONFIG_HOME": str(tmp_path)})
         assert done.returncode == code, done.stderr
         return done.stdout + done.stderr if code else done.stdout
 
@@ -62,6 +63,25 @@ def test_service_account_login_checks_the_token_audience_and_subject(broker, clu
     assert "does not begin with system:serviceaccount:" in refusal(
         broker, cluster.account("a", "b", sub="kc-ann")
     )
+
+
+def test_pods_log_in_with_old_and_new_tokens_once_the_brokers_token_has_a_new_issuer(pki, tmp_path):
+    renamed = "https://renamed.example.com"
+    settings = {"connection.failed.authentication.delay.ms": 0}
+    with ScriptedCluster(pki, tmp_path) as cluster:
+        old, new = cluster.account("shop", "orders"), cluster.account("shop", "orders", iss=renamed)
+        extra = {"listeners": [dict(LISTENER)], "auth": {"oidc": {"kubernetes": cluster.section()}}}
+        with (
+            ShippedBroker(tmp_path / "broker", settings=settings, extra=extra) as broker,
+            closing(login(broker, old)) as earlier,
+        ):
+            assert "is not a trusted issuer" in refusal(broker, new)
+            cluster.rotate(renamed)
+            until(lambda: f"keys of {renamed} fetched" in broker.logged(), why=broker.logged)
+            for token in (new, old):
+                with closing(login(broker, token)) as connection:
+                    assert works(connection)
+            assert works(earlier)
 
 
 def test_cli_works_with_service_account_names_that_contain_colons(broker, cluster, rivven, tmp_path):

@@ -39,8 +39,8 @@ class ScriptedCluster(ScriptedIssuer):
             claims(CLUSTER, **{"kubernetes.io": {"namespace": namespace}}) | members, typ=None
         )
 
-    def rotate(self):
-        self.own = self.account("default", "rivven", aud=[CLUSTER])
+    def rotate(self, issuer=CLUSTER):
+        self.own = self.account("default", "rivven", iss=issuer, aud=[issuer])
         project(self.file, self.own + "\n")
 
     def section(self, **keys):

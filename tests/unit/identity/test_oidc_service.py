@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -14,14 +15,17 @@ from rivven.config.load import ConfigError, validate
 from rivven.config.models import Config
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
+from rivven.core.watched_files import reload_all
 from rivven.identity import oidc_service as oidc_module
 from rivven.identity.authenticator import Credential
 from rivven.identity.oidc_service import Oidc
+from rivven.identity.service_accounts import FORMER_ISSUERS_MAX
 from rivven.identity.sessions import Sessions
 from rivven.rights.authorizer import Subject
 from rivven.rights.roles import RoleDirectory
 from rivven.telemetry import Metrics
 from rivven.types import Principal
+from tests.shipped.service_accounts import CLUSTER, ScriptedCluster, project
 from tests.unit.identity.own_names import NAMES
 from tests.unit.waiting import until
 
@@ -81,10 +85,11 @@ class World:
         self.roles = RoleDirectory()
         self.sessions = Sessions()
         self.revoked: dict[str, str] = {}
+        """The reason, by a token's id or by its issuer."""
         self.oidc = Oidc(
             settings,
             names=NAMES,
-            revoked=lambda credential: self.revoked.get(credential.id),
+            revoked=lambda credential: self.revoked.get(credential.id) or self.revoked.get(credential.issuer),
             clock=SystemClock(),
             tasks=self.tasks,
             metrics=Metrics(),
@@ -233,3 +238,96 @@ async def test_missing_oidc_extra_stops_the_start_only_if_issuers_are_configured
     with pytest.raises(StartFailed, match="needs the Python modules no_such_module") as caught:
         World(config({"issuers": [entry(ONE, "one-")]})).oidc.start(Sessions())
     assert caught.value.hint.endswith(" -m pip install PyJWT httpx")
+
+
+RENAMED = "https://renamed.example.com"
+
+
+@pytest.fixture
+def cluster(pki, tmp_path):
+    with ScriptedCluster(pki, tmp_path) as cluster:
+        yield cluster
+
+
+@asynccontextmanager
+async def in_kubernetes(section, **oidc):
+    world = World(config({"kubernetes": section, **oidc}))
+    try:
+        world.oidc.start(world.sessions)
+        yield world
+    finally:
+        await world.tasks.cancel_all()
+
+
+async def change_issuer(world, cluster, issuer):
+    cluster.rotate(issuer)
+    await until(lambda: issuer in world.oidc.issuers.names(), 30)
+
+
+async def test_changed_kubernetes_issuer_keeps_the_sessions_of_the_former_one(cluster):
+    async with in_kubernetes(cluster.section()) as world:
+        [before] = world.live(CLUSTER).credentials
+        await change_issuer(world, cluster, RENAMED)
+        assert world.oidc.issuers.problem_of(before) is None
+        assert {source.url for source in world.oidc.sources.values()} == {f"{cluster.url}/openid/v1/jwks"}
+
+
+async def test_former_kubernetes_issuer_and_its_sessions_end_after_the_configured_time(cluster):
+    async with in_kubernetes(cluster.section(former_issuer_secs=0)) as world:
+        session = world.live(CLUSTER)
+        await change_issuer(world, cluster, RENAMED)
+        await until(lambda: session.ended, 30)
+        assert session.ended == [f"the issuer {CLUSTER} is no longer trusted"]
+        assert list(world.oidc.sources) == [RENAMED]
+
+
+async def test_kubernetes_issuer_that_comes_back_is_current_again_and_does_not_end(cluster):
+    async with in_kubernetes(cluster.section(former_issuer_secs=1)) as world:
+        await change_issuer(world, cluster, RENAMED)
+        cluster.rotate(CLUSTER)
+        await until(lambda: RENAMED not in world.oidc.issuers.names(), 30)
+        assert world.oidc.issuers.names() == [CLUSTER]
+
+
+async def test_only_the_latest_former_kubernetes_issuers_are_trusted(cluster):
+    names = [f"{RENAMED}/{number}" for number in range(FORMER_ISSUERS_MAX + 1)]
+    async with in_kubernetes(cluster.section()) as world:
+        for name in names:
+            await change_issuer(world, cluster, name)
+        assert sorted(world.oidc.issuers.names()) == names
+
+
+@pytest.mark.parametrize(("named", "other"), [(CLUSTER, RENAMED), (RENAMED, CLUSTER)])
+async def test_revocation_for_one_kubernetes_issuer_holds_for_the_other_but_no_third(cluster, named, other):
+    async with in_kubernetes(cluster.section(), issuers=[entry(ONE, "one-")]) as world:
+        await change_issuer(world, cluster, RENAMED)
+        world.revoked[named] = "revoked: jwt-subject orders"
+        assert world.live(other).ended == ["revoked: jwt-subject orders"]
+        assert world.live(ONE).ended == []
+
+
+@pytest.mark.parametrize(
+    ("claims", "reason"),
+    [
+        ({"iss": "kubernetes/serviceaccount"}, "is no https URL"),
+        ({"iss": RENAMED, "aud": ["rivven"]}, "is the API server's"),
+        ({"iss": ONE}, "an issuer is given twice"),
+    ],
+)
+async def test_unusable_own_token_changes_no_issuer_and_is_reported(cluster, caplog, claims, reason):
+    async with in_kubernetes(cluster.section(), issuers=[entry(ONE, "one-")]) as world:
+        project(cluster.file, cluster.account("default", "rivven", **({"aud": [CLUSTER]} | claims)))
+        await until(lambda: reason in caplog.text, 30)
+        assert world.oidc.issuers.names() == [ONE, CLUSTER]
+        assert any(reason in line for line in await reload_all())
+
+
+async def test_kubernetes_issuer_is_followed_while_the_issuers_file_is_unusable(cluster, tmp_path, caplog):
+    path = tmp_path / "issuers.yaml"
+    write(path, ONE)
+    async with in_kubernetes(cluster.section(), issuers_file=str(path)) as world:
+        path.write_text("issuers: [")
+        await until(lambda: "not taken over" in caplog.text, 30)
+        await change_issuer(world, cluster, RENAMED)
+        write(path, TWO)
+        await until(lambda: world.oidc.issuers.names() == [TWO, RENAMED, CLUSTER], 30)

@@ -78,7 +78,8 @@ def test_brokers_service_account_token_is_sent_only_over_https_to_operator_confi
 
 
 def test_kubernetes_issuer_name_comes_from_the_service_account_token_but_the_jwks_url_does_not(cluster):
-    [issuer], _ = first_issuers(config(cluster.section()), None)
+    settings = config(cluster.section())
+    issuer = settings.auth.oidc.kubernetes.as_issuer(first_issuers(settings, None).of_kubernetes)
     assert (issuer.issuer, issuer.document_url) == (CLUSTER, f"{cluster.url}/openid/v1/jwks")
 
 
