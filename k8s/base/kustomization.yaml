@@ -6,7 +6,7 @@ resources:
   - statefulset.yaml
   - services.yaml
   - networkpolicy.yaml
-# Selectors stand in the files: kustomize would add these labels to that of the name server, too.
+# Selectors stand in the files: kustomize would add these labels to selectors of other pods in a network policy, too.
 labels:
   - pairs:
       app.kubernetes.io/name: rivven

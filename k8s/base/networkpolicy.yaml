@@ -16,12 +16,8 @@ spec:
         - port: kafka
         - port: admin
   egress:
-    - to:
-        - namespaceSelector: {}
-          podSelector:
-            matchLabels:
-              k8s-app: kube-dns
-      ports:
+    # To any host: no selector matches a DNS cache on the node, or the name server of a cloud.
+    - ports:
         - port: 53
           protocol: UDP
         - port: 53

@@ -2,7 +2,7 @@
 data_dir: /var/lib/rivven/data
 listeners:
   - name: main
-    bind: 0.0.0.0:9092
+    bind: ":9092" # Without a host: IPv4 and IPv6.
     advertised: rivven:9092 # For clients of other namespaces, see k8s/README.md.
     protocol: sasl_ssl
 server:
@@ -14,7 +14,7 @@ auth:
 authorization:
   super_users: [User:admin]
 admin:
-  bind: 0.0.0.0:9094
+  bind: ":9094"
   console: true
 metrics:
   enabled: false # the Admin API has /metrics, for whoever may read them

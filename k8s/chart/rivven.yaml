@@ -2,7 +2,7 @@
 data_dir: /var/lib/rivven/data
 listeners:
   - name: main
-    bind: 0.0.0.0:9092
+    bind: "{{ $r.bindHost }}:9092"
     advertised: {{ printf "%s:9092" $r.advertised | quote }}
     protocol: sasl_ssl
 server:
@@ -14,7 +14,7 @@ auth:
 authorization:
   super_users: [User:admin]
 admin:
-  bind: 0.0.0.0:9094
+  bind: "{{ $r.bindHost }}:9094"
   console: true
 metrics:
   enabled: false
@@ -26,7 +26,7 @@ storage:
 {{- if $r.cluster }}
 cluster:
   listener:
-    bind: 0.0.0.0:9393
+    bind: "{{ $r.bindHost }}:9393"
     advertised: $(POD_NAME).{{ $r.nodes }}:9393
   secret: file:/etc/rivven-cluster/secret
   lost_disk: replace

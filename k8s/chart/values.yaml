@@ -59,6 +59,9 @@ remote:
   existingSecret: "" # With `access_key_id` and `secret_access_key` for the bucket of config.storage.remote.
 
 listeners:
+  # True: the chart's ports take IPv6 as well as IPv4, which needs an image of 0.6.0 or newer. It is the default for a new
+  # release whose image has such a version as its tag, and no digest.
+  ipv6: null
   internal:
     namespaces: [] # Other namespaces whose pods may connect, or ["*"].
   external:
@@ -74,6 +77,7 @@ service:
   annotations: {}
 networkPolicy:
   enabled: true
+  dnsServers: [] # Where port 53 may be reached, as the `to` of an egress rule. By default on any host.
   extraIngress: []
   extraEgress: [] # For an identity provider, a key service, a bucket or a collector.
 # Pods log in with the tokens of their service accounts: see docs/secure/identity-providers.md.

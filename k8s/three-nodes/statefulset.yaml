@@ -39,7 +39,7 @@ spec:
             - name: RIVVEN_ADMIN__NAMES
               value: rivven,localhost
             - name: RIVVEN_CLUSTER__LISTENER__BIND
-              value: 0.0.0.0:9393
+              value: ":9393"
             - name: RIVVEN_CLUSTER__LISTENER__ADVERTISED
               value: $(POD_NAME).rivven-nodes:9393
             - name: RIVVEN_CLUSTER__JOIN

@@ -36,6 +36,9 @@ CHECKOUT = {
 }
 """This installation in the place of an image."""
 
+WILDCARD_BIND = re.compile(r'(?:0\.0\.0\.0|^|(?<=bind: )|(?<=bind: ")):(\d+)')
+"""An address on all interfaces, in a configuration or as the value of a variable. The group is its port."""
+
 
 def openshift_ids():
     """What OpenShift gives the pods of a namespace. No pod has an entry in /etc/passwd."""
@@ -151,7 +154,7 @@ class Pod:
     def localised(self, text):
         """Raises KeyError for an address that no container port or service of the manifests has."""
         own = {str(port["containerPort"]): self.ports[port["name"]] for port in self.container["ports"]}
-        text = re.sub(r"0\.0\.0\.0:(\d+)", lambda bind: f"127.0.0.1:{own[bind[1]]}", text)
+        text = WILDCARD_BIND.sub(lambda bind: f"127.0.0.1:{own[bind[1]]}", text)
         return re.sub(r"(rivven[\w.-]*):\d+", lambda at: f"{at[1]}:{self.site.addresses(self)[at[0]]}", text)
 
     def environment(self):

@@ -90,8 +90,9 @@ def namespace(tmp_path):
 
 @pytest.fixture
 def first_chart(namespace):
-    """A release of the first chart, which had another liveness probe, and the Secrets that it needed."""
-    container(namespace.take(render()))["livenessProbe"]["httpGet"]["path"] = "/healthz"
+    """A release of the first chart, with its liveness probe, only IPv4, and the Secrets that it needed."""
+    made = namespace.take(render(listeners={"ipv6": False}))
+    container(made)["livenessProbe"]["httpGet"]["path"] = "/healthz"
     for name in ("rivven-tls", "rivven-users"):
         namespace.add("Secret", name)
     return namespace
@@ -168,7 +169,9 @@ def test_one_chart_value_enables_service_account_logins_for_pods(tmp_path):
     assert own.audiences == ["rivven.default.svc"]
     mounts = {mount["mountPath"]: mount["name"] for mount in container(made)["volumeMounts"]}
     [volume] = [each for each in pod(made)["volumes"] if each["name"] == mounts[str(own.token_path.parent)]]
-    assert {"serviceAccountToken": {"path": own.token_path.name}} in volume["projected"]["sources"]
+    assert {"serviceAccountToken": {"path": own.token_path.name, "expirationSeconds": 600}} in volume[
+        "projected"
+    ]["sources"]
     assert {"port": 6443} in made["NetworkPolicy/rivven"]["spec"]["egress"][-1]["ports"]
 
 
@@ -176,7 +179,11 @@ def test_one_chart_value_enables_service_account_logins_for_pods(tmp_path):
 def test_helm_chart_can_restrict_which_pods_may_log_in():
     rule = {"to": [{"ipBlock": {"cidr": "192.0.2.1/32"}}]}
     logins = {"audience": "kafka", "apiServerEgress": [rule]}
-    made = render(serviceAccountLogins=logins | {"enabled": True}, config={"auth": {"mechanism": "PLAIN"}})
+    made = render(
+        serviceAccountLogins=logins | {"enabled": True},
+        networkPolicy={"dnsServers": rule["to"]},
+        config={"auth": {"mechanism": "PLAIN"}},
+    )
     [config] = configurations(made)
     assert config["listeners"][0]["sasl"] == ["PLAIN", "OAUTHBEARER"]
     assert config["auth"]["oidc"]["kubernetes"]["audiences"] == ["kafka"]
@@ -281,6 +288,45 @@ def test_helm_chart_network_policy_follows_the_listeners():
     assert sources("peers") == [{"podSelector": made["NetworkPolicy/rivven"]["spec"]["podSelector"]}]
     assert sources("external") == [{"ipBlock": {"cidr": "192.0.2.0/24"}}]
     assert configurations(made)[2]["listeners"][1]["advertised"] == "rivven-2.example.com:9095"
+
+
+@pytest.mark.parametrize("servers", [[], [{"ipBlock": {"cidr": "192.0.2.53/32"}}]], ids=["any", "named"])
+@pytest.mark.slow_variants
+def test_helm_chart_lets_dns_queries_reach_any_host_unless_servers_are_named(servers):
+    dns = render(networkPolicy={"dnsServers": servers})["NetworkPolicy/rivven"]["spec"]["egress"][0]
+    assert dns["ports"] == [{"port": 53, "protocol": "UDP"}, {"port": 53, "protocol": "TCP"}]
+    assert dns.get("to") == (servers or None)
+
+
+@pytest.mark.parametrize(
+    ("image", "ipv6", "host"),
+    [
+        ({}, None, ""),
+        ({"tag": "v0.10.1-own"}, None, ""),
+        ({"tag": "0.5.0"}, None, "0.0.0.0"),
+        ({"tag": 2.1}, None, "0.0.0.0"),
+        ({"digest": "sha256:" + 64 * "0"}, None, "0.0.0.0"),
+        ({"tag": "stable"}, True, ""),
+        ({}, False, "0.0.0.0"),
+    ],
+)
+@pytest.mark.slow_variants
+def test_helm_chart_binds_ipv6_too_unless_the_image_may_be_too_old(image, ipv6, host):
+    config = configurations(render(replicaCount=3, image=image, listeners=NODE_PORT | {"ipv6": ipv6}))[0]
+    ports = [*config["listeners"], config["admin"], config["cluster"]["listener"]]
+    assert [each["bind"] for each in ports] == [f"{host}:{port}" for port in (9092, 9095, 9094, 9393)]
+
+
+@pytest.mark.slow
+def test_helm_chart_upgrade_keeps_the_address_families_of_a_running_release(namespace):
+    def admin_bind(**values):
+        return configurations(namespace.install(replicaCount=3, **values))[0]["admin"]["bind"]
+
+    assert admin_bind(image={"tag": "0.5.0"}) == "0.0.0.0:9094"
+    assert admin_bind() == "0.0.0.0:9094"
+    assert admin_bind(listeners={"ipv6": True}) == ":9094"
+    assert admin_bind() == ":9094"
+    assert admin_bind(image={"tag": "0.5.0"}) == "0.0.0.0:9094"
 
 
 def test_helm_chart_jobs_have_only_the_privileges_they_need():
@@ -475,8 +521,8 @@ def test_helm_chart_reuses_secrets_created_for_a_standalone_broker(namespace):
 
 @pytest.mark.slow
 def test_upgrading_a_release_of_the_first_chart_version_keeps_its_layout(first_chart):
-    plain = render()
-    for _ in ("upgrade", "reinstall"):
+    upgraded, reinstalled = render(listeners={"ipv6": False}), render()
+    for plain in (upgraded, reinstalled):
         made = first_chart.install()
         assert made[SET]["spec"] == plain[SET]["spec"] and made.keys() == plain.keys()
         assert configurations(made) == configurations(plain)
@@ -614,6 +660,7 @@ def test_helm_chart_applies_labels_image_digest_service_account_sidecars_and_ale
         ("config: {broker: {default.replication.factor: 3}}", "needs layout: cluster"),
         ("config: {listeners: [{name: a, bind: 'a:1', protocol: PLAINTEXT}]}", "without a password"),
         ("config: {metrics: {enabled: true, bind: '0.0.0.0:1'}}", "loopback"),
+        ("config: {metrics: {enabled: true, bind: ':1'}}", "loopback"),
         ("persistence: {size: 100}", "at least 320Mi"),
         ("storage: {size: 0.3G}", "at least 320Mi"),
         ("config: {broker: {log.dir.reserve.bytes: 20GB}}", "at least 20544Mi"),

@@ -75,13 +75,29 @@ def test_broker_pod_runs_as_non_root_with_minimal_privileges(site):
 def test_services_and_network_policies_select_only_broker_pods(site):
     for policy in site.of_kind("NetworkPolicy"):
         assert policy["spec"]["podSelector"] == site.stateful_set["selector"]
-    names, own = [rule["to"] for rule in site.manifests["NetworkPolicy/rivven"]["spec"]["egress"]]
-    assert own == [{"podSelector": site.stateful_set["selector"]}]
-    assert names[0]["podSelector"]["matchLabels"] == {"k8s-app": "kube-dns"}
+    _dns, own = site.manifests["NetworkPolicy/rivven"]["spec"]["egress"]
+    assert own["to"] == [{"podSelector": site.stateful_set["selector"]}]
     for service in site.of_kind("Service"):
         name, wanted = service["metadata"]["name"], service["spec"]["selector"].items()
         selected = [pod.name for pod in site.pods.values() if wanted <= pod.labels.items()]
         assert selected == ([name] if name in site.pods else list(site.pods))
+
+
+def test_network_policy_lets_dns_queries_reach_a_cache_on_the_node(site):
+    dns = site.manifests["NetworkPolicy/rivven"]["spec"]["egress"][0]
+    assert dns == {"ports": [{"port": 53, "protocol": "UDP"}, {"port": 53, "protocol": "TCP"}]}
+
+
+def test_manifests_bind_both_address_families_and_accept_an_ipv6_pod_address(site, tmp_path, monkeypatch):
+    pod = next(iter(site.pods.values()))
+    monkeypatch.setattr(pod, "address", "fd00:10:244::7")
+    monkeypatch.setattr(pod, "localised", lambda text: text)
+    [files] = [each["data"] for each in site.of_kind("ConfigMap") if "rivven.yaml" in each["data"]]
+    (tmp_path / "rivven.yaml").write_text(files["rivven.yaml"])
+    config = load(tmp_path / "rivven.yaml", pod.environment())
+    assert [config.listeners[0].bind, config.admin.bind] == [":9092", ":9094"]
+    assert config.cluster is None or config.cluster.listener.bind == ":9393"
+    assert pod.address in config.admin.own_names
 
 
 def test_manifests_allow_peer_traffic_and_let_no_host_failure_or_drain_stop_two_brokers(tmp_path):

@@ -11,6 +11,7 @@ import pytest
 from rivven_client import TLS, NotAllowed, sync
 from tests.architecture.source import ROOT
 from tests.deployment.control_plane import ISSUER, control_plane
+from tests.deployment.pods import WILDCARD_BIND
 from tests.deployment.programs import run
 from tests.deployment.releases import ReleasePod
 from tests.shipped.command import RIVVEN
@@ -41,7 +42,7 @@ class BrokerPod(ReleasePod):
         self.address, self.token = "127.0.0.1", token(plane, "default", self.spec["serviceAccountName"])
 
     def localised(self, text):
-        return text.replace("0.0.0.0:", "127.0.0.1:").replace("rivven:9092", "localhost:9092")
+        return re.sub(r"rivven[\w.]*:9092", "localhost:9092", WILDCARD_BIND.sub(r"127.0.0.1:\1", text))
 
     def write_hosts(self):
         (self.scratch / "hosts").write_text(self.site.hosts.read_text())

@@ -166,7 +166,7 @@ It takes other values only once `layout` is set. So does a release that cannot b
       {{- fail "config.listeners: plaintext lets in everybody without a password. Use sasl_ssl, or set config.insecure: true." }}
     {{- end }}
   {{- end }}
-  {{- if and (eq (toString ($config.metrics).enabled) "true") (hasPrefix "0.0.0.0:" (toString ($config.metrics).bind)) (not $config.insecure) }}
+  {{- if and (eq (toString ($config.metrics).enabled) "true") (regexMatch `^(0\.0\.0\.0|\*|\[::\])?:` (toString ($config.metrics).bind)) (not $config.insecure) }}
     {{- fail "config.metrics.bind must be a loopback address unless config.insecure is true. Use serviceMonitor.enabled." }}
   {{- end }}
   {{- if and (gt (get ($config.broker | default dict) "default.replication.factor" | int) 1) (not .r.cluster) (not $config.cluster) }}

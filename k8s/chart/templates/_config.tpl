@@ -17,7 +17,7 @@
   {{- end }}
 {{- end }}
 {{- if .pod.host }}
-  {{- $outside := dict "name" "external" "bind" "0.0.0.0:9095" "advertised" (printf "%s:%d" .pod.host .pod.port) "protocol" "sasl_ssl" }}
+  {{- $outside := dict "name" "external" "bind" (print $r.bindHost ":9095") "advertised" (printf "%s:%d" .pod.host .pod.port) "protocol" "sasl_ssl" }}
   {{- $_ := set $config "listeners" (append $config.listeners $outside) }}
 {{- end }}
 {{- if $r.cluster }}

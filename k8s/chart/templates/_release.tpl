@@ -27,6 +27,7 @@ Decides what the values leave open, from what exists in Kubernetes, and puts the
   {{- include "rivven.existing" . }}
   {{- include "rivven.platform" . }}
   {{- include "rivven.layout" . }}
+  {{- include "rivven.bindHost" . }}
   {{- include "rivven.secrets" . }}
   {{- include "rivven.addresses" . }}
   {{- include "rivven.selectors" . }}
@@ -81,6 +82,24 @@ Decides what the values leave open, from what exists in Kubernetes, and puts the
 {{- $admitted := and (eq $user 1000) (gt (dig "status" "replicas" 0 $r.running | int) 0) }}
 {{- $_ := set $r "openshift" $openshift }}
 {{- $_ := set $r "namesUser" (or (not $openshift) (and $admitted (not $stated))) }}
+{{- end }}
+
+{{/*
+Sets `bindHost`. An empty host binds IPv4 and IPv6, but an image before 0.6.0 cannot start with it. Users build and tag the image
+themselves, so a digest, or a tag such as `stable` or `2.1`, may be such an image. A running release stays with IPv4, because a pod
+that restarts during a rollout reads the new ConfigMap with its old image.
+*/}}
+{{- define "rivven.bindHost" }}
+{{- $image := .Values.image }}
+{{- $tag := include "rivven.text" $image.tag | default .Chart.AppVersion }}
+{{- $ipv6 := or (eq $tag .Chart.AppVersion) (regexMatch `^v?0\.([6-9]|[1-9]\d)\.\d+($|[-_])` $tag) }}
+{{- if $image.digest }}{{ $ipv6 = false }}{{ end }}
+{{- if .r.running }}
+  {{- $files := (lookup "v1" "ConfigMap" .Release.Namespace .r.config).data }}
+  {{- if not (contains "bind: :" (toJson $files)) }}{{ $ipv6 = false }}{{ end }}
+{{- end }}
+{{- if kindIs "bool" .Values.listeners.ipv6 }}{{ $ipv6 = .Values.listeners.ipv6 }}{{ end }}
+{{- $_ := set .r "bindHost" (ternary "" "0.0.0.0" $ipv6) }}
 {{- end }}
 
 {{/* Sets `cluster` and `keys`. Without an API server, the defaults must fit a standalone broker that may be running. */}}

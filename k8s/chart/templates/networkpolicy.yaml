@@ -42,12 +42,11 @@ spec:
     - {{ toJson . }}
     {{- end }}
   egress:
-    - to:
-        - namespaceSelector: {}
-          podSelector:
-            matchLabels:
-              k8s-app: kube-dns
-      ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]
+    {{- /* No selector matches a DNS cache on the node, or the name server of a cloud. */}}
+    - ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]
+      {{- with .Values.networkPolicy.dnsServers }}
+      to: {{ toJson . }}
+      {{- end }}
     {{- if $r.openshift }}
     - to:
         - namespaceSelector:

@@ -124,7 +124,8 @@ spec:
         - name: kubernetes
           projected:
             sources:
-              - serviceAccountToken: {path: token}
+              # The shortest lifetime that Kubernetes allows: the broker learns a changed issuer from its next token.
+              - serviceAccountToken: {path: token, expirationSeconds: 600}
               - configMap: {name: kube-root-ca.crt, items: [{key: ca.crt, path: ca.crt}]}
         {{- end }}
         - name: tmp
