@@ -34,6 +34,12 @@ class Lease:
         """The bytes charged to the shared budget. A guaranteed minimum is not charged to it."""
         budget._count(who, granted, shared)
 
+    @property
+    def is_scarce(self) -> bool:
+        """Whether more than half of this lease's budget is in use, so that large responses shrink."""
+        budget = self._budget
+        return 2 * budget.used_bytes > budget.total_bytes - budget.cached_bytes
+
     def settle(self, used: int) -> None:
         """Resizes the reservation to the `used` bytes.
 

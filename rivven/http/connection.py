@@ -20,6 +20,7 @@ import h11
 
 from rivven.core.tasks import Tasks
 from rivven.http.peer import SCOPE_KEY, HttpPeer
+from rivven.server.stalls import TransferProgress, undelivered_bytes
 from rivven.server.transport import TlsTransport, Transport, WouldBlock, as_views
 
 HEAD_BYTES_MAX = 32_768
@@ -41,6 +42,16 @@ It covers a slow body, the back-off of a failed login and a long answer to a slo
 
 Limit (Admin API): time until the end of an answer, in seconds. Refusal: the connection is closed.
 """
+
+UNREAD_SECONDS_MAX = 5.0
+"""After this time, a connection whose client reads nothing gives its place to a new one that needs it.
+
+Limit (Admin API): time for which an answer is not read while no connection is free, in seconds. Refusal: the
+connection is closed.
+"""
+
+SAMPLE_INTERVAL_S = 0.5
+"""How often a connection with a full socket looks whether its client reads."""
 
 LINGER_SECONDS_MAX = 0.5
 """How long to read the rest of a body that was answered early.
@@ -75,6 +86,8 @@ class HttpConnection:
         self._descriptor = transport.socket.fileno()
         self._readable, self._writable, self._answered = asyncio.Event(), asyncio.Event(), asyncio.Event()
         self._deadline: asyncio.TimerHandle | None = None
+        self._sending: TransferProgress | None = None
+        """The progress of an answer that waits for room in the socket."""
 
     async def handshake(self, seconds: float) -> tuple[bytes, ...]:
         """Finish the TLS handshake, if there is one, and return the client's certificates. Raises OSError."""
@@ -113,6 +126,10 @@ class HttpConnection:
             self._limit(TLS_SHUTDOWN_SECONDS_MAX)
             await self._when_ready(lambda: self._transport.receive_into(memoryview(bytearray(1))))
         self._transport.discard_input()
+
+    def is_stalled(self) -> bool:
+        """Whether the client has taken nothing of its answer for `UNREAD_SECONDS_MAX`."""
+        return self._sending is not None and self._sending.silent_s > UNREAD_SECONDS_MAX
 
     def stop(self, seconds: float) -> None:
         """Close after the current answer, or after `seconds` at the latest."""
@@ -230,10 +247,25 @@ class HttpConnection:
             ready.clear()
             (loop.add_writer if writing else loop.add_reader)(self._descriptor, ready.set)
             try:
-                await ready.wait()
+                await (self._wait_for_room() if writing else ready.wait())
             finally:
                 if self._open:  # Otherwise the descriptor may already belong to another connection.
                     (loop.remove_writer if writing else loop.remove_reader)(self._descriptor)
+
+    async def _wait_for_room(self) -> None:
+        """Wait until the socket is writable, and note meanwhile whether the client reads at all."""
+        try:
+            while not self._writable.is_set():
+                now, undelivered = self._loop.time(), undelivered_bytes(self._transport.socket)
+                position = -(undelivered or 0)
+                if self._sending is None:
+                    self._sending = TransferProgress(now, position)
+                self._sending.sample(now, position, peers_turn=undelivered != 0)
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(SAMPLE_INTERVAL_S):
+                        await self._writable.wait()
+        finally:
+            self._sending = None
 
     def _check_open(self) -> None:
         if not self._open:

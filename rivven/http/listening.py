@@ -10,13 +10,14 @@ import contextlib
 import importlib
 import socket
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from rivven.config.values import BOTH_FAMILIES, Address, parse_bind
 from rivven.core.keepalive import keep_alive
 from rivven.core.tasks import Tasks
 from rivven.server.transport import Transport
+from rivven.telemetry import get_logger
 
 if TYPE_CHECKING:
     from rivven.http.connection import HttpConnection
@@ -31,6 +32,8 @@ BACKLOG = 64
 """Connections the kernel holds while the listener's code is still being imported."""
 
 T = TypeVar("T")
+
+_log = get_logger("rivven.http")
 
 
 def listening_socket(address: Address) -> socket.socket:
@@ -103,6 +106,15 @@ class HttpListener(ABC):
     @abstractmethod
     async def _serve(self, connection: HttpConnection) -> None:
         """Serve a connection, which is closed afterwards. May raise OSError."""
+
+    def _close_stalled(self, connections: Iterable[HttpConnection]) -> bool:
+        """Make room by closing the first of `connections` whose client does not read. False if all do."""
+        stalled = next((connection for connection in connections if connection.is_stalled()), None)
+        if stalled is None:
+            return False
+        _log.warning("closed an HTTP connection that does not read, to admit another", host=stalled.peer.host)
+        stalled.close()
+        return True
 
     def _forget(self, connection: HttpConnection) -> None:
         del self._connections[connection]

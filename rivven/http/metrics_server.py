@@ -48,9 +48,10 @@ class MetricsListener(HttpListener):
         """Admit a connection. At the limit, evict the oldest idle one, so idlers lock nobody out."""
         if len(self._connections) >= CONNECTIONS_MAX:
             oldest = next((held for held in self._connections if not held.answering), None)
-            if oldest is None:
+            if oldest is not None:
+                oldest.close()
+            elif not self._close_stalled(self._connections):
                 return None
-            oldest.close()
         return PlainTransport(sock)
 
     async def _serve(self, connection: HttpConnection) -> None:

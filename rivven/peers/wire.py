@@ -200,6 +200,9 @@ class Wire:
         if self._reading_on is not None:  # An event may have come first, and one budget is enough.
             self._reading_on.cancel()
             self._reading_on = None
+        if self._logged_in:
+            # A part of a TLS record is a sign of life too. On a narrow link, a whole one can take seconds.
+            self._silent_ticks = 0
         try:
             while self._receiver is not None:
                 if self._filled < len(self._arriving):

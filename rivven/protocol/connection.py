@@ -174,6 +174,11 @@ class ProtocolCore:
         self._buffer = None
         return [self._hand_out(frame)]
 
+    def drop_unfinished_frame(self) -> None:
+        """Free the buffer of a partly received frame, because the connection has closed."""
+        self._frame = self._buffer = None
+        self.expected_bytes = 0
+
     def complete(self, sequence: int, buffers: Sequence[Buffer] | None) -> list[Buffer]:
         """Record a request's response (None for Produce with acks=0); returns the buffers to send now.
 

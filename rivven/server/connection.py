@@ -12,7 +12,8 @@ Everything here runs on the event loop. A request passes through these stages:
 
 `_may_read` lists the reasons to stop reading, which bound the memory that a connection takes. A *muted*
 connection is over its quota. A *paced* one belongs to a tenant that has sent a burst, and starts requests
-only in the time slices that dispatch gives it.
+only in the time slices that dispatch gives it. `check_progress` takes shared memory back from a peer that has
+stopped sending or reading.
 
 States, which only move forward:
 
@@ -52,6 +53,13 @@ from rivven.server.login_line import LoginLine
 from rivven.server.low_water import LowWater
 from rivven.server.mute import MuteTimer
 from rivven.server.span_sender import ANSWER_BYTES_MIN, Loading, SpanSender
+from rivven.server.stalls import (
+    STEP_SECONDS_MAX,
+    UNREAD_BYTES_WITH_ROOM,
+    TransferProgress,
+    undelivered_bytes,
+    unread_bytes,
+)
 from rivven.server.transport import Transport, WouldBlock, blames_certificate, tls_reason
 from rivven.telemetry import Metrics
 
@@ -130,6 +138,8 @@ class ClientConnection:
         "_queue",
         "_reader_on",
         "_response_leases",
+        "_response_progress",
+        "_sent_late_bytes",
         "_short_reads",
         "_spans",
         "_tasks",
@@ -163,9 +173,6 @@ class ClientConnection:
     ) -> None:
         self.transport = transport
         self.session = session
-        session.closer = self._session_ended
-        session.overlap = self._overlap
-        session.spans_from_bytes = ANSWER_BYTES_MIN
         self.closing_since = 0.0
         self._certificates = certificates
         self._logins = logins
@@ -202,6 +209,9 @@ class ClientConnection:
         """The `SpanSender` that sends in place of the transport while `_out` may hold ranges of log files."""
         self._response_leases: list[Lease] = []
         """The memory reserved for the responses in `_out`. It is released when `_out` is empty."""
+        self._sent_late_bytes = 0
+        """The response bytes that were sent after waiting for room in the socket."""
+        self._response_progress: TransferProgress | None = None
         self._reader_on = False
         self._writer_on = False
         self._draining = False
@@ -220,7 +230,10 @@ class ClientConnection:
     # -- life ------------------------------------------------------------------------------------------------
 
     def begin(self) -> None:
-        """Start reading (or the TLS handshake)."""
+        """Attach the connection to its session, and start reading (or the TLS handshake)."""
+        self.session.closer = self._session_ended
+        self.session.overlap = self._overlap
+        self.session.spans_from_bytes = ANSWER_BYTES_MIN
         self._set_reader(True)
 
     @property
@@ -303,6 +316,7 @@ class ClientConnection:
 
     def _release_all(self) -> None:
         self._memory.release_all()
+        self._core.drop_unfinished_frame()  # Only the cycle collector frees the connection itself.
         for lease in self._response_leases:
             lease.release()
         self._response_leases.clear()
@@ -316,6 +330,74 @@ class ClientConnection:
             # Closing with unread input resets the connection, and the client may lose its last response.
             self.transport.discard_input()
             self.abort("")
+
+    # -- stalls ----------------------------------------------------------------------------------------------
+
+    def check_progress(self, now: float) -> None:
+        """Close the connection if a stalled request or response keeps memory from other connections.
+
+        The listener calls this a few times a second.
+        """
+        fault = None
+        if self._writer_on and self._out:
+            fault = self._response_fault(now)
+        else:
+            self._response_progress = None
+        if fault is None and self.state is _OPEN and self._memory.expecting:
+            fault = self._request_fault(now)
+        if fault is not None:
+            subject = self.session.subject
+            who = "not logged in" if subject is None else subject.principal.qualified
+            self.abort(f"{fault} (client: {who})", level=logging.WARNING)
+
+    def _request_fault(self, now: float) -> str | None:
+        """Sample the arriving request. Returns the reason if it must lose its connection."""
+        memory, size = self._memory, self._core.expected_bytes
+        received = size - self._core.missing_bytes
+        unread = unread_bytes(self.transport.socket)
+        throttled = self._mute.active and not memory.waiting
+        if throttled and received <= LEASED_FRAME_BYTES:
+            # Any connection may hold this much without a lease. `_resume` reserves the memory again.
+            memory.postpone()
+            return None
+        if memory.progress is None:
+            memory.progress = TransferProgress(now, received + unread)
+        progress = memory.progress
+        progress.sample(now, received + unread, peers_turn=self._is_senders_turn(unread), throttled=throttled)
+        progress.heard_at(self.last_activity)
+        fault = progress.request_fault()
+        if fault is None or not memory.in_the_way:
+            return None
+        return f"a request {fault}, at {received} of {size} bytes, while others wait for request memory"
+
+    def _is_senders_turn(self, unread: int) -> bool:
+        """Whether only the client can move the arriving request on. Its socket has `unread` bytes."""
+        if self._mute.active:
+            return False
+        if self._memory.waiting:
+            # The client does not notice this pause until the socket is full. If silence did not count here,
+            # every vanished client in the queue would get the memory in turn, and keep it for the full time.
+            has_sent_all = self._core.missing_bytes <= unread + self.transport.held()
+            return unread < UNREAD_BYTES_WITH_ROOM and not has_sent_all
+        return self._reader_on and not unread
+
+    def _response_fault(self, now: float) -> str | None:
+        """Sample the responses that wait for the socket. Returns the reason if they must be dropped."""
+        undelivered = undelivered_bytes(self.transport.socket)
+        position = self._sent_late_bytes - (undelivered or 0)
+        if self._response_progress is None:
+            self._response_progress = TransferProgress(now, position)
+        self._response_progress.sample(now, position, peers_turn=undelivered != 0)
+        if self._response_progress.step_s <= STEP_SECONDS_MAX:
+            return None
+        if any(lease.is_scarce for lease in self._response_leases):
+            need = "response memory is short"
+        elif self._memory.in_the_way:  # Its requests cannot go on until the responses have left.
+            need = "others wait for request memory"
+        else:
+            return None
+        seconds = self._response_progress.step_s
+        return f"{self._out_bytes} bytes of responses have not been read for {seconds:.0f} s, while {need}"
 
     # -- readiness -------------------------------------------------------------------------------------------
 
@@ -367,6 +449,8 @@ class ClientConnection:
         if self.state is _OPEN:
             self.last_activity = self._clock.monotonic()
             self._pump()
+            if self._core.expected_bytes and not self._mute.active:
+                self._reserve_frame_memory()
             self._update_reading()
 
     def _resume_reading(self) -> None:
@@ -490,9 +574,7 @@ class ClientConnection:
                 if self.state is not _OPEN:
                     return
             if core.expected_bytes:
-                subject = self.session.subject
-                who = self.session.host if subject is None else subject.principal
-                self._memory.expect(core.expected_bytes, known=subject is not None, who=who)
+                self._reserve_frame_memory()
             if not filled and (frames or not transport.tls) and not self._memory.waiting:
                 break  # Whether reading must pause is checked when the peer sends more.
             budget -= max(size, transport.read_least_bytes)
@@ -500,6 +582,12 @@ class ClientConnection:
             self._update_reading()
         if transport.tls and self._reader_on and transport.pending() and self._continue_reading is None:
             self._continue_reading = self._loop.call_soon(self._resume_reading)
+
+    def _reserve_frame_memory(self) -> None:
+        """Reserve the memory for the arriving frame, unless that is done or the frame is small."""
+        subject = self.session.subject
+        who = self.session.host if subject is None else subject.principal
+        self._memory.expect(self._core.expected_bytes, known=subject is not None, who=who)
 
     # -- requests --------------------------------------------------------------------------------------------
 
@@ -724,7 +812,9 @@ class ClientConnection:
         if self.state is _HANDSHAKE:
             self._on_readable()
             return
+        unsent = self._out_bytes
         self._flush()
+        self._sent_late_bytes += unsent - self._out_bytes
         self._go_on()
 
     def _go_on(self) -> None:

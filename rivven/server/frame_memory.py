@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable
 
 from rivven.api.memory import Lease, MemoryBudget
+from rivven.server.stalls import TransferProgress
 
 LEASED_FRAME_BYTES = 128 * 1024
 """Frames above this size take a lease from the request memory budget before they are received; smaller ones
@@ -40,6 +41,19 @@ class FrameMemory:
         self._closed = False
         self.waiting = False
         """Whether a frame waits for memory; nothing is read meanwhile."""
+        self.progress: TransferProgress | None = None
+        """The progress of the arriving frame, once the listener's sweep has seen it."""
+
+    @property
+    def expecting(self) -> bool:
+        """Whether an arriving frame has memory reserved, or waits for it."""
+        return self._arriving is not None or self.waiting
+
+    @property
+    def in_the_way(self) -> bool:
+        """Whether this connection has memory, or a place in the queue for it, that another one waits for."""
+        own_waits = 1 if self.waiting else 0
+        return (self.expecting or bool(self.held)) and self._awaited_from.waiting > own_waits
 
     def expect(self, size: int, *, known: bool, who: Hashable = None) -> None:
         """Reserves memory for an arriving frame of `size` bytes, from the share of the budget that
@@ -61,6 +75,7 @@ class FrameMemory:
         self._awaited, self.waiting = granted, True
         self._awaited_from = self._requests if known else self._strangers
         self._who = who
+        self.progress = None
         self._awaited_from.take_whole(size, granted, who)
 
     def arrived(self, sequence: int) -> None:
@@ -71,6 +86,12 @@ class FrameMemory:
         if self._arriving is not None:
             self.held[sequence] = self._arriving
             self._arriving = None
+
+    def postpone(self) -> None:
+        """Give back the memory of the arriving frame. `expect` must be called again before more is read."""
+        lease, self._arriving = self._arriving, None
+        if lease is not None:
+            lease.release()
 
     def answered(self, sequence: int) -> None:
         """Release the lease of a frame whose request has been answered."""

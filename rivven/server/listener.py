@@ -305,12 +305,13 @@ class Listener:
         self._admission.release(connection.session.host)
 
     async def _sweep(self) -> None:
-        """Close connections whose handshake, login or idle time has exceeded its limit."""
+        """Close connections whose handshake, login or idle time has exceeded its limit, and stalled ones."""
         while True:
             await asyncio.sleep(SWEEP_INTERVAL_S)
             now = self._clock.monotonic()
             for connection in list(self.connections):
                 self._check_deadlines(connection, now)
+                connection.check_progress(now)
 
     def _check_deadlines(self, connection: ClientConnection, now: float) -> None:
         age = now - connection.opened_at

@@ -160,9 +160,11 @@ class AdminServer(HttpListener):
         held = [connection for connection in self._connections if peer_of(connection.peer.host) == peer]
         if len(held) >= CONNECTIONS_PER_PEER_MAX or len(self._connections) >= CONNECTIONS_MAX:
             oldest = next((connection for connection in held if not connection.peer.trusted), None)
-            if oldest is None:
+            rivals = held if len(held) >= CONNECTIONS_PER_PEER_MAX else self._connections
+            if oldest is not None:
+                oldest.close()
+            elif not self._close_stalled(rivals):
                 return f"too many connections are open, {len(held)} of them from this address"
-            oldest.close()
         return None
 
     def _take_place(self, connection: HttpConnection, principal: Principal) -> str | None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import socket
 import subprocess
 import sys
 from collections.abc import AsyncIterator
@@ -16,6 +17,7 @@ from prometheus_client.parser import text_string_to_metric_families as parse_tex
 from rivven.config.values import Address
 from rivven.http.metrics_server import CONNECTIONS_MAX, MetricsServer
 from rivven.telemetry import Metrics
+from tests.unit.waiting import until
 
 
 class Broker:
@@ -200,3 +202,29 @@ asyncio.run(main())
 """
     said = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout
     assert said.splitlines() == ["200 False", "200 True"]
+
+
+async def test_scraper_that_does_not_read_gives_its_place_to_a_probe(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("rivven.http.metrics_server.CONNECTIONS_MAX", 1)
+    monkeypatch.setattr("rivven.http.connection.SAMPLE_INTERVAL_S", 0.01)
+    monkeypatch.setattr("rivven.http.connection.UNREAD_SECONDS_MAX", 3600)
+    more_than_a_socket_holds = {"healthy": True, "filler": "x" * (16 << 20)}
+    server = MetricsServer("127.0.0.1:0", Metrics({}), lambda: more_than_a_socket_holds, lambda: True)
+    address = await server.start()
+
+    async def probe_is_answered() -> bool:
+        with contextlib.suppress(OSError, IndexError):
+            return (await ask(address, "/livez"))[0] == 200
+        return False
+
+    try:
+        with socket.create_connection(address) as scraper:
+            scraper.sendall(b"GET /healthz HTTP/1.1\r\nhost: x\r\n\r\n")
+            await asyncio.to_thread(scraper.recv, 1)
+            assert not await probe_is_answered()
+
+            monkeypatch.setattr("rivven.http.connection.UNREAD_SECONDS_MAX", 0.05)
+            await until(lambda: any(connection.is_stalled() for connection in server._connections))
+            assert await probe_is_answered()
+    finally:
+        await server.stop()

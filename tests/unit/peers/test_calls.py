@@ -169,6 +169,30 @@ async def test_unresponsive_peer_connection_is_replaced_and_an_idle_one_is_kept(
     assert (cut.connections, idle.connections) == (2, 1)
 
 
+async def test_peer_on_a_link_that_needs_many_ticks_for_one_tls_record_is_not_taken_for_silent(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("rivven.peers.wire.TICK_S", 3600)  # The cable ticks instead.
+    one, two = nodes.start(1), nodes.start(2)
+
+    async def copy_slowly(
+        _cable: object, _number: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
+        while piece := await reader.read(500):
+            writer.write(piece)
+            await asyncio.sleep(0.002)
+            for wire in list(two.network._wires._open):
+                wire.tick()
+        writer.close()
+
+    monkeypatch.setattr("tests.unit.peers.nodes.Cable._copy", copy_slowly)
+    await nodes.cable_to(2)
+    received: list[int] = []
+    two.links.serve(Call.QUORUM, lambda _peer, request: received.append(len(request)))
+    await one.ask(2, bytes(16_000), Call.QUORUM)
+    assert received == [16_000]
+
+
 async def test_peer_calls_in_progress_and_unsent_bytes_are_bounded(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -17,7 +17,7 @@ from rivven.api.permissions import Open, Reach
 from rivven.api.produce import PRODUCE_RULES
 from rivven.api.session import ListenerFacts, Session
 from rivven.api.table import Row, Table
-from rivven.clock import SystemClock
+from rivven.clock import Clock, SystemClock
 from rivven.core.tasks import Tasks
 from rivven.identity.sasl import SaslExchange
 from rivven.protocol import messages as m
@@ -69,6 +69,8 @@ class Wired:
         ends: tuple[Transport, socket.socket] | None = None,
         logins: LoginLine | None = None,
         observer: Any = None,
+        clock: Clock | None = None,
+        requests: MemoryBudget | None = None,
     ) -> None:
         if ends is None:
             ours, theirs = socket.socketpair()
@@ -79,7 +81,7 @@ class Wired:
         self.metadata: Callable[[RequestContext, Any], Awaitable[Any]] = self._answer
         self.produce: Callable[[RequestContext, Any, Callable[[Any], None]], None] = self._hold
         self.produced: list[Callable[[Any], None]] = []
-        self.requests = MemoryBudget(40 << 20)
+        self.requests = requests or MemoryBudget(40 << 20)
         self.strangers = MemoryBudget(1 << 20)
         self.closed: list[ClientConnection] = []
         self.tasks = Tasks()
@@ -109,7 +111,7 @@ class Wired:
             core,
             self.session,
             self.dispatch,
-            clock=SystemClock(),
+            clock=clock or SystemClock(),
             tasks=self.tasks,
             request_budget=self.requests,
             stranger_budget=self.strangers,

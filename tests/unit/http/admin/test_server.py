@@ -254,6 +254,27 @@ async def test_full_admin_server_evicts_no_authenticated_connection(
     writer.close()
 
 
+async def test_full_admin_server_evicts_an_authenticated_connection_that_does_not_read(
+    pki: Pki, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(server, "CONNECTIONS_PER_PEER_MAX", 1)
+    monkeypatch.setattr(connection, "SAMPLE_INTERVAL_S", 0.01)
+    monkeypatch.setattr(connection, "UNREAD_SECONDS_MAX", 0.05)
+
+    async def more_than_a_socket_holds(_call: AdminRequest) -> Raw:
+        return Raw(bytes(16 << 20))
+
+    async with serving([ROWS[0], replace(ROWS[1], handler=more_than_a_socket_holds)], pki) as served:
+        reader, writer = await served.connect()
+        try:
+            writer.write(HELLO.replace(b"/me", b"/slow"))
+            await reader.readuntil(b"\r\n\r\n")
+            await until(lambda: any(held.is_stalled() for held in served.server._connections))
+            assert (await served.ask("/v1/me", headers={"Authorization": ALICE})).status == 200
+        finally:
+            writer.transport.abort()
+
+
 async def test_every_closed_admin_connection_frees_its_slot(pki: Pki) -> None:
     admission = new_admission()
     async with serving(ROWS, pki, admission=admission) as served:
