@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from rivven.app.administration import Administration
+from rivven.app.advertised import warn_of_shared_addresses
 from rivven.app.audit_signing import AuditSigning
 from rivven.app.authorization import build_chain, follow_denials
 from rivven.app.clock_watch import ClockWatch
@@ -75,6 +76,7 @@ class Broker:
         if s.cluster is not None:
             await s.cluster.replicate(s.metadata, s.replicas, s.metrics)
             await s.cluster.register(s.network.endpoints(), self._administration.address, s.sessions)
+            warn_of_shared_addresses(s.metadata)
         await start_groups(s)
         start_transactions(s)
         s.tasks.spawn(settle_after_growth(self._lasting_objects), "settle after growth")

@@ -12,6 +12,7 @@ from rivven.api.dispatch import Dispatch
 from rivven.api.memory import MemoryBudget
 from rivven.api.realms import LiveRealms
 from rivven.api.session import ListenerFacts
+from rivven.app.advertised import log_advertised_address
 from rivven.clock import Clock
 from rivven.config.listeners import ListenerConfig
 from rivven.config.models import Config
@@ -89,6 +90,7 @@ class Network:
                 observer=metrics,
             )
             self.listeners.append(listener)
+            log_advertised_address(listener, section)
         self._bound = []
         for listener in self.listeners:
             listener.start()

@@ -38,13 +38,12 @@ from rivven.tls.inspection import (
     certificate_facts,
     revocation_list_facts,
 )
+from rivven.tls.trial_handshake import finishes_handshake
 from rivven_shared.owners import why_failed
 
 LIST_SOON = timedelta(hours=24)
 """The warning period before a CRL expires. It is short, because CRLs are reissued every few days."""
 
-_ROUNDS_MAX = 8
-"""The most rounds of an in-memory handshake. TLS 1.3 takes two."""
 
 OK, WARNING, PROBLEM = "ok", "warning", "problem"
 
@@ -307,20 +306,10 @@ def _as_clients_see_it(section: _Section, trust: Path) -> Iterator[TlsFinding]:
 
 
 def _handshake_problem(serving: ssl.SSLContext, trusting: ssl.SSLContext, host: str) -> str | None:
-    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
-    client = trusting.wrap_bio(back, there, server_hostname=host)
-    server = serving.wrap_bio(there, back, server_side=True)
-    for _ in range(_ROUNDS_MAX):
-        for side in (client, server):
-            try:
-                side.do_handshake()
-                if side is client:
-                    return None
-            except ssl.SSLWantReadError:
-                pass
-            except ssl.SSLCertVerificationError as error:
-                return f"a client refuses it: {error.verify_message}"
-    return "the handshake does not end"
+    try:
+        return None if finishes_handshake(serving, trusting, host) else "the handshake does not end"
+    except ssl.SSLCertVerificationError as error:
+        return f"a client refuses it: {error.verify_message}"
 
 
 def _ends(

@@ -17,6 +17,7 @@ from rivven_cli.session import CliSession, pass_session
 from rivven_client import rest
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
+from rivven_shared.shared_addresses import SHARED_ADDRESS_CURE, SharedAddress, shared_addresses
 
 if TYPE_CHECKING:
     from rivven_client.nodes import NodeFinder
@@ -114,7 +115,12 @@ def status(session: CliSession, wait: bool, nodes: int | None, within: float | N
     found = _whole(session, nodes or 1, within) if wait else fetch(session)
     others = _others(session, found)
     found["nodes"] = [_with_own_disk(node, others) for node in found["nodes"]]
-    notes = [{"problem": problem, "next": step} for problem, step in advice(found, others)]
+    problems = list(advice(found, others))
+    # --wait does not wait for these: the cure is a rolling restart, which needs --wait between its steps.
+    if shared := _shared_addresses(found["nodes"]):
+        found["whole"] = False
+        problems += [(each.problem, SHARED_ADDRESS_CURE) for each in shared]
+    notes = [{"problem": problem, "next": step} for problem, step in problems]
     if output != "table":
         show_one(output, found | {"advice": notes})
         return
@@ -123,6 +129,12 @@ def status(session: CliSession, wait: bool, nodes: int | None, within: float | N
     show_rows(output, [_row(node, found["leader"]) for node in found["nodes"]], _COLUMNS)
     for note in notes:
         click.echo(f"\n{visible(note['problem'])}\n  next: {visible(note['next'])}")
+
+
+def _shared_addresses(nodes: list[Status]) -> list[SharedAddress]:
+    """Returns the addresses that several live nodes advertise. A lost node may have left its to a new one."""
+    live = [node for node in nodes if node["state"] in ("up", "silent")]
+    return shared_addresses({node["id"]: node.get("clients", {}).values() for node in live})
 
 
 def _summary(found: Status) -> dict[str, Any]:

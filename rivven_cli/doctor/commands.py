@@ -25,6 +25,7 @@ from rivven_cli.hints import login_hint
 from rivven_cli.output import output_option
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.failures import ClientFailed, FailureKind
+from rivven_shared.shared_addresses import SHARED_ADDRESS_CURE, shared_addresses
 
 if TYPE_CHECKING:
     from rivven_client.connection import Connection
@@ -37,7 +38,7 @@ _CURES = {
     "certificate required": "the broker wants a client certificate: set ssl.certificate.location",
     "alert unknown ca": "the broker does not trust the authority of the client certificate",
     "alert certificate": "the broker refuses the client certificate; see it with `rivven tls inspect`",
-    "mechanisms:": "set sasl.mechanism to one of those that the broker supports",
+    "mechanisms:": "set sasl.mechanism to one of those that the broker supports, or let it offer this one",
 }
 """Advice for a refused login, keyed by words in librdkafka's error."""
 
@@ -118,7 +119,7 @@ def _cluster(connection: Connection, report: CheckReport) -> bool:
         return False
     if who:
         report.add(CheckFinding("login", f"{who} with {mechanism}", found="accepted"))
-    brokers = {ServerAddress(broker.host or "", broker.port or 0) for broker in metadata.brokers.values()}
+    brokers = {key: ServerAddress(each.host or "", each.port or 0) for key, each in metadata.brokers.items()}
     text = f"{len(brokers)} broker{'s' if len(brokers) != 1 else ''}, {len(metadata.topics)} topics"
     report.add(CheckFinding("metadata", "cluster", found=text))
     offline = sum(part.leader < 0 for topic in metadata.topics.values() for part in topic.partitions.values())
@@ -128,8 +129,14 @@ def _cluster(connection: Connection, report: CheckReport) -> bool:
                 "metadata", "partitions", WARNING, f"{offline} without a leader", "start their brokers"
             )
         )
-    usable = [_advertised(connection, place, report) for place in sorted(brokers)]  # reports every broker
-    return all(usable)
+    shared = shared_addresses({key: [str(place)] for key, place in brokers.items()})
+    # Every address is tried and reported, also after one has failed.
+    usable = [_advertised(connection, place, report) for place in sorted(set(brokers.values()))]
+    for each in shared:
+        report.add(
+            CheckFinding("broker", each.address, FAILED, each.problem, SHARED_ADDRESS_CURE, Exit.UNREACHABLE)
+        )
+    return all(usable) and not shared
 
 
 def _advertised(connection: Connection, place: ServerAddress, report: CheckReport) -> bool:
@@ -140,11 +147,24 @@ def _advertised(connection: Connection, place: ServerAddress, report: CheckRepor
     if last.result != FAILED:
         report.add(CheckFinding("broker", str(place), last.result, last.found, last.cure))
         return True
-    cure = (
-        f"the cluster sends clients there: set its advertised listeners to what they can reach; {last.cure}"
+    report.add(
+        CheckFinding("broker", str(place), FAILED, last.found, _advertised_cure(place, last), last.code)
     )
-    report.add(CheckFinding("broker", str(place), FAILED, last.found, cure, last.code))
     return False
+
+
+def _advertised_cure(place: ServerAddress, failed: CheckFinding) -> str:
+    """Explains where an address comes from that nobody has typed, and names the setting."""
+    cure = (
+        "the bootstrap server answers, but sends clients on to this address: set the advertised listeners"
+        " (Rivven's listeners[].advertised) to a host and port that clients can reach"
+    )
+    if place.is_loopback:
+        cure += (
+            f". {place.host} is the client's own machine or container, so a broker in a container must"
+            " advertise its name to other containers, and its published port to the host"
+        )
+    return f"{cure}. If the address is right: {failed.cure}"
 
 
 def _no_login(connection: Connection, failure: ClientFailed, who: str) -> CheckFinding:

@@ -5,6 +5,7 @@ They send only the TLS handshake, and explain certificate errors in more detail 
 
 from __future__ import annotations
 
+import ipaddress
 import socket
 import ssl
 import time
@@ -32,6 +33,14 @@ class ServerAddress(NamedTuple):
 
     def __str__(self) -> str:
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
+    @property
+    def is_loopback(self) -> bool:
+        """Whether the host means the machine or container of whoever connects."""
+        try:
+            return ipaddress.ip_address(self.host).is_loopback
+        except ValueError:
+            return self.host.lower() == "localhost"
 
 
 def places(servers: str) -> list[ServerAddress]:

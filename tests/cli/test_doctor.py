@@ -178,4 +178,6 @@ def test_doctor_command_finds_an_advertised_address_that_is_unreachable(tmp_path
     assert code == 10
     assert found["broker"]["tried"] == f"127.0.0.1:{port}"
     assert "advertised listeners" in found["broker"]["cure"]
+    assert "listeners[].advertised" in found["broker"]["cure"]
+    assert "127.0.0.1 is the client's own machine or container" in found["broker"]["cure"]
     assert "record" not in found
