@@ -139,9 +139,15 @@ class CliSession:
             command = " ".join([*ctx.command_path.split()[1:-1], ctx.command.name or ""])
             if needs := needs_of(command, ctx.params, failure):
                 return denial_hint(self._find_profile(), self.timeout_s / 3, needs)
+        elif failure.kind is FailureKind.UNREACHABLE and self._admin and self._admin.url in failure.reason:
+            from rivven_client.admin import NEEDS_ADMIN_SECTION
+
+            return f"{failure.kind.value} If so: {NEEDS_ADMIN_SECTION}"
         elif failure.kind is FailureKind.AUTHENTICATION:
             from rivven_cli.hints import login_hint
 
+            if "mechanisms:" in failure.reason:
+                return "change the broker's setting, or sasl.mechanism in the client's"
             user, own = self._stored_profile().login
             if any(self._place) and user and not own:
                 tenant = self._find_profile().realm.partition("/")[0]

@@ -137,5 +137,5 @@ if not TYPE_CHECKING:  # A type checker would accept every misspelt name through
     def __getattr__(name: str) -> Any:
         """Import a public name on first use (PEP 562)."""
         if name not in _PLACES:
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+            raise import_module(f"{__name__}.absent_names").missing_name(__name__, name)
         return getattr(import_module(f"{__name__}.{_PLACES[name]}"), name)

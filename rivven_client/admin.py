@@ -31,6 +31,11 @@ from rivven_client.failures import ClientFailed, FailureKind, NoQuorum, OutcomeU
 from rivven_client.handshake import tls_context
 from rivven_client.profile import Profile
 
+NEEDS_ADMIN_SECTION = (
+    "a broker serves the Admin API only if its configuration has a section such as "
+    "`admin: {bind: '127.0.0.1:9094'}`"
+)
+
 ANSWER_BYTES_MAX = 64 << 20
 """The response size limit. A page has some 100 KB; this stops a wrong address from filling memory."""
 
@@ -85,6 +90,12 @@ class AdminApi:
 
         A URL that is unreachable or has no quorum moves to the end.
         """
+        if not profile.admin_url:
+            raise ClientFailed(
+                f"{profile.name}: admin.url is missing: this needs the Admin API, as https://HOST:PORT in "
+                f"the profile, --admin-url or admin_url=; {NEEDS_ADMIN_SECTION}",
+                FailureKind.SETTINGS,
+            )
         if any(url.scheme not in ("https", "http") or not url.hostname for url in self._urls):
             raise ClientFailed(
                 f"{profile.name}: admin.url is missing or not https://HOST:PORT", FailureKind.SETTINGS

@@ -53,7 +53,7 @@ class Login(TypedDict, total=False):
     auth: tuple[str, str]
     """User and password, by SCRAM."""
     token: str
-    """An API token, `rvn_...`."""
+    """An API token, `rvn_...`. The listener must offer PLAIN, by its `sasl` or by `auth.mechanism`."""
     token_file: str | Path
     """A file with a JWT that another program renews, such as the token of a pod's service account."""
     oidc: OIDC | JwtSource

@@ -7,7 +7,7 @@ from dataclasses import replace
 from urllib.parse import urlsplit
 
 import rivven_client.rest as rest
-from rivven_client.admin import AdminApi
+from rivven_client.admin import NEEDS_ADMIN_SECTION, AdminApi
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.profile import Profile
@@ -30,7 +30,8 @@ def find_admin_url(profile: Profile, timeout_s: float) -> str:
             raise
         found = None  # The broker is Kafka, or an earlier version.
     if not found:
-        raise ClientFailed("the broker does not announce the address of its Admin API", FailureKind.NOT_FOUND)
+        reason = f"the broker does not announce the address of its Admin API; {NEEDS_ADMIN_SECTION}"
+        raise ClientFailed(reason, FailureKind.NOT_FOUND)
     if not profile.settings.get("security.protocol", "").upper().endswith("SSL"):
         # Anybody on the way could have forged the answer, so the password goes only to a host that was typed.
         found = _at_host(found.split(",")[0], servers[0][0])

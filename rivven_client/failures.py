@@ -169,6 +169,14 @@ def from_kafka_error(error: KafkaError, about: str = "") -> ClientFailed:
     return failure
 
 
+def _of_refused_mechanism(error_text: str) -> str:
+    """Names the broker's setting, for librdkafka's error about a mechanism that the listener lacks."""
+    setting = "the listener's `sasl`, or to `auth.mechanism` if it has none, in the broker's configuration"
+    if "SASL PLAIN " in error_text:
+        return f"; an API token is sent by PLAIN, which is off by default: add PLAIN to {setting}"
+    return f"; to offer another, add it to {setting}"
+
+
 def _classified(error: KafkaError, about: str) -> ClientFailed:
     """Converts a librdkafka error to a client failure: rewords its reason, and chooses its exception class
     and its kind."""
@@ -183,6 +191,8 @@ def _classified(error: KafkaError, about: str) -> ClientFailed:
         return ClientFailed(reason, FailureKind.CERTIFICATE)
     if code == KafkaError._AUTHENTICATION and is_interrupted_login(original):
         return ClientFailed(reason, FailureKind.UNREACHABLE)
+    if "supported mechanisms:" in original:
+        reason += _of_refused_mechanism(original)
     if code == KafkaError.MSG_SIZE_TOO_LARGE:
         reason += " for the topic's max.message.bytes or the client's message.max.bytes"
     if code == KafkaError.NOT_CONTROLLER:

@@ -19,6 +19,7 @@ from queue import SimpleQueue
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, Unpack, overload
 
+from rivven_client.absent_names import missing_name
 from rivven_client.administration import Admin
 from rivven_client.arguments import check
 from rivven_client.cache import Cache
@@ -561,3 +562,9 @@ class ResilientClient(Generic[Sendable]):
         """Flushes the producer, and closes all connections."""
         self._producer.close()
         self.admin.close()
+
+
+if not TYPE_CHECKING:  # A type checker would accept every misspelt name through `__getattr__`.
+
+    def __getattr__(name: str) -> Any:
+        raise missing_name(__name__, name)

@@ -35,8 +35,18 @@ PROBLEMS_MAX = 20  # more problems would bury the first
 _ELSEWHERE = {
     "cluster.quic": "nodes do not use QUIC; remove this section, and write `transport: tcp`",
     "dev": "the development profile is chosen on the command line: rivven server --dev",
+    "sources": "sources run beside the broker: put this section into a file of its own, and run "
+    "`rivven connect --config FILE`; `rivven rules` masks fields for readers",
+    "transforms": "transforms run beside the broker: put this section into a file of its own, and run "
+    "`rivven connect --config FILE`",
+    "users": "put this section into a file of its own, and name that as auth.users_file",
+    "roles": "put this section into a file of its own, and name that as authorization.rbac.file",
 }
 """Unknown keys that people are likely to try, each with advice on what to write instead."""
+
+_LISTENERS_EXAMPLE = (
+    "listeners: [{name: main, protocol: tls, bind: '0.0.0.0:9092', advertised: 'broker.example.com:9092'}]"
+)
 
 
 def load(
@@ -155,6 +165,8 @@ def _reason(detail: ErrorDetails, key: str) -> str:
     match detail["type"]:
         case "extra_forbidden":
             return _unknown_key(detail["loc"], key)
+        case "missing" if key == "listeners":
+            return f"is required, as in `{_LISTENERS_EXAMPLE}`; `rivven config sample` prints a whole file"
         case "list_type":
             return "must be a list: [one, two]"
     return from_pydantic(detail)

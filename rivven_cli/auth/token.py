@@ -17,6 +17,7 @@ from rivven_cli.output import (
     output_option,
     show_one,
     show_rows,
+    warn,
     would,
     yes_option,
 )
@@ -24,6 +25,12 @@ from rivven_cli.session import CliSession, pass_session
 from rivven_client import rest
 
 _COLUMNS = ("id", "name", "owner", "state", "scope", "expires", "last_used", "last_used_from")
+_UNLIMITED_SCOPES = frozenset({"*:*", "*:all", "*:admin", "role:admin"})
+"""The entries of a scope that take nothing away from the owner's rights."""
+_HOW_TO_LOG_IN = """\
+The token is shown this once. It is a bearer token for the Admin API, and a PLAIN password (Python's token=).
+A listener offers PLAIN only if you add it to its `sasl`, or to `auth.mechanism`, in the broker's file.
+By SCRAM, which is the default, log in with kafka_user and kafka_password (Python's auth=)."""
 
 
 @click.group("token")
@@ -62,7 +69,19 @@ def create(
         body["owner"] = _principal(owner)
     if scope:
         body["scope"] = list(scope)
-    _show_secret(output, rest.create_token(session.admin, body=body))
+    answer = rest.create_token(session.admin, body=body)
+    _show_secret(output, answer, _warning_of_scope(answer["info"]))
+
+
+def _warning_of_scope(info: dict[str, Any]) -> str:
+    """Returns the warning for a token that has all its owner's rights, and "" for any other."""
+    if info["scope"] and not _UNLIMITED_SCOPES.intersection(info["scope"]):
+        return ""
+    return (
+        f"this token has all the rights of {info['owner']} until {_time(info['expires_at_ms'])}; "
+        "to limit it, create one with a --scope such as topic:orders:produce,describe, "
+        "or with an --owner that has fewer rights"
+    )
 
 
 @token.command("list")
@@ -145,7 +164,7 @@ def _find(session: CliSession, wanted: str) -> dict[str, Any]:
     return chosen
 
 
-def _show_secret(output: str, answer: dict[str, Any]) -> None:
+def _show_secret(output: str, answer: dict[str, Any], warning: str = "") -> None:
     info = answer["info"]
     facts = {
         "id": info["id"],
@@ -153,18 +172,20 @@ def _show_secret(output: str, answer: dict[str, Any]) -> None:
         "owner": info["owner"],
         "expires": _time(info["expires_at_ms"]),
         "token": answer["token"],
+        "kafka_user": f"rivven-token:{info['id']}",
         "kafka_password": answer["kafka_password"],
     }
     if info["old_secret_until_ms"] is not None:
         facts["old_secret_until"] = _time(info["old_secret_until_ms"])
     if output != "table" and "unheard_nodes" in answer:
         facts["unheard_nodes"] = answer["unheard_nodes"]
+    if output != "table" and warning:
+        facts["warning"] = warning
     show_one(output, facts)
     if output == "table":
-        click.echo(
-            "The token is shown this once. Use it as a PLAIN password or a bearer token; clients", err=True
-        )
-        click.echo("that know tokenauth log in by SCRAM with the id and the Kafka password.", err=True)
+        click.echo(_HOW_TO_LOG_IN, err=True)
+        if warning:
+            warn(warning)
 
 
 def _row(info: dict[str, Any]) -> dict[str, Any]:

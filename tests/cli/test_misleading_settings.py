@@ -1,0 +1,142 @@
+"""Settings and first steps that do not do what they seem to: each warning or error names what to write."""
+
+from __future__ import annotations
+
+import io
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from rivven_cli.exits import Exit
+from rivven_client import TLS, NotAllowed
+from rivven_client.sync import Producer
+from tests.cli.in_process import Terminal, run_command
+from tests.shipped.broker import ShippedBroker
+from tests.shipped.ports import free_port
+
+
+@pytest.fixture(scope="module")
+def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ShippedBroker]:
+    """A broker with the default mechanisms, and two listeners.
+
+    The first drops the server's `min_version`. The second advertises a name that its certificate lacks.
+    """
+    made = ShippedBroker(tmp_path_factory.mktemp("misleading"))
+    files = {"cert_path": str(made.pki.certificate), "key_path": str(made.pki.key)}
+    listener = {"name": "sasl_ssl", "bind": "127.0.0.1:0", "protocol": "sasl_ssl", "tls": files}
+    misnamed = {"name": "misnamed", "bind": "127.0.0.1:0", "protocol": "tls", "advertised": "other.test:9092"}
+    made.change(server={"tls": files | {"min_version": "1.3"}}, listeners=[listener, misnamed])
+    with made.unharmed():
+        yield made
+
+
+def refusal_of_file(tmp_path: Path, text: str) -> str:
+    (tmp_path / "rivven.yaml").write_text(text)
+    return run_command(["config", "check", str(tmp_path / "rivven.yaml")], Exit.CONFIG).err
+
+
+@pytest.mark.slow
+def test_listener_that_drops_a_demand_of_server_tls_warns_at_start_and_in_config_check(
+    broker: ShippedBroker,
+) -> None:
+    warning = "listeners[0].tls (sasl_ssl): replaces all of server.tls, so server.tls.min_version"
+    assert warning in run_command(["config", "check", "--keys-only", str(broker.config_path)]).err
+    assert broker.logs(warning)
+
+
+@pytest.mark.slow
+def test_log_names_the_advertised_address_and_a_certificate_that_lacks_it(broker: ShippedBroker) -> None:
+    address = broker.connection().bootstrap
+    assert broker.logs(f"listener sasl_ssl listens on {address}, and advertises {address}")
+    assert broker.logs(
+        "listener misnamed advertises other.test:9092, but its certificate is not for other.test"
+    )
+    assert broker.logged().count("its certificate is not for") == 1
+
+
+@pytest.mark.slow
+def test_token_on_a_default_listener_logs_in_by_scram_and_plain_names_the_setting(
+    broker: ShippedBroker,
+) -> None:
+    rivven = Terminal(broker)
+    rivven("topic create by-token")
+    printed = rivven("auth token create --name service")
+    assert "`auth.mechanism`" in printed.err
+    facts = dict(re.findall(r"^(\w+):? +(\S+)$", printed.out, re.MULTILINE))
+    servers, tls = broker.connection().bootstrap, TLS(ca=broker.pki.ca)
+    refused = pytest.raises(NotAllowed, match=r"add PLAIN to the listener's `sasl`, or to `auth\.mechanism`")
+    with refused, Producer(servers=servers, tls=tls, token=facts["token"]) as producer:
+        producer.send("by-token", b"one")
+    with Producer(servers=servers, tls=tls, auth=(facts["kafka_user"], facts["kafka_password"])) as producer:
+        assert producer.send("by-token", b"one").offset == 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("options", "warns"),
+    [("", True), ("-o json", True), ("--scope '*:*'", True), ("--scope topic:a:produce", False)],
+)
+def test_token_create_warns_if_the_token_has_all_rights_of_its_owner(
+    broker: ShippedBroker, options: str, warns: bool
+) -> None:
+    printed = Terminal(broker)(f"auth token create --name wide {options}")
+    assert ("has all the rights of User:admin" in printed.out + printed.err) == warns
+
+
+def test_token_create_without_an_admin_api_names_the_section(tmp_path: Path) -> None:
+    (tmp_path / "client.properties").write_text(f"bootstrap.servers=127.0.0.1:{free_port()}\n")
+    login = ["--command-config", str(tmp_path / "client.properties")]
+    create = ["auth", "token", "create", "--name", "service"]
+    without_url = run_command([*login, *create], Exit.REFUSED).err
+    assert "--admin-url" in without_url and "`admin: {bind:" in without_url
+    nobody = ["--admin-url", f"https://127.0.0.1:{free_port()}"]
+    assert "`admin: {bind:" in run_command([*login, *nobody, *create], Exit.UNREACHABLE).err
+
+
+def test_file_without_listeners_is_refused_with_an_example_that_is_valid(tmp_path: Path) -> None:
+    text = "server: {tls: {enabled: true, cert_path: server.crt, key_path: server.key}}\n"
+    [example] = re.findall(r"`(listeners: .*?)`", refusal_of_file(tmp_path, text))
+    (tmp_path / "rivven.yaml").write_text(text + example)
+    run_command(["config", "check", "--keys-only", str(tmp_path / "rivven.yaml")])
+
+
+@pytest.mark.parametrize(
+    ("section", "way"),
+    [
+        ("sources", "rivven connect --config"),
+        ("transforms", "rivven connect --config"),
+        ("users", "auth.users_file"),
+        ("roles", "authorization.rbac.file"),
+    ],
+)
+def test_section_of_another_file_is_refused_with_its_place(tmp_path: Path, section: str, way: str) -> None:
+    assert way in refusal_of_file(tmp_path, f"{section}: {{orders: {{}}}}\n")
+
+
+def test_password_in_a_pipe_is_refused_with_options_that_the_command_has(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"Correct-horse-7\n")))
+    advice = run_command(["auth", "hash-password"], Exit.USAGE).err
+    assert "`--password-file -`" in advice and "--generate" not in advice
+    assert "--generate" in run_command(["user", "create", "ann"], Exit.USAGE).err
+    hashed = run_command(["auth", "hash-password", "--iterations", "4096", "--password-file", "-"])
+    assert hashed.out.startswith("$scram-sha-256$")
+
+
+@pytest.mark.parametrize("module", ["rivven_client", "rivven_client.sync"])
+@pytest.mark.parametrize(
+    ("name", "way"),
+    [
+        ("ProducerConfig", "keyword arguments"),
+        ("ResilientClientConfig", "keyword arguments"),
+        ("TlsConfig", r"tls=TLS\("),
+        ("Client", "use Producer, Consumer, Admin"),
+        ("Producr", "cannot import name"),
+    ],
+)
+def test_import_of_another_clients_class_says_what_to_write(module: str, name: str, way: str) -> None:
+    with pytest.raises(ImportError, match=way):
+        exec(f"from {module} import {name}", {})  # Only this statement hides the text of an AttributeError.
