@@ -37,6 +37,12 @@ listeners:
     # tls: {cert_path: ..., key_path: ...}
     # Networks whose addresses may connect here; empty allows all.
     allowed_cidrs: []
+    # Networks of proxies. These peers must name their client in a PROXY header (version 1 or 2), and no
+    # others may.
+    trusted_proxies: []
+    # Clients use TLS up to the trusted proxies, so sasl_plaintext counts as encrypted. All other peers
+    # are refused.
+    tls_ends_at_proxy: false
 
 # Makes this node part of a cluster. Without it, or with only the keys about regions, the node runs
 # alone.
@@ -419,7 +425,7 @@ limits:
   max_connections_per_ip: 1000
   # Time a client has from connecting to being authenticated.
   connection_timeout_secs: 30
-  # Time a TLS handshake may take.
+  # Time a TLS handshake or a PROXY header may take.
   handshake_timeout_secs: 10
   # A connection silent for this long is closed.
   idle_timeout_secs: 600

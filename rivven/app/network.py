@@ -88,6 +88,8 @@ class Network:
                 request_budget=request_budget,
                 clock=clock,
                 observer=metrics,
+                trusted_proxies=settings.trusted_proxies,
+                proxies_only=settings.tls_ends_at_proxy,
             )
             self.listeners.append(listener)
             log_advertised_address(listener, section)
@@ -137,7 +139,7 @@ def _info(settings: ListenerConfig, sockets: list[socket.socket]) -> ListenerFac
     port = advertised.port or sockets[0].getsockname()[1]
     return ListenerFacts(
         name=settings.name,
-        tls=settings.uses_tls,
+        tls=settings.clients_use_tls,
         sasl=settings.uses_sasl,
         advertised_host=advertised.host,
         advertised_port=port,
@@ -160,7 +162,7 @@ def _new_exchange(
     root, logins = realms.root, partial(realms.logins, kafka=True)
 
     def new_exchange(host: str) -> SaslExchange:
-        context = AuthContext(listener=settings.name, host=host, tls=settings.uses_tls)
+        context = AuthContext(listener=settings.name, host=host, tls=settings.clients_use_tls)
         exchange = SaslExchange(
             settings.sasl, source, context, root, os.urandom, max_reauth_ms=max_reauth_ms, logins=logins
         )

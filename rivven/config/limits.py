@@ -35,7 +35,9 @@ class LimitsConfig(Strict):
     connection_timeout_secs: Seconds = Field(
         default=30.0, description="Time a client has from connecting to being authenticated."
     )
-    handshake_timeout_secs: Seconds = Field(default=10.0, description="Time a TLS handshake may take.")
+    handshake_timeout_secs: Seconds = Field(
+        default=10.0, description="Time a TLS handshake or a PROXY header may take."
+    )
     idle_timeout_secs: Seconds = Field(
         default=600.0, ge=1, description="A connection silent for this long is closed."
     )

@@ -7,6 +7,7 @@ from typing import Literal
 
 from pydantic import Field, field_validator, model_validator
 
+from rivven.config.proxies import TrustedProxies
 from rivven.config.quotas import NETWORKS_MAX, Cidr
 from rivven.config.tls import TlsConfig
 from rivven.config.values import (
@@ -64,6 +65,16 @@ class ListenerConfig(Strict):
         max_length=NETWORKS_MAX,
         description="Networks whose addresses may connect here; empty allows all.",
     )
+    trusted_proxies: TrustedProxies = Field(
+        default=[],
+        description="Networks of proxies. These peers must name their client in a PROXY header (version 1 "
+        "or 2), and no others may.",
+    )
+    tls_ends_at_proxy: bool = Field(
+        default=False,
+        description="Clients use TLS up to the trusted proxies, so sasl_plaintext counts as encrypted. All "
+        "other peers are refused.",
+    )
 
     @property
     def address(self) -> Address:
@@ -83,6 +94,11 @@ class ListenerConfig(Strict):
     @property
     def uses_tls(self) -> bool:
         return self.protocol in ("ssl", "sasl_ssl")
+
+    @property
+    def clients_use_tls(self) -> bool:
+        """Whether clients connect with TLS, be it to this listener or to its proxies."""
+        return self.uses_tls or self.tls_ends_at_proxy
 
     @property
     def uses_sasl(self) -> bool:
@@ -132,4 +148,11 @@ class ListenerConfig(Strict):
             raise ValueError(f"sasl has no meaning with protocol {self.protocol}: use sasl_ssl")
         if self.tls is not None and not self.uses_tls:
             raise ValueError(f"tls has no meaning with protocol {self.protocol}: use ssl or sasl_ssl")
+        if self.tls_ends_at_proxy and not self.trusted_proxies:
+            raise ValueError("tls_ends_at_proxy needs trusted_proxies, the only peers that may then connect")
+        if self.tls_ends_at_proxy and self.uses_tls:
+            raise ValueError(
+                f"tls_ends_at_proxy has no meaning with protocol {self.protocol}: use sasl_plaintext, "
+                "which is what the proxy sends on"
+            )
         return self

@@ -240,6 +240,16 @@ class Config(Strict):
         return (self.admin is not None and self.admin.enabled) or self.schema_registry.bind is not None
 
     @property
+    def insecure_warning(self) -> str | None:
+        """What `insecure: true` means for this configuration, or None without it."""
+        if not self.insecure:
+            return None
+        open_http = self.takes_http_logins and self.admin_tls is None
+        if open_http or not all(map(self.authenticates, self.listeners)):
+            return "insecure: true - anybody who reaches a listener may do everything"
+        return "insecure: true - every client must log in, but traffic and metrics may be unencrypted"
+
+    @property
     def admin_asks_for_certificates(self) -> bool:
         """Whether callers of the Admin API may or must show a certificate."""
         tls = self.admin_tls
@@ -317,12 +327,12 @@ class Config(Strict):
                 raise ValueError(f"{where}.protocol: {listener.protocol} needs server.tls or {where}.tls")
             if listener.uses_sasl and not listener.sasl:
                 object.__setattr__(listener, "sasl", list(self.auth.mechanism))
-            if "PLAIN" in listener.sasl and not listener.uses_tls:
+            if "PLAIN" in listener.sasl and not listener.clients_use_tls:
                 raise ValueError(
                     f"{where}.sasl: PLAIN sends the password itself, which everybody on the way can read "
                     f"with {listener.protocol}: use sasl_ssl, or a SCRAM mechanism"
                 )
-            if "OAUTHBEARER" in listener.sasl and not listener.uses_tls:
+            if "OAUTHBEARER" in listener.sasl and not listener.clients_use_tls:
                 raise ValueError(
                     f"{where}.sasl: OAUTHBEARER sends the token itself, which everybody on the way could use"
                     f" with {listener.protocol} (RFC 7628 4): use sasl_ssl"
@@ -341,10 +351,10 @@ class Config(Strict):
                     "`protocol: sasl_ssl` or `protocol: tls` instead, or ssl with tls.client_auth: required, "
                     "or insecure: true at the top"
                 )
-            if not listener.uses_tls and not listener.address.loopback:
+            if not listener.clients_use_tls and not listener.address.loopback:
                 raise ValueError(
                     f"{where}.protocol: sasl_plaintext sends data in the clear beyond this machine; "
-                    "use sasl_ssl, or write insecure: true at the top"
+                    "use sasl_ssl, or tls_ends_at_proxy behind a proxy, or write insecure: true at the top"
                 )
 
     def _check_issuers(self) -> None:

@@ -183,7 +183,7 @@ class Admission:
     def admit(self, host: str) -> str | None:
         """Count a new connection; returns None, or why it is refused (then it is not counted)."""
         if self._open >= self._max:
-            return f"all {self._max} connections are in use (limits.max_connections)"
+            return self._all_in_use()
         origins = _origins_of(host)
         if full := self._full_origin(origins):
             held = self._per_origin[full]
@@ -195,6 +195,9 @@ class Admission:
             self._per_origin[origin] = self._per_origin.get(origin, 0) + 1
         self._open += 1
         return None
+
+    def _all_in_use(self) -> str:
+        return f"all {self._max} connections are in use (limits.max_connections)"
 
     def _full_origin(self, origins: dict[str, int]) -> str | None:
         """Returns the first of a host's origins that has no room for another connection."""
@@ -243,6 +246,21 @@ class Admission:
             if not of_origin:
                 self._strangers_of.pop(origin, None)
 
+    def admit_unnamed(self, stranger: PendingConnection, now: float) -> str | None:
+        """Count a connection whose proxy has not named the client yet, against the total only. Returns None,
+        and then `release_unnamed` must follow, or else why it is refused.
+        """
+        if self._open >= self._max and not self._close_oldest(self._strangers, now):
+            return self._all_in_use()
+        self._open += 1
+        self._strangers[stranger] = None
+        return None
+
+    def release_unnamed(self, stranger: PendingConnection) -> None:
+        """Forget a connection that `admit_unnamed` has counted."""
+        del self._strangers[stranger]
+        self._open -= 1
+
     def make_room(self, host: str, now: float) -> bool:
         """After `admit` refused, try to close an unauthenticated connection. True if one was closed."""
         if self._open >= self._max:
@@ -250,6 +268,10 @@ class Admission:
         else:
             origin = self._full_origin(_origins_of(host)) or peer_of(host)
             candidates = self._strangers_of.get(origin, {})
+        return self._close_oldest(candidates, now)
+
+    def _close_oldest(self, candidates: dict[PendingConnection, None], now: float) -> bool:
+        """Close the oldest stranger if it has had its time. True if one was closed."""
         while candidates:
             first = next(iter(candidates))
             if first.authenticated:

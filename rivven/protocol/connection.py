@@ -22,6 +22,7 @@ from rivven.protocol.exceptions import (
     MalformedFrameSize,
     ProtocolError,
     TlsOnPlaintext,
+    UnexpectedProxyHeader,
 )
 from rivven.protocol.primitives import Buffer
 
@@ -46,6 +47,13 @@ FIRST_ALLOCATION: Final = 1024 * 1024 + 64 * 1024
 _SIZE: Final = Struct(">i")
 _TLS_HANDSHAKE: Final = b"\x16\x03"
 _HTTP: Final = frozenset({b"GET ", b"POST", b"HEAD", b"PUT ", b"OPTI", b"DELE", b"CONN", b"PATC", b"PRI "})
+
+PROXY_HEADER_STARTS: Final = (b"PROX", b"\r\n\r\n")
+"""The first four bytes of a header of the PROXY protocol, in version 1 and 2."""
+
+UNEXPECTED_PROXY_HEADER: Final = (
+    "unexpected PROXY header: a listener takes one, and only from a peer in its trusted_proxies"
+)
 
 
 class Frame(NamedTuple):
@@ -276,10 +284,12 @@ def _size(buffers: Sequence[Buffer] | None) -> int:
 
 
 def _recognise(start: bytes) -> None:
-    """Detect TLS or HTTP in the first four bytes of a connection."""
+    """Detect TLS, HTTP or the PROXY protocol in the first four bytes of a connection."""
     if start.startswith(_TLS_HANDSHAKE):
         raise TlsOnPlaintext(
             "TLS handshake on a plaintext listener: the client must use the TLS port, or no TLS"
         )
     if start in _HTTP:
         raise HttpOnKafkaPort("HTTP request on a Kafka listener")
+    if start in PROXY_HEADER_STARTS:
+        raise UnexpectedProxyHeader(UNEXPECTED_PROXY_HEADER)

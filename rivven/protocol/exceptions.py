@@ -31,5 +31,9 @@ class HttpOnKafkaPort(ProtocolError):
     """The first bytes are an HTTP request line."""
 
 
+class UnexpectedProxyHeader(ProtocolError):
+    """The first bytes are a header of the PROXY protocol, which the listener does not take from this peer."""
+
+
 class ScramError(ProtocolError):
     """A SCRAM message that RFC 5802 does not allow, or one whose proof or nonce is wrong."""

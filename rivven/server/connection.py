@@ -45,7 +45,7 @@ from rivven.clock import Clock
 from rivven.core.tasks import Tasks
 from rivven.log.file_spans import FileSpan
 from rivven.protocol.api import ApiKey
-from rivven.protocol.connection import Frame, ProtocolCore
+from rivven.protocol.connection import PROXY_HEADER_STARTS, UNEXPECTED_PROXY_HEADER, Frame, ProtocolCore
 from rivven.protocol.exceptions import ProtocolError
 from rivven.server.first_answer import FirstAnswer
 from rivven.server.frame_memory import LEASED_FRAME_BYTES, FrameMemory
@@ -511,10 +511,7 @@ class ClientConnection:
             self._set_reader(not wait.needs_write)  # Otherwise unread bytes would keep waking the loop.
             return False
         except ssl.SSLError as error:
-            reason = tls_reason(error)
-            if self._certificates is not None and blames_certificate(error):
-                self._certificates.refuse(self.session, reason)
-            self.abort(f"TLS handshake failed: {reason}")
+            self._handshake_failed(error)
             return False
         self._set_writer(False)
         self._set_reader(True)
@@ -534,6 +531,18 @@ class ClientConnection:
             if self.session.authenticated:
                 self._core.authenticated()
         return True
+
+    def _handshake_failed(self, error: ssl.SSLError) -> None:
+        first_bytes = self.transport.first_bytes
+        if not first_bytes:  # A health check only connects and closes.
+            self.abort("")
+        elif first_bytes.startswith(PROXY_HEADER_STARTS):
+            self.abort(UNEXPECTED_PROXY_HEADER)
+        else:
+            reason = tls_reason(error)
+            if self._certificates is not None and blames_certificate(error):
+                self._certificates.refuse(self.session, reason)
+            self.abort(f"TLS handshake failed: {reason}")
 
     def _receive(self) -> None:
         """Read and start requests, until no more bytes are ready, reading must pause, or the connection

@@ -10,7 +10,8 @@ import asyncio
 import errno
 import logging
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
 
 from rivven.api.authentication import CertificateIdentities
 from rivven.api.dispatch import Dispatch
@@ -33,6 +34,9 @@ from rivven.telemetry import Metrics
 from rivven.tls.contexts import note_server_name
 from rivven.tls.live import TlsSection
 from rivven.types import Principal
+
+if TYPE_CHECKING:
+    from rivven.server.proxy_entrance import ProxyEntrance
 
 _log = logging.getLogger("rivven.server")
 
@@ -107,6 +111,8 @@ class Listener:
         request_budget: MemoryBudget,
         clock: Clock,
         observer: Metrics,
+        trusted_proxies: Sequence[str] = (),
+        proxies_only: bool = False,
     ) -> None:
         self.info = info
         self.connections: set[ClientConnection] = set()
@@ -132,6 +138,19 @@ class Listener:
         self._first_answer = FirstAnswer()
         self._logins = LoginLine()
         self._loop = asyncio.get_running_loop()
+        self._entrance = self._new_entrance(trusted_proxies, proxies_only) if trusted_proxies else None
+
+    def _new_entrance(self, trusted_proxies: Sequence[str], proxies_only: bool) -> ProxyEntrance:
+        from rivven.server.proxy_entrance import ProxyEntrance  # Most brokers have no proxy.
+
+        return ProxyEntrance(
+            trusted_proxies,
+            proxies_only=proxies_only,
+            admit=self._admit,
+            refuse=self._refuse,
+            admission=self._admission,
+            clock=self._clock,
+        )
 
     def start(self) -> None:
         """Begin to accept connections."""
@@ -150,6 +169,8 @@ class Listener:
             self._loop.remove_reader(sock.fileno())
             sock.close()
         self._sockets = []
+        if self._entrance is not None:
+            self._entrance.close()
 
     def drain(self) -> None:
         """Ask every connection to finish and close."""
@@ -164,6 +185,8 @@ class Listener:
 
     async def stop(self) -> None:
         """Abort all remaining connections and cancel the listener's tasks."""
+        if self._entrance is not None:
+            self._entrance.close()
         for connection in list(self.connections):
             connection.abort("the server is stopping")
         await self._tasks.cancel_all()
@@ -181,7 +204,10 @@ class Listener:
                     self._loop.call_later(ACCEPT_PAUSE_S, self._accept_again, listening)
                     return
                 raise
-            self._admit(sock, address[0], address[1])
+            if self._entrance is None:
+                self._admit(sock, address[0], address[1])
+            else:
+                self._entrance.receive(sock, address[0], address[1])
             pause = self._arrivals.pause(self._clock.monotonic())
             if pause > 0:
                 self._loop.remove_reader(listening.fileno())
@@ -195,9 +221,7 @@ class Listener:
     def _admit(self, sock: socket.socket, host: str, port: int) -> None:
         refused = self._arrivals.refusal(host) or self._place(host)
         if refused is not None:
-            _log.info("refused %s on %s: %s", host, self.info.name, refused)
-            self._metrics.connection_refused(self.info.name)
-            sock.close()
+            self._refuse(sock, host, refused)
             return
         wait = self._arrivals.hold(host, self._clock.monotonic())
         if wait > 0:
@@ -253,6 +277,11 @@ class Listener:
         connection.begin()
         if session.ended:  # The listener's namespace currently refuses this address.
             connection.abort(session.closing)
+
+    def _refuse(self, sock: socket.socket, host: str, reason: str) -> None:
+        _log.info("refused %s on %s: %s", host, self.info.name, reason)
+        self._metrics.connection_refused(self.info.name)
+        sock.close()
 
     def _transport(self, sock: socket.socket) -> Transport:
         if self._tls is None:
@@ -312,6 +341,8 @@ class Listener:
             for connection in list(self.connections):
                 self._check_deadlines(connection, now)
                 connection.check_progress(now)
+            if self._entrance is not None:
+                self._entrance.close_overdue(now)
 
     def _check_deadlines(self, connection: ClientConnection, now: float) -> None:
         age = now - connection.opened_at

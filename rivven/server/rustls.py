@@ -22,6 +22,7 @@ from rivven.server.transport import (
     CIPHERTEXT_BYTES_AT_FIRST,
     CIPHERTEXT_PER_DATA,
     DATALESS_BYTES_MAX,
+    FIRST_BYTES,
     RECORD_BYTES,
     TlsTransport,
     WouldBlock,
@@ -45,7 +46,7 @@ _HOST = re.compile(rb"[\w.-]{1,253}")
 
 
 class RustlsTransport(TlsTransport):
-    """A TLS transport on rustls. The fields of `TlsTransport` are set only after a fallback to `ssl`."""
+    """A TLS transport on rustls. Most fields of `TlsTransport` are set only after a fallback to `ssl`."""
 
     __slots__ = ("_choices", "_hello", "_name", "_session")
 
@@ -62,6 +63,7 @@ class RustlsTransport(TlsTransport):
         The other arguments are those of `TlsTransport`.
         """
         self.socket = sock
+        self.first_bytes = b""
         self._choices: tuple[ssl.SSLContext, Callable[[str], TlsSettings], bytearray | None] | None
         self._choices = (context, settings_for, scratch)
         self._hello = bytearray()
@@ -109,6 +111,7 @@ class RustlsTransport(TlsTransport):
         if self._session is None:
             super().__init__(self.socket, context, scratch)
             self._incoming.write(hello)
+        self.first_bytes = hello[:FIRST_BYTES]
         self._choices = None
         self._hello.clear()
 

@@ -65,6 +65,9 @@ TLS_JOIN_BYTES = 16 * 1024
 """Buffers smaller than one TLS record are joined up to this size: a record costs a system call."""
 
 
+FIRST_BYTES = 5
+"""How much of a peer's stream is kept to explain a failed handshake. OpenSSL judges by that many bytes."""
+
 _NOTHING = memoryview(b"")
 
 DISCARDED_BYTES = 256 * 1024
@@ -90,6 +93,7 @@ class PlainTransport:
     __slots__ = ("socket",)
     tls = False
     engine = ""
+    first_bytes = b""
     read_turn_bytes = 1 << 20
     """Most bytes read in one turn of the loop, so that a fast sender cannot hold up the others: 0.3 ms."""
     read_least_bytes = 0
@@ -164,6 +168,7 @@ class TlsTransport:
         "_sent_bytes",
         "_tls",
         "_unsent",
+        "first_bytes",
         "socket",
     )
     tls = True
@@ -191,6 +196,8 @@ class TlsTransport:
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         server_side = context.protocol != ssl.PROTOCOL_TLS_CLIENT  # A node also connects to others.
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side)
+        self.first_bytes = b""
+        """Up to `FIRST_BYTES` of what the peer has sent. It is empty if the peer has sent nothing."""
         self._ended = False
         self._failure: ssl.SSLError | None = None
         """A TLS error that occurred after some data was decrypted.
@@ -222,7 +229,8 @@ class TlsTransport:
                 self._tls.do_handshake()
             except ssl.SSLWantReadError:
                 self._push()
-                self._pull()
+                size = self._pull()
+                self.first_bytes += self._scratch[: min(size, FIRST_BYTES - len(self.first_bytes))]
                 continue
             except ssl.SSLError:
                 self._push_what_goes()  # the alert that tells the client why
@@ -300,8 +308,8 @@ class TlsTransport:
             if self._outgoing.pending > UNTAKEN_BYTES_MAX:
                 raise _error("the peer sends TLS control messages, but does not read the replies")
 
-    def _pull(self) -> None:
-        """Read the encrypted bytes that the socket has. Raises WouldBlock and OSError."""
+    def _pull(self) -> int:
+        """Read the socket's encrypted bytes, and return how many. Raises WouldBlock and OSError."""
         most = max(self._earned_bytes, CIPHERTEXT_BYTES_AT_FIRST)
         try:
             size = self.socket.recv_into(self._scratch, most)
@@ -309,10 +317,11 @@ class TlsTransport:
             raise WouldBlock(needs_write=False) from None
         if not size:
             self._incoming.write_eof()
-            return
+            return 0
         self._incoming.write(self._scratch[:size])
         self._dataless_bytes += size
         self._earned_bytes = max(self._earned_bytes - size, 0)
+        return size
 
     def _push(self) -> None:
         """Send all pending encrypted bytes. Raises WouldBlock and OSError."""

@@ -49,8 +49,8 @@ def check(file: Path | None, dev: bool, keys_only: bool, output: str) -> None:
         "valid": True,
         "listeners": [f"{listener.protocol}://{listener.bind}" for listener in loaded.listeners],
     }
-    if loaded.insecure:
-        facts["warning"] = "insecure: true - anybody who reaches a listener may do everything"
+    if loaded.insecure_warning:
+        facts["warning"] = loaded.insecure_warning
     show_one(output, facts)
 
 

@@ -93,8 +93,8 @@ def serve(
         section = config.processes.model_copy(update={"count": processes})
         config = config.model_copy(update={"processes": section})
     handler = configure_logging(config.logging.format, config.logging.level)
-    if config.insecure:
-        get_logger("rivven").warning("insecure: true - anybody who reaches a listener may do everything")
+    if config.insecure_warning:
+        get_logger("rivven").warning(config.insecure_warning)
     try:
         if (config.processes.count or 1) > 1 or os.path.lexists(config.data_dir / PROCESSES_NAME):
             from rivven.app.processes import supervisor

@@ -135,7 +135,10 @@ def _ended(error: OSError) -> tuple[str, str]:
         return f"the server refuses ({words})", "does it want a client certificate, ssl.certificate.location?"
     if isinstance(error, TimeoutError):
         return "no answer to the handshake", "is it a port with TLS, and is the server at work? See its log"
-    cure = "is it a port with TLS? If not, security.protocol is without SSL, or another port is meant"
+    cure = (
+        "is it a port with TLS? If not, security.protocol is without SSL, or another port is meant."
+        " Behind a proxy, look for `PROXY header` in the server's log"
+    )
     return "the server does not speak TLS", cure
 
 
