@@ -19,9 +19,11 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     # .ci/run installs Debian's packages. The tests of pods and of the image need root and namespaces.
+    # A container's own /tmp is an overlay, on which some tests of the page cache and of mounts would be skipped.
+    # The tests of tenants keep their data in /dev/shm if it has 4 GiB, and are much slower on a disk.
     container:
       image: python:3.11-bookworm
-      options: --init --privileged
+      options: --init --privileged --volume /tmp --shm-size 5g
     steps:
       - uses: actions/checkout@v5
         with:

@@ -17,6 +17,7 @@ from tests.architecture.source import ROOT
 from tests.deployment.pods import openshift_ids, stop
 from tests.deployment.programs import required, run
 from tests.deployment.sites import Site
+from tests.shipped.file_systems import off_overlay
 from tests.shipped.issuer import ScriptedIssuer
 from tests.shipped.openbao import OpenBao, openbao_program
 from tests.shipped.pki import make_pki
@@ -47,11 +48,18 @@ OPTIONAL = (
 
 
 @pytest.fixture
-def buildah(tmp_path_factory, release):
-    """buildah with a store of its own, which holds the image `localhost/base`."""
+def store(tmp_path_factory):
+    """A folder for buildah's layers, which are overlays themselves."""
     if os.geteuid():
         pytest.skip("making the base image takes root")
-    store = tmp_path_factory.mktemp("store")
+    with off_overlay(tmp_path_factory.mktemp("buildah"), 16 << 10) as disk:
+        (disk / "store").mkdir()
+        yield disk / "store"
+
+
+@pytest.fixture
+def buildah(store, release):
+    """buildah with a store of its own, which holds the image `localhost/base`."""
     options = ["--root", store / "images", "--runroot", store / "run", "--storage-driver", "overlay"]
     buildah = partial(run, required("buildah"), *options)
     try:

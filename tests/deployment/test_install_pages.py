@@ -75,7 +75,10 @@ def as_root(directory, script):
     for path in sorted(
         {sys.base_prefix, sys.prefix, str(ROOT), *filter(os.path.isdir, filter(os.path.isabs, sys.path))}
     ):
-        words += ["--dir", os.path.dirname(path), "--ro-bind", path, path]
+        if not Path(path).is_relative_to("/usr"):  # It is there already, and would hide our /usr/local/bin.
+            words += ["--dir", os.path.dirname(path), "--ro-bind", path, path]
+    for python in Path("/usr/local/bin").glob("python3*"):  # Python's own images have it there.
+        words += ["--ro-bind", python, python]
     environment = {"PATH": "/opt:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "HOME": "/srv"}
     environment |= {"RIVVEN_LISTENERS__0__BIND": "127.0.0.1:9093", "RIVVEN_ADMIN__BIND": "127.0.0.1:9094"}
     words += [

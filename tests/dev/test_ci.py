@@ -16,7 +16,7 @@ from tests.architecture.source import ROOT
 
 @pytest.fixture
 def ci(tmp_path):
-    """Returns the exit code, and the calls of make. Nothing that installs is on the path."""
+    """Returns the exit code, and the calls of make. What would be installed is only noted in `installed`."""
 
     def program(name, script=""):
         path = tmp_path / name
@@ -24,9 +24,12 @@ def ci(tmp_path):
         path.write_text(f"#!/bin/sh\n{script}\n")
         path.chmod(0o755)
 
-    for name in (".venv/bin/python", "bin/python3", "bin/apt-get", "bin/sudo"):
+    for name in (".venv/bin/python", "bin/python3", "bin/apt-get"):
         program(name)
     program("bin/id", "echo 1000")
+    program("bin/sudo", 'echo "$*" >> installed')
+    program("bin/go", 'echo "go version go${GO:-1.26.0} linux/amd64"')
+    program("bin/micromamba", 'echo "micromamba $*" >> installed')
     program("bin/make", 'echo "$*" >> calls; case "$*" in $FAILING) exit 1; esac')
     for name in ("bash", "cat", "dirname", "grep", "rm"):
         (tmp_path / "bin" / name).symlink_to(shutil.which(name))
@@ -35,7 +38,8 @@ def ci(tmp_path):
     def run(*arguments, failing="nothing", **variables):
         (tmp_path / "build/engine").mkdir(parents=True, exist_ok=True)
         (tmp_path / "calls").write_text("")
-        environment = {"PATH": str(tmp_path / "bin"), "FAILING": failing, **variables}
+        (tmp_path / "installed").write_text("")
+        environment = {"PATH": str(tmp_path / "bin"), "HOME": str(tmp_path), "FAILING": failing, **variables}
         command = [tmp_path / ".ci/run", *arguments]
         done = subprocess.run(command, env=environment, capture_output=True, check=False)
         return done.returncode, (tmp_path / "calls").read_text().splitlines()
@@ -63,6 +67,32 @@ def test_failed_test_fails_the_ci_run(ci, failing, stage):
 def test_ci_builds_the_image_in_a_separate_stage(ci):
     call = "test MARKS=nightly TESTS=tests/deployment/test_image.py -k prebuilt"
     assert ci("image") == (0, [call]) and ci("image", failing="test*") == (1, [call])
+
+
+def test_nightly_stage_installs_what_builds_the_image(ci, tmp_path):
+    builders = {"buildah", "mmdebstrap"}
+    ci("brokers", CI_MARKS="nightly")
+    assert builders <= set((tmp_path / "installed").read_text().split())
+    ci()
+    assert not builders & set((tmp_path / "installed").read_text().split())
+
+
+@pytest.mark.parametrize(("version", "fetched"), [("1.19.8", True), ("1.21.0", False), ("1.26.8", False)])
+def test_ci_fetches_go_only_if_the_installed_one_is_too_old(ci, tmp_path, version, fetched):
+    assert ci("features", GO=version)[0] == 0
+    assert ("go-nocgo" in (tmp_path / "installed").read_text()) == fetched
+
+
+def test_ci_stops_if_it_has_no_go_and_cannot_fetch_it(ci, tmp_path):
+    (tmp_path / "bin/go").unlink()
+    (tmp_path / "bin/micromamba").unlink()
+    assert ci("features") == (2, [])
+
+
+@pytest.mark.parametrize("workflow", ["ci.yml", "nightly.yml"])
+def test_github_container_has_a_volume_for_temporary_files(workflow):
+    job = yaml.safe_load((ROOT / ".github/workflows" / workflow).read_text())["jobs"]["stage"]
+    assert "--volume /tmp " in job["container"]["options"]
 
 
 def test_unknown_ci_stage_is_refused(ci):

@@ -14,6 +14,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.deployment.programs import installed
+
 TOOLS = Path(__file__).parent / "tools"
 INSTALLED = Path(__file__).parents[2] / "build/ecosystem"
 SMALL_JVM = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx768m"]
@@ -67,7 +69,7 @@ def _java_from(version):
         found = re.search(r'JAVA_VERSION="(\d+)', release.read_text())
         if found and int(found[1]) >= version:
             return release.parent / "bin/java"
-    return pytest.skip(f"there is no Java {version} or newer in {default.parent}")
+    return installed(f"openjdk-{version}") / "bin/java"  # Debian 12 has only Java 17.
 
 
 def _install(tool, commands):

@@ -132,7 +132,7 @@ def test_nodejs_clients_read_across_erasure_gaps(erased, fetch_bytes, isolation,
     if client != "kafkajs" and node.version() < PLATFORMATIC_NODE:
         pytest.skip(f"@platformatic/kafka needs Node.js {PLATFORMATIC_NODE}, this is {node.version()}")
     if client != "kafkajs" and isolation == "read_committed":
-        pytest.skip("@platformatic/kafka returns some aborted records, also without gaps")
+        pytest.xfail("@platformatic/kafka returns some aborted records, also without gaps")
     values = erased.values(isolation)
     asked = {"topic": erased.topic, "group": fresh("g"), "count": len(values)}
     read = node.run(client, "consume", erased.connection, isolation=isolation, bytes=fetch_bytes, **asked)

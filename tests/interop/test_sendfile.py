@@ -16,6 +16,7 @@ from tests.conformance.client import Client, fetch_request, fresh, read_all
 from tests.conformance.transactional import Transactional
 from tests.features.data_rules.canary import CARDS, make_reader, masked_order, order, planted_batch
 from tests.shipped.broker import ShippedBroker
+from tests.shipped.file_systems import off_overlay
 from tests.shipped.page_cache import evict, needs_spans
 from tests.shipped.tenants import admin_of
 from tests.shipped.waiting import until
@@ -30,10 +31,10 @@ SIZE = sum(map(len, VALUES))
 
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory):
-    directory = tmp_path_factory.mktemp("sendfile")
-    needs_spans(directory)
-    with ShippedBroker(directory, protocols=("sasl_ssl", PLAIN)).unharmed() as made:
-        yield made
+    with off_overlay(tmp_path_factory.mktemp("sendfile"), 4096) as directory:
+        needs_spans(directory)
+        with ShippedBroker(directory, protocols=("sasl_ssl", PLAIN)).unharmed() as made:
+            yield made
 
 
 @pytest.fixture

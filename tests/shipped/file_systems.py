@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import shutil
 import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -51,6 +52,19 @@ def overlay(target: Path) -> Iterator[Path]:
         yield target
 
 
+@contextmanager
+def off_overlay(directory: Path, mebibytes: int) -> Iterator[Path]:
+    """`directory`, or an ext4 inside it if it is on an overlay, as a container's `/tmp` is.
+
+    An overlay does not tell which pages are cached, and cannot hold the layers of another overlay.
+    """
+    if not _is_on_overlay(directory):
+        yield directory
+        return
+    with small_ext4(directory / "disk", mebibytes) as disk:
+        yield disk
+
+
 def fill(path: Path) -> None:
     """Write a file until not one byte more fits, in large steps and then in single bytes."""
     size = _CHUNK_BYTES
@@ -60,6 +74,12 @@ def fill(path: Path) -> None:
                 file.write(bytes(size))
             except OSError:
                 size //= 2
+
+
+def _is_on_overlay(path: Path) -> bool:
+    if sys.platform != "linux":
+        return False
+    return subprocess.check_output(["stat", "--file-system", "--format=%T", path], text=True) == "overlayfs\n"
 
 
 @contextmanager
