@@ -1,4 +1,5 @@
 # Builds the wheels and the images for x86-64 and ARM. For a tag that passes CI, it attaches them to a draft release.
+# With the repository variable PUBLISH it also publishes them: see docs/internals/releases.md, "Publish".
 name: release
 
 on:
@@ -12,6 +13,36 @@ permissions:
 jobs:
   ci:
     uses: ./.github/workflows/ci.yml
+
+  # A wrong setting fails here, within seconds and before anything is public.
+  settings:
+    if: github.ref_type == 'tag'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    outputs:
+      publish: ${{ steps.check.outputs.publish }}
+    steps:
+      - id: check
+        env:
+          PUBLISH: ${{ vars.PUBLISH }}
+          HAS_KEY: ${{ secrets.RELEASE_KEY != '' }}
+        run: |
+          case "$PUBLISH" in
+          "" | false)
+            echo "::notice::Nothing is published, because the repository variable PUBLISH is not true."
+            ;;
+          true)
+            if [ "$HAS_KEY" != true ]; then
+              echo "::error::PUBLISH is true, but the secret RELEASE_KEY is not set. A published release must be signed."
+              exit 1
+            fi
+            echo publish=true >> "$GITHUB_OUTPUT"
+            ;;
+          *)
+            echo "::error::The repository variable PUBLISH must be true or false."
+            exit 1
+            ;;
+          esac
 
   build:
     strategy:
@@ -114,3 +145,67 @@ jobs:
             echo "::warning::The draft is not signed, because the secret RELEASE_KEY is not set."
           fi
           gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes "See CHANGELOG.md." ./*
+
+      - uses: actions/upload-artifact@v6
+        with:
+          name: packages
+          path: |
+            aarch64/*.whl
+            aarch64/*.tar.gz
+          if-no-files-found: error
+      - uses: actions/upload-artifact@v6
+        with:
+          name: images
+          path: aarch64/rivven-image*.tar
+          if-no-files-found: error
+
+  # PyPI trusts this job by its workflow and environment, so no password is stored. It runs no code of the checkout.
+  publish-packages:
+    if: needs.settings.outputs.publish == 'true'
+    needs: [settings, draft]
+    strategy:
+      # The first refusal stops the rest. The engine goes first, because its own version is easily forgotten.
+      max-parallel: 1
+      matrix:
+        package: [rivven-raft, rivven-client, rivven-broker]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    # PyPI takes only one new project for each environment.
+    environment: pypi-${{ matrix.package }}
+    permissions:
+      id-token: write
+    steps:
+      - uses: actions/download-artifact@v7
+        with:
+          name: packages
+          path: packages
+      - name: Select the files of this package
+        env:
+          PACKAGE: ${{ matrix.package }}
+        run: |
+          mkdir dist
+          mv packages/"${PACKAGE//-/_}"-* dist/
+      - uses: pypa/gh-action-pypi-publish@release/v1
+
+  publish-images:
+    needs: publish-packages
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    permissions:
+      packages: write
+    steps:
+      - uses: actions/download-artifact@v7
+        with:
+          name: images
+      - name: Push the images, and check that anybody can pull them
+        env:
+          TOKEN: ${{ github.token }}
+        run: |
+          image="ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}"
+          printenv TOKEN | skopeo login --username "$GITHUB_ACTOR" --password-stdin ghcr.io
+          skopeo copy --all oci-archive:rivven-image.tar "docker://$image"
+          skopeo copy --all oci-archive:rivven-image-slim.tar "docker://$image-slim"
+          if ! skopeo inspect --no-creds --raw "docker://$image" > /dev/null; then
+            echo "::error::$image is pushed, but cannot be pulled without a login. Make the package public, and run this job again."
+            exit 1
+          fi

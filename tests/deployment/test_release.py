@@ -1,8 +1,11 @@
-"""The release workflow as a document, since only GitHub can run it, and the step that joins the images."""
+"""The release workflow as a document, since only GitHub can run it, and the steps that run anywhere."""
 
 import json
 import os
 import re
+import shutil
+import subprocess
+import sys
 import tarfile
 import tomllib
 
@@ -13,6 +16,9 @@ from tests.architecture.source import ROOT
 from tests.deployment.programs import program, required, run
 
 WORKFLOW = ROOT / ".github/workflows/release.yml"
+TAGGED = {"GITHUB_REPOSITORY": "Acme/Rivven", "GITHUB_REF_NAME": "v1.2.3", "TOKEN": "token-of-the-run"}
+
+on_linux = pytest.mark.skipif(sys.platform != "linux", reason="the steps need the bash of GitHub's Linux")
 
 
 @pytest.mark.slow
@@ -38,6 +44,100 @@ def test_release_builds_the_image_for_both_architectures_from_the_dist_wheels():
     assert stages == re.findall(r"FROM scratch AS (\w+)", container) == ["engine", "broker"]
     [targets] = re.findall(r"for target in (.*); do", script)
     assert sorted(targets.split()) == sorted(re.findall(r"FROM runtime AS (\w+)", container))
+
+
+def run_step(job, directory, **variables):
+    """Run the job's only script. Its `skopeo` only notes its arguments, and fails for the verb `$FAILING`."""
+    steps = yaml.safe_load(WORKFLOW.read_text())["jobs"][job]["steps"]
+    [script] = [step["run"] for step in steps if "run" in step]
+    programs = directory / "bin"
+    programs.mkdir()
+    (programs / "skopeo").write_text('#!/bin/sh\necho "$*" >> skopeo.log\n[ "$1" != "$FAILING" ]\n')
+    (programs / "skopeo").chmod(0o755)
+    for name in ("bash", "mkdir", "mv", "printenv"):
+        (programs / name).symlink_to(shutil.which(name))
+    environment = {"PATH": str(programs), **variables}
+    command = ["bash", "-ec", script]
+    return subprocess.run(
+        command, cwd=directory, env=environment, capture_output=True, text=True, check=False
+    )
+
+
+@on_linux
+@pytest.mark.parametrize(
+    ("variable", "has_key", "code", "output"),
+    [
+        ("", "false", 0, ""),
+        ("", "true", 0, ""),
+        ("false", "true", 0, ""),
+        ("true", "true", 0, "publish=true\n"),
+        ("true", "false", 1, ""),
+        ("yes", "true", 1, ""),
+    ],
+)
+def test_publishing_is_off_by_default_and_fails_if_half_set_up(tmp_path, variable, has_key, code, output):
+    (tmp_path / "output").touch()
+    done = run_step("settings", tmp_path, PUBLISH=variable, HAS_KEY=has_key, GITHUB_OUTPUT="output")
+    assert done.returncode == code
+    assert ("::error::" in done.stdout) == bool(code)
+    assert (tmp_path / "output").read_text() == output
+
+
+def test_only_jobs_behind_the_settings_and_the_draft_may_publish():
+    workflow = yaml.safe_load(WORKFLOW.read_text())
+    jobs = workflow["jobs"]
+    assert workflow["permissions"] == {"contents": "read"}
+    assert {name: job["permissions"] for name, job in jobs.items() if "permissions" in job} == {
+        "draft": {"contents": "write"},
+        "publish-packages": {"id-token": "write"},
+        "publish-images": {"packages": "write"},
+    }
+    assert jobs["publish-packages"]["needs"] == ["settings", "draft"]
+    assert jobs["publish-packages"]["if"] == "needs.settings.outputs.publish == 'true'"
+    assert jobs["publish-images"]["needs"] == "publish-packages"
+    assert "if" not in jobs["publish-images"], "it must be skipped with the job that it needs"
+    assert set(re.findall(r"secrets\.(\w+)", WORKFLOW.read_text())) == {"RELEASE_KEY"}
+
+
+def test_every_distribution_is_published_from_the_environment_that_the_page_names():
+    job = yaml.safe_load(WORKFLOW.read_text())["jobs"]["publish-packages"]
+    projects = [
+        tomllib.loads((ROOT / each / "pyproject.toml").read_text()) for each in ("native", "client", ".")
+    ]
+    names = [project["project"]["name"] for project in projects]
+    assert job["strategy"]["matrix"]["package"] == names
+    page = (ROOT / "docs/internals/releases.md").read_text()
+    for name in names:
+        environment = job["environment"].replace("${{ matrix.package }}", name)
+        assert f"| `{name}` | `{environment}` |" in page
+
+
+@on_linux
+def test_each_package_is_published_with_only_its_own_files(tmp_path):
+    own = {"rivven_client-1.2.3-py3-none-any.whl", "rivven_client-1.2.3.tar.gz"}
+    (tmp_path / "packages").mkdir()
+    for name in (*own, "rivven_broker-1.2.3.tar.gz"):
+        (tmp_path / "packages" / name).touch()
+    assert run_step("publish-packages", tmp_path, PACKAGE="rivven-client").returncode == 0
+    assert set(os.listdir(tmp_path / "dist")) == own
+
+
+@on_linux
+def test_images_are_pushed_for_all_architectures_under_a_lower_case_name(tmp_path):
+    assert run_step("publish-images", tmp_path, **TAGGED).returncode == 0
+    calls = (tmp_path / "skopeo.log").read_text()
+    assert re.findall("copy --all oci-archive:(.*) docker://ghcr.io/(.*)", calls) == [
+        ("rivven-image.tar", "acme/rivven:1.2.3"),
+        ("rivven-image-slim.tar", "acme/rivven:1.2.3-slim"),
+    ]
+    assert TAGGED["TOKEN"] not in calls
+
+
+@on_linux
+@pytest.mark.parametrize("failing", ["login", "copy", "inspect"])
+def test_image_that_is_refused_or_stays_private_fails_the_release(tmp_path, failing):
+    assert run_step("publish-images", tmp_path, FAILING=failing, **TAGGED).returncode == 1
+    assert (tmp_path / "skopeo.log").read_text().splitlines()[-1].startswith(failing)
 
 
 def test_slim_image_omits_the_query_dependencies():
