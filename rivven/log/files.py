@@ -199,6 +199,8 @@ def load_fallocate() -> Callable[[int, int, int], None] | None:
 _KEEP_SIZE = 1
 _NOWAIT = getattr(os, "RWF_NOWAIT", 0) if hasattr(os, "preadv") else 0
 _FULLFSYNC = getattr(fcntl, "F_FULLFSYNC", None)
+_NO_FULLFSYNC = frozenset({errno.ENOTSUP, errno.ENOTTY, errno.EINVAL})
+"""How a volume without F_FULLFSYNC answers, such as a network share. It has nothing stronger than fsync."""
 _FALLOCATE = load_fallocate()
 _SYNC_FILE_RANGE = _linux_call(("sync_file_range",), ctypes.c_int64, ctypes.c_int64, ctypes.c_uint)
 _RANGE_WRITE = 2
@@ -462,10 +464,16 @@ class _OsLock:
 
 
 def _sync_data(fd: int) -> None:
-    if _FULLFSYNC is not None:  # macOS: fsync does not reach the medium
-        fcntl.fcntl(fd, _FULLFSYNC)
-    else:
+    if _FULLFSYNC is None:
         os.fdatasync(fd)
+        return
+    try:
+        fcntl.fcntl(fd, _FULLFSYNC)  # macOS: fsync does not reach the medium
+    except OSError as error:
+        # After any other error a second sync could succeed although the data is lost.
+        if error.errno not in _NO_FULLFSYNC:
+            raise
+        os.fsync(fd)
 
 
 class FileRef:

@@ -76,14 +76,32 @@ class BrokerProcess:
         # The broker is not our child, so we learn of its end when this socket closes.
         self._alive, their_alive = socket.socketpair()
         self._alive.settimeout(START_SECONDS_MAX)
-        with their_orders, their_alive, suppress(BrokenPipeError):
+        # macOS may discard a socket in flight that no process has open, so these stay open until they arrive.
+        self._in_flight = (their_orders, their_alive)
+        with suppress(BrokenPipeError):
             socket.send_fds(launcher.requests, [b"."], [their_orders.fileno(), their_alive.fileno()])
 
     def start(self) -> None:
         """Let the broker start, once its configuration is written. If that fails, `ended` is true."""
+        answered = self._await_launcher()
+        self._close_sent_sockets()
+        if not answered:
+            return
         with suppress(OSError, ValueError):
             self._pid = int(self._alive.recv(32))
             self._alive.sendall(json.dumps([str(self._directory), dict(os.environ)]).encode() + b"\n")
+
+    def _await_launcher(self) -> bool:
+        """Wait until the broker writes or the launcher ends. False if neither happens in time."""
+        assert self._launcher is not None
+        with selectors.DefaultSelector() as selector:
+            selector.register(self._alive, selectors.EVENT_READ)
+            selector.register(self._launcher.requests, selectors.EVENT_READ)  # It only ever reports its end.
+            return bool(selector.select(START_SECONDS_MAX))
+
+    def _close_sent_sockets(self) -> None:
+        for sent in self._in_flight:
+            sent.close()
 
     def ended(self, wait_s: float = 0) -> bool:
         """Whether the process is gone, or goes within this time."""
@@ -97,6 +115,7 @@ class BrokerProcess:
             with suppress(ProcessLookupError):
                 os.kill(self._pid, signal.SIGKILL)
             self.ended(START_SECONDS_MAX)
+        self._close_sent_sockets()
         self.orders.close()
         self._alive.close()
         self._launcher = None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import os
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -161,6 +162,9 @@ def reload(pid: int, output: str) -> None:
     from rivven.app.reloading import ask
     from rivven.text import visible
 
+    if sys.platform != "linux":  # The broker answers through an abstract socket, which only Linux has.
+        hint = f"run `kill -HUP {pid}` if the broker has no terminal, and read its log"
+        raise CommandFailed("`rivven server reload` works only on Linux", hint)
     try:
         refused = ask(pid, RELOAD_SECONDS)
     except TimeoutError:

@@ -8,6 +8,7 @@ import os
 import stat
 import sys
 import threading
+from contextlib import nullcontext
 from pathlib import Path
 from uuid import uuid4
 
@@ -30,6 +31,24 @@ def test_log_files_are_created_with_owner_only_permissions(tmp_path: Path) -> No
     files.open(f"{tmp_path}/d/f", "new")
     assert stat.S_IMODE(os.stat(tmp_path / "d").st_mode) == 0o700
     assert stat.S_IMODE(os.stat(tmp_path / "d/f").st_mode) == 0o600
+
+
+@pytest.mark.parametrize(("code", "falls_back"), [(errno.ENOTSUP, True), (errno.EIO, False)])
+def test_full_sync_of_macos_falls_back_to_fsync_only_if_the_volume_lacks_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int, falls_back: bool
+) -> None:
+    def refuse(*_: int) -> None:
+        raise OSError(code, os.strerror(code))
+
+    file = OsFiles().open(f"{tmp_path}/f", "create")
+    synced: list[int] = []
+    with monkeypatch.context() as macos:
+        macos.setattr("rivven.log.files._FULLFSYNC", 51)
+        macos.setattr("fcntl.fcntl", refuse)
+        macos.setattr(os, "fsync", synced.append)
+        with nullcontext() if falls_back else pytest.raises(OSError, match=os.strerror(code)):
+            file.sync()
+    assert len(synced) == falls_back
 
 
 def test_file_wrapper_reads_and_writes_at_given_positions(tmp_path: Path) -> None:
