@@ -13,6 +13,7 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.rights.roles import member_text
 from rivven.types import PatternType
+from rivven_client.failures import NotAllowed
 from rivven_client.security import Rule
 from tests.conformance.client import Client, batch
 from tests.features.data_rules.masks import mask
@@ -78,8 +79,13 @@ class ServedPlan:
         # Whoever stores a setting needs more rights for that than the setting needs later.
         members = [f"user:{user}" for user in plans.USERS]
         admin.grant("scope", *members)
-        for setting in plan.settings:
-            self._store(setting)
+        for setting in list(plan.settings):
+            try:
+                self._store(setting)
+            except NotAllowed:
+                # The policies are there from the start, so a `forbid` can refuse the setting itself.
+                assert "forbid" in plan.cedar
+                plan.settings.remove(setting)
         admin.revoke("scope", *members)
         self._put_roles(without=set())
         for _, role, member in plan.members:
