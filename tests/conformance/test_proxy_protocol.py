@@ -13,6 +13,7 @@ from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import Operation, PatternType, Permission, ResourceType
+from tests.conformance import bearer
 from tests.conformance.client import Client, fresh
 from tests.conformance.process import LogTail
 from tests.conformance.proxied import ClientFrom, connect_from
@@ -20,6 +21,8 @@ from tests.conformance.wire import Closed, Refused
 from tests.shipped import trail
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Connection
+from tests.shipped.issuer import ScriptedIssuer, SigningKey
+from tests.shipped.pki import make_pki
 from tests.shipped.proxy_headers import LOCAL, UNKNOWN, binary, version_1, version_2
 from tests.shipped.tls_engines import engine_of_this_run, handshakes
 
@@ -232,3 +235,22 @@ def test_broker_closes_a_connection_whose_header_does_not_arrive(own_directory) 
     ):
         assert sock.recv(1) == b""
         assert own.logs("its PROXY header did not arrive in time")
+
+
+@pytest.mark.slow
+def test_bearer_token_logs_in_behind_a_proxy_that_is_not_on_the_allowlist(own_directory, tmp_path) -> None:
+    listener = proxied("sasl_plaintext", tls_ends_at_proxy=True, sasl=[bearer.MECHANISM])
+    with ScriptedIssuer(make_pki(tmp_path / "issuer"), SigningKey("ES256", "es")) as issuer:
+        own = bearer.broker_for(own_directory, issuer.settings())
+        own.change(
+            listeners=[listener | {"name": "ended", "bind": "127.0.0.1:0"}],
+            security={"ip_allowlist": {"enabled": True, "cidrs": CLIENT_NETWORKS}},
+        )
+        with own.unharmed():
+            assert own.logs("keys of")
+            with ClientFrom(PROXY, own.connection("ended"), version_2("192.0.2.70")) as client:
+                client.call(ApiKey.SASL_HANDSHAKE, 1, m.SaslHandshakeRequest(mechanism=bearer.MECHANISM))
+                assert not client.token(bearer.message(issuer.token()))
+                assert bearer.works(client)
+            with pytest.raises(Closed), ClientFrom(PROXY, own.connection("ended"), LOCAL) as itself:
+                itself.metadata()
