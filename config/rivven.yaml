@@ -737,6 +737,19 @@ admin:
   # tls: {cert_path: ..., key_path: ...}
   # Networks whose addresses may connect here; empty allows all.
   allowed_cidrs: []
+  # Networks of the HTTP proxies whose forwarded_header is believed, here and on the registry's port.
+  trusted_proxies: []
+  # The header to which the proxies add their client's address. The other one is ignored. One of:
+  # x-forwarded-for, forwarded.
+  forwarded_header: x-forwarded-for
+  # Whether the HTTP ports have no TLS because the proxies have it. They then refuse every peer outside
+  # trusted_proxies.
+  tls_ends_at_proxy: false
+  # The Admin API's URL at a proxy or load balancer, such as https://ops.example.com/rivven.
+  public_url: null
+  # The URL that leads to this very node, for commands that ask every node; {node} stands for its id. By
+  # default the first listener's advertised host with the port of bind.
+  advertised_url: null
 
 # The schema registry.
 schema_registry:

@@ -233,7 +233,7 @@ def report_of(api: AdminApi, since: str, until: str) -> Item:
 def _address(api: AdminApi) -> str:
     """Returns the Admin API's address without anything else that its URL may hold, such as a password."""
     url = urlsplit(api.url)
-    return f"{url.scheme}://{url.netloc.rpartition('@')[2]}"
+    return f"{url.scheme}://{url.netloc.rpartition('@')[2]}{url.path.rstrip('/')}"
 
 
 def _author(caller: Item) -> str:

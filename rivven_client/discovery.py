@@ -40,9 +40,12 @@ def find_admin_url(profile: Profile, timeout_s: float) -> str:
 
 
 def _at_host(url: str, host: str) -> str:
-    [(_, port), *_] = _addresses(url)
-    scheme = "http" if url.startswith("http:") else "https"
-    return f"{scheme}://[{host}]:{port}" if ":" in host else f"{scheme}://{host}:{port}"
+    _addresses(url)  # Raises ClientFailed for a malformed port.
+    parts = urlsplit(url if "://" in url else f"//{url}")
+    scheme = "http" if parts.scheme == "http" else "https"
+    authority = f"[{host}]" if ":" in host else host
+    port = f":{parts.port}" if parts.port else ""
+    return f"{scheme}://{authority}{port}{parts.path}"
 
 
 def _addresses(servers: str) -> list[tuple[str, int]]:

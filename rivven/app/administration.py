@@ -9,6 +9,7 @@ from functools import cache, cached_property, partial
 from typing import TYPE_CHECKING
 
 from rivven import __version__
+from rivven.api.admin_address import as_configured
 from rivven.api.gate import Gate
 from rivven.app.console import ConsoleParts
 from rivven.app.groups import shards_loading
@@ -24,6 +25,7 @@ from rivven.core.private_files import PrivateFileError
 from rivven.core.registry_extra import has_registry_extra
 from rivven.http.admin.server import AdminServer
 from rivven.http.admin.services import AdminServices, AuditServices, BrokerView, ListenerView
+from rivven.http.public_urls import PublicUrl
 from rivven.identity.authenticator import CERTIFICATE_MECHANISM
 from rivven.identity.bootstrap import DEV_ADMIN
 from rivven.identity.dev_profile import DEV_DIRECTORY, console_lines, write_admin_file
@@ -69,7 +71,9 @@ class Administration:
         settings = self._config.admin
         if settings is not None and settings.enabled:
             self._server, self.address = _bound("admin", settings.bind)
-            self._services.admin_url = self.url
+            urls = settings.urls_at_proxies(self._config.node.id)
+            self._server.serve_under([PublicUrl.parse(url) for url in urls])
+            self._services.admin_url = as_configured(urls[0]) if urls else self.url
         if (bind := self._config.schema_registry.bind) is not None:
             self._registry_server, self.registry_address = _bound("schema_registry", bind)
             if not has_registry_extra():
@@ -106,7 +110,7 @@ class Administration:
         if self._config.dev:
             self._tell_clients()
         if self._registry_server is not None:
-            names = self._config.admin_names | self._config.schema_registry.own_names
+            names = self._config.admin_host_headers | self._config.schema_registry.own_names
             networks = _networks(self._config, of_admins=False)
             self._open_server(self._registry_server, partial(self._build_registry, names), networks)
         if self._server is None:
@@ -182,6 +186,12 @@ class Administration:
             self._judge_certificates(server, section, s.tls, s.trail)
         context = section.context if section is not None else None
         server.open(s.admission, context, build, settle_late_imports, networks=networks, early=early)
+        if (admin := self._config.admin) is not None and admin.trusted_proxies:
+            from rivven.http.forwarded import HttpProxies  # Only this setting needs it.
+
+            server.trust_proxies(
+                HttpProxies(admin.trusted_proxies, admin.forwarded_header, end_tls=admin.tls_ends_at_proxy)
+            )
 
     async def start(self) -> None:
         """Serve HTTP. Called after the Kafka listeners accept, so that imports do not delay them."""
@@ -256,7 +266,7 @@ class Administration:
         from rivven.http.admin.document import OpenApiDocument
         from rivven.http.admin.mounts import REGISTRY_ROOT, LateMount
 
-        document, names = OpenApiDocument(), self._config.admin_names
+        document, names = OpenApiDocument(), self._config.admin_host_headers
         rows = all_routes(services, self._features, document)
         console = partial(self._build_console, rows, services) if self.console_url else None
         answered = services.broker.metrics.admin_answered

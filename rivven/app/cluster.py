@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 from rivven import __version__
+from rivven.api.admin_address import as_configured
 from rivven.app.audit_relay import AuditRelay
 from rivven.app.cluster_setup import found
 from rivven.app.first_start import require_founder
@@ -364,7 +365,9 @@ class Cluster:
         """Tell the cluster that this node serves. `admin` is the bound address of its Admin API."""
         config, membership = self._config, self.membership
         assert membership is not None
-        if admin:
+        if admin and config.admin and (advertised := config.admin.url_of_node(config.node.id)):
+            admin = as_configured(advertised)
+        elif admin:
             host, _ = next(iter(endpoints.values()))
             scheme = "http" if config.admin_tls is None else "https"
             admin = f"{scheme}://{Address(host, int(admin.rpartition(':')[2]))}"

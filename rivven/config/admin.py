@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import re
-from typing import Annotated
+from typing import Annotated, Literal
 
-from pydantic import Field, field_validator
+from pydantic import Field, field_validator, model_validator
 
 from rivven.config.listeners import WILDCARD_HOSTS
 from rivven.config.oidc import Text, split_url
+from rivven.config.proxies import TrustedProxies
 from rivven.config.quotas import NETWORKS_MAX, Cidr
 from rivven.config.secrets import SecretReference
 from rivven.config.tls import TlsConfig
@@ -21,6 +22,10 @@ Setting: admin.names."""
 
 _LOOPBACK_NAMES = ("localhost", "127.0.0.1", "::1")
 _HOST_NAME = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?")
+_SUB_PATH = re.compile(r"(/[\w~-][\w.~-]*)*")
+_ROUTE_ROOTS = ("console", "dry-run", "registry", "v1")
+
+NODE_PLACEHOLDER = "{node}"
 
 
 class SsoConfig(Strict):
@@ -32,7 +37,8 @@ class SsoConfig(Strict):
         default=None, description="The client secret, as file:PATH or env:NAME; none for a public client."
     )
     redirect_url: Text = Field(
-        description="The console's address as registered at the provider: https://HOST:PORT/console/."
+        description="The console's address as registered at the provider: https://HOST:PORT/console/, or "
+        "with the sub-path of a proxy before /console/."
     )
     scopes: list[Annotated[str, Field(pattern=r"^[!#-\[\]-~]{1,128}$")]] = Field(
         default=["profile", "email"], max_length=NAMES_MAX, description="OIDC scopes besides openid."
@@ -42,8 +48,13 @@ class SsoConfig(Strict):
     @field_validator("redirect_url")
     @classmethod
     def _is_the_console(cls, url: str) -> str:
-        if url != f"https://{split_url(url).netloc}/console/":
-            raise ValueError("the redirect URL must have the form https://HOST:PORT/console/")
+        parts = split_url(url)
+        sub_path = parts.path.removesuffix("/console/")
+        if url != f"https://{parts.netloc}{sub_path}/console/" or not _SUB_PATH.fullmatch(sub_path):
+            raise ValueError(
+                "the redirect URL must have the form https://HOST:PORT/console/, or"
+                " https://HOST:PORT/PATH/console/ behind a proxy"
+            )
         return url
 
 
@@ -74,6 +85,29 @@ class AdminConfig(Strict):
         max_length=NETWORKS_MAX,
         description="Networks whose addresses may connect here; empty allows all.",
     )
+    trusted_proxies: TrustedProxies = Field(
+        default=[],
+        description="Networks of the HTTP proxies whose forwarded_header is believed, here and on the "
+        "registry's port.",
+    )
+    forwarded_header: Literal["x-forwarded-for", "forwarded"] = Field(
+        default="x-forwarded-for",
+        description="The header to which the proxies add their client's address. The other one is ignored.",
+    )
+    tls_ends_at_proxy: bool = Field(
+        default=False,
+        description="Whether the HTTP ports have no TLS because the proxies have it. They then refuse every "
+        "peer outside trusted_proxies.",
+    )
+    public_url: Text | None = Field(
+        default=None,
+        description="The Admin API's URL at a proxy or load balancer, such as https://ops.example.com/rivven.",
+    )
+    advertised_url: Text | None = Field(
+        default=None,
+        description="The URL that leads to this very node, for commands that ask every node; {node} stands "
+        "for its id. By default the first listener's advertised host with the port of bind.",
+    )
 
     @property
     def address(self) -> Address:
@@ -89,6 +123,38 @@ class AdminConfig(Strict):
     def own_names(self) -> frozenset[str]:
         """The host names that `bind` and `names` give, lower case."""
         return _names_of(self.address, self.names)
+
+    def url_of_node(self, node_id: int) -> str | None:
+        """Returns `advertised_url` with the node's id filled in."""
+        return self.advertised_url and self.advertised_url.replace(NODE_PLACEHOLDER, str(node_id))
+
+    def urls_at_proxies(self, node_id: int) -> list[str]:
+        """Returns those of `public_url` and the node's `advertised_url` that are set, in that order."""
+        return [url for url in (self.public_url, self.url_of_node(node_id)) if url]
+
+    @field_validator("public_url")
+    @classmethod
+    def _is_public_url(cls, url: str | None) -> str | None:
+        if url is not None:
+            _check_base_url(url)
+        return url
+
+    @field_validator("advertised_url")
+    @classmethod
+    def _is_advertised_url(cls, url: str | None) -> str | None:
+        if url is not None:
+            _check_base_url(url.replace(NODE_PLACEHOLDER, "1"))
+        return url
+
+    @model_validator(mode="after")
+    def _proxy_settings_agree(self) -> AdminConfig:
+        if self.tls_ends_at_proxy and not self.trusted_proxies:
+            raise ValueError("tls_ends_at_proxy needs trusted_proxies, the only peers that may then connect")
+        if self.tls_ends_at_proxy and self.tls is not None:
+            raise ValueError("tls has no effect with tls_ends_at_proxy: remove one of them")
+        if self.forwarded_header == "forwarded" and not self.trusted_proxies:
+            raise ValueError("forwarded_header has no effect without trusted_proxies")
+        return self
 
     @field_validator("names")
     @classmethod
@@ -116,6 +182,17 @@ class SchemaRegistryConfig(Strict):
     @classmethod
     def _are_host_names(cls, names: list[str]) -> list[str]:
         return _host_names(names)
+
+
+def _check_base_url(url: str) -> None:
+    """Raises ValueError unless the paths of the Admin API's routes can be appended to the URL."""
+    parts = split_url(url)
+    _host_names([parts.hostname or ""])
+    if "?" in url or "#" in url or not _SUB_PATH.fullmatch(parts.path.removesuffix("/")):
+        raise ValueError("the URL may have only a host, a port, and a path of letters, digits and ._~-")
+    for segment in parts.path.split("/"):
+        if segment in _ROUTE_ROOTS:
+            raise ValueError(f"the path must not hold /{segment}, which is served below this URL")
 
 
 def _names_of(address: Address, names: list[str]) -> frozenset[str]:

@@ -232,7 +232,14 @@ class Config(Strict):
     @property
     def admin_tls(self) -> TlsConfig | None:
         """The TLS settings of the Admin API: its own, else those of the server; None without TLS."""
+        if self.admin is not None and self.admin.tls_ends_at_proxy:
+            return None
         return (self.admin.tls if self.admin else None) or self.server.tls
+
+    @property
+    def admin_callers_use_tls(self) -> bool:
+        """Whether callers of the Admin API use TLS, be it to the broker or to a trusted proxy."""
+        return self.admin_tls is not None or (self.admin is not None and self.admin.tls_ends_at_proxy)
 
     @property
     def takes_http_logins(self) -> bool:
@@ -258,13 +265,19 @@ class Config(Strict):
     @property
     def admin_takes_tokens(self) -> bool:
         """Whether the Admin API lets callers in by bearer tokens, which it does over TLS only."""
-        return self.takes_http_logins and self.admin_tls is not None
+        return self.takes_http_logins and self.admin_callers_use_tls
 
     @property
     def admin_names(self) -> frozenset[str]:
         """The host names callers of the Admin API may use, lower case."""
         own = self.admin.own_names if self.admin else frozenset()
         return own | {listener.advertised_address.host.lower() for listener in self.listeners}
+
+    @property
+    def admin_host_headers(self) -> frozenset[str]:
+        """`admin_names`, and the hosts of the URLs at proxies, which the certificate need not cover."""
+        urls = self.admin.urls_at_proxies(self.node.id) if self.admin else []
+        return self.admin_names | {split_url(url).hostname or "" for url in urls}
 
     @property
     def other_name_sources(self) -> dict[str, str]:
@@ -299,13 +312,14 @@ class Config(Strict):
     def _agrees_with_itself(self) -> Config:
         self._check_listeners()
         self._check_issuers()
+        self._check_admin_urls()
         self._check_sso()
         self._check_certificates()
         if self.metrics.enabled and not parse_bind(self.metrics.bind).loopback and not self.insecure:
             raise ValueError("metrics.bind: must be a loopback address unless insecure: true")
-        if self.admin and self.admin.enabled and self.admin_tls is None and not self.insecure:
+        if self.admin and self.admin.enabled and not self.admin_callers_use_tls and not self.insecure:
             raise ValueError("admin: needs server.tls or admin.tls, or insecure: true at the top")
-        if self.schema_registry.bind and self.admin_tls is None and not self.insecure:
+        if self.schema_registry.bind and not self.admin_callers_use_tls and not self.insecure:
             raise ValueError(
                 "schema_registry.bind: needs server.tls or admin.tls, or insecure: true at the top"
             )
@@ -368,15 +382,28 @@ class Config(Strict):
                 " API over TLS"
             )
 
+    def _check_admin_urls(self) -> None:
+        if self.admin is None:
+            return
+        urls = {"public_url": self.admin.public_url, "advertised_url": self.admin.url_of_node(self.node.id)}
+        for key, url in urls.items():
+            if url is None:
+                continue
+            encrypted = split_url(url).scheme == "https"
+            if self.admin_callers_use_tls and not encrypted:
+                raise ValueError(f"admin.{key}: must begin with https://, because callers send passwords")
+            if encrypted and not self.admin_callers_use_tls:
+                raise ValueError(f"admin.{key}: https needs server.tls, admin.tls or admin.tls_ends_at_proxy")
+
     def _check_sso(self) -> None:
         if self.admin is None or (sso := self.admin.sso) is None:
             return
         oidc, host = self.auth.oidc, split_url(sso.redirect_url).hostname
-        if not (self.admin.enabled and self.admin.serves_console and self.admin_tls):
+        if not (self.admin.enabled and self.admin.serves_console and self.admin_callers_use_tls):
             raise ValueError("admin.sso: needs the console over TLS; see admin.console and admin.tls")
         if oidc.issuers_file is None and sso.issuer not in [each.issuer for each in oidc.issuers]:
             raise ValueError("admin.sso.issuer: is not among auth.oidc.issuers")
-        if host not in self.admin_names:
+        if host not in self.admin_host_headers:
             raise ValueError(f"admin.sso.redirect_url: add {host} to admin.names")
 
     def _check_certificates(self) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import socket
 from collections import deque
 from collections.abc import Callable, MutableMapping
 from email.utils import formatdate
@@ -22,6 +23,7 @@ from rivven.core.tasks import Tasks
 from rivven.http.peer import SCOPE_KEY, HttpPeer
 from rivven.server.stalls import TransferProgress, undelivered_bytes
 from rivven.server.transport import TlsTransport, Transport, WouldBlock, as_views
+from rivven.telemetry import get_logger
 
 HEAD_BYTES_MAX = 32_768
 """Size limit of the request line and the headers. A bearer token alone may have 16 KiB.
@@ -67,6 +69,11 @@ Clients on uvloop drop what they have not decrypted yet when the TCP connection 
 
 READ_BYTES = 64 * 1024
 
+_PROXY_HEADER_STARTS = (b"PROXY ", b"\r\n\r\n\0\r\nQUIT\n")
+"""How versions 1 and 2 of the PROXY protocol begin."""
+
+_log = get_logger("rivven.http")
+
 T = TypeVar("T")
 
 
@@ -81,6 +88,7 @@ class HttpConnection:
         self._open = True
         self._stopping = False
         self._head_only = False
+        self._start_checked = False
         self._http = h11.Connection(h11.SERVER, HEAD_BYTES_MAX)
         self._loop = asyncio.get_running_loop()
         self._descriptor = transport.socket.fileno()
@@ -92,6 +100,8 @@ class HttpConnection:
     async def handshake(self, seconds: float) -> tuple[bytes, ...]:
         """Finish the TLS handshake, if there is one, and return the client's certificates. Raises OSError."""
         self._limit(seconds)
+        if self._transport.tls:
+            await self._refuse_proxy_header()
         await self._when_ready(self._transport.handshake)
         return self._transport.peer_chain()
 
@@ -100,6 +110,7 @@ class HttpConnection:
         http = self._http
         while True:
             self._limit(HEAD_SECONDS_MAX)
+            await self._refuse_proxy_header()
             request = await self._next_event()
             if not isinstance(request, h11.Request):
                 break
@@ -152,6 +163,30 @@ class HttpConnection:
         for event in (self._readable, self._writable, self._answered):
             event.set()
         self._closed(self)
+
+    async def _refuse_proxy_header(self) -> None:
+        """Name a PROXY header at the start, which would otherwise pass for bad TLS or bad HTTP.
+
+        A proxy writes it in one piece, so one look at the first bytes is enough. Raises OSError.
+        """
+        if self._start_checked:
+            return
+        self._start_checked = True
+        start = await self._when_ready(self._peek)
+        if start.startswith(_PROXY_HEADER_STARTS):
+            _log.warning(
+                "unexpected PROXY protocol header on an HTTP port: turn that protocol off at the proxy. The"
+                " Admin API reads X-Forwarded-For from admin.trusted_proxies instead",
+                host=self.peer.host,
+                port=self._transport.socket.getsockname()[1],
+            )
+            raise ConnectionAbortedError("the connection began with a PROXY protocol header")
+
+    def _peek(self) -> bytes:
+        try:
+            return self._transport.socket.recv(max(map(len, _PROXY_HEADER_STARTS)), socket.MSG_PEEK)
+        except (BlockingIOError, InterruptedError):
+            raise WouldBlock(needs_write=False) from None
 
     def _scope(self, request: h11.Request) -> dict[str, Any]:
         path, _, query = request.target.partition(b"?")

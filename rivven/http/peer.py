@@ -1,6 +1,7 @@
-"""Who is on the other end of an HTTP connection, as far as the connection itself says. Pure.
+"""Who is on the other end of an HTTP connection. Pure.
 
-The listener puts one `HttpPeer` into each request's scope; nothing a client writes into headers changes it.
+The listener puts one `HttpPeer` into each request's scope. Headers change it only on a trusted proxy's
+connection, where each request gets a peer of its own (`forwarded`).
 """
 
 from __future__ import annotations
@@ -25,7 +26,8 @@ class HttpPeer:
     """One connection: address, whether TLS protects it, and the client certificate (DER) the TLS library has
     verified. `trusted` turns true with the first successful authentication; `still_trusted` says why the
     certificate's chain no longer counts, None while it does. `take_place` counts the connection for a
-    principal, or returns why that principal may have no further one."""
+    principal, or returns why that principal may have no further one. `proxied` marks the client of one
+    request that a trusted proxy has forwarded."""
 
     host: str
     tls: bool
@@ -33,6 +35,7 @@ class HttpPeer:
     trusted: bool = False
     still_trusted: Callable[[], str | None] = field(default=lambda: None, repr=False)
     take_place: Callable[[Principal], str | None] = field(default=lambda _: None, repr=False, compare=False)
+    proxied: bool = False
 
 
 def peer_in(scope: MutableMapping[str, Any]) -> HttpPeer:

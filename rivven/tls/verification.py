@@ -115,7 +115,7 @@ def _sections(config: Config) -> list[_Section]:
     ]
     admin = config.admin if config.admin is not None and config.admin.enabled else None
     callers = tuple(sorted(config.admin_names)) if admin is not None else ()
-    uses_shared = admin is not None and admin.tls is None
+    uses_shared = admin is not None and admin.tls is None and not admin.tls_ends_at_proxy
     found = []
     if config.server.tls is not None and (shared or uses_shared):
         found.append(_Section(config.server.tls, "server.tls", shared, callers if uses_shared else ()))

@@ -9,6 +9,7 @@ from typing import Any
 
 from rivven.app.processes.role import node_ids, position
 from rivven.app.storage import QUORUM_JOURNAL, is_there
+from rivven.config.admin import NODE_PLACEHOLDER
 from rivven.config.cluster import SECRET_VARIABLE
 from rivven.config.load import ConfigError, validate
 from rivven.config.models import Config
@@ -146,6 +147,11 @@ def _shift_ports(config: Config, settings: dict[str, Any], steps: int) -> None:
         )
     places = [*settings["listeners"], settings["cluster"]["listener"]]
     if config.admin is not None:
+        if NODE_PLACEHOLDER not in (config.admin.advertised_url or NODE_PLACEHOLDER):
+            raise _refused(
+                "admin.advertised_url: each process needs a URL of its own",
+                f"put {NODE_PLACEHOLDER} into it, which stands for the process's node id",
+            )
         settings["admin"]["bind"] = config.admin.bind
         places.append(settings["admin"])
     if config.schema_registry.bind is not None:

@@ -14,6 +14,7 @@ from typing import Any
 
 from rivven.http.admin.problems import MEDIA_TYPE, Problem
 from rivven.http.connection import HEAD_BYTES_MAX
+from rivven.http.public_urls import public_urls_in
 
 BODY_BYTES_MAX = 1 << 20
 """The largest body: a hundred times a large policy.
@@ -130,8 +131,12 @@ class Hygiene:
         if lengths and (not lengths[0].isdigit() or (int(lengths[0]) > BODY_BYTES_MAX and not upload)):
             return Problem(413, f"the request body may have at most {BODY_BYTES_MAX} bytes")
         origins = header_values(headers, b"origin")
-        if origins and origins != [f"{scope['scheme']}://{hosts[0]}" if hosts else ""]:
-            return Problem(403, "pages of other sites may not use the Admin API")
+        own = [f"{scope['scheme']}://{host}" for host in hosts[:1]]
+        own += [url.origin for url in public_urls_in(scope)]
+        if len(origins) > 1 or (origins and origins[0] not in own):
+            return Problem(
+                403, "pages of other sites may not use the Admin API; behind a proxy, set admin.public_url"
+            )
         return None
 
 

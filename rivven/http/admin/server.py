@@ -3,6 +3,10 @@
 This driver knows no route. The application is built on a thread at the first request that is not a probe.
 That takes 0.15 s and 6 MB, which a broker without HTTP administration need not spend, and no probe may wait
 for it. Each new connection takes the current TLS context, so a reloaded certificate is used at once.
+
+A trusted proxy may send the requests of many clients over one connection. So that connection has no address
+to check and no login. Instead each request on it is treated as a connection of its client: it passes the
+allowed networks and the limits, gets a new `HttpPeer`, and gives its places back when it ends.
 """
 
 from __future__ import annotations
@@ -10,7 +14,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -19,7 +23,8 @@ from rivven.http.listening import (
     HttpListener,
     first_connection,
 )
-from rivven.http.peer import Judge
+from rivven.http.peer import SCOPE_KEY, HttpPeer, Judge
+from rivven.http.public_urls import PublicUrl, apply_public_urls
 from rivven.identity.admission import Admission, ConnectionShares, peer_of
 from rivven.rights.networks import AllowedNetworks
 from rivven.server.transport import CIPHERTEXT_BYTES, PlainTransport, TlsTransport, Transport
@@ -29,6 +34,7 @@ from rivven.types import Principal
 if TYPE_CHECKING:
     from rivven.http.admin.hygiene import AsgiApplication, Receive, Scope, Send
     from rivven.http.connection import HttpConnection
+    from rivven.http.forwarded import HttpProxies
 
 CONNECTIONS_MAX = 512
 """The most connections of administrators, scrapers and probes. Each TLS connection costs about 60 KB.
@@ -51,6 +57,7 @@ KEEP_ALIVE_SECONDS = 65
 """The idle timeout. It outlasts a usual scrape interval: a handshake costs more than an idle connection."""
 
 NETWORK_REFUSED = "its network is not allowed (security.ip_allowlist, admin.allowed_cidrs)"
+NOT_A_PROXY = "TLS ends at a proxy, and this peer is not among admin.trusted_proxies"
 
 _log = get_logger("rivven.http")
 
@@ -70,6 +77,10 @@ class AdminServer(HttpListener):
         self._judge: Judge | None = None
         self._refused: Callable[[str, str], None] = lambda _host, _reason: None
         self._networks = AllowedNetworks(())
+        self._proxies: HttpProxies | None = None
+        self._public_urls: Sequence[PublicUrl] = ()
+        self._forwarded: dict[HttpConnection, HttpPeer] = {}
+        """The client of the request that is running on a proxy's connection."""
         self._shares = ConnectionShares(CONNECTIONS_MAX, CONNECTIONS_PER_PEER_MAX)
         self._ciphertext = bytearray(CIPHERTEXT_BYTES)
 
@@ -89,6 +100,14 @@ class AdminServer(HttpListener):
         self._make_early = early
         self._admission, self._tls, self._build, self._built = admission, tls, build, built
         self._networks = networks or self._networks
+
+    def trust_proxies(self, proxies: HttpProxies) -> None:
+        """Believe these proxies about their clients. Call this before `start`."""
+        self._proxies = proxies
+
+    def serve_under(self, urls: Sequence[PublicUrl]) -> None:
+        """Accept the origins and the sub-paths of these URLs too."""
+        self._public_urls = urls
 
     def judge_certificates(self, judge: Judge, refused: Callable[[str, str], None]) -> None:
         """Check each client's chain with `judge`, when it connects and at every `recheck`. `refused` is
@@ -119,6 +138,7 @@ class AdminServer(HttpListener):
         await self._accept()
 
     async def _answer(self, scope: Scope, receive: Receive, send: Send) -> None:
+        apply_public_urls(scope, self._public_urls)
         application = self._application
         if application is None and scope["method"] == "GET":
             application = self._early.get(scope["raw_path"])
@@ -128,6 +148,65 @@ class AdminServer(HttpListener):
             application = await asyncio.shield(self._building)
         await application(scope, receive, send)
 
+    async def _answer_proxy(
+        self, connection: HttpConnection, scope: Scope, receive: Receive, send: Send
+    ) -> None:
+        """Answer a request on a trusted proxy's connection, as if its client had connected."""
+        from rivven.http.admin.hygiene import send_problem
+        from rivven.http.admin.problems import Problem
+
+        assert self._admission is not None
+        try:
+            client = self._admit_client(connection, scope)
+        except Problem as problem:
+            await send_problem(problem, send)
+            return
+        self._forwarded[connection] = scope[SCOPE_KEY] = client
+        scope["scheme"] = "https" if client.tls else "http"
+        try:
+            await self._answer(scope, receive, send)
+        finally:
+            del self._forwarded[connection]
+            self._release_places(connection)
+            self._admission.release(client.host)
+
+    def _admit_client(self, connection: HttpConnection, scope: Scope) -> HttpPeer:
+        """Find the client of a proxy's request, and count it as one connection. Raises Problem."""
+        from rivven.http.admin.probes import PATHS
+        from rivven.http.admin.problems import Problem
+        from rivven.http.forwarded import UnknownClient
+
+        assert self._admission is not None and self._proxies is not None
+        proxy = connection.peer
+
+        def refusal(status: int, host: str, reason: str) -> Problem:
+            _log.info("refused a request to the admin listener", host=host, proxy=proxy.host, reason=reason)
+            headers = [("Retry-After", "1")] if status == 429 else []
+            return Problem(status, f"the request is refused: {reason}", headers=headers)
+
+        try:
+            hop = self._proxies.client_in(scope["headers"])
+        except UnknownClient as error:
+            raise refusal(400, proxy.host, str(error)) from None
+        host = proxy.host if hop is None else hop.host
+        # Otherwise the proxy would have to be an allowed network, which would let in every client as soon as
+        # the proxy leaves out the header.
+        is_health_check = hop is None and scope["path"] in PATHS
+        if not is_health_check and not self._networks.allow(host):
+            raise refusal(403, host, NETWORK_REFUSED)
+        if hop is not None and hop.unencrypted and self._proxies.end_tls:
+            raise refusal(400, host, "it came to the proxy without TLS; change any password or token in it")
+        if full := self._make_room_at(host, port_is_full=False) or self._admission.admit(host):
+            raise refusal(429, host, full)
+        return HttpPeer(
+            host,
+            tls=proxy.tls or self._proxies.end_tls,
+            certificate=None,  # The connection's certificate is the proxy's, and must log no client in.
+            still_trusted=proxy.still_trusted,
+            take_place=partial(self._take_place, connection),
+            proxied=True,
+        )
+
     async def _build_application(self) -> AsgiApplication:
         assert self._build is not None, "open comes first"
         application = await self._load(self._build)
@@ -135,10 +214,11 @@ class AdminServer(HttpListener):
         self._built()
         return application
 
+    def _is_proxy(self, host: str) -> bool:
+        return self._proxies is not None and self._proxies.include(host)
+
     def _admit(self, sock: socket.socket, host: str) -> Transport | None:
-        assert self._admission is not None
-        refused = self._make_room(host) if self._networks.allow(host) else NETWORK_REFUSED
-        refused = refused or self._admission.admit(host)
+        refused = self._admit_peer(host)
         if refused is not None:
             _log.info("refused a connection to the admin listener", host=host, reason=refused)
             return None
@@ -149,17 +229,60 @@ class AdminServer(HttpListener):
                 else TlsTransport(sock, self._tls(), self._ciphertext)
             )
         except OSError:
-            self._admission.release(host)
+            self._release_peer(host)
             raise
+
+    def _admit_peer(self, host: str) -> str | None:
+        """Count a new connection, or return why it is refused. A proxy's counts only towards this port."""
+        assert self._admission is not None
+        if self._is_proxy(host):
+            return self._make_room(host)
+        if self._proxies is not None and self._proxies.end_tls:
+            return NOT_A_PROXY
+        if not self._networks.allow(host):
+            return NETWORK_REFUSED
+        return self._make_room(host) or self._admission.admit(host)
+
+    def _release_peer(self, host: str) -> None:
+        assert self._admission is not None
+        if not self._is_proxy(host):
+            self._admission.release(host)
 
     def _make_room(self, host: str) -> str | None:
         """Returns the reason if there is no room for another connection from this address."""
         if len(self._requests) > CONNECTIONS_MAX:  # Handlers can outlive their connections.
             return "too many requests are running"
+        if len(self._connections) >= CONNECTIONS_MAX:
+            self._close_an_idle_proxy_connection()
+        port_is_full = len(self._connections) >= CONNECTIONS_MAX
+        if self._is_proxy(host):
+            if port_is_full and not self._close_stalled(self._connections):
+                return "too many connections are open"
+            return None
+        return self._make_room_at(host, port_is_full=port_is_full)
+
+    def _close_an_idle_proxy_connection(self) -> None:
+        for connection in self._connections:
+            if not connection.answering and self._is_proxy(connection.peer.host):
+                connection.close()
+                return
+
+    def _client_of(self, connection: HttpConnection) -> HttpPeer | None:
+        """Returns whom a connection serves now. A proxy's serves nobody between its requests."""
+        if self._is_proxy(connection.peer.host):
+            return self._forwarded.get(connection)
+        return connection.peer
+
+    def _make_room_at(self, host: str, *, port_is_full: bool) -> str | None:
+        """At a limit, close the address's oldest connection without a login, or else return the refusal."""
         peer = peer_of(host)
-        held = [connection for connection in self._connections if peer_of(connection.peer.host) == peer]
-        if len(held) >= CONNECTIONS_PER_PEER_MAX or len(self._connections) >= CONNECTIONS_MAX:
-            oldest = next((connection for connection in held if not connection.peer.trusted), None)
+        held = {
+            connection: client
+            for connection in self._connections
+            if (client := self._client_of(connection)) and peer_of(client.host) == peer
+        }
+        if len(held) >= CONNECTIONS_PER_PEER_MAX or port_is_full:
+            oldest = next((connection for connection, client in held.items() if not client.trusted), None)
             rivals = held if len(held) >= CONNECTIONS_PER_PEER_MAX else self._connections
             if oldest is not None:
                 oldest.close()
@@ -175,16 +298,19 @@ class AdminServer(HttpListener):
         assert self._admission is not None
         if connection not in self._connections:  # It closed during the login.
             return None
-        host = connection.peer.host
+        host = self._forwarded.get(connection, connection.peer).host
         refused = self._shares.take(connection, principal, host)
         return refused or self._admission.shares.take(connection, principal, host)
 
-    def _forget(self, connection: HttpConnection) -> None:
+    def _release_places(self, connection: HttpConnection) -> None:
         assert self._admission is not None
-        super()._forget(connection)
         self._shares.release(connection)
         self._admission.shares.release(connection)
-        self._admission.release(connection.peer.host)
+
+    def _forget(self, connection: HttpConnection) -> None:
+        super()._forget(connection)
+        self._release_places(connection)
+        self._release_peer(connection.peer.host)
 
     async def _serve(self, connection: HttpConnection) -> None:
         assert self._admission is not None
@@ -203,7 +329,8 @@ class AdminServer(HttpListener):
             if problem is not None:
                 self._refused(peer.host, problem)
                 return
+        answer = partial(self._answer_proxy, connection) if self._is_proxy(peer.host) else self._answer
         try:
-            await connection.serve(self._answer, self._requests, KEEP_ALIVE_SECONDS)
+            await connection.serve(answer, self._requests, KEEP_ALIVE_SECONDS)
         except ssl.SSLError as error:
             _log.info("closed a connection to the admin listener", host=peer.host, reason=error.reason)

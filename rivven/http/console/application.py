@@ -6,6 +6,7 @@ Only this module reads a cookie. Its routes pass the same gate as those of the A
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -27,6 +28,7 @@ from rivven.http.admin.services import AdminServices
 from rivven.http.console.logins import BrowserLogin, Logins
 from rivven.http.console.sso import Returned, SingleSignOn
 from rivven.http.peer import peer_in
+from rivven.http.public_urls import public_urls_in
 
 API = f"{CONSOLE_ROOT}/api"
 RETURNED_BYTES_MAX = 16_384
@@ -46,6 +48,8 @@ PAGE_HEADERS = {
     "cross-origin-resource-policy": "same-origin",
     "referrer-policy": "same-origin",
 }
+
+_PAGE_URL = re.compile(rf"https?://[^/?#]+((?:/[\w.~-]+)*){CONSOLE_ROOT}/(?:\?.*)?", re.ASCII)
 
 _MEDIA_TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
 
@@ -96,7 +100,10 @@ class Console:
     async def _answer(self, request: Request) -> Response:
         method, path = request.method, request.scope["path"]
         if path == CONSOLE_ROOT:
-            return RedirectResponse(f"{CONSOLE_ROOT}/")
+            # A relative address keeps whichever sub-path the browser has used.
+            return RedirectResponse(
+                f".{CONSOLE_ROOT}/" if public_urls_in(request.scope) else f"{CONSOLE_ROOT}/"
+            )
         if path in self._files and method in ("GET", "HEAD"):
             content, media_type = self._files[path]
             return Response(content, headers=PAGE_HEADERS, media_type=media_type)
@@ -180,7 +187,22 @@ class Console:
 
     def _with_cookie(self, request: Request, response: Response, value: str) -> Response:
         """Set or clear the session cookie. Without TLS it cannot be Secure, but all are anonymous then."""
-        cookie = f"{self._cookie_name(request)}={value}; Path={CONSOLE_ROOT}; HttpOnly; SameSite=Strict"
+        path = _sub_path(request) + CONSOLE_ROOT
+        cookie = f"{self._cookie_name(request)}={value}; Path={path}; HttpOnly; SameSite=Strict"
         secure = "; Secure" if peer_in(request.scope).tls else ""
         response.headers["set-cookie"] = cookie + secure + ("" if value else "; Max-Age=0")
         return response
+
+
+def _sub_path(request: Request) -> str:
+    """Returns what stands before /console in the browser's address, for the path of its cookie.
+
+    A proxy may have taken that off the request. The page's own address knows it best, and needs no trust: it
+    decides only where the sender's own cookie is sent.
+    """
+    if page := _PAGE_URL.fullmatch(request.headers.get("referer", "")):
+        return page[1]
+    for url in public_urls_in(request.scope):
+        if peer_in(request.scope).proxied or request.headers.get("origin") == url.origin:
+            return url.path
+    return ""

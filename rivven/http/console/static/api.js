@@ -1,6 +1,9 @@
 // Calls to the broker. The cookie counts only together with the CSRF token, which all tabs share.
 
-const TOKEN = "csrf-token";
+// Behind a proxy, the consoles of several brokers may share one origin, and so one storage.
+export const storageKey = (name) => name + location.pathname.replace(/\/console\/$/, "");
+
+const TOKEN = storageKey("csrf-token");
 
 export class Problem extends Error {
   constructor(status, { detail, fields = [] }) {

@@ -1,15 +1,15 @@
 // Single sign-on by redirect. Only this tab of this origin has the ticket that can finish its login.
 
-import { Problem, keepSession, provider, request } from "./api.js";
+import { Problem, keepSession, provider, request, storageKey } from "./api.js";
 
-const PENDING = "sso-pending";
-const LOGOUT = "sso-logout";
+const PENDING = storageKey("sso-pending");
+const LOGOUT = storageKey("sso-logout");
 
 export const offer = () => request("GET", "sso").catch(() => null);
 
 // The provider returns to one address. A login that begins at another node moves there first.
 export async function begin({ address }) {
-  if (new URL(address).origin !== location.origin) return location.assign(`${address}?sso${location.hash}`);
+  if (new URL(address).href !== location.origin + location.pathname) return location.assign(`${address}?sso${location.hash}`);
   const { ticket, state, url } = await request("POST", "sso");
   sessionStorage.setItem(PENDING, JSON.stringify({ ticket, state, page: location.hash }));
   location.assign(url);

@@ -1,0 +1,97 @@
+"""The listener's limits and client certificates on the TLS connections of a trusted proxy, 127.0.0.1."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import AsyncExitStack
+
+from rivven.api.permissions import Reach, Self_
+from rivven.http.admin import server
+from rivven.http.admin.routes import AdminRequest, Media, Raw, Route
+from rivven.http.forwarded import HttpProxies
+from tests.shipped.client_certificates import ClientAuthority
+from tests.unit.http.admin.serving import ALICE, Doors, Served, new_admission, serving
+from tests.unit.waiting import until
+
+
+async def address(call: AdminRequest) -> Raw:
+    return Raw(call.subject.host.encode())
+
+
+def route(path, handler):
+    return Route("GET", path, Reach.DATA, Self_("about the caller"), handler, "Test", Media("text/plain"))
+
+
+ADDRESS = route("/v1/address", address)
+
+
+def trust(served: Served, network: str = "127.0.0.1") -> None:
+    served.server.trust_proxies(HttpProxies([network], "x-forwarded-for", end_tls=False))
+
+
+def ask(served: Served, client: str, path: str = "/v1/address"):
+    return served.ask(path, headers={"Authorization": ALICE, "X-Forwarded-For": client})
+
+
+async def test_header_of_a_peer_that_is_no_trusted_proxy_is_ignored(pki):
+    async with serving([ADDRESS], pki) as served:
+        trust(served, "10.0.0.5")
+        assert (await ask(served, "192.0.2.7")).body == b"127.0.0.1"
+
+
+async def test_limit_of_an_address_counts_a_clients_running_requests_and_not_the_proxy(pki):
+    admission, running, finish = new_admission(), [], asyncio.Event()
+    admission.resize(100, 1)
+
+    async def held(call: AdminRequest) -> Raw:
+        running.append(call)
+        await finish.wait()
+        return Raw(b"done")
+
+    async with serving([ADDRESS, route("/v1/held", held)], pki, admission=admission) as served:
+        trust(served)
+        first = asyncio.create_task(ask(served, "192.0.2.7", "/v1/held"))
+        try:
+            await until(lambda: running, 30)
+            assert (await ask(served, "192.0.2.7")).status == 429
+            assert (await ask(served, "192.0.2.8")).body == b"192.0.2.8"
+        finally:
+            finish.set()
+            await first
+        assert (await ask(served, "192.0.2.7")).status == 200
+    assert admission.connections == 0
+
+
+async def test_idle_connections_of_a_proxy_make_room_when_the_port_is_full(pki, monkeypatch):
+    monkeypatch.setattr(server, "CONNECTIONS_MAX", 3)
+    monkeypatch.setattr(server, "CONNECTIONS_PER_PEER_MAX", 1)
+    async with serving([ADDRESS], pki) as served, AsyncExitStack() as stack:
+        trust(served)
+        for _ in range(3):
+            _, writer = await served.connect()
+            stack.callback(writer.close)
+        assert (await ask(served, "192.0.2.7")).status == 200
+
+
+async def test_certificate_of_a_proxy_logs_no_client_in(pki, tmp_path, monkeypatch):
+    monkeypatch.setattr(Doors.Certificates, "verify", lambda *_: Doors.alice)
+    authority = ClientAuthority(tmp_path)
+    files = authority.issue("proxy")
+    async with serving([ADDRESS], pki, client_ca=authority.ca) as served:
+        served.context.load_cert_chain(files.certificate, files.key)
+        assert (await served.ask("/v1/address")).status == 200
+    async with serving([ADDRESS], pki, client_ca=authority.ca) as served:
+        trust(served)
+        served.context.load_cert_chain(files.certificate, files.key)
+        assert (await served.ask("/v1/address")).status == 401
+        assert (await served.ask("/v1/address", headers={"X-Forwarded-For": "192.0.2.7"})).status == 401
+
+
+async def test_proxy_protocol_header_on_a_tls_port_is_logged_as_that(pki, caplog):
+    async with serving([ADDRESS], pki) as served:
+        _, writer = await asyncio.open_connection(*served.address)
+        try:
+            writer.write(b"PROXY TCP4 192.0.2.7 192.0.2.1 5000 443\r\n")
+            await until(lambda: "unexpected PROXY protocol header" in caplog.text, 30)
+        finally:
+            writer.close()
