@@ -1,4 +1,5 @@
 # podman build -t rivven:0.6.0 .      another base, for instance one of your own registry: --build-arg BASE=...
+# podman keeps the health check only with --format docker.
 # Without the extra `query`: --target slim
 # It is built from the lock file: what is in the image is what the tests ran with.
 ARG BASE=docker.io/library/python:3.13-slim
@@ -55,14 +56,19 @@ RUN /opt/rivven/bin/python -m pip uninstall --yes duckdb pyarrow && cd /opt/rivv
 
 FROM ${BASE} AS runtime
 ENV PATH=/opt/rivven/bin:$PATH PYTHONDONTWRITEBYTECODE=1 HOME=/var/lib/rivven
+# /dev/shm is writable under --read-only, and empty after each start.
+ENV RIVVEN_HEALTH_FILE=/dev/shm/rivven-ready.json RIVVEN_DEV_CLIENTS=/clients
 # OpenShift chooses the user, and gives it the group 0.
-RUN install -d -o 1000 -g 0 -m 775 /var/lib/rivven
+RUN install -d -o 1000 -g 0 -m 775 /var/lib/rivven /clients
 USER 1000:1000
 WORKDIR /var/lib/rivven
 VOLUME /var/lib/rivven
-EXPOSE 9092 9094 9393
+EXPOSE 9092 9094 9393 19092
 STOPSIGNAL SIGTERM
+# The first success ends the start period. It is long, so that no engine replaces a broker that recovers its logs.
+HEALTHCHECK --interval=10s --timeout=10s --start-period=24h CMD ["rivven", "server", "health"]
 ENTRYPOINT ["rivven"]
+# With RIVVEN_DEV_HOST and without this file, it starts a development broker: see docs/start/containers.md.
 CMD ["server", "--config", "/etc/rivven/rivven.yaml"]
 
 FROM runtime AS slim

@@ -43,6 +43,7 @@ nav:
       - Overview: index.md
       - start/first-clients.md
       - start/tour.md
+      - start/containers.md
       - start/install.md
       - start/coming-from-kafka.md
       - start/move-from-kafka.md

@@ -7,6 +7,8 @@ The systemd unit runs the broker on /var/lib/rivven/data, whatever its file says
 from __future__ import annotations
 
 import os
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -31,10 +33,19 @@ def load_config(
     dev_port: int | None = None,
 ) -> Config:
     """The configuration as the server reads it; raises CommandFailed with every problem."""
-    from rivven.config.load import ConfigError, load
+    from rivven.config.load import load
+
+    with config_problems():
+        return load(file, os.environ, overrides, dev=dev, dev_port=dev_port)
+
+
+@contextmanager
+def config_problems() -> Iterator[None]:
+    """Turns a ConfigError into the command's failure, with every problem."""
+    from rivven.config.problems import ConfigError
 
     try:
-        return load(file, os.environ, overrides, dev=dev, dev_port=dev_port)
+        yield
     except ConfigError as error:
         *others, last = [str(problem) for problem in error.problems]
         for problem in others:

@@ -7,6 +7,7 @@ After a crash in between, the first start is repeated, so the password is not lo
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import shlex
 import shutil
@@ -29,6 +30,7 @@ from rivven.identity.bootstrap import (
     require_credentials,
 )
 from rivven.identity.dev_profile import (
+    AUTHORITY_FILE,
     DEV_DIRECTORY,
     first_start_lines,
     later_start_lines,
@@ -36,23 +38,48 @@ from rivven.identity.dev_profile import (
     write_client_files,
 )
 from rivven.identity.users import Users
-from rivven.tls.dev_pki import ensure_dev_pki
+from rivven.tls.dev_pki import can_cover, ensure_dev_pki
 from rivven_shared.gitignore import make_ignored_directory
+
+_log = logging.getLogger("rivven.app")
 
 
 def ensure_dev_certificates(config: Config, clock: Clock) -> None:
     """Make or renew the development certificates. Raises StartFailed."""
-    directory = config.data_dir / DEV_DIRECTORY
+    make_dev_certificates(config.data_dir / DEV_DIRECTORY, clock, served_hosts(config))
+
+
+def served_hosts(config: Config) -> set[str]:
+    """The names and addresses under which clients reach a broker."""
+    hosts = set(config.admin_names | config.schema_registry.own_names)
+    for listener in config.listeners:
+        if listener.by_server_name:
+            hosts.add(f"*.{listener.advertised_address.host}")
+    return hosts
+
+
+def make_dev_certificates(directory: Path, clock: Clock, hosts: set[str]) -> None:
+    """Make or renew the development certificates in `directory` for these hosts. Raises StartFailed."""
+    covered = set(filter(can_cover, hosts))
+    for host in sorted(hosts - covered):
+        _log.warning("the development certificate cannot name %r, so clients refuse it under that name", host)
     try:
         make_ignored_directory(directory)
         make_private_directory(directory)
-        ensure_dev_pki(directory, clock.now_ms())
+        had_authority = (directory / AUTHORITY_FILE).exists()
+        certificates = ensure_dev_pki(directory, clock.now_ms(), covered)
     except (OSError, PrivateFileError) as error:
         raise StartFailed(
             f"cannot make the development certificates: {error}",
             "check that you may write to the data directory",
             ExitCode.DATA_DIRECTORY,
         ) from None
+    if had_authority and "ca" in certificates.made:
+        _log.warning(
+            "the development authority was for other names or no longer usable, and has been replaced;"
+            " clients need the new %s",
+            certificates.ca_path,
+        )
 
 
 async def ensure_credentials(
@@ -60,7 +87,7 @@ async def ensure_credentials(
 ) -> list[str]:
     """Make sure somebody can log in; returns the lines to show at this start. Raises StartFailed."""
     if config.dev:
-        return await _ensure_dev_admin(config, metadata, f"localhost:{port()}")
+        return await _ensure_dev_admin(config.data_dir / DEV_DIRECTORY, metadata, f"localhost:{port()}")
     require_user(config, config_path, has_user=users.any)
     return []
 
@@ -124,8 +151,20 @@ async def _store(metadata: MetadataService, admin: FirstAdmin) -> None:
     await metadata.submit(StoreScram(admin.name, admin.verifiers, new=True, super_user=True))
 
 
-async def _ensure_dev_admin(config: Config, metadata: MetadataService, address: str) -> list[str]:
-    directory = config.data_dir / DEV_DIRECTORY
+def init_dev_admin(config: Config, directory: Path, address: str) -> None:
+    """Give a stopped broker without users the development user, with its client files in `directory`.
+
+    Raises StartFailed.
+    """
+
+    async def store() -> None:
+        async with offline_metadata(config) as metadata:
+            await _ensure_dev_admin(directory, metadata, address)
+
+    asyncio.run(store())
+
+
+async def _ensure_dev_admin(directory: Path, metadata: MetadataService, address: str) -> list[str]:
     try:
         if metadata.image.has_credentials:
             update_address(directory, address)

@@ -184,14 +184,23 @@ async def _start(broker: Broker, stop: asyncio.Event) -> bool:
 
 def announce(facts: dict[str, object], ready_file: Path | None) -> None:
     line = json.dumps(facts)
+    if health_file := os.environ.get("RIVVEN_HEALTH_FILE"):  # The image sets it, for `rivven server health`.
+        try:
+            _write_line(Path(health_file), line)
+        except OSError as error:
+            _log.info("the container's health check cannot see this broker: %s", error)
     if ready_file is None:
         sys.stdout.write(line + "\n")
         sys.stdout.flush()
-        return
+    else:
+        _write_line(ready_file, line)
+
+
+def _write_line(path: Path, line: str) -> None:
     # The write is atomic, because another process may read the file at any moment.
-    partial = ready_file.with_name(f".{ready_file.name}.{os.getpid()}")
+    partial = path.with_name(f".{path.name}.{os.getpid()}")
     partial.write_text(line + "\n", encoding="utf-8")
-    partial.replace(ready_file)
+    partial.replace(path)
 
 
 def install_signals(stop: asyncio.Event, reload: Callable[[], object]) -> None:

@@ -271,6 +271,8 @@ class Config(Strict):
     def admin_names(self) -> frozenset[str]:
         """The host names callers of the Admin API may use, lower case."""
         own = self.admin.own_names if self.admin else frozenset()
+        if self.dev:  # Its client files name localhost, whatever the Admin API binds.
+            own |= {"localhost"}
         return own | {listener.advertised_address.host.lower() for listener in self.listeners}
 
     @property

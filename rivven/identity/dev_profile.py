@@ -39,7 +39,13 @@ def write_client_files(directory: Path, admin: FirstAdmin, bootstrap_servers: st
     """Write the development client files for librdkafka and for Java. `bootstrap_servers` is ``host:port``.
     Raises OSError, or ValueError for a path that cannot be written in such a file.
     """
-    authority = str(ca_path.resolve())
+    files = client_files(admin.name, admin.password, bootstrap_servers, str(ca_path.resolve()))
+    for name, content in files.items():
+        write_private(directory / name, content)
+
+
+def client_files(user: str, password: str, bootstrap_servers: str, authority: str) -> dict[str, bytes]:
+    """The content of the client files by their names. Raises ValueError as `write_client_files` does."""
     if not authority.isprintable():
         raise ValueError(f"the path {authority!r} cannot be written into a client file")
     common = [
@@ -49,18 +55,29 @@ def write_client_files(directory: Path, admin: FirstAdmin, bootstrap_servers: st
     ]
     plain = [
         *common,
-        ("sasl.username", admin.name),
-        ("sasl.password", admin.password),
+        ("sasl.username", user),
+        ("sasl.password", password),
         ("ssl.ca.location", authority),
     ]
     java = [
         *common,
-        ("sasl.jaas.config", _jaas(admin)),
+        ("sasl.jaas.config", _jaas(user, password)),
         ("ssl.truststore.type", "PEM"),
         ("ssl.truststore.location", authority),
     ]
-    write_private(directory / CLIENT_FILE, _lines(plain).encode())
-    write_private(directory / JAVA_CLIENT_FILE, _lines((k, _java_escaped(v)) for k, v in java).encode())
+    return {
+        CLIENT_FILE: _lines(plain).encode(),
+        JAVA_CLIENT_FILE: _lines((key, _java_escaped(value)) for key, value in java).encode(),
+    }
+
+
+def stored_password(directory: Path) -> str | None:
+    """The password in the client file of `directory`, if there is one. Raises PrivateFileError."""
+    for line in (read_private(directory / CLIENT_FILE) or b"").decode(errors="replace").splitlines():
+        key, _, value = line.partition("=")
+        if key == "sasl.password":
+            return value
+    return None
 
 
 def write_admin_file(directory: Path, url: str) -> None:
@@ -176,13 +193,13 @@ def _lines(pairs: Iterable[tuple[str, str]]) -> str:
     return "".join(f"{key}={value}\n" for key, value in pairs)
 
 
-def _jaas(admin: FirstAdmin) -> str:
+def _jaas(user: str, password: str) -> str:
     def quoted(text: str) -> str:
         return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'
 
     return (
         "org.apache.kafka.common.security.scram.ScramLoginModule required "
-        f"username={quoted(admin.name)} password={quoted(admin.password)};"
+        f"username={quoted(user)} password={quoted(password)};"
     )
 
 

@@ -5,14 +5,14 @@ from __future__ import annotations
 import gc
 import os
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
-from rivven_cli.data_directory import data_dir_option, load_with_data
+from rivven_cli.data_directory import UNIT_CONFIG, config_problems, data_dir_option, load_with_data
 from rivven_cli.exits import CommandFailed, Exit, complain
 from rivven_cli.output import done, output_option, show_one
 
@@ -20,6 +20,9 @@ if TYPE_CHECKING:
     from rivven.config.models import Config
 
 RELOAD_SECONDS = 60
+
+_CONTAINER_VARIABLES = ("RIVVEN_DEV_HOST", "RIVVEN_DEV_NODES", "RIVVEN_DEV_PLAINTEXT")
+"""The variables that ask for `rivven.config.container`, which other starts do not import."""
 
 _config = click.option(
     "--config",
@@ -78,14 +81,63 @@ def server(
     # Start-up creates only long-lived objects, and garbage collection took a fifth of its time. `settle`
     # enables the collector again.
     gc.disable()
+    if any(map(os.environ.get, _CONTAINER_VARIABLES)):
+        if port is not None:
+            raise click.UsageError(
+                "--port cannot be used with RIVVEN_DEV_HOST; set RIVVEN_LISTENERS__0__BIND."
+            )
+        return _serve_in_container(config_path, data_dir, ready_file, processes)
+    if config_path == UNIT_CONFIG and not os.path.lexists(config_path):
+        # This is the image's own command, and what somebody sees who has just changed the image's name.
+        for warning in _kafka_variable_warnings():
+            complain(f"rivven: {warning}")
+        complain(
+            "rivven: a new development broker in a container needs no file: set RIVVEN_DEV_HOST to its name"
+        )
     config = _configuration(config_path, dev, data_dir, port, serves=True)
     return serve(config, config_path, ready_file, processes)
 
 
-def serve(
-    config: Config, config_path: Path | None, ready_file: Path | None, processes: int | None = None
+def _serve_in_container(
+    config_path: Path | None, data_dir: Path | None, ready_file: Path | None, processes: int | None
 ) -> int:
-    """Run a broker until it ends, and return its exit code."""
+    """Run a broker with the container profile. The image's command names a file, which must not exist."""
+    from rivven.app.container import prepare
+    from rivven.config.container import container_profile
+
+    if config_path is not None and os.path.lexists(config_path):
+        given = " and ".join(filter(os.environ.get, _CONTAINER_VARIABLES))
+        raise CommandFailed(
+            f"{config_path} exists, and the environment asks for a development broker without a file",
+            f"remove {given}, or the file",
+            Exit.CONFIG,
+        )
+    with config_problems():
+        profile = container_profile(os.environ, data_dir)
+
+    def make_files() -> None:
+        with start_failures():
+            click.echo("\n".join(prepare(profile, Path.cwd())))
+
+    return serve(profile.config, None, ready_file, processes, before_start=make_files)
+
+
+def _kafka_variable_warnings() -> list[str]:
+    if not any(variable.startswith("KAFKA_") for variable in os.environ):
+        return []
+    from rivven.config.kafka_variables import kafka_variable_warnings
+
+    return kafka_variable_warnings(os.environ)
+
+
+def serve(
+    config: Config,
+    config_path: Path | None,
+    ready_file: Path | None,
+    processes: int | None = None,
+    before_start: Callable[[], None] | None = None,
+) -> int:
+    """Run a broker until it ends, and return its exit code. `before_start` runs once the log is set up."""
     from rivven.app.serve import run
     from rivven.config.processes import PROCESSES_NAME
     from rivven.telemetry import configure_logging, get_logger
@@ -96,7 +148,11 @@ def serve(
     handler = configure_logging(config.logging.format, config.logging.level)
     if config.insecure_warning:
         get_logger("rivven").warning(config.insecure_warning)
+    for warning in _kafka_variable_warnings():
+        get_logger("rivven").warning(warning)
     try:
+        if before_start is not None:
+            before_start()
         if (config.processes.count or 1) > 1 or os.path.lexists(config.data_dir / PROCESSES_NAME):
             from rivven.app.processes import supervisor
 
@@ -183,6 +239,25 @@ def reload(pid: int, output: str) -> None:
         hint = "the broker goes on with what was in force before, but its next start may fail"
         raise CommandFailed(f"the broker refused to reload: {refused[-1]}", hint, Exit.CONFIG)
     done(output, "The broker uses its files as they are now.", {"pid": pid})
+
+
+@server.command("health")
+@click.option(
+    "--pid",
+    type=click.IntRange(1, 2**31 - 1),
+    default=1,
+    metavar="N",
+    help="The container's first process; 1 by default.",
+)
+@output_option
+def health(pid: int, output: str) -> None:
+    """Fail unless the broker of this container has started and is alive: the image's health check."""
+    from rivven_cli.container_health import check_health
+
+    health_file = os.environ.get("RIVVEN_HEALTH_FILE")
+    if not health_file:
+        raise click.UsageError("Set RIVVEN_HEALTH_FILE for the broker and this command, as the image does.")
+    done(output, check_health(Path(health_file), pid), {"healthy": True})
 
 
 @contextmanager

@@ -19,7 +19,8 @@ READ_THE_MACHINE = {
     "report the machine's clock, or warn of it": """
         app.clock_watch app.host_checks app.serve cluster.membership.heartbeats""",
     "run without a broker, and delete nothing by age": """
-        app.cluster_setup app.dev_cluster app.metadata app.password_reset app.processes.supervisor
+        app.cluster_setup app.container app.dev_cluster app.metadata app.password_reset
+        app.processes.supervisor
         features.tiered_storage.backup.restore features.tiered_storage.backup.restored_directory testing.*""",
     "judges a certificate, as OpenSSL does": "peers.securing",
     "date a figure": "http.exposition telemetry.stalls",

@@ -246,7 +246,7 @@ STOPPED = [
     ("log dump {segment} --records", ""),
     ("server reset-password --config {config} --user admin", "admin"),
 ]
-STARTING = {"connect", "server", "server init", "server reload"}
+STARTING = {"connect", "server", "server health", "server init", "server reload"}
 """`ShippedBroker`, `tests/connect` and `tests/deployment` run these."""
 IN_OTHER_STATES = {"keys init", "keys start-over"}
 """Commands for a broker without keys or with lost ones: modules of tests/conformance run them."""
