@@ -251,7 +251,7 @@ class Config(Strict):
         """What `insecure: true` means for this configuration, or None without it."""
         if not self.insecure:
             return None
-        open_http = self.takes_http_logins and self.admin_tls is None
+        open_http = self.takes_http_logins and not self.admin_callers_use_tls
         if open_http or not all(map(self.authenticates, self.listeners)):
             return "insecure: true - anybody who reaches a listener may do everything"
         return "insecure: true - every client must log in, but traffic and metrics may be unencrypted"
