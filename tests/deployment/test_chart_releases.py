@@ -114,7 +114,7 @@ def test_helm_release_of_the_previous_chart_and_image_is_upgraded_and_rolled_bac
     plane.helm("rollback", "rivven", "1", "--no-hooks")
     assert state(plane) == first and selectors(plane) == selected
     plane.helm("upgrade", "rivven", CHART, **FIVE)
-    with pytest.raises(HelmFailed, match="not ready after"):
+    with pytest.raises(HelmFailed, match="not done after"):  # The older image words it so.
         plane.helm("rollback", "rivven", "3")
 
 

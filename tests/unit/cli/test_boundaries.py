@@ -40,6 +40,7 @@ MAY_IMPORT_THE_BROKER = {
     "entry.py",
     "erase/commands.py",
     "erase/plan.py",
+    "erase/reapply.py",
     "erase/records.py",
     "hints.py",
     "keys/commands.py",
