@@ -6,13 +6,15 @@ import contextlib
 import os
 import socket
 import struct
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from confluent_kafka import Producer
 
-from tests.conformance.client import Client
+from rivven.protocol.api import ApiKey
+from tests.conformance.client import Client, fetch_request
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.waiting import until
 
@@ -58,6 +60,42 @@ def test_producer_writes_although_vanished_clients_have_reserved_all_request_mem
         del producer
     assert errors == [None]
     assert "a request has stopped arriving" in broker.logged()
+
+
+@pytest.mark.nightly
+@pytest.mark.timeout(240)
+@pytest.mark.parametrize("protocol", ["plaintext", "ssl"])
+def test_consumers_that_do_not_read_lose_response_memory_and_a_slow_one_keeps_it(
+    tmp_path: Path, protocol: str
+) -> None:
+    extra = {"limits": {"response_memory_bytes": 128 << 20}}
+    with (
+        ShippedBroker(tmp_path, protocols=(protocol,), extra=extra) as broker,
+        contextlib.ExitStack() as stack,
+    ):
+        slow, *stalled = (stack.enter_context(Client(broker.connection(protocol))) for _ in range(8))
+        topic = slow.create_topic()
+        for _ in range(20):
+            slow.produced(topic, bytes(1_000_000))
+        for client in (slow, *stalled):
+            client.send(
+                ApiKey.FETCH, 12, fetch_request(topic, 0, max_bytes=32 << 20, partition_max_bytes=32 << 20)
+            )
+        missing = int.from_bytes(slow.sock.recv(4), "big")
+        until(lambda: broker.metric("rivven_response_memory_bytes") > 64 << 20)
+
+        def stalled_ones_were_closed() -> bool:
+            nonlocal missing
+            missing -= len(slow.sock.recv(8192))
+            time.sleep(0.2)  # This sets the pace of the slow consumer.
+            return "responses have not been read" in broker.logged()
+
+        until(stalled_ones_were_closed, 120)
+        until(lambda: broker.metric("rivven_response_memory_bytes") <= 64 << 20)
+        while missing:
+            received = len(slow.sock.recv(1 << 20))
+            assert received, "the slow consumer was closed"
+            missing -= received
 
 
 def seconds_to_keepalive(client: socket.socket) -> float | None:
