@@ -20,7 +20,7 @@ from rivven.config.values import Address
 HEADER_BYTES_MAX = 4096
 """The addresses take at most 232 bytes, and the extensions of known proxies a few hundred.
 
-Limit (Requests and connections): PROXY header of version 2, in bytes. Refusal: the connection is closed.
+Limit (Requests and connections): a PROXY header of version 2, in bytes. Refusal: the connection is closed.
 """
 
 _LINE_START = b"PROXY "
