@@ -7,6 +7,7 @@ from enum import IntEnum
 
 import click
 
+from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_shared.journal_priorities import is_journal, with_priority
 
@@ -69,4 +70,7 @@ def complain(line: str, level: str = "ERROR") -> None:
 
 def from_client(failure: ClientFailed) -> CommandFailed:
     """Converts a ClientFailed into a CommandFailed with the hint and exit code of its kind."""
-    return CommandFailed(failure.reason, failure.kind.value, _BY_KIND[failure.kind])
+    hint = failure.kind.value
+    if failure.code == FailureCode.ADVERTISED_UNREACHABLE:
+        hint = "clients go on to the advertised address after their first request; `rivven doctor` tries each"
+    return CommandFailed(failure.reason, hint, _BY_KIND[failure.kind])

@@ -30,6 +30,7 @@ from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind, NoQuorum, OutcomeUnknown, Unavailable
 from rivven_client.handshake import tls_context
 from rivven_client.profile import Profile
+from rivven_shared.keepalive import keep_alive
 
 NEEDS_ADMIN_SECTION = (
     "a broker serves the Admin API only if its configuration has a section such as "
@@ -241,6 +242,7 @@ class AdminApi:
         try:
             with closing(self._connection()) as connection:
                 connection.connect()
+                keep_alive(connection.sock)  # A response may take minutes.
                 # From here on a change may have reached the node, so it must not be tried at another one.
                 sent = method != "GET"
                 connection.request(method, _sub_path(self._urls[0].path) + target, content, headers)

@@ -182,7 +182,9 @@ class BulkWriter:
             if left < before:
                 deadline = time.monotonic() + self._connection.timeout_s
             if left and time.monotonic() > deadline:
-                raise ClientFailed(f"{left} records were not acknowledged in time", FailureKind.TIMEOUT)
+                self._connection.await_cause(producer)
+                late = ClientFailed(f"{left} records were not acknowledged in time", FailureKind.TIMEOUT)
+                raise self._connection.explained(late)
         self._check()
 
     def _check(self) -> None:
@@ -193,4 +195,4 @@ class BulkWriter:
             self._seen = self.acknowledged
             self._connection.connected()
             self._progress(self._seen)
-        self._connection.check()
+        self._connection.check(awaits_failover=True)

@@ -18,7 +18,9 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, WrongArgument, from_kafka_error
+from rivven_client.greetings import GREET_AFTER_S, Greeter
 from rivven_client.outages import Outage
 from rivven_client.process import make, tell_of_fork
 from rivven_client.profile import Profile
@@ -31,6 +33,19 @@ if TYPE_CHECKING:
 
 DEFAULT_TIMEOUT_S = 15.0
 UNREACHABLE_AFTER_S = 4.0  # Fail after all brokers are down this long. A restart takes less.
+SETUP_S = UNREACHABLE_AFTER_S + 5.0
+"""How long one connection may take up to the end of its login, which takes six round trips."""
+
+KEEP_ALIVE = {"topic.metadata.refresh.interval.ms": 60_000, "metadata.max.age.ms": 900_000}
+"""Makes an idle client ask for metadata each minute, so that no NAT or load balancer forgets its connection.
+
+librdkafka cannot set the times of TCP keepalive. The second setting keeps its default, which would otherwise
+follow the first.
+"""
+
+CAUSE_WAIT_S = 4.0
+"""The longest wait after a timeout for the error that explains it (see `Connection.await_cause`)."""
+
 POLL_S = 0.1
 FIRST_SLICE_S, SLICE_S_MAX = 0.2, 1.0
 """The first and the largest timeout of the short waits into which a blocking librdkafka call is split.
@@ -86,7 +101,15 @@ class Connection:
         """Whether a second node has confirmed which node is the controller (see `quorum.current_admin`)."""
         self._stuck = False
         """Whether to replace the admin client: after an outage it can hang on a dropped coordinator."""
-        self.outage = Outage()
+        self.fetch_timed_out = False
+        """Whether a consumer's fetch has timed out (see `narrow_links`). Whoever acts on that clears it."""
+        self._heard = False
+        """Whether anything was received from a broker."""
+        self._first_wait_began: float | None = None
+        self._was_accepted = True
+        """Whether the connection that failed last had been accepted by the other end."""
+        self._greeter = Greeter(profile.settings)
+        self.outage = Outage(self._greeter)
         """The current outage, tracked for producers and consumers, which outlive outages."""
         self.throttled_until = 0.0
         """The monotonic time until which a broker may be throttling this client for a quota."""
@@ -95,6 +118,7 @@ class Connection:
     def after_fork(self) -> None:
         """Drops the inherited admin client in a forked child, which then creates its own."""
         self.close()
+        self._greeter.after_fork()
 
     @property
     def timeout_s(self) -> float:
@@ -129,6 +153,7 @@ class Connection:
             self._watched.taken()
             self.close()
         self.accepted()
+        self._first_wait_began = None
 
     def close(self) -> None:
         """Let go of the administration client; the next use makes another."""
@@ -229,16 +254,34 @@ class Connection:
                 if time.monotonic() > deadline:
                     raise self._timed_out() from None
 
-    def check(self) -> None:
-        """Raise ClientFailed when a collected error means that waiting longer is of no use."""
+    def check(self, *, awaits_failover: bool = False) -> None:
+        """Raise ClientFailed when a collected error means that waiting longer is of no use.
+
+        With `awaits_failover`, a dead broker among the bootstrap addresses is waited for if another answers.
+        """
         if self._fatal is not None:
             raise self._fatal
-        if self._down_since is not None and time.monotonic() - self._down_since > UNREACHABLE_AFTER_S:
+        now = time.monotonic()
+        if self._first_wait_began is None:
+            self._first_wait_began = now
+        if not self._heard and now - self._first_wait_began > UNREACHABLE_AFTER_S:
+            self._greeter.greet()  # So the answer is known when the first connection times out.
+        if self._down_since is None:
+            return
+        down_s = now - self._down_since
+        if down_s > GREET_AFTER_S:
+            self._greeter.greet()
+        if down_s <= UNREACHABLE_AFTER_S:
+            return
+        if not self._greeter.is_worth_waiting(awaits_failover=awaits_failover):
             raise self.unreachable()
+        # librdkafka is connected, or about to be. If it fails again, that begins a new suspicion.
+        self._down_since = None
 
     def connected(self) -> None:
         """Clears the collected "broker down" errors, because something was received from a broker."""
         self._down_since = None
+        self._heard = True
 
     def refusal(self) -> ClientFailed | None:
         """Returns the collected login or certificate failure, if any, until `accepted` clears it."""
@@ -247,7 +290,8 @@ class Connection:
     def accepted(self) -> None:
         """Clears the collected login and certificate failures, because a broker has answered."""
         self._fatal = None
-        self.connected()
+        self.outage.refused = False
+        self._down_since = None
 
     def throttled(self, event: Any) -> None:
         """Notes that a broker throttles this client for a quota. It is librdkafka's `throttle_cb`."""
@@ -261,7 +305,8 @@ class Connection:
         self.profile.check_realm()
         return {
             "client.id": self.program,
-            "socket.connection.setup.timeout.ms": 5000,
+            "socket.connection.setup.timeout.ms": round(1000 * SETUP_S),
+            "socket.keepalive.enable": True,
             "reconnect.backoff.max.ms": 500,
             **self.profile.librdkafka(),
             "error_cb": self._failed,
@@ -272,8 +317,15 @@ class Connection:
         failure = from_kafka_error(error)
         if named := _NAMED_BROKER.match(error.str()):
             self.unreached.add(named[1])
+            self._greeter.note_failure(named[1])
+            if failure.kind is FailureKind.TLS and not self._greeter.is_bootstrap(named[1]):
+                reason = (
+                    f"{failure.reason}; a broker advertises this address, so its certificate must name it"
+                )
+                failure = NotAllowed(reason, failure.kind).with_code_of(failure)
         if isinstance(failure, NotAllowed):
             self._fatal = failure
+            self.outage.refused = True
         elif failure.kind is FailureKind.UNREACHABLE:
             if self._down_since is None:
                 self._down_since = time.monotonic()
@@ -282,14 +334,24 @@ class Connection:
                 self._down_reason = failure
             if all_down:
                 self.outage.suspect()
+                if self._was_accepted:
+                    self._greeter.note_hang_up()
+            else:
+                self._was_accepted = _was_accepted(error.str())
 
     def _logged(self, level: int, form: str, facility: str, client: str, line: str) -> None:
         """Records failures from librdkafka's log, which alone reports a connection closed by the peer, as
         when a TLS listener gets plaintext."""
         _silent.log(level, form, facility, client, line)
+        # A request that waits behind a fetch may time out first. Its line names that fetch too.
+        if facility == "REQTMOUT" and " FetchRequest " in line:
+            self.fetch_timed_out = True
         if facility != "FAIL":
             return
         original = line.partition("]: ")[2] or line
+        self._was_accepted = _was_accepted(line)
+        if "Connection setup timed out" in line:
+            self._setup_timed_out(original)
         reason = from_librdkafka(original)
         if "in state UP" in line and "/bootstrap" not in line:
             self.outage.cut()
@@ -301,6 +363,16 @@ class Connection:
             reason += "; is it a PLAINTEXT listener?"
         self._logged_reason = reason
 
+    def _setup_timed_out(self, error: str) -> None:
+        """Notes a connection that got no answer, which librdkafka reports only in its log."""
+        if named := _NAMED_BROKER.match(error):
+            self._greeter.note_failure(named[1])
+        now = time.monotonic()
+        began = self._first_wait_began
+        if not self._heard and began is not None and now - began > SETUP_S - GREET_AFTER_S:
+            # The wait was long enough already, and the greetings have had their time.
+            self._down_since = now - UNREACHABLE_AFTER_S
+
     def _better(self, failure: ClientFailed) -> ClientFailed:
         """Returns the collected connection error in place of a bare timeout, or else `failure`."""
         self.compared &= failure.kind is not FailureKind.TIMEOUT
@@ -308,9 +380,43 @@ class Connection:
         self._stuck |= failure.kind is FailureKind.TIMEOUT
         if self._fatal is not None:
             return self._fatal
-        if failure.kind in (FailureKind.TIMEOUT, FailureKind.UNREACHABLE) and self._down_since is not None:
+        if self._down_since is None:
+            return self.explained(failure)
+        if failure.kind is FailureKind.UNREACHABLE:
+            return self.unreachable()
+        if failure.kind is FailureKind.TIMEOUT and not self._greeter.is_worth_waiting():
             return self.unreachable()
         return failure
+
+    def explained(self, failure: ClientFailed) -> ClientFailed:
+        """Adds to a timeout the advertised addresses that could not be reached. Returns other failures as
+        they are."""
+        addresses = self._unreachable_advertised()
+        if failure.kind is not FailureKind.TIMEOUT or not addresses:
+            return failure
+        return ClientFailed(
+            f"{failure.reason}; {_advertises(addresses)}",
+            failure.kind,
+            code=failure.code or FailureCode.ADVERTISED_UNREACHABLE,
+            facts={**failure.facts, "advertised": addresses},
+        )
+
+    def await_cause(self, client: AdminClient | Producer) -> None:
+        """After a timeout, lets a connection that is about to time out do so, because only that names its
+        address. The commands allow a connection a little longer than their own timeout."""
+        setup_ms = self.profile.settings.get("socket.connection.setup.timeout.ms")
+        if setup_ms is None or self._first_wait_began is None or self._heard or not self._greeter.answering():
+            return
+        end = self._first_wait_began + float(setup_ms) / 1000 + CAUSE_WAIT_S / 2
+        if end > min(time.monotonic() + CAUSE_WAIT_S, _deadline.get()):
+            return
+        while time.monotonic() < end and not self._greeter.silent_advertised():
+            client.poll(POLL_S)
+
+    def _unreachable_advertised(self) -> str:
+        """Lists the addresses that do not work, and that the user has never typed."""
+        silent = self._greeter.silent_advertised()
+        return ", ".join(address for address in silent if not self._greeter.is_bootstrap(address))
 
     def unreachable(self) -> ClientFailed:
         """Returns an UNREACHABLE failure with the servers and the last connection error."""
@@ -318,11 +424,23 @@ class Connection:
         cause = cause.removeprefix(f"{self.profile.servers}: ")
         if url := re.match(r"(?i)https?://", self.profile.servers):  # librdkafka ignores such an address.
             cause = f"a broker's address is HOST:PORT, without {url[0]}"
-        return ClientFailed(
-            f"cannot connect to {self.profile.servers} ({cause or 'no answer'})", FailureKind.UNREACHABLE
-        )
+        cause = cause or "no answer"
+        addresses = self._unreachable_advertised()
+        # A broker that has stopped fails at its advertised address too, but then the first one is silent.
+        if addresses and (answering := self._greeter.answering()):
+            cause = cause.removeprefix(f"{addresses}: ")
+            why = f"{answering[0]} answers, but {_advertises(addresses)}"
+            return ClientFailed(
+                f"cannot connect to {addresses} ({cause}): {why}",
+                FailureKind.UNREACHABLE,
+                code=FailureCode.ADVERTISED_UNREACHABLE,
+                facts={"advertised": addresses},
+            )
+        return ClientFailed(f"cannot connect to {self.profile.servers} ({cause})", FailureKind.UNREACHABLE)
 
     def _timed_out(self) -> ClientFailed:
+        if self._admin is not None:
+            self.await_cause(self._admin)
         return self._better(
             ClientFailed(
                 f"{self.profile.servers} did not answer in {self._timeout_s:g} s", FailureKind.TIMEOUT
@@ -330,10 +448,24 @@ class Connection:
         )
 
 
+def _was_accepted(error: str) -> bool:
+    """Whether librdkafka's error is about a connection that the other end had accepted."""
+    return "in state CONNECT" not in error and "Failed to resolve" not in error
+
+
+def _advertises(addresses: str) -> str:
+    return (
+        f"the cluster advertises {addresses}, which this client cannot reach; "
+        "if that broker runs, correct its listener's `advertised`"
+    )
+
+
 def _made(kind: Callable[[dict[str, Any]], Result], configuration: dict[str, Any]) -> Result:
     """Construct a client; a bad setting becomes a one-line failure."""
     from confluent_kafka import KafkaException
 
+    if "topic.metadata.refresh.interval.ms" not in configuration:
+        configuration = KEEP_ALIVE | configuration
     try:
         return make(kind, configuration)
     except KafkaException as error:

@@ -5,12 +5,13 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from rivven_client.arguments import check
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind, from_kafka_error
 from rivven_client.groups import committed_offsets, target_offsets
+from rivven_client.narrow_links import SMALL_FETCHES, has_fetch_sizes, successor_would_skip
 from rivven_client.records import UNREADABLE, raw_headers
 from rivven_client.topics import partition_numbers
 
@@ -81,18 +82,19 @@ class RecordReader:
         self._ends: dict[tuple[str, int], int] | None = None
         self._done: set[tuple[str, int]] = set()
         no_wait = {"fetch.wait.max.ms": END_FETCH_WAIT_MS} if to_the_end else {}
-        self._consumer = connection.consumer(
-            {
-                **no_wait,
-                "group.id": group or NO_GROUP,
-                "enable.auto.commit": False,
-                "auto.offset.reset": "earliest" if start is not None and start.at == "earliest" else "latest",
-                # EOF is the only sign of the end if compaction removed the last records.
-                "enable.partition.eof": True,
-            }
-        )
+        self._settings: dict[str, Any] = {
+            **no_wait,
+            "group.id": group or NO_GROUP,
+            "enable.auto.commit": False,
+            "auto.offset.reset": "earliest" if start is not None and start.at == "earliest" else "latest",
+            # EOF is the only sign of the end if compaction removed the last records.
+            "enable.partition.eof": True,
+        }
+        self._consumer = connection.consumer(self._settings)
+        self._starts: dict[tuple[str, int], int] = {}
+        """The offsets at which a reader without a group has begun."""
         if group is None:
-            places = self._assign(start or Start(), partition)
+            places = self._starts = self._assign(start or Start(), partition)
         else:
             for topic in topics:
                 partition_numbers(connection, topic)  # a missing topic is an error, not silence
@@ -108,13 +110,12 @@ class RecordReader:
         while not self._finished():
             message = self._consumer.poll(QUIET_POLL_S)
             if message is None:
-                self._connection.check()
-                patience_s = max(END_TIMEOUT_S, self._connection.timeout_s)
-                if self._ends is not None and time.monotonic() - quiet_since > patience_s:
-                    raise ClientFailed(
-                        "timed out: no record came, though the consumer has not reached the partition's end",
-                        FailureKind.TIMEOUT,
-                    )
+                self._connection.check(awaits_failover=True)
+                quiet_s = time.monotonic() - quiet_since
+                if self._is_starved(quiet_s) and self._shrink_fetches():
+                    quiet_since = time.monotonic()
+                elif self._ends is not None and quiet_s > max(END_TIMEOUT_S, self._connection.timeout_s):
+                    raise self._timed_out()
                 continue
             topic, partition = message.topic() or "", message.partition() or 0
             offset = message.offset() or 0
@@ -144,8 +145,48 @@ class RecordReader:
                 lost,
             )
 
+    def _is_starved(self, quiet_s: float) -> bool:
+        """Whether the fetches seem too large for the link."""
+        if self._connection.fetch_timed_out:
+            return True
+        # A reader that has an end knows that records are due, and would give up before a fetch times out.
+        return self._ends is not None and quiet_s > END_TIMEOUT_S / 2 and bool(self._consumer.assignment())
+
+    def _shrink_fetches(self) -> bool:
+        """Goes on with a consumer that makes small fetches, if that is allowed. Returns whether it did."""
+        from confluent_kafka import TopicPartition
+
+        settings = {**self._connection.profile.settings, **self._settings}
+        self._connection.fetch_timed_out = False
+        if has_fetch_sizes(settings) or (self._group and successor_would_skip(self._consumer, settings)):
+            return False
+        read = self._consumer.position(self._consumer.assignment())
+        places = self._starts | {
+            (part.topic, part.partition): part.offset for part in read if part.offset >= 0
+        }
+        self._commit()
+        self._settings |= SMALL_FETCHES
+        former, self._consumer = self._consumer, self._connection.consumer(self._settings)
+        former.close()
+        if self._group is None:
+            self._consumer.assign([TopicPartition(*place, offset) for place, offset in places.items()])
+        else:
+            self._consumer.subscribe(list(self._topics))
+        return True
+
+    def _timed_out(self) -> ClientFailed:
+        reason = "timed out: no record came, though the consumer has not reached the partition's end"
+        advice = "on a narrow link, lower fetch.max.bytes or raise --timeout"
+        return self._connection.explained(ClientFailed(f"{reason}; {advice}", FailureKind.TIMEOUT))
+
     def close(self) -> None:
         """Closes the consumer. With a group, first commits the offsets of the delivered records."""
+        try:
+            self._commit()
+        finally:
+            self._consumer.close()
+
+    def _commit(self) -> None:
         from confluent_kafka import KafkaException
 
         try:
@@ -154,8 +195,6 @@ class RecordReader:
         except KafkaException as error:
             if error.args[0].name() != "_NO_OFFSET":
                 raise from_kafka_error(error.args[0]) from None
-        finally:
-            self._consumer.close()
 
     def _assign(self, start: Start, partition: int | None) -> dict[tuple[str, int], int]:
         from confluent_kafka import TopicPartition

@@ -1,13 +1,16 @@
 """Whether a client has a connection to any broker, and for how long it has had none.
 
 librdkafka tells of connections that fail, but not of those that succeed. So an error only raises a suspicion,
-and a request for metadata confirms or ends it.
+and a request for metadata confirms or ends it. While a broker answers greetings (see `greetings`), the client
+waits longer: its login may just be slow.
 """
 
 from __future__ import annotations
 
 import time
 from typing import TYPE_CHECKING
+
+from rivven_client.greetings import GREET_AFTER_S, Greeter
 
 if TYPE_CHECKING:
     from confluent_kafka import Consumer, Producer
@@ -18,23 +21,31 @@ FIRST_CONTACT_S = 5.0
 RESTART_S = 10.0
 """How long a client waits for brokers that it has reached before. A restart takes less."""
 
+SLOW_LOGIN_S = 20.0
+"""How much longer a client waits while a broker answers greetings. It logs in at two addresses in turn."""
+
 ASK_S = 0.5
 
 
 class Outage:
     """Tracks for how long one client has had no connection to any broker. Threads may share it."""
 
-    def __init__(self) -> None:
+    def __init__(self, greeter: Greeter) -> None:
+        self._greeter = greeter
+        self.refused = False
+        """Whether a broker has refused the login, so that its answers are no reason to wait longer."""
         self.since: float | None = None
         """When the suspected outage began, or None while a broker is connected."""
         self._confirmed = 0.0
         self._reached = False
         self._patience_s = FIRST_CONTACT_S, RESTART_S
+        self._slow_login_s = SLOW_LOGIN_S
 
     def allow(self, always_s: float | None, once_reached_s: float | None = None) -> None:
         """Sets for how long the client tolerates having no broker connection, instead of the default."""
         if always_s is not None:
             self._patience_s = always_s, always_s
+            self._slow_login_s = 0.0
         elif once_reached_s is not None:
             self._patience_s = FIRST_CONTACT_S, once_reached_s
 
@@ -83,9 +94,16 @@ class Outage:
         else:
             self.suspect()
             self._confirmed = time.monotonic()
+            if self._confirmed - (self.since or self._confirmed) > GREET_AFTER_S:
+                self._greeter.greet()
         return connected
 
     def too_long(self, waiting_since: float) -> bool:
-        """Whether the outage has lasted beyond `patience_s` for a caller waiting since `waiting_since`."""
+        """Whether the outage has lasted too long for a caller that waits since `waiting_since`."""
         since = self.since
-        return since is not None and self._confirmed - max(since, waiting_since) > self.patience_s
+        if since is None:
+            return False
+        overdue_s = self._confirmed - max(since, waiting_since) - self.patience_s
+        if not self.refused and self._greeter.is_worth_waiting():
+            return overdue_s > self._slow_login_s
+        return overdue_s > 0

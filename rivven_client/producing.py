@@ -55,13 +55,15 @@ class RecordWriter:
                 seen, deadline = self.acknowledged, time.monotonic() + self._connection.timeout_s
             if time.monotonic() > deadline:
                 waiting = len(self._producer)
-                raise ClientFailed(f"{waiting} records were not acknowledged in time", FailureKind.TIMEOUT)
+                self._connection.await_cause(self._producer)
+                late = ClientFailed(f"{waiting} records were not acknowledged in time", FailureKind.TIMEOUT)
+                raise self._connection.explained(late)
         self._check()
 
     def _check(self) -> None:
         if self._failure is not None:
             raise self._failure
-        self._connection.check()
+        self._connection.check(awaits_failover=True)
 
     def _delivered(self, error: KafkaError | None, message: Message) -> None:
         if error is not None:

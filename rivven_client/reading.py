@@ -39,6 +39,7 @@ from rivven_client.formats import BYTES, Format
 from rivven_client.groups import target_offsets
 from rivven_client.inputs import BlockOutcome, ConsumerInput
 from rivven_client.inputs import Place as Place
+from rivven_client.narrow_links import SMALL_FETCHES, has_fetch_sizes, successor_would_skip
 from rivven_client.outages import ASK_S
 from rivven_client.pace import Pace
 from rivven_client.payload_format import HEADER, PayloadError
@@ -790,10 +791,8 @@ class BatchReading:
                 ]
 
     def _look(self) -> None:
-        """The periodic check: raises a refused login, and looks for new partitions and changed certificate
-        files.
-
-        After a change of certificates, a new librdkafka client continues at the positions of the old client.
+        """The periodic check: raises a refused login, and looks for new partitions, changed certificate
+        files and fetches that have timed out.
         """
         self._looked = _now()
         refusal = self._connection.refusal()
@@ -802,12 +801,32 @@ class BatchReading:
         if self._group is None and self._partitions is None:
             with suppress(ClientFailed):  # The next look tries again.
                 self._look_for_partitions()
-        if not self._files.changed():
+        if self._connection.fetch_timed_out:
+            self._shrink_fetches()
+        if self._files.changed():
+            self._replace_client(self._settings)
+
+    def _shrink_fetches(self) -> None:
+        """Go on with small fetches after one has timed out, or else tell the user which settings help."""
+        self._connection.fetch_timed_out = False
+        settings = {**self._connection.profile.settings, **self._settings}
+        if has_fetch_sizes(settings) or self._successor_would_skip(settings):
+            advice = "on a narrow link, lower fetch.max.bytes or raise socket.timeout.ms"
+            _log.warning("a fetch of %s has timed out: %s", self._topics, advice)
             return
+        _log.warning("a fetch of %s has timed out, so the consumer goes on with smaller ones", self._topics)
+        self._replace_client(self._settings | SMALL_FETCHES)
+
+    def _successor_would_skip(self, settings: Mapping[str, Any]) -> bool:
+        return self._group is not None and successor_would_skip(self.client, settings)
+
+    def _replace_client(self, settings: dict[str, Any]) -> None:
+        """Let a new librdkafka client continue at the positions of the old one."""
         try:
-            successor = self._connection.consumer(self._settings)
+            successor = self._connection.consumer(settings)
         except ClientFailed:
-            return  # the files are still being written: the old client goes on until the next look
+            return  # The certificate files are still being written, so the old client goes on for now.
+        self._settings = settings
         self._files.taken()
         self._connection.close()
         self._described = {}

@@ -488,8 +488,9 @@ class Sender:
             # "Not sent" invites a retry, so it is said only of a record that was queued during this outage.
             # An older one may have reached a broker.
             if self._outage.since == self._unsent[0] and time.monotonic() - (age_s or 0) > self._unsent[1]:
-                return ClientFailed(f"{topic}: not sent: {cause.reason}", cause.kind)
-            return OutcomeUnknown(f"{topic}: no answer: {cause.reason}", cause.kind)
+                return ClientFailed(f"{topic}: not sent: {cause.reason}", cause.kind).with_code_of(cause)
+            return OutcomeUnknown(f"{topic}: no answer: {cause.reason}", cause.kind).with_code_of(cause)
+        failure = self._connection.explained(failure)
         if name in _NEVER_WRITTEN:
             return Unavailable(failure.reason, FailureKind.BUSY).with_code_of(failure)
         if name in _MAYBE_WRITTEN or not isinstance(failure, (Unavailable, NotAllowed, Refused)):

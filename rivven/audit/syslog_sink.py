@@ -21,7 +21,7 @@ from rivven.audit.chain import Line
 from rivven.audit.events import DENIED, FAILURE, AuditEvent
 from rivven.audit.sinks import Opened, SinkFailed
 from rivven.config.audit import FACILITIES
-from rivven.core.keepalive import keep_alive
+from rivven_shared.keepalive import keep_alive
 
 CONNECT_SECONDS_MAX: Final = 5.0
 SEND_SECONDS_MAX: Final = 10.0

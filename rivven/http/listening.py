@@ -14,10 +14,10 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from rivven.config.values import BOTH_FAMILIES, Address, parse_bind
-from rivven.core.keepalive import keep_alive
 from rivven.core.tasks import Tasks
 from rivven.server.transport import Transport
 from rivven.telemetry import get_logger
+from rivven_shared.keepalive import keep_alive
 
 if TYPE_CHECKING:
     from rivven.http.connection import HttpConnection

@@ -23,11 +23,11 @@ from collections.abc import Callable
 from typing import Final
 
 from rivven.cluster.links import Buffers
-from rivven.core.keepalive import keep_alive
 from rivven.peers.securing import Securing
 from rivven.protocol.buffers import LARGEST, SMALLEST, BufferPool
 from rivven.server.low_water import LowWater
 from rivven.server.transport import CIPHERTEXT_BYTES, RECORD_BYTES, TlsTransport, WouldBlock, as_views
+from rivven_shared.keepalive import keep_alive
 
 HEADER: Final = struct.Struct(">IBHQ")
 """A frame's header: the size of the body, the kind of the frame, a code, and the id of a call."""

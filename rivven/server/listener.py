@@ -18,7 +18,6 @@ from rivven.api.dispatch import Dispatch
 from rivven.api.memory import MemoryBudget
 from rivven.api.session import ListenerFacts, Session
 from rivven.clock import Clock
-from rivven.core.keepalive import keep_alive
 from rivven.core.tasks import Tasks
 from rivven.identity.admission import Admission
 from rivven.identity.sasl import SaslExchange
@@ -34,6 +33,7 @@ from rivven.telemetry import Metrics
 from rivven.tls.contexts import note_server_name
 from rivven.tls.live import TlsSection
 from rivven.types import Principal
+from rivven_shared.keepalive import keep_alive
 
 if TYPE_CHECKING:
     from rivven.server.proxy_entrance import ProxyEntrance

@@ -51,7 +51,6 @@ REFUSES_NOBODY = {
     "core.file_places*": "what is believed of the system's own files",
     "core.watched_files*": "what is believed of a directory that is watched",
     "features.erasure.schedule:HOLD_MS_MAX": "how long an order is put off after a start",
-    "core.keepalive:PROBES_MAX": "when the system gives up a silent connection",
     "core.actions:*": "within permissions, whose rows are on the page",
     "http.*": "told by the API's document; of too many connections the oldest idle one ends",
     "identity.*": "memory, caches, and what is believed of keys and files of the broker's own",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import http.client
 import socket
 from collections.abc import AsyncIterator, Callable
 from dataclasses import replace
@@ -112,6 +113,21 @@ async def test_admin_api_client_sends_requests_and_follows_paginated_listings(
     assert await called(api.delete, path("things", "x")) is None
     names = [item["name"] for item in await called(lambda: list(api.listing(path("things"))))]
     assert names == NAMES
+
+
+@pytest.mark.skipif(not hasattr(socket, "TCP_KEEPIDLE"), reason="this system has no TCP_KEEPIDLE")
+async def test_admin_api_client_sends_keepalives_while_it_waits_for_a_response(served, pki, monkeypatch):
+    options = []
+    getresponse = http.client.HTTPConnection.getresponse
+
+    def noting_options(connection):
+        options.append(bool(connection.sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)))
+        options.append(connection.sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE))
+        return getresponse(connection)
+
+    monkeypatch.setattr(http.client.HTTPConnection, "getresponse", noting_options)
+    await called(AdminApi(profile_of(served, pki), 10).get, path("things", "a"))
+    assert options == [True, 60]
 
 
 @pytest.mark.parametrize(

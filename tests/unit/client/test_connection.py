@@ -59,6 +59,24 @@ def test_librdkafka_client_that_times_out_is_replaced(outage: bool) -> None:
     assert connected.admin() is not first
 
 
+@pytest.mark.parametrize(
+    ("line", "is_fetch"),
+    [
+        ("Timed out FetchRequest in flight (after 60511ms, timeout #0)", True),
+        (
+            "Timed out FindCoordinatorRequest in flight (after 60008ms, timeout #0): "
+            "possibly held back by preceeding FetchRequest with timeout in 491ms",
+            True,
+        ),
+        ("Timed out OffsetFetchRequest in flight (after 60008ms, timeout #0)", False),
+    ],
+)
+def test_fetch_that_times_out_or_holds_back_another_request_is_noted(line: str, is_fetch: bool) -> None:
+    asked = connection()
+    asked._logged(5, "%s [%s] %s", "REQTMOUT", "consumer", f"[thrd:b:9092/1]: b:9092/1: {line}")
+    assert asked.fetch_timed_out is is_fetch
+
+
 def failed(code):
     future = Future()
     future.set_exception(KafkaException(KafkaError(code)))
