@@ -95,9 +95,11 @@ class ConnectionShares:
     """Keeps a principal to its share of the connections, in all and of one address.
 
     Clients that do not log in are counted but never refused here, because they cannot be told apart.
+    With `by_peer`, an IPv6 /64 counts as one address.
     """
 
-    def __init__(self, total_max: int, per_peer_max: int) -> None:
+    def __init__(self, total_max: int, per_peer_max: int, *, by_peer: bool = False) -> None:
+        self._by_peer = by_peer
         self._total_max = total_max
         self._per_peer_max = per_peer_max
         self._all = Ledger()
@@ -113,7 +115,7 @@ class ConnectionShares:
         """
         if connection in self._holders:
             return None
-        origins = _origins_of(host)
+        origins = {peer_of(host): 1} if self._by_peer else _origins_of(host)
         if principal != ANONYMOUS:
             if not self._all.fits(principal, 1, self._total_max):
                 return f"{principal} has its share of the {self._total_max} connections"

@@ -44,7 +44,7 @@ Share: nine tenths. Kept in: http.admin.server.
 """
 
 CONNECTIONS_PER_PEER_MAX = 128
-"""Most connections per address.
+"""Most connections per address. Here an IPv6 /64 counts as one: eight times as many would fill the port.
 
 Beyond it, the oldest that has not logged in is closed, because an attack from an address must not lock its
 administrator out.
@@ -81,7 +81,7 @@ class AdminServer(HttpListener):
         self._public_urls: Sequence[PublicUrl] = ()
         self._forwarded: dict[HttpConnection, HttpPeer] = {}
         """The client of the request that is running on a proxy's connection."""
-        self._shares = ConnectionShares(CONNECTIONS_MAX, CONNECTIONS_PER_PEER_MAX)
+        self._shares = ConnectionShares(CONNECTIONS_MAX, CONNECTIONS_PER_PEER_MAX, by_peer=True)
         self._ciphertext = bytearray(CIPHERTEXT_BYTES)
 
     def open(

@@ -95,3 +95,23 @@ async def test_proxy_protocol_header_on_a_tls_port_is_logged_as_that(pki, caplog
             await until(lambda: "unexpected PROXY protocol header" in caplog.text, 30)
         finally:
             writer.close()
+
+
+async def test_one_user_leaves_room_for_others_in_its_ipv6_network(pki, monkeypatch):
+    monkeypatch.setattr(server, "CONNECTIONS_PER_PEER_MAX", 20)
+    running, finish = [], asyncio.Event()
+
+    async def held(call: AdminRequest) -> Raw:
+        running.append(call)
+        await finish.wait()
+        return Raw(b"done")
+
+    async with serving([route("/v1/held", held)], pki) as served:
+        trust(served)
+        asked = [asyncio.create_task(ask(served, f"2001:db8::{n + 1}", "/v1/held")) for n in range(20)]
+        try:
+            await until(lambda: len(running) + sum(each.done() for each in asked) == len(asked), 30)
+        finally:
+            finish.set()
+            answers = await asyncio.gather(*asked)
+    assert sorted(answer.status for answer in answers) == 18 * [200] + 2 * [429]
