@@ -282,7 +282,9 @@ class AdminServer(HttpListener):
             if (client := self._client_of(connection)) and peer_of(client.host) == peer
         }
         if len(held) >= CONNECTIONS_PER_PEER_MAX or port_is_full:
-            oldest = next((connection for connection, client in held.items() if not client.trusted), None)
+            # A proxy takes a connection that closes without an answer for a failed node, for all its clients.
+            strangers = (each for each, client in held.items() if not client.trusted and not client.proxied)
+            oldest = next(strangers, None)
             rivals = held if len(held) >= CONNECTIONS_PER_PEER_MAX else self._connections
             if oldest is not None:
                 oldest.close()

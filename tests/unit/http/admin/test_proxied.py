@@ -115,3 +115,25 @@ async def test_one_user_leaves_room_for_others_in_its_ipv6_network(pki, monkeypa
             finish.set()
             answers = await asyncio.gather(*asked)
     assert sorted(answer.status for answer in answers) == 18 * [200] + 2 * [429]
+
+
+async def test_one_request_too_many_gets_429_and_closes_no_connection_of_the_proxy(pki, monkeypatch):
+    monkeypatch.setattr(server, "CONNECTIONS_PER_PEER_MAX", 1)
+    logins, finish = [], asyncio.Event()
+
+    async def first_login_waits(_passwords, user, _password, _host):
+        logins.append(user)
+        if len(logins) == 1:
+            await finish.wait()
+        return Doors.alice
+
+    monkeypatch.setattr(Doors.Passwords, "verify", first_login_waits)
+    async with serving([ADDRESS], pki) as served:
+        trust(served)
+        first = asyncio.create_task(ask(served, "192.0.2.7"))
+        try:
+            await until(lambda: logins, 30)
+            second = await ask(served, "192.0.2.7")
+        finally:
+            finish.set()
+        assert ((await first).status, second.status) == (200, 429)
