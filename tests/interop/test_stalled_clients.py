@@ -114,4 +114,5 @@ def seconds_to_keepalive(client: socket.socket) -> float | None:
 def test_idle_connection_is_probed_within_a_minute(broker: ShippedBroker, port: str) -> None:
     address = broker.connection("ssl").bootstrap if port == "kafka" else broker.ready[port]
     with socket.create_connection(address_of(address), 30) as client:
-        assert until(lambda: seconds_to_keepalive(client), 30) <= 60
+        # Between the broker's calls of setsockopt, the timer has the system's two hours.
+        assert until(lambda: 0 < (seconds_to_keepalive(client) or 0) <= 60, 30)

@@ -225,6 +225,8 @@ async def test_scraper_that_does_not_read_gives_its_place_to_a_probe(monkeypatch
 
             monkeypatch.setattr("rivven.http.connection.UNREAD_SECONDS_MAX", 0.05)
             await until(lambda: any(connection.is_stalled() for connection in server._connections))
+            # A delayed acknowledgement can still count as progress, and must not end the stall.
+            monkeypatch.setattr("rivven.http.connection.UNREAD_SECONDS_MAX", -1)
             assert await probe_is_answered()
     finally:
         await server.stop()

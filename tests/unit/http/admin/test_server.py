@@ -270,6 +270,8 @@ async def test_full_admin_server_evicts_an_authenticated_connection_that_does_no
             writer.write(HELLO.replace(b"/me", b"/slow"))
             await reader.readuntil(b"\r\n\r\n")
             await until(lambda: any(held.is_stalled() for held in served.server._connections))
+            # A delayed acknowledgement can still count as progress, and must not end the stall.
+            monkeypatch.setattr(connection, "UNREAD_SECONDS_MAX", -1)
             assert (await served.ask("/v1/me", headers={"Authorization": ALICE})).status == 200
         finally:
             writer.transport.abort()
