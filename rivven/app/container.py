@@ -39,7 +39,8 @@ from rivven.identity.dev_profile import (
     DEV_DIRECTORY,
     JAVA_CLIENT_FILE,
 )
-from rivven.log.identity import IDENTITY_NAME
+from rivven.log.files import OsFiles
+from rivven.log.identity import IDENTITY_NAME, LOCK_NAME, DirectoryRefused, lock_directory
 from rivven.peers.secret import new_secret
 from rivven_shared.gitignore import make_ignored_directory
 
@@ -60,6 +61,7 @@ def prepare(profile: ContainerProfile, volume: Path) -> list[str]:
         make_private_directory(profile.private)
         with (profile.private / "lock").open("a") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)  # The nodes of a cluster start together.
+            _refuse_running_broker(profile.config.data_dir)
             _make_private_files(profile)
             if profile.is_first:
                 _make_clients_folder(profile)
@@ -86,6 +88,16 @@ def _refuse_configured_data(profile: ContainerProfile, volume: Path) -> None:
                 f"mount that file and remove {HOST_VARIABLE}, or use another volume; nothing was changed",
                 ExitCode.CONFIG,
             )
+
+
+def _refuse_running_broker(data_dir: Path) -> None:
+    """A second container on the volume cannot start, and must not replace the first one's authority."""
+    if not (data_dir / LOCK_NAME).exists():
+        return
+    try:
+        lock_directory(OsFiles(), str(data_dir)).release()
+    except DirectoryRefused as error:
+        raise StartFailed(error.message, error.hint, ExitCode.DATA_DIRECTORY) from None
 
 
 def _make_private_files(profile: ContainerProfile) -> None:

@@ -204,6 +204,18 @@ def test_health_check_before_any_ready_line_fails_only_where_a_broker_starts(tmp
 
 
 @pytest.mark.slow
+def test_second_container_on_a_running_brokers_volume_is_refused_and_changes_no_client_file(broker):
+    def client_files() -> dict[Path, bytes]:
+        return {path: path.read_bytes() for path in broker.clients.rglob("*") if path.is_file()}
+
+    before = client_files()
+    second = Container(broker.root, Recipe("kafka", {"RIVVEN_DEV_HOST": "kafka"}, {})).run_to_its_end()
+    assert "in use by another process" in second.stderr
+    assert client_files() == before
+    assert (broker.volume / "data/dev/ca.crt").read_bytes() == before[broker.clients / "ca.crt"]
+
+
+@pytest.mark.slow
 def test_renamed_container_keeps_its_password_and_data_under_a_new_authority(tmp_path, monkeypatch):
     with Container(tmp_path, docker_run_recipe()) as first:
         before = options_from(first.clients)
