@@ -42,6 +42,7 @@ from rivven.identity.dev_profile import (
 from rivven.log.files import OsFiles
 from rivven.log.identity import IDENTITY_NAME, LOCK_NAME, DirectoryRefused, lock_directory
 from rivven.peers.secret import new_secret
+from rivven.tls.dev_pki import covered_hosts
 from rivven_shared.gitignore import make_ignored_directory
 
 _HOST_FOLDER = "host"
@@ -102,7 +103,7 @@ def _refuse_running_broker(data_dir: Path) -> None:
 
 def _make_private_files(profile: ContainerProfile) -> None:
     config, private = profile.config, profile.private
-    make_dev_certificates(private, SystemClock(), served_hosts(config) | set(profile.nodes))
+    make_dev_certificates(private, SystemClock(), _certificate_hosts(profile))
     if config.cluster is not None and not (private / SECRET_FILE).exists():
         write_private(private / SECRET_FILE, new_secret().encode())
     if not profile.is_first:
@@ -114,6 +115,13 @@ def _make_private_files(profile: ContainerProfile) -> None:
     dev_profile.update_address(private, servers)
     hosts = _hosts(profile, profile.for_commands)
     write_private(private / ADMIN_FILE, _admin_file(profile, hosts))
+
+
+def _certificate_hosts(profile: ContainerProfile) -> set[str]:
+    """Only the first node changes the names: that replaces the authority, which only it gives to clients."""
+    if not profile.is_first and (existing := covered_hosts(profile.private)):
+        return existing
+    return served_hosts(profile.config) | set(profile.nodes)
 
 
 def _make_clients_folder(profile: ContainerProfile) -> None:

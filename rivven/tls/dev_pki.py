@@ -71,6 +71,11 @@ def ensure_dev_pki(directory: Path, now_ms: int, hosts: Iterable[str] = ()) -> D
     return DevPki(ca_path, cert_path, key_path, tuple(made))
 
 
+def covered_hosts(directory: Path) -> set[str]:
+    """The hosts of the server certificate in `directory`; empty if there is none. Raises PrivateFileError."""
+    return {str(name.value) for name in _names_in(directory / "server.crt")}
+
+
 def can_cover(host: str) -> bool:
     """Whether a server certificate can name this host."""
     try:

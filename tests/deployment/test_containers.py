@@ -19,6 +19,8 @@ from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
 from aiokafka.admin import AIOKafkaAdminClient, NewTopic
 from aiokafka.errors import KafkaError
 
+from rivven.app.container import prepare
+from rivven.config.container import container_profile
 from rivven_cli.container_health import check_health
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.main import run
@@ -297,6 +299,21 @@ def test_dev_flag_certificate_covers_an_advertised_name(tmp_path, monkeypatch):
     finally:
         process.kill()
         process.wait(60)
+
+
+@pytest.mark.slow
+@pytest.mark.cluster
+def test_further_node_keeps_the_authority_of_a_first_node_that_has_more_names(tmp_path):
+    def prepare_node(host: str, **more: str) -> None:
+        variables = {"RIVVEN_DEV_HOST": host, "RIVVEN_DEV_NODES": "one,two"}
+        variables["RIVVEN_DEV_CLIENTS"] = str(tmp_path / "clients")
+        prepare(container_profile(variables | more, tmp_path / "data"), tmp_path)
+
+    prepare_node("two")  # It may start first, and needs a certificate then.
+    assert (tmp_path / "data/dev/server.crt").exists()
+    prepare_node("one", RIVVEN_ADMIN__NAMES="console.test")
+    prepare_node("two")
+    assert (tmp_path / "data/dev/ca.crt").read_bytes() == (tmp_path / "clients/ca.crt").read_bytes()
 
 
 @pytest.mark.nightly
