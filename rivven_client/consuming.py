@@ -164,7 +164,10 @@ class RecordReader:
         places = self._starts | {
             (part.topic, part.partition): part.offset for part in read if part.offset >= 0
         }
-        self._commit()
+        try:
+            self._commit()
+        except ClientFailed:
+            return False  # As during a rebalance. The next fetch that times out tries again.
         self._settings |= SMALL_FETCHES
         former, self._consumer = self._consumer, self._connection.consumer(self._settings)
         former.close()

@@ -34,18 +34,24 @@ def has_fetch_sizes(settings: Mapping[str, Any]) -> bool:
     return any(name in settings for name in _SIZES)
 
 
-def successor_would_skip(member: Consumer, settings: Mapping[str, Any]) -> bool:
+def successor_would_skip(
+    member: Consumer, settings: Mapping[str, Any], *, keeps_positions: bool = True
+) -> bool:
     """Whether a group's member must not be replaced, because its successor could skip records.
 
     Unless it starts at the beginning, a partition without a position or a committed offset starts at its end.
-    The successor would find a later end.
+    The successor would find a later end. Without `keeps_positions`, only a committed offset helps it.
     """
     from confluent_kafka import KafkaException
 
     if settings.get("auto.offset.reset") in ("earliest", "smallest", "beginning"):
         return False
     try:
-        unread = [part for part in member.position(member.assignment()) if part.offset < 0]
-        return bool(unread) and any(part.offset < 0 for part in member.committed(unread, _COMMITTED_WAIT_S))
+        unplaced = member.assignment()
+        if keeps_positions:
+            unplaced = [part for part in member.position(unplaced) if part.offset < 0]
+        if not unplaced:
+            return False
+        return any(part.offset < 0 for part in member.committed(unplaced, _COMMITTED_WAIT_S))
     except KafkaException:
         return True

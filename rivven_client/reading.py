@@ -818,7 +818,9 @@ class BatchReading:
         self._replace_client(self._settings | SMALL_FETCHES)
 
     def _successor_would_skip(self, settings: Mapping[str, Any]) -> bool:
-        return self._group is not None and successor_would_skip(self.client, settings)
+        if self._group is None:
+            return False
+        return successor_would_skip(self.client, settings, keeps_positions=not self.input.transactional)
 
     def _replace_client(self, settings: dict[str, Any]) -> None:
         """Let a new librdkafka client continue at the positions of the old one."""
