@@ -26,6 +26,7 @@ jobs:
         env:
           PUBLISH: ${{ vars.PUBLISH }}
           HAS_KEY: ${{ secrets.RELEASE_KEY != '' }}
+          REGISTRY: ${{ vars.IMAGE_REGISTRY }}
         run: |
           case "$PUBLISH" in
           "" | false)
@@ -34,6 +35,10 @@ jobs:
           true)
             if [ "$HAS_KEY" != true ]; then
               echo "::error::PUBLISH is true, but the secret RELEASE_KEY is not set. A published release must be signed."
+              exit 1
+            fi
+            if [ -z "$REGISTRY" ]; then
+              echo "::error::PUBLISH is true, but the repository variable IMAGE_REGISTRY is not set."
               exit 1
             fi
             echo publish=true >> "$GITHUB_OUTPUT"
@@ -200,9 +205,10 @@ jobs:
       - name: Push the images, and check that anybody can pull them
         env:
           TOKEN: ${{ github.token }}
+          REGISTRY: ${{ vars.IMAGE_REGISTRY }}
         run: |
-          image="ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}"
-          printenv TOKEN | skopeo login --username "$GITHUB_ACTOR" --password-stdin ghcr.io
+          image="$REGISTRY/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}"
+          printenv TOKEN | skopeo login --username "$GITHUB_ACTOR" --password-stdin "$REGISTRY"
           skopeo copy --all oci-archive:rivven-image.tar "docker://$image"
           skopeo copy --all oci-archive:rivven-image-slim.tar "docker://$image-slim"
           if ! skopeo inspect --no-creds --raw "docker://$image" > /dev/null; then

@@ -16,7 +16,12 @@ from tests.architecture.source import ROOT
 from tests.deployment.programs import program, required, run
 
 WORKFLOW = ROOT / ".github/workflows/release.yml"
-TAGGED = {"GITHUB_REPOSITORY": "Acme/Rivven", "GITHUB_REF_NAME": "v1.2.3", "TOKEN": "token-of-the-run"}
+TAGGED = {
+    "REGISTRY": "registry.example",
+    "GITHUB_REPOSITORY": "Acme/Rivven",
+    "GITHUB_REF_NAME": "v1.2.3",
+    "TOKEN": "token-of-the-run",
+}
 
 on_linux = pytest.mark.skipif(sys.platform != "linux", reason="the steps need the bash of GitHub's Linux")
 
@@ -77,10 +82,17 @@ def run_step(job, directory, **variables):
 )
 def test_publishing_is_off_by_default_and_fails_if_half_set_up(tmp_path, variable, has_key, code, output):
     (tmp_path / "output").touch()
-    done = run_step("settings", tmp_path, PUBLISH=variable, HAS_KEY=has_key, GITHUB_OUTPUT="output")
+    settings = {"PUBLISH": variable, "HAS_KEY": has_key, "GITHUB_OUTPUT": "output"}
+    done = run_step("settings", tmp_path, **settings, REGISTRY="registry.example")
     assert done.returncode == code
     assert ("::error::" in done.stdout) == bool(code)
     assert (tmp_path / "output").read_text() == output
+
+
+@on_linux
+def test_publishing_fails_without_a_registry_for_the_images(tmp_path):
+    done = run_step("settings", tmp_path, PUBLISH="true", HAS_KEY="true", REGISTRY="")
+    assert (done.returncode, "IMAGE_REGISTRY is not set" in done.stdout) == (1, True)
 
 
 def test_only_jobs_behind_the_settings_and_the_draft_may_publish():
@@ -126,7 +138,7 @@ def test_each_package_is_published_with_only_its_own_files(tmp_path):
 def test_images_are_pushed_for_all_architectures_under_a_lower_case_name(tmp_path):
     assert run_step("publish-images", tmp_path, **TAGGED).returncode == 0
     calls = (tmp_path / "skopeo.log").read_text()
-    assert re.findall("copy --all oci-archive:(.*) docker://ghcr.io/(.*)", calls) == [
+    assert re.findall("copy --all oci-archive:(.*) docker://registry.example/(.*)", calls) == [
         ("rivven-image.tar", "acme/rivven:1.2.3"),
         ("rivven-image-slim.tar", "acme/rivven:1.2.3-slim"),
     ]
