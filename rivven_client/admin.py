@@ -245,7 +245,7 @@ class AdminApi:
                 keep_alive(connection.sock)  # A response may take minutes.
                 # From here on a change may have reached the node, so it must not be tried at another one.
                 sent = method != "GET"
-                connection.request(method, _sub_path(self._urls[0].path) + target, content, headers)
+                connection.request(method, self._sub_path() + target, content, headers)
                 answer = connection.getresponse()
                 text = answer.read(ANSWER_BYTES_MAX + 1)
         except (OSError, http.client.HTTPException) as error:
@@ -288,6 +288,14 @@ class AdminApi:
         except ValueError:
             raise ClientFailed(f"{self.url}: the Admin API sent an answer that is not JSON") from None
 
+    def _sub_path(self) -> str:
+        """Returns the part of the URL's path under which a proxy serves the Admin API.
+
+        People paste the address of the console, the registry or the API's root, so those ends do not count.
+        """
+        path = re.sub(r"/(console|registry|v1)(/.*)?$", "", self._urls[0].path, count=1)
+        return quote(path.rstrip("/"), safe="/%")
+
     def _connection(self) -> http.client.HTTPConnection:
         url, seconds = self._urls[0], self._timeout_s
         host = url.hostname or ""
@@ -317,14 +325,6 @@ class AdminApi:
             jwt = jwt_of(profile, self._timeout_s)
             return {} if jwt is None else {"Authorization": f"Bearer {jwt}"}
         return {"Authorization": "Basic " + b64encode(f"{user}:{password}".encode()).decode()}
-
-
-def _sub_path(path: str) -> str:
-    """Returns the part of `admin.url`'s path under which a proxy serves the Admin API.
-
-    People paste the address of the console, the registry or the API's root, so those ends do not count.
-    """
-    return quote(re.sub(r"/(console|registry|v1)(/.*)?$", "", path, count=1).rstrip("/"), safe="/%")
 
 
 def _problem_in(text: bytes) -> dict[str, Any]:

@@ -48,7 +48,10 @@ class ForeignRegistry(RegistryApi):
     """A client of the schema registry to import from. Its routes begin at the path of the profile's URL."""
 
     def get(self, path: str, query: Query | None = None) -> Any:
-        return super().get(urlsplit(self.url).path.rstrip("/") + path.removeprefix("/registry"), query)
+        return super().get(path.removeprefix("/registry"), query)
+
+    def _sub_path(self) -> str:
+        return urlsplit(self.url).path.rstrip("/")
 
     def _answer(self, status: int, text: bytes) -> Any:
         # Not every registry has every route, and not all give their errors the usual shape.
