@@ -1,12 +1,14 @@
 """Builds the signed certificate of a complete erasure order, and keeps it in the node's files.
 
 All nodes share the signing key, and a certificate follows from the metadata alone, so each node has the same
-bytes. `keys.shredding.certificate` defines the signature's form, and verifies it.
+bytes. A certificate that an earlier version has stored keeps its bytes, because somebody may hold a copy.
+`keys.shredding.certificate` defines the signature's form, and verifies it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from hashlib import sha256
 from typing import Any, TypeVar
@@ -16,7 +18,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from rivven.audit.events import timestamp
 from rivven.cluster.metadata.erasure_orders import ErasedTopic, ErasureOrder, ErasureStatus
-from rivven.keys.shredding.certificate import RECORDS_FORMAT, VERSION, key_id_of, signed
+from rivven.keys.shredding.certificate import RECORDS_FORMAT, VERSION, key_id_of, signed, verify
 from rivven.log import framed_file
 from rivven.log.context import LogContext
 from rivven.log.erasure import listed
@@ -150,6 +152,17 @@ class CertificateShelf:
         key = await self._key()
         key_id = key_id_of(key.public_key().public_bytes_raw())
         return await self._aside(lambda: signed(fields_of(order, status, self._cluster_id), key_id, key.sign))
+
+    async def current(self, order: ErasureOrder, status: ErasureStatus) -> bytes:
+        """Returns the stored certificate if today's key verifies it, and otherwise signs it anew."""
+        _, pem = await self.public_key()
+        with suppress(OSError, ValueError):
+            if (stored := await self.read(order.key)) is not None:
+                found = await self._aside(partial(verify, stored, pem.encode(), RECORDS_FORMAT))
+                # A client may give a new order the id of one that the metadata has forgotten.
+                if found.fields["finished_at"] == timestamp(status.finished_ms):
+                    return stored
+        return await self.issue(order, status)
 
     async def has(self, key: str) -> bool:
         """Whether this node has stored the order's certificate, and so need not erase for it again."""

@@ -170,7 +170,7 @@ class ErasureService:
                     f"the erasure order is {status.state}, so it has no certificate",
                     ErrorCode.POLICY_VIOLATION,
                 )
-            return Raw(await self._shelf.issue(order, status))
+            return Raw(await self._shelf.current(order, status))
         try:
             content = await self._shelf.read(key)
             names = [] if content is None else [topic["name"] for topic in json.loads(content)["topics"]]
