@@ -116,6 +116,7 @@ RULES = (
             "rivven.features.tiered_storage.backup.*": "the same, or runs while no broker does",
             "rivven.app.password_reset": "runs while no broker does",
             "rivven.app.processes.*": "a failure refuses the start",
+            "rivven.app.container": "only tries the lock before a start, and syncs nothing",
             "rivven.core.private_files": "the same",
             "rivven.keys.keyring_file": "the provider's file, outside the data directory",
             "rivven.testing.interference": "makes a disk look full",
