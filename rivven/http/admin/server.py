@@ -252,8 +252,8 @@ class AdminServer(HttpListener):
         """Returns the reason if there is no room for another connection from this address."""
         if len(self._requests) > CONNECTIONS_MAX:  # Handlers can outlive their connections.
             return "too many requests are running"
-        if len(self._connections) >= CONNECTIONS_MAX:
-            self._close_an_idle_proxy_connection()
+        if len(self._connections) >= CONNECTIONS_MAX and self._proxies is not None:
+            self._close_a_spare_connection()
         port_is_full = len(self._connections) >= CONNECTIONS_MAX
         if self._is_proxy(host):
             if port_is_full and not self._close_stalled(self._connections):
@@ -261,11 +261,20 @@ class AdminServer(HttpListener):
             return None
         return self._make_room_at(host, port_is_full=port_is_full)
 
-    def _close_an_idle_proxy_connection(self) -> None:
+    def _close_a_spare_connection(self) -> None:
+        """Close the oldest spare connection of the address that has the most of them.
+
+        A proxy's connection is spare between its requests, and any other until it has logged in. So direct
+        peers without a login can neither keep a proxy out nor push out the connection that it has just made.
+        """
+        spare: dict[str, list[HttpConnection]] = {}
         for connection in self._connections:
-            if not connection.answering and self._is_proxy(connection.peer.host):
-                connection.close()
-                return
+            peer = connection.peer
+            in_use = connection.answering if self._is_proxy(peer.host) else peer.trusted
+            if not in_use:
+                spare.setdefault(peer_of(peer.host), []).append(connection)
+        if spare:
+            max(spare.values(), key=len)[0].close()
 
     def _client_of(self, connection: HttpConnection) -> HttpPeer | None:
         """Returns whom a connection serves now. A proxy's serves nobody between its requests."""

@@ -73,6 +73,29 @@ async def test_idle_connections_of_a_proxy_make_room_when_the_port_is_full(pki, 
         assert (await ask(served, "192.0.2.7")).status == 200
 
 
+async def test_direct_peers_without_a_login_cannot_keep_a_proxy_out_of_a_full_port(pki, monkeypatch):
+    monkeypatch.setattr(server, "CONNECTIONS_MAX", 8)
+    monkeypatch.setattr(server, "CONNECTIONS_PER_PEER_MAX", 2)
+    async with serving([ADDRESS], pki) as served, AsyncExitStack() as stack:
+        trust(served)
+
+        async def connect_from(source: str) -> None:
+            _, writer = await asyncio.open_connection(
+                *served.address, ssl=served.context, server_hostname="localhost", local_addr=(source, 0)
+            )
+            stack.callback(writer.close)
+
+        for source in 2 * ["127.0.0.2", "127.0.0.3", "127.0.0.4", "127.0.0.5"]:
+            await connect_from(source)
+        reader, writer = await served.connect()
+        stack.callback(writer.close)
+        await connect_from("127.0.0.6")  # It must not take the place of the proxy, which has not asked yet.
+        writer.write(
+            f"GET /v1/address HTTP/1.1\r\nHost: localhost\r\nAuthorization: {ALICE}\r\n\r\n".encode()
+        )
+        assert (await reader.readline()).startswith(b"HTTP/1.1 200")
+
+
 async def test_certificate_of_a_proxy_logs_no_client_in(pki, tmp_path, monkeypatch):
     monkeypatch.setattr(Doors.Certificates, "verify", lambda *_: Doors.alice)
     authority = ClientAuthority(tmp_path)
