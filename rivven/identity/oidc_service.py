@@ -86,6 +86,7 @@ class Oidc:
         self._cluster: ClusterIssuers | None = None
         self._own_token_problems: list[str] = []
         self._revocation_of = revoked
+        self._clock = clock
         self._tasks = tasks
         self._jwks = Jwks(fetch_keys, clock, tasks, metrics)
         self.verifier = JwtVerifier(self.issuers, self._jwks, names, self._revoked)
@@ -101,7 +102,15 @@ class Oidc:
         first = first_issuers(self._config, self._file)
         kubernetes = self._config.auth.oidc.kubernetes
         if kubernetes is not None and first.of_kubernetes is not None:
-            self._cluster = ClusterIssuers(kubernetes, first.of_kubernetes, self._tasks, self._trust)
+            self._cluster = ClusterIssuers(
+                kubernetes,
+                first.of_kubernetes,
+                data_dir=self._config.data_dir,
+                clock=self._clock,
+                tasks=self._tasks,
+                changed=self._trust,
+            )
+            self._cluster.resume()
         self._take_listed(first.listed, first.file_content)
         sessions.validators.append(self.session_problem)
         self.issuers.on_change.append(lambda: self._changed(sessions))

@@ -7,8 +7,8 @@ one, so for a while tokens with both names are in use.
     former issuer    one that this token had earlier; it is trusted for `former_issuer_secs` after the change
 
 This is safe because a name comes only from the broker's own token file, never from a client's token, and the
-keys for every name come only from the configured API server. Former issuers are not stored: a restart ends
-them.
+keys for every name come only from the configured API server. The names and their ends are stored in the
+data directory, so that a restart neither ends a former issuer nor prolongs it.
 """
 
 from __future__ import annotations
@@ -16,12 +16,16 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from pathlib import Path
+from typing import NamedTuple
 
+from rivven.clock import Clock
 from rivven.config.oidc import KubernetesLoginsConfig, OidcIssuerConfig, url_problem
 from rivven.config.problems import ConfigError
 from rivven.core.tasks import Tasks
 from rivven.identity.jwt_format import MalformedJwt, parse_jwt, shown
 from rivven.identity.oidc_fetch import FetchFailed, own_token
+from rivven.identity.stored_issuers import StoredIssuers, read_issuers, write_issuers
 
 FORMER_ISSUERS_MAX = 4  # each is a task that fetches keys, and a set of keys in memory
 """Limit (Configuration): former issuers of the Kubernetes cluster. Refusal: the oldest is no longer
@@ -49,21 +53,50 @@ def own_issuer(settings: KubernetesLoginsConfig) -> str:
     return issuer
 
 
+class _FormerIssuer(NamedTuple):
+    ends_at_ms: int
+    ending: asyncio.Task[None]
+
+
 class ClusterIssuers:
     """The current and the former issuers of the broker's Kubernetes cluster. Belongs to the event loop.
 
-    `changed` is called after an issuer was added or has ended.
+    `changed` is called after an issuer was added or has ended while the broker runs.
     """
 
     def __init__(
-        self, settings: KubernetesLoginsConfig, current: str, tasks: Tasks, changed: Callable[[], None]
+        self,
+        settings: KubernetesLoginsConfig,
+        current: str,
+        *,
+        data_dir: Path,
+        clock: Clock,
+        tasks: Tasks,
+        changed: Callable[[], None],
     ) -> None:
         self.settings = settings
         self.current = current
+        self._data_dir = data_dir
+        self._clock = clock
         self._tasks = tasks
         self._changed = changed
-        self._former: dict[str, asyncio.Task[None]] = {}
-        """Each former issuer with the task that ends it, the oldest first."""
+        self._former: dict[str, _FormerIssuer] = {}
+        """The oldest comes first."""
+
+    def resume(self) -> None:
+        """Go on with the issuers from before the restart. Only a start calls this."""
+        stored = read_issuers(self._data_dir)
+        if stored is not None:
+            longest = self.settings.former_issuer_secs
+            for issuer, ends_at_ms in stored.former.items():
+                # The clock may have been set back, or the setting lowered.
+                seconds = min(longest, (ends_at_ms - self._clock.now_ms()) // 1000)
+                if seconds > 0 and issuer != self.current:
+                    self._keep(issuer, seconds)
+            if stored.current != self.current and longest > 0:  # A new pod has a new token at once.
+                self._keep(stored.current, longest)
+        if stored != self._as_stored():
+            write_issuers(self._data_dir, self._as_stored())
 
     def names(self) -> list[str]:
         return [self.current, *self._former]
@@ -76,27 +109,38 @@ class ClusterIssuers:
         if issuer == self.current:
             return
         former, self.current = self.current, issuer
+        if issuer in self._former:  # The change was taken back, or the API servers do not agree yet.
+            self._former.pop(issuer).ending.cancel()
+        self._keep(former, self.settings.former_issuer_secs)
+        self._note_change()
+
+    def _keep(self, former: str, seconds: int) -> None:
         _log.warning(
             "the issuer of Kubernetes is now %s; tokens of %s are accepted for another %d s",
-            issuer,
+            self.current,
             former,
-            self.settings.former_issuer_secs,
+            seconds,
         )
-        if issuer in self._former:  # The change was taken back, or the API servers do not agree yet.
-            self._former.pop(issuer).cancel()
-        self._former[former] = self._tasks.spawn(self._end_later(former), f"end the issuer {former}")
+        ending = self._tasks.spawn(self._end_after(former, seconds), f"end the issuer {former}")
+        self._former[former] = _FormerIssuer(self._clock.now_ms() + 1000 * seconds, ending)
         if len(self._former) > FORMER_ISSUERS_MAX:
             oldest = next(iter(self._former))
-            self._former[oldest].cancel()
+            self._former[oldest].ending.cancel()
             self._end(oldest)
-        else:
-            self._changed()
 
-    async def _end_later(self, former: str) -> None:
-        await asyncio.sleep(self.settings.former_issuer_secs)
+    async def _end_after(self, former: str, seconds: int) -> None:
+        await asyncio.sleep(seconds)
         self._end(former)
+        self._note_change()
 
     def _end(self, former: str) -> None:
         del self._former[former]
         _log.info("the former issuer of Kubernetes, %s, is no longer trusted", former)
+
+    def _note_change(self) -> None:
         self._changed()
+        # This blocks the event loop for one small file, twice for each change of a cluster's issuer.
+        write_issuers(self._data_dir, self._as_stored())
+
+    def _as_stored(self) -> StoredIssuers:
+        return StoredIssuers(self.current, {name: each.ends_at_ms for name, each in self._former.items()})

@@ -52,6 +52,7 @@ PURE = (
     "!rivven.identity.verification",  # derives keys on threads
     "!rivven.identity.*service",  # joins the mechanisms to files, tasks and the metadata
     "!rivven.identity.service_accounts",  # reads the broker's token, and ends former issuers in tasks
+    "!rivven.identity.stored_issuers",  # reads and writes a file
     "!rivven.identity.session*",  # ends live sessions
     "!rivven.identity.bootstrap",  # names files
     "!rivven.identity.dev_profile",  # writes client files

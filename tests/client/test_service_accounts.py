@@ -82,6 +82,10 @@ def test_pods_log_in_with_old_and_new_tokens_once_the_brokers_token_has_a_new_is
                 with closing(login(broker, token)) as connection:
                     assert works(connection)
             assert works(earlier)
+            broker.restart()
+            until(lambda: broker.logged().count(f"keys of {CLUSTER} fetched") > 1, why=broker.logged)
+            with closing(login(broker, old)) as connection:
+                assert works(connection)
 
 
 def test_cli_works_with_service_account_names_that_contain_colons(broker, cluster, rivven, tmp_path):

@@ -21,6 +21,7 @@ from rivven.identity.authenticator import Credential
 from rivven.identity.oidc_service import Oidc
 from rivven.identity.service_accounts import FORMER_ISSUERS_MAX
 from rivven.identity.sessions import Sessions
+from rivven.identity.stored_issuers import ISSUERS_NAME, StoredIssuers, read_issuers, write_issuers
 from rivven.rights.authorizer import Subject
 from rivven.rights.roles import RoleDirectory
 from rivven.telemetry import Metrics
@@ -251,7 +252,8 @@ def cluster(pki, tmp_path):
 
 @asynccontextmanager
 async def in_kubernetes(section, **oidc):
-    world = World(config({"kubernetes": section, **oidc}))
+    data_dir = str(Path(section["token_path"]).parent)
+    world = World(config({"kubernetes": section, **oidc}, data_dir=data_dir))
     try:
         world.oidc.start(world.sessions)
         yield world
@@ -287,6 +289,38 @@ async def test_kubernetes_issuer_that_comes_back_is_current_again_and_does_not_e
         cluster.rotate(CLUSTER)
         await until(lambda: RENAMED not in world.oidc.issuers.names(), 30)
         assert world.oidc.issuers.names() == [CLUSTER]
+
+
+async def test_restart_keeps_the_former_kubernetes_issuer_and_does_not_prolong_it(cluster):
+    data_dir = cluster.file.parent
+    async with in_kubernetes(cluster.section()) as world:
+        await change_issuer(world, cluster, RENAMED)
+        await until(lambda: read_issuers(data_dir).former, 30)
+    ends_at_ms = read_issuers(data_dir).former[CLUSTER] - 3_600_000  # An hour has passed.
+    write_issuers(data_dir, StoredIssuers(RENAMED, {CLUSTER: ends_at_ms}))
+    async with in_kubernetes(cluster.section()) as world:
+        assert world.oidc.issuers.names() == [RENAMED, CLUSTER]
+    assert read_issuers(data_dir).former[CLUSTER] < ends_at_ms + 600_000
+
+
+async def test_kubernetes_issuer_that_changed_while_the_broker_was_down_becomes_the_former_one(cluster):
+    async with in_kubernetes(cluster.section()):
+        pass
+    cluster.rotate(RENAMED)
+    async with in_kubernetes(cluster.section()) as world:
+        assert world.oidc.issuers.names() == [RENAMED, CLUSTER]
+    async with in_kubernetes(cluster.section(former_issuer_secs=0)) as world:
+        assert world.oidc.issuers.names() == [RENAMED]
+
+
+async def test_stored_kubernetes_issuer_is_not_trusted_after_its_end_or_from_a_damaged_file(cluster, caplog):
+    write_issuers(cluster.file.parent, StoredIssuers(CLUSTER, {RENAMED: 1}))
+    async with in_kubernetes(cluster.section()) as world:
+        assert world.oidc.issuers.names() == [CLUSTER]
+    (cluster.file.parent / ISSUERS_NAME).write_text("{")
+    async with in_kubernetes(cluster.section()) as world:
+        assert world.oidc.issuers.names() == [CLUSTER]
+    assert "cannot be read" in caplog.text
 
 
 async def test_only_the_latest_former_kubernetes_issuers_are_trusted(cluster):
