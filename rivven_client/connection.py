@@ -96,6 +96,8 @@ class Connection:
         self._logged_reason = ""
         self.unreached: set[str] = set()
         """The advertised broker addresses to which a connection has failed."""
+        self.other_cluster_seen = False
+        """Whether two brokers have named different cluster ids. librdkafka only logs that, and goes on."""
         self._admin: AdminClient | None = None
         self.compared = False
         """Whether a second node has confirmed which node is the controller (see `quorum.current_admin`)."""
@@ -346,6 +348,8 @@ class Connection:
         # A request that waits behind a fetch may time out first. Its line names that fetch too.
         if facility == "REQTMOUT" and " FetchRequest " in line:
             self.fetch_timed_out = True
+        if facility == "CLUSTERID" and "different ClusterId" in line:
+            self.other_cluster_seen = True
         if facility != "FAIL":
             return
         original = line.partition("]: ")[2] or line

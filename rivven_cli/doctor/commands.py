@@ -18,6 +18,7 @@ from rivven_cli.completing import topics
 from rivven_cli.doctor.disk import disk_findings
 from rivven_cli.doctor.findings import FAILED, SKIPPED, WARNING, CheckFinding, CheckReport
 from rivven_cli.doctor.network import ServerAddress, examine, places, speaks_tls
+from rivven_cli.doctor.other_cluster import other_cluster_findings, refused_elsewhere
 from rivven_cli.doctor.rules import check_rules
 from rivven_cli.doctor.trail import space_findings, trail_findings
 from rivven_cli.exits import Exit, from_client
@@ -115,7 +116,9 @@ def _cluster(connection: Connection, report: CheckReport) -> bool:
         named = [place for address in sorted(connection.unreached) for place in places(address)]
         usable = [_advertised(connection, place, report) for place in named]
         if all(usable):
-            report.add(_no_login(connection, failure, f"{who} with {mechanism}" if who else "without a user"))
+            login = f"{who} with {mechanism}" if who else "without a user"
+            for finding in refused_elsewhere(connection, failure) or [_no_login(connection, failure, login)]:
+                report.add(finding)
         return False
     if who:
         report.add(CheckFinding("login", f"{who} with {mechanism}", found="accepted"))
@@ -136,7 +139,12 @@ def _cluster(connection: Connection, report: CheckReport) -> bool:
         report.add(
             CheckFinding("broker", each.address, FAILED, each.problem, SHARED_ADDRESS_CURE, Exit.UNREACHABLE)
         )
-    return all(usable) and not shared
+    if not all(usable) or shared:
+        return False
+    foreign = list(other_cluster_findings(connection, metadata.cluster_id, sorted(brokers.values())))
+    for finding in foreign:
+        report.add(finding)
+    return not foreign
 
 
 def _advertised(connection: Connection, place: ServerAddress, report: CheckReport) -> bool:

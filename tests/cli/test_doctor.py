@@ -13,6 +13,8 @@ from confluent_kafka import Producer
 
 from rivven_cli.doctor.commands import _cluster
 from rivven_cli.doctor.findings import CheckReport
+from rivven_cli.doctor.network import places
+from rivven_cli.doctor.other_cluster import _sign_of_another_cluster
 from rivven_client import rest
 from rivven_client.connection import Connection as ClientConnection
 from rivven_client.profile import Profile
@@ -180,4 +182,27 @@ def test_doctor_command_finds_an_advertised_address_that_is_unreachable(tmp_path
     assert "advertised listeners" in found["broker"]["cure"]
     assert "listeners[].advertised" in found["broker"]["cure"]
     assert "127.0.0.1 is the client's own machine or container" in found["broker"]["cure"]
+    assert "record" not in found
+
+
+@pytest.mark.parametrize(
+    ("protocol", "sign"),
+    [("plaintext", "belong to different clusters"), ("sasl_plaintext", "may belong to another cluster")],
+)
+def test_doctor_command_finds_an_advertised_address_that_reaches_another_cluster(
+    tmp_path: Path, protocol: str, sign: str
+) -> None:
+    other = ShippedBroker(tmp_path / "other", protocols=(protocol,))
+    other.init()  # This gives it a cluster id and a password of its own.
+    with other:
+        address = other.connection(protocol).bootstrap
+        listener = {"name": protocol, "bind": "127.0.0.1:0", "protocol": protocol, "advertised": address}
+        with ShippedBroker(tmp_path / "own", protocols=(protocol,), extra={"listeners": [listener]}) as own:
+            code, found = doctor(own.connection(protocol), tmp_path)
+            # The same if the doctor's metadata is still that of the bootstrap server.
+            with closing(ClientConnection(Profile("own", own.connection(protocol).librdkafka()))) as there:
+                asked = _sign_of_another_cluster(there, own.ready["cluster_id"], places(address)[0])
+    assert (code, found["broker"]["tried"]) == (10, address)
+    assert sign in found["broker"]["found"] and sign in asked
+    assert "listeners[].advertised" in found["broker"]["cure"]
     assert "record" not in found
