@@ -36,6 +36,7 @@ from rivven.log.sync_times import SyncDelay
 from rivven.rights.access import Access
 from rivven.telemetry.recent_commits import WalState
 from rivven.types import Operation
+from rivven_shared.shared_addresses import shared_addresses
 
 if TYPE_CHECKING:
     from rivven.cluster.links import Membership, Quorum, QuorumMember
@@ -118,6 +119,13 @@ class SyncsInfo(BaseModel):
     wal: WalState = Field(description="The write-ahead log; unused: the load does not need it.")
 
 
+class SharedAddressInfo(BaseModel):
+    """An address that several live nodes advertise, so that clients cannot reach the node that they need."""
+
+    address: str
+    nodes: list[int]
+
+
 class ClusterInfo(BaseModel):
     """The status of the cluster, as the answering node sees it."""
 
@@ -158,6 +166,9 @@ class ClusterInfo(BaseModel):
     )
     most_copies: Affected = Field(default_factory=Affected, description="Topics with that many replicas.")
     syncs: SyncsInfo | None = Field(default=None, description="Those of this node.")
+    shared_addresses: list[SharedAddressInfo] = Field(
+        default=[], description="They leave `whole` true, because the restarts that cure them wait for it."
+    )
 
 
 def routes(broker: BrokerView, metadata: MetadataService, membership: Membership | None) -> list[Route]:
@@ -212,6 +223,7 @@ def routes(broker: BrokerView, metadata: MetadataService, membership: Membership
             if node.id == info.node_id:
                 node.loading = broker.shards_loading()
         info.whole &= not any(node.loading for node in info.nodes)
+        info.shared_addresses = _shared_addresses(info.nodes)
         return info
 
     summary = "This node, the others, and the partitions that need attention"
@@ -359,6 +371,13 @@ class _Survey:
         if heard is None or heard.shards_settled is None:
             return None
         return max(0, self._coordinator_leads[heard.node_id] - heard.shards_settled)
+
+
+def _shared_addresses(nodes: list[NodeInfo]) -> list[SharedAddressInfo]:
+    live = {node.id: node.clients.values() for node in nodes if node.state in ("up", "silent")}
+    return [
+        SharedAddressInfo(address=each.address, nodes=list(each.node_ids)) for each in shared_addresses(live)
+    ]
 
 
 def _clock(state: ClockState) -> ClockInfo:

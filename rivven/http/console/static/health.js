@@ -9,13 +9,19 @@ export const usedPart = ({ total, free }) => (total > 0 ? 1 - free / total : 0);
 export const percent = (part) => `${Math.round(part * 100)}%`;
 export const diskLimits = { high: DISK_WARNING, low: DISK_WARNING, optimum: 0 };
 
-export const healthFigures = ({ whole, nodes, clustered, bears_losses, partitions, under_replicated }) => ({
-  Health: whole ? "Healthy" : "Degraded",
+export const healthFigures = ({ whole, nodes, clustered, bears_losses, partitions, under_replicated, shared_addresses = [] }) => ({
+  Health: whole && shared_addresses.length === 0 ? "Healthy" : "Degraded",
   "Nodes up": `${nodes.filter((node) => node.state === "up").length} of ${nodes.length}`,
   ...(clustered && bears_losses != null && { "Losses it bears": count(bears_losses) }),
   Partitions: count(partitions),
   "Under-replicated": count(under_replicated.count),
 });
+
+const sharedAddress = ({ address, nodes }) => notice(
+  "bad",
+  `Nodes ${nodes.join(", ")} advertise the same address, ${address}, so clients cannot reach the node that they need. `,
+  "Give each its own host or port in listeners[].advertised, and restart it.",
+);
 
 export function troubles(cluster) {
   const affected = (tone, title, { count, names }) => count > 0 && notice(tone, `${title}: ${names.slice(0, 8).join(", ")}`, count > 8 && " and more");
@@ -26,6 +32,7 @@ export function troubles(cluster) {
     cluster.nodes.filter((node) => node.disk_full).map((node) => notice("bad", `The disk of node ${node.id} is full. It takes no records.`)),
     cluster.nodes.filter(({ disk }) => disk === "hanging").map(({ id }) => notice("bad", `The disk of node ${id} hangs.`)),
     cluster.nodes.filter(({ disk }) => disk === "slow").map(({ id, sync_ms }) => notice("warn", `The disk of node ${id} is slow. A sync takes ${count(sync_ms)} ms.`)),
+    (cluster.shared_addresses ?? []).map(sharedAddress),
     affected("bad", "Without a leader", cluster.offline),
     affected("warn", "Under-replicated", cluster.under_replicated),
     affected("warn", "Moves that wait for a node", cluster.stalled),
