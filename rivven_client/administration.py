@@ -238,13 +238,19 @@ class Admin(
         scope: Sequence[str] = (),
         allowed_cidrs: Sequence[str] = (),
     ) -> Item:
-        """Creates an API token. The response's `token` is its secret, which is shown only once."""
+        """Creates an API token. The response's `token` is its secret, which is shown only once.
+
+        If the token has all its owner's rights, the response's `warning` says so, and is logged.
+        """
         wanted: Item = {"name": name, "ttl_ms": _ms(lives), "allowed_cidrs": list(allowed_cidrs)}
         if owner is not None:
             wanted["owner"] = owner
         if scope:
             wanted["scope"] = list(scope)
-        return _item(rest.create_token(self.api, body=wanted))
+        made = _item(rest.create_token(self.api, body=wanted))
+        if made.get("warning"):  # Version 0.5.0 sends none.
+            _log.warning("API token %s: %s", name, made["warning"])
+        return made
 
     @changes
     def rotate_token(self, id_: str, *, overlap: timedelta = timedelta()) -> Item:

@@ -23,10 +23,9 @@ from rivven_cli.output import (
 )
 from rivven_cli.session import CliSession, pass_session
 from rivven_client import rest
+from rivven_shared.token_scopes import has_all_rights_of_owner
 
 _COLUMNS = ("id", "name", "owner", "state", "scope", "expires", "last_used", "last_used_from")
-_UNLIMITED_SCOPES = frozenset({"*:*", "*:all", "*:admin", "role:admin"})
-"""The entries of a scope that take nothing away from the owner's rights."""
 _HOW_TO_LOG_IN = """\
 The token is shown this once. It is a bearer token for the Admin API, and a PLAIN password (Python's token=).
 A listener offers PLAIN only if you add it to its `sasl`, or to `auth.mechanism`, in the broker's file.
@@ -75,7 +74,7 @@ def create(
 
 def _warning_of_scope(info: dict[str, Any]) -> str:
     """Returns the warning for a token that has all its owner's rights, and "" for any other."""
-    if info["scope"] and not _UNLIMITED_SCOPES.intersection(info["scope"]):
+    if not has_all_rights_of_owner(info["scope"]):
         return ""
     return (
         f"this token has all the rights of {info['owner']} until {_time(info['expires_at_ms'])}; "

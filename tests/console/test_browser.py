@@ -507,6 +507,19 @@ def test_console_manages_api_tokens(console, broker):
 
 
 @pytest.mark.nightly
+@pytest.mark.parametrize(("scope", "warns"), [("", True), ("role:readonly", False)])
+def test_console_warns_of_a_new_token_with_all_rights_of_its_owner(console, scope, warns):
+    console.go("tokens")
+    console.click("New token")
+    console.submit("Create", name=f"warns-{warns}", owner="bob", scope=scope)
+    console.sees("Copy it now")
+    assert ("has all the rights of User:bob" in "".join(console.texts("dialog"))) == warns
+    console.click("Done")
+    console.click("Revoke", row=f"warns-{warns}")
+    console.submit("Revoke")
+
+
+@pytest.mark.nightly
 def test_console_offers_no_changes_to_a_read_only_user(console, broker):
     console.log_in(Account("bob", PASSWORD))
     for name, (address, *_) in PAGES.items():

@@ -32,6 +32,7 @@ from rivven.rights.rbac import parse_scope
 from rivven.text import id_in
 from rivven.types import Operation, Principal, ResourceType
 from rivven_shared.rule_names import doubt_about_scope, never_matches
+from rivven_shared.token_scopes import has_all_rights_of_owner
 
 TTL_DEFAULT_MS = 90 * 86_400_000
 """A token's default lifetime: long enough to be no burden, short enough that a forgotten token expires."""
@@ -72,6 +73,7 @@ class TokenSecret(BaseModel):
     kafka_password: str = Field(
         repr=False, description="For SCRAM with tokenauth=true; the user name is the token's id."
     )
+    warning: str = Field(default="", description="Says so if a new token has all its owner's rights.")
 
 
 class TokenRequest(BaseModel):
@@ -178,7 +180,7 @@ def _changing(tokens: TokenService) -> list[Route]:
         _require(call, Operation.CREATE_TOKENS, owner)
         token, new = await tokens.issue(_terms(call, owner))
         call.made = f"delegation-token:{token.token_id}"
-        return _secret(token, new, tokens.now_ms())
+        return _with_warning(_secret(token, new, tokens.now_ms()))
 
     async def rotate(call: AdminRequest) -> TokenSecret:
         token = _changeable(call, tokens)
@@ -293,6 +295,15 @@ def _missing(call: AdminRequest) -> Exception:
 
 def _secret(token: Token, new: NewToken, now_ms: int) -> TokenSecret:
     return TokenSecret(info=_shown(token, now_ms), token=new.text, kafka_password=new.kafka_password)
+
+
+def _with_warning(made: TokenSecret) -> TokenSecret:
+    if has_all_rights_of_owner(made.info.scope):
+        made.warning = (
+            f"this token has all the rights of {made.info.owner}; to limit it, create one with a scope"
+            " such as topic:orders:produce,describe, or with an owner that has fewer rights"
+        )
+    return made
 
 
 def _shown(token: Token, now_ms: int) -> TokenInfo:

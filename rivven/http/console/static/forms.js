@@ -73,9 +73,9 @@ export function show(title, ...content) {
 }
 
 // It stays open when the session ends, which a new password of one's own causes.
-export function showSecret(title, secret) {
+export function showSecret(title, secret, note) {
   const warning = h("p", {}, "Copy it now. It is not stored and cannot be shown again.");
-  return dialog("secret", title, (close) => [warning, copyable(secret), h("footer", {}, button("Done", close, "primary"))]);
+  return dialog("secret", title, (close) => [warning, copyable(secret), note, h("footer", {}, button("Done", close, "primary"))]);
 }
 
 // Asks before `action` runs. The promise has its result or true, and undefined if it was cancelled.

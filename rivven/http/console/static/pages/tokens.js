@@ -1,11 +1,11 @@
 import { get, path, send } from "../api.js";
-import { badge, badges, detail, heading, muted, when } from "../elements.js";
+import { badge, badges, detail, heading, muted, notice, when } from "../elements.js";
 import { DAY, lines, words } from "../format.js";
 import { ask, confirm, field, showSecret } from "../forms.js";
 import { list } from "../views.js";
 
 async function revealed(made) {
-  if (made) await showSecret(`Token ${made.info.name}`, made.token);
+  if (made) await showSecret(`Token ${made.info.name}`, made.token, made.warning ? notice("warn", `Note that ${made.warning}.`) : null);
   return made;
 }
 
