@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import inspect
+from opcode import opname
+from types import FrameType
+
 _KEYWORDS = (
     "a client takes its settings as keyword arguments, as in "
     'ResilientClient(servers="host:9092", auth=("user", "password"), tls=TLS(ca="ca.crt"))'
@@ -15,11 +19,21 @@ _INSTEAD = {
 
 
 def missing_name(module: str, name: str) -> Exception:
-    """Returns the error for a name that a module lacks.
+    """Returns the error for a name that a module lacks. Only that module's `__getattr__` may call this.
 
-    One with advice is an ImportError, because `from ... import` discards the text of an AttributeError.
+    `hasattr` and `getattr` with a default need an AttributeError, but `from ... import` discards the text of
+    one, and no class can be both that and an ImportError. So only that statement gets an ImportError.
     """
+    absent = f"module {module!r} has no attribute {name!r}"
     advice = _INSTEAD.get(name, _KEYWORDS if name.endswith("Config") else None)
     if advice is None:
-        return AttributeError(f"module {module!r} has no attribute {name!r}")
-    return ImportError(f"{module} has no {name}: {advice}", name=module)
+        return AttributeError(absent)
+    if _is_asked_by_from_import(inspect.currentframe()):
+        return ImportError(f"{module} has no {name}: {advice}", name=module)
+    return AttributeError(f"{absent}: {advice}")
+
+
+def _is_asked_by_from_import(own_frame: FrameType | None) -> bool:
+    of_getattr = own_frame.f_back if own_frame else None
+    asker = of_getattr.f_back if of_getattr else None
+    return asker is not None and opname[asker.f_code.co_code[asker.f_lasti]] == "IMPORT_FROM"

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import http.client
 import json
+import logging
 import re
 import ssl
 import time
@@ -68,6 +69,11 @@ Permanent conflicts have the status 409 too.
 _NO_VALUE = b'"error":"RESOURCE_NOT_FOUND"'
 """The error name that marks the HTTP 404 for a cache key without a value, as opposed to the 404 for a
 missing cache."""
+
+
+_LIVE_ANSWER = b'{"live":true}'
+
+_log = logging.getLogger("rivven_client")
 
 
 class Unspent(Exception):
@@ -253,6 +259,9 @@ class AdminApi:
             final = sent or isinstance(error, ssl.SSLCertVerificationError)
             raise (failure if final else Unspent(failure)) from None
         self.unheard.update(map(int, re.findall("[0-9]{1,10}", answer.getheader("Rivven-Unheard-Nodes", ""))))
+        if answer.status == 404 and self._has_stray_path(_problem_in(text)):
+            self._drop_path()
+            return self._attempt(method, target, body, raw, quorum_required=quorum_required)
         if raw and answer.status == 200 and len(text) <= ANSWER_BYTES_MAX:
             return text
         if raw and answer.status == 404 and _NO_VALUE in text:
@@ -260,6 +269,31 @@ class AdminApi:
         if self._dry_run and answer.status == 404 and _lacks_route(_problem_in(text)):
             raise ClientFailed(f"the node at {self.url} is too old for this dry run", FailureKind.INVALID)
         return self._answer(answer.status, text)
+
+    def _has_stray_path(self, problem: Mapping[str, Any]) -> bool:
+        """Whether a 404 comes from a path in the URL that is no proxy's sub-path. Version 0.5.0 ignored it.
+
+        Another application may own the host's root, so no login goes there until it answers like a broker.
+        """
+        if not self._sub_path() or (problem and not _lacks_route(problem)):
+            return False
+        try:
+            status, _ = self._probe(self._sub_path())
+            return status in (401, 404) and self._probe("") == (200, _LIVE_ANSWER)
+        except (OSError, http.client.HTTPException):
+            return False
+
+    def _probe(self, sub_path: str) -> tuple[int, bytes]:
+        """Asks for /livez without a login. Returns the status, and the beginning of the body."""
+        with closing(self._connection()) as connection:
+            connection.request("GET", f"{sub_path}/livez")
+            answer = connection.getresponse()
+            return answer.status, answer.read(len(_LIVE_ANSWER))
+
+    def _drop_path(self) -> None:
+        url = self._urls[0]
+        _log.warning("the Admin API is not under the path %s: remove that from admin.url", url.path)
+        self._urls = [url._replace(path=""), *self._urls[1:]]
 
     def _failure(self, error: Exception, *, sent: bool) -> ClientFailed:
         if isinstance(error, TimeoutError):
@@ -280,6 +314,11 @@ class AdminApi:
         if len(text) > ANSWER_BYTES_MAX:
             raise ClientFailed(
                 f"{self.url}: the Admin API sent an answer of more than {ANSWER_BYTES_MAX} bytes"
+            )
+        if status == 404 and self._sub_path() and not _problem_in(text):
+            raise ClientFailed(
+                f"{self.url}: status 404; remove the path from admin.url, unless it is a proxy's sub-path",
+                FailureKind.NOT_FOUND,
             )
         if status >= 400:
             _raise_problem(status, _problem_in(text))

@@ -53,6 +53,9 @@ class ForeignRegistry(RegistryApi):
     def _sub_path(self) -> str:
         return urlsplit(self.url).path.rstrip("/")
 
+    def _has_stray_path(self, problem: Mapping[str, Any]) -> bool:
+        return False
+
     def _answer(self, status: int, text: bytes) -> Any:
         # Not every registry has every route, and not all give their errors the usual shape.
         if status == 404:

@@ -5,13 +5,16 @@ from __future__ import annotations
 import io
 import re
 from collections.abc import Iterator
+from importlib import import_module
 from pathlib import Path
 
 import pytest
 
 from rivven_cli.exits import Exit
 from rivven_client import TLS, NotAllowed
-from rivven_client.sync import Producer
+from rivven_client.admin import AdminApi
+from rivven_client.profile import Profile
+from rivven_client.sync import Admin, Producer
 from tests.cli.in_process import Terminal, run_command
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.ports import free_port
@@ -85,6 +88,34 @@ def test_token_create_warns_if_the_token_has_all_rights_of_its_owner(
     assert ("has all the rights of User:admin" in printed.out + printed.err) == warns
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("scope", "warns"), [([], True), (["role:admin"], True), (["topic:a:produce"], False)]
+)
+def test_admin_api_and_python_client_warn_if_a_token_has_all_rights_of_its_owner(
+    broker: ShippedBroker, caplog: pytest.LogCaptureFixture, scope: list[str], warns: bool
+) -> None:
+    login = (broker.admin.user, broker.admin.password)
+    where = {"servers": broker.connection().bootstrap, "admin_url": broker.admin_url()}
+    with Admin(**where, tls=TLS(ca=broker.pki.ca), auth=login) as admin:
+        made = admin.create_token("wide", scope=scope)
+    assert ("has all the rights of User:admin" in made["warning"]) == warns
+    assert ("has all the rights of User:admin" in caplog.text) == warns
+    assert made["token"] not in caplog.text
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("path", ["/console", "/api/v1", "/admin/", "/a/b"])
+def test_admin_url_with_a_path_that_no_proxy_serves_still_reaches_the_admin_api(
+    broker: ShippedBroker, caplog: pytest.LogCaptureFixture, path: str
+) -> None:
+    settings = broker.connection().librdkafka()
+    api = AdminApi(Profile("stray", settings, admin_url=broker.admin_url() + path), 60)
+    made = api.post("/v1/tokens", {"name": path})
+    assert api.get(f"/v1/tokens/{made['info']['id']}")["name"] == path
+    assert caplog.text.count("remove that from admin.url") == (path != "/console")
+
+
 def test_token_create_without_an_admin_api_names_the_section(tmp_path: Path) -> None:
     (tmp_path / "client.properties").write_text(f"bootstrap.servers=127.0.0.1:{free_port()}\n")
     login = ["--command-config", str(tmp_path / "client.properties")]
@@ -140,3 +171,12 @@ def test_password_in_a_pipe_is_refused_with_options_that_the_command_has(
 def test_import_of_another_clients_class_says_what_to_write(module: str, name: str, way: str) -> None:
     with pytest.raises(ImportError, match=way):
         exec(f"from {module} import {name}", {})  # Only this statement hides the text of an AttributeError.
+
+
+@pytest.mark.parametrize("module", ["rivven_client", "rivven_client.sync"])
+def test_look_up_of_another_clients_class_is_an_attribute_error_with_the_advice(module: str) -> None:
+    imported = import_module(module)
+    assert not hasattr(imported, "Client")
+    assert getattr(imported, "ProducerConfig", None) is None
+    with pytest.raises(AttributeError, match="use Producer, Consumer, Admin"):
+        imported.Client()
