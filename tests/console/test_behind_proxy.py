@@ -13,7 +13,9 @@ from dataclasses import replace
 
 import pytest
 
+from rivven_client.admin import AdminApi
 from rivven_client.discovery import find_admin_url
+from rivven_client.failures import ClientFailed
 from rivven_client.profile import Profile
 from tests.cli.in_process import run_command
 from tests.conformance.web import Answer, web_of
@@ -191,6 +193,41 @@ def test_command_discovers_and_uses_the_public_url_when_the_proxy_strips_the_sub
         assert discovered_at(broker) == public_url
         for url in (public_url, f"{public_url}/", f"{public_url}/console/"):
             assert "admin" in command(broker, url, "whoami")
+
+
+def test_wrong_sub_path_names_its_cure_and_an_unknown_route_keeps_the_right_one(broker, tmp_path):
+    def api(path):
+        return AdminApi(Profile("test", broker.connection().librdkafka(), admin_url=broker.origin + path), 60)
+
+    # The proxy's own address is no allowed network, so it forwards a client that is.
+    changes = {
+        "$proxy_add_x_forwarded_for": ALLOWED,
+        "location /rivven/": "location / { return 404; }\nlocation /rivven/",
+    }
+    with documented_proxy("nginx", tmp_path, broker.pki, broker.admin_port, broker.proxy_port, changes):
+        with pytest.raises(ClientFailed, match=r"remove the path from admin\.url"):
+            api("/other").get("/v1/whoami")
+        right = api("/rivven")
+        with pytest.raises(ClientFailed, match="there is no such page"):
+            right.get("/v1/nothing")
+        assert right.url.endswith("/rivven")
+
+
+def test_port_that_names_no_proxy_warns_and_its_broker_passes_the_probes(tmp_path, monkeypatch):
+    broker = behind_proxy(tmp_path / "broker")
+    monkeypatch.setenv(
+        "RIVVEN_HEALTH_FILE", str(broker.directory / "ready.json")
+    )  # Both hold the ready line.
+    section = {"bind": broker.section["bind"], "trusted_proxies": ["127.0.0.2"], "tls_ends_at_proxy": True}
+    broker.change(admin=section)
+    assert "set admin.public_url" in run_command(["config", "check", str(broker.config_path)]).err
+    with broker.unharmed():
+        assert broker.logs("set admin.public_url")
+        assert "The broker is up" in run_command(["server", "health"]).out
+        with direct(broker.metrics_address()[1]) as connection:
+            assert exchange(connection, "GET", "/readyz", {}).status == 200
+        with direct(broker.admin_port, "127.0.0.2") as connection:
+            assert exchange(connection, "GET", "/syncedz", {}).status == 200
 
 
 def test_cookie_follows_the_sub_path_of_the_page_without_any_setting(tmp_path):

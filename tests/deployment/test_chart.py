@@ -668,6 +668,7 @@ def test_helm_chart_applies_labels_image_digest_service_account_sidecars_and_ale
         ("resources: {limits: {memory: 512m}}", "at least 128Mi"),
         ("resources: {limits: {memory: 256Mi}}", "less than resources.requests"),
         ("sidecars: [{name: rivven, image: a}]", "rivven is taken"),
+        ("config: {admin: {trusted_proxies: [10.0.0.2], tls_ends_at_proxy: true}}", "the kubelet's probes"),
     ],
 )
 def test_helm_chart_refuses_values_that_would_stop_a_broker(values, reason):

@@ -91,6 +91,7 @@ It takes other values only once `layout` is set. So does a release that cannot b
 {{- range concat ($v.sidecars | default list) ($v.initContainers | default list) }}{{ $containers = append $containers .name }}{{ end }}
 {{- $refused := dict
   "Each of sidecars and initContainers needs a name of its own, and rivven is taken." (ne (len $containers) (len (uniq $containers)))
+  "config.admin.tls_ends_at_proxy would refuse the kubelet's probes. Let the proxy connect with HTTPS." (has (lower (trim (toString ($v.config.admin).tls_ends_at_proxy))) (list "true" "yes" "on" "1" "y" "t"))
   "serviceAccount.annotations needs serviceAccount.create: true." (and $v.serviceAccount.annotations (not $r.makesAccount))
   "serviceAccountLogins needs enabled: true." (and (not $r.audience) (include "rivven.isSet" $v.serviceAccountLogins))
   "With serviceAccountLogins, name the mechanisms in config.auth.mechanism, not in a variable." (and $r.audience (contains "RIVVEN_AUTH__MECHANISM" (toJson $v.extraEnv)))

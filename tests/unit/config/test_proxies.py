@@ -4,6 +4,7 @@ import pytest
 from pydantic import ValidationError
 
 from rivven.config.models import Config
+from rivven.config.refusing_addresses import refusing_address_warnings
 
 PROXIED = {"trusted_proxies": ["10.0.0.0/24"]}
 ENDED = PROXIED | {"tls_ends_at_proxy": True}
@@ -50,3 +51,30 @@ def test_unsafe_or_meaningless_proxy_settings_are_refused(listener: dict[str, ob
 def test_insecure_warning_says_that_anybody_may_do_everything_only_if_so(listener, keys, is_open) -> None:
     warning = config(listener, insecure=True, **keys).insecure_warning
     assert ("may do everything" in warning) is is_open
+
+
+AT_PROXY = ENDED | {"advertised": "kafka.example.com:9093"}
+PUBLIC = ENDED | {"public_url": "https://ops.example.com"}
+CLUSTER = {"listener": {"bind": "10.0.1.5:9393"}, "secret": "file:/secret"}
+
+
+@pytest.mark.parametrize(
+    ("listener", "keys", "cure"),
+    [
+        (ENDED, {}, "set `advertised`"),
+        (ENDED | {"advertised": "10.0.1.5:9095"}, {}, "set `advertised`"),
+        (AT_PROXY, {"admin": ENDED}, "set admin.public_url"),
+        (AT_PROXY, {"admin": PUBLIC, "cluster": CLUSTER}, "set admin.advertised_url"),
+    ],
+)
+def test_port_that_announces_an_address_where_it_refuses_clients_gets_a_warning(listener, keys, cure) -> None:
+    [warning] = refusing_address_warnings(config(listener, **keys))
+    assert cure in warning
+
+
+@pytest.mark.parametrize(
+    "keys",
+    [{"admin": PUBLIC}, {"admin": ENDED | {"advertised_url": "https://{node}.test"}, "cluster": CLUSTER}],
+)
+def test_ports_that_announce_their_proxy_get_no_warning(keys) -> None:
+    assert not list(refusing_address_warnings(config(AT_PROXY, **keys)))
