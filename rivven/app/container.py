@@ -7,8 +7,8 @@
 The clients' folder is a copy that every start writes anew. It holds the password and no key. Its files are
 readable by all, because containers run as any user: whoever mounts the folder is meant to log in.
 
-The private folder is made before any data. So data without it is that of a configured broker, whose file
-is missing. That broker must not come up with other settings, and no empty one may take its place.
+Data without the profile's mark (`container_mark`) is that of a configured broker, whose file is missing.
+That broker must not come up with other settings, and no empty one may take its place.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from __future__ import annotations
 import fcntl
 from pathlib import Path
 
+from rivven.app.container_mark import MARK_NAME, container_mark
 from rivven.app.engine import require_engine
 from rivven.app.first_start import init_dev_admin, make_dev_certificates, served_hosts
 from rivven.app.missing_data import require_data
@@ -36,7 +37,6 @@ from rivven.identity.dev_profile import (
     ADMIN_FILE,
     AUTHORITY_FILE,
     CLIENT_FILE,
-    DEV_DIRECTORY,
     JAVA_CLIENT_FILE,
 )
 from rivven.log.files import OsFiles
@@ -82,10 +82,9 @@ def _refuse_configured_data(profile: ContainerProfile, volume: Path) -> None:
         identities += volume.glob("*/" * depth + IDENTITY_NAME)
     for identity in filter(Path.exists, identities):
         directory = identity.parent
-        root = directory.parent if directory.match("node-[0-9]*") else directory
-        if not (root / DEV_DIRECTORY).is_dir():
+        if not container_mark(directory).is_file():
             raise StartFailed(
-                f"{directory} holds the data of a broker that has a configuration file",
+                f"{directory} holds the data of a broker that has a configuration file, or ran with --dev",
                 f"mount that file and remove {HOST_VARIABLE}, or use another volume; nothing was changed",
                 ExitCode.CONFIG,
             )
@@ -103,6 +102,7 @@ def _refuse_running_broker(data_dir: Path) -> None:
 
 def _make_private_files(profile: ContainerProfile) -> None:
     config, private = profile.config, profile.private
+    write_private(private / MARK_NAME, b"")
     make_dev_certificates(private, SystemClock(), _certificate_hosts(profile))
     if config.cluster is not None and not (private / SECRET_FILE).exists():
         write_private(private / SECRET_FILE, new_secret().encode())

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from rivven.app.broker import Broker
+from rivven.app.container_mark import remove_container_mark
 from rivven.app.event_loop import loop_factory
 from rivven.app.host_checks import warn_about_host
 from rivven.app.missing_data import require_data
@@ -29,6 +30,7 @@ from rivven.app.storage import refusing_file_errors
 from rivven.app.systemd import notify
 from rivven.clock import SystemClock
 from rivven.config.models import Config
+from rivven.config.refusing_addresses import refusing_address_warnings
 from rivven.config.replaced_tls import replaced_tls_warnings
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
@@ -97,7 +99,7 @@ async def _serve(
         config, descriptors, SystemClock(), broker.role.wanted or 1, first=broker.role.beside is None
     )
     if broker.role.beside is None:  # The further processes of a machine have the same sections.
-        for warning in replaced_tls_warnings(config):
+        for warning in (*replaced_tls_warnings(config), *refusing_address_warnings(config)):
             _log.warning("%s", warning)
     stop, reloads = broker.stopping, Tasks()
     install_signals(stop, lambda: reloads.spawn(_reload(), "reload"))
@@ -112,6 +114,8 @@ async def _serve(
         _give_up_after(config.shutdown_timeout_secs)
         await broker.abort()
         return _exit_code(broker)
+    if not os.environ.get("RIVVEN_DEV_HOST"):
+        remove_container_mark(config.data_dir)
     settle()
     for line in broker.start_lines:
         sys.stdout.write(line + "\n")

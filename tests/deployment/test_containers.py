@@ -272,6 +272,21 @@ def test_configured_broker_is_healthy_and_its_volume_refuses_to_start_without_it
     assert sorted(configured.volume.rglob("*")) == stored
 
 
+@pytest.mark.slow
+def test_development_data_that_a_configured_broker_has_served_refuses_to_start_without_its_file(tmp_path):
+    with Container(tmp_path, docker_run_recipe()):
+        pass
+    configured = Container(tmp_path, Recipe("rivven", {}, {}))
+    file = configured.path(FILE)
+    file.parent.mkdir(parents=True)
+    file.write_text(WITHOUT_HTTP.format(data_dir=configured.volume / "data"))
+    with configured:
+        assert (configured.volume / "data" / "dev").is_dir()
+    file.unlink()
+    refused = Container(tmp_path, docker_run_recipe()).run_to_its_end()
+    assert refused.returncode == Exit.CONFIG and "has a configuration file" in refused.stderr
+
+
 def test_image_command_without_its_file_names_our_variable_and_those_of_kafka(tmp_path, monkeypatch, capsys):
     missing = tmp_path / "rivven.yaml"
     monkeypatch.setattr("rivven_cli.commands.server.UNIT_CONFIG", missing)
