@@ -21,7 +21,7 @@ from rivven_client.worker import in_thread
 from tests.cli.in_process import run_command
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.command import RIVVEN, execute
-from tests.shipped.flaky_link import FlakyLink
+from tests.shipped.poor_link import PoorLink, Quality
 from tests.shipped.ports import free_port
 from tests.shipped.waiting import until
 
@@ -29,7 +29,7 @@ pytestmark = pytest.mark.slow
 
 PARTITIONS = 12
 RECORDS = 100 * PARTITIONS
-NARROW_BYTES_PER_SECOND = 1_000_000
+NARROW = Quality(bytes_per_s=1_000_000)
 """The backlog of 12 MB takes 12 s, which is far longer than `SHORT_FETCH_TIMEOUT`."""
 SHORT_FETCH_TIMEOUT = {"socket.timeout.ms": 3000}
 
@@ -37,7 +37,7 @@ SHORT_FETCH_TIMEOUT = {"socket.timeout.ms": 3000}
 class Site:
     """One broker with two listeners: one behind the link, and one that advertises a dead port."""
 
-    def __init__(self, broker: ShippedBroker, link: FlakyLink, dead: str) -> None:
+    def __init__(self, broker: ShippedBroker, link: PoorLink, dead: str) -> None:
         self.broker = broker
         self.link = link
         self.dead = dead
@@ -64,7 +64,7 @@ class Site:
 @pytest.fixture(scope="module")
 def running_site(tmp_path_factory):
     dead = f"127.0.0.1:{free_port()}"
-    with FlakyLink() as link:
+    with PoorLink() as link:
         advertised = {
             "sasl_ssl": {"advertised": link.address},
             "sasl_plaintext": {"advertised": dead},
@@ -75,7 +75,7 @@ def running_site(tmp_path_factory):
         ]
         directory = tmp_path_factory.mktemp("links")
         with ShippedBroker(directory, protocols=tuple(advertised), extra={"listeners": listeners}) as broker:
-            link.target = "127.0.0.1", int(broker.connection().bootstrap.rpartition(":")[2])
+            link.port = int(broker.connection().bootstrap.rpartition(":")[2])
             site = Site(broker, link, dead)
             with sync.Admin(**site.far) as admin:
                 admin.create_topic("events", partitions=1)
@@ -109,14 +109,15 @@ def test_waiting_reader_outlives_a_failed_connection_while_a_broker_answers(site
 @pytest.mark.nightly
 def test_command_outlives_a_cut_handshake_that_is_followed_by_a_slow_one(site):
     site.link.to_cut = 1
-    site.link.round_trip_s = 0.8
+    site.link.quality = Quality(delay_s=0.4)
     words = [*site.client_file(site.far_settings()), "--timeout", "60", "topic", "list"]
     assert "events" in run_command(words).out
 
 
 @pytest.mark.nightly
 def test_producer_delivers_at_a_round_trip_of_more_than_a_second(site):
-    site.link.round_trip_s = 1.1  # The relay does not delay TCP's own handshake, so this stands for 0.9 s.
+    # The relay does not delay TCP's own handshake, so this stands for a round trip of 0.9 s.
+    site.link.quality = Quality(delay_s=0.55)
     with sync.Producer(**site.far) as producer:
         assert producer.send("events", b"from afar").offset >= 0
 
@@ -202,7 +203,7 @@ def assert_whole_backlog(records) -> None:
 @pytest.mark.timeout(90)
 @pytest.mark.parametrize("group", [None, pytest.param("narrow-sdk", marks=pytest.mark.nightly)])
 def test_consumer_gets_its_backlog_over_a_narrow_link(site, group, caplog):
-    site.link.bytes_per_second = NARROW_BYTES_PER_SECOND
+    site.link.quality = NARROW
     with sync.Consumer("backlog", group=group, settings=SHORT_FETCH_TIMEOUT, **site.far) as consumer:
         assert_whole_backlog(islice(widening_after_warning(site, consumer, caplog), RECORDS))
     assert "goes on with smaller ones" in caplog.text
@@ -218,7 +219,7 @@ def widening_after_warning(site: Site, records, caplog):
 
 @pytest.mark.nightly
 def test_consumer_keeps_the_users_fetch_size_and_names_the_setting(site, caplog):
-    site.link.bytes_per_second = NARROW_BYTES_PER_SECOND
+    site.link.quality = NARROW
     settings = SHORT_FETCH_TIMEOUT | {"fetch.max.bytes": 50_000_000}
     with sync.Consumer("backlog", settings=settings, **site.far) as consumer, ThreadPoolExecutor(1) as thread:
         reading = thread.submit(list, islice(consumer, RECORDS))
@@ -234,7 +235,7 @@ def test_consumer_keeps_the_users_fetch_size_and_names_the_setting(site, caplog)
 @pytest.mark.parametrize("group", [None, "narrow-command"])
 def test_reader_of_the_commands_gets_its_backlog_over_a_narrow_link(site, group, monkeypatch):
     monkeypatch.setattr(consuming, "END_TIMEOUT_S", 6)
-    site.link.bytes_per_second = NARROW_BYTES_PER_SECOND
+    site.link.quality = NARROW
     with closing(Connection(Profile("far", site.far_settings()), timeout_s=6)) as connection:
         reader = RecordReader(connection, ["backlog"], start=Start("earliest"), group=group, to_the_end=True)
         with closing(reader):
