@@ -46,6 +46,9 @@ follow the first.
 CAUSE_WAIT_S = 4.0
 """The longest wait after a timeout for the error that explains it (see `Connection.await_cause`)."""
 
+OTHER_BROKER_WAIT_S = 2.0
+"""The longest wait for the answer which shows that only some of the brokers are dead."""
+
 POLL_S = 0.1
 FIRST_SLICE_S, SLICE_S_MAX = 0.2, 1.0
 """The first and the largest timeout of the short waits into which a blocking librdkafka call is split.
@@ -217,7 +220,7 @@ class Connection:
             if KafkaError._DESTROY_BROKER not in codes or time.monotonic() + POLL_S > deadline:
                 return futures
             admin.poll(POLL_S)
-            self.check()
+            self._check_request()
 
     def _error_of(self, admin: AdminClient, future: Future[Any], deadline: float) -> BaseException | None:
         while True:
@@ -225,7 +228,7 @@ class Connection:
                 return future.exception(POLL_S)
             except FutureTimeout:
                 admin.poll(0)
-                self.check()
+                self._check_request()
                 if time.monotonic() > deadline:
                     raise self._timed_out() from None
 
@@ -249,12 +252,36 @@ class Connection:
                 failure = from_kafka_error(error.args[0])
                 if self._admin is not None:
                     self._admin.poll(0)
-                self.check()
+                self._check_request()
                 waiting = (KafkaError._TRANSPORT, KafkaError._TIMED_OUT, KafkaError._ALL_BROKERS_DOWN)
                 if error.args[0].code() not in (*waiting, KafkaError._DESTROY_BROKER):
                     raise failure from None
                 if time.monotonic() > deadline:
                     raise self._timed_out() from None
+
+    def _check_request(self) -> None:
+        """Like `check`, for a request with a deadline, which may wait out the fail-over of a dead broker.
+
+        A dead broker looks like a wrong advertised address, unless another advertised address works.
+        """
+        try:
+            self.check()
+        except ClientFailed:
+            if self._fatal is not None or not self._reaches_advertised_broker():
+                raise
+            self.connected()
+
+    def _reaches_advertised_broker(self) -> bool:
+        """Whether the administration client gets an answer at an address from the metadata."""
+        from confluent_kafka import KafkaException
+
+        if self._admin is None or not self._greeter.answering():
+            return False
+        try:
+            metadata = self._admin.list_topics(timeout=min(OTHER_BROKER_WAIT_S, self.timeout_s))
+        except KafkaException:
+            return False
+        return bool(metadata.orig_broker_id >= 0)  # A bootstrap connection has no broker id.
 
     def check(self, *, awaits_failover: bool = False) -> None:
         """Raise ClientFailed when a collected error means that waiting longer is of no use.

@@ -8,10 +8,15 @@ from __future__ import annotations
 
 import itertools
 import random
+from concurrent.futures import wait
 from contextlib import ExitStack
+from functools import partial
 
 import pytest
 
+from rivven_client import sync
+from rivven_client.connection import UNREACHABLE_AFTER_S
+from rivven_client.worker import in_thread
 from tests.cluster.workload import Workload, three_racks
 from tests.seeds import seeds
 from tests.shipped.cluster import ShippedCluster
@@ -54,6 +59,22 @@ def impair(link: PoorLink, fault: str, users: str, chance: random.Random) -> Non
         link.quality = Quality(bytes_per_s=chance.randrange(16_000, 64_000))
     else:
         link.drop(CLIENTS_RESET_SECONDS if users == "clients" else None)
+
+
+def test_admin_request_waits_for_a_dead_broker_in_the_metadata_while_another_answers(tmp_path):
+    cluster = three_racks(tmp_path)
+    with ExitStack() as stack:
+        links = put_links_before_nodes(cluster, "sasl_plaintext", stack)["clients"]
+        stack.enter_context(cluster)
+        account = cluster.connection().account
+        login = account.user, account.password
+        admin = sync.Admin(servers=links[0].address, tls=False, auth=login, timeout_s=60)
+        stack.enter_context(admin)
+        admin.create_topic("events", partitions=3)
+        with links[1].refusing():
+            describing = in_thread(partial(admin.topic, "events"))  # It asks each leader for its offsets.
+            wait([describing], timeout=3 * UNREACHABLE_AFTER_S)
+        assert describing.result(90).name == "events"
 
 
 @pytest.mark.parametrize("seed", SEEDS)
