@@ -11,6 +11,7 @@ import requests
 import urllib3
 from urllib3.connection import HTTPSConnection
 
+from rivven_shared.keepalive import keep_alive
 from rivven_shared.tls import client_context
 
 
@@ -20,6 +21,7 @@ class _Connection(HTTPSConnection):
     def connect(self) -> None:
         self.ssl_context = client_context(self.ca_certs)
         super().connect()
+        keep_alive(self.sock)  # The pool keeps the connection between requests, which may be hours apart.
 
 
 class _Connections(urllib3.HTTPSConnectionPool):

@@ -48,6 +48,10 @@ class StreamSink:
                     "enable.idempotence": "true",
                     "delivery.timeout.ms": str(int(DELIVERY_SECONDS_MAX * 1000)),
                     "linger.ms": "0",
+                    "socket.keepalive.enable": "true",
+                    # librdkafka cannot set the times of TCP keepalive, so it asks for metadata each minute.
+                    "topic.metadata.refresh.interval.ms": "60000",
+                    "metadata.max.age.ms": "900000",
                     "log_level": "0",  # what fails is reported by the queue, without settings
                     **self._settings,
                 }

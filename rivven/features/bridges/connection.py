@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections.abc import Awaitable, Callable, Generator
+from contextlib import suppress
 from typing import Any, Literal
 
 from rivven import __version__
@@ -21,6 +22,7 @@ from rivven.protocol.exceptions import ProtocolError
 from rivven.protocol.messages import ApiVersionsRequest
 from rivven.protocol.schema import Request
 from rivven.protocol.source import PIECE_ELEMENTS
+from rivven_shared.keepalive import keep_alive
 
 CONNECT_SECONDS = 10.0
 ANSWER_SECONDS = 30.0
@@ -78,6 +80,8 @@ class _Receiver(asyncio.BufferedProtocol):
 
     def connection_made(self, transport: Any) -> None:
         self.transport = transport
+        with suppress(OSError):  # The first request finds out if the connection is lost already.
+            keep_alive(transport.get_extra_info("socket"))
 
     def get_buffer(self, sizehint: int) -> memoryview:
         return self._missing if len(self._missing) >= _AHEAD_BYTES else self._spare

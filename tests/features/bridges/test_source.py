@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import os
+import socket
+import ssl
 from contextlib import asynccontextmanager, closing, suppress
 
 import pytest
 import uvloop
 
 from rivven.clock import SystemClock
+from rivven.config.values import Address
 from rivven.features.bridges import batches, connection
 from rivven.features.bridges.connection import SourceFailed
 from rivven.features.bridges.properties import source_settings
@@ -50,6 +53,22 @@ def broker(tmp_path_factory, issuer):
     extra = {"listeners": [listener], "auth": {"oidc": {"issuers": [issuer.settings()]}}}
     with ShippedBroker(tmp_path_factory.mktemp("logins"), extra=extra) as running:
         yield running
+
+
+@pytest.mark.skipif(not hasattr(socket, "TCP_KEEPIDLE"), reason="this system has no TCP_KEEPIDLE")
+@pytest.mark.parametrize("run", [asyncio.run, uvloop.run])
+def test_connection_to_a_source_sends_keepalives_after_a_minute(broker, run):
+    async def options():
+        host, _, port = broker.connection().bootstrap.rpartition(":")
+        context = ssl.create_default_context(cafile=broker.pki.ca)
+        with closing(
+            await connection.SourceConnection.open(Address(host, int(port)), "test", context)
+        ) as opened:
+            sock = opened._receiver.transport.get_extra_info("socket")
+            is_on = bool(sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE))
+            return is_on, sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE)
+
+    assert run(options()) == (True, 60)
 
 
 def login(broker, issuer, mechanism):

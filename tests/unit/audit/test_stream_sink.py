@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import confluent_kafka
 import pytest
 
 from rivven.audit import stream_sink
@@ -11,6 +12,7 @@ from rivven.audit.chain import Chain, Head
 from rivven.audit.events import AuditEvent
 from rivven.audit.sinks import SinkFailed
 from rivven.audit.stream_sink import StreamSink
+from rivven_client.connection import KEEP_ALIVE
 from tests.shipped.authority import Authority
 
 
@@ -37,3 +39,19 @@ def test_kafka_audit_sink_rereads_its_ca_file_after_a_failure(
         sink.write(lines, True)
     assert "canary-stream-password" not in repr(sink)
     sink.close()
+
+
+def test_kafka_audit_sink_keeps_its_connection_alive_as_the_sdk_does(monkeypatch: pytest.MonkeyPatch) -> None:
+    given = {}
+    real = confluent_kafka.Producer
+
+    def noting_settings(settings):
+        given.update(settings)
+        return real(settings)
+
+    monkeypatch.setattr(confluent_kafka, "Producer", noting_settings)
+    sink = StreamSink("audit", {"bootstrap.servers": "127.0.0.1:1"})
+    sink.open()
+    sink.close()
+    assert given["socket.keepalive.enable"] == "true"
+    assert {name: int(given[name]) for name in KEEP_ALIVE} == KEEP_ALIVE

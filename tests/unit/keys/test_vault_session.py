@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import http.client
 import logging
+import socket
 import ssl
 import time
 from collections.abc import Callable, Iterator
@@ -264,6 +266,26 @@ def test_missing_ca_file_for_vault_is_named_in_the_error(connect: Connect, tmp_p
     session = connect(address="https://127.0.0.1:1", ca_path=tmp_path / "no-such-file")
     with pytest.raises(KeyRefused, match="no-such-file"):
         session.get(KEY)
+
+
+def test_pooled_connection_to_vault_sends_keepalives(
+    connect: Connect, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    options = []
+    getresponse = http.client.HTTPConnection.getresponse
+
+    def noting_option(connection):
+        options.append(bool(connection.sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)))
+        return getresponse(connection)
+
+    monkeypatch.setattr(http.client.HTTPConnection, "getresponse", noting_option)
+    pki = make_pki(tmp_path / "pki")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(pki.certificate, pki.key)
+    with TransitServer() as server:
+        server.speak_tls(context)
+        connect(address=server.url.replace("http://127.0.0.1", "https://localhost"), ca_path=pki.ca).get(KEY)
+    assert set(options) == {True}
 
 
 def test_vault_certificate_is_verified_against_the_configured_ca(connect: Connect, tmp_path: Path) -> None:
