@@ -7,6 +7,7 @@ Passwords and tokens are sent over TLS only.
 from __future__ import annotations
 
 import http.client
+import io
 import json
 import logging
 import re
@@ -243,6 +244,10 @@ class AdminApi:
         elif body is not None:
             content = json.dumps(body).encode()
             headers["Content-Type"] = "application/json"
+        if content is not None:
+            headers["Content-Length"] = str(len(content))
+        # A file is sent in blocks, each with the whole timeout, so a slow link carries a large body.
+        blocks = None if content is None else io.BytesIO(content)
         headers |= self._authorization()
         sent = False
         try:
@@ -251,7 +256,7 @@ class AdminApi:
                 keep_alive(connection.sock)  # A response may take minutes.
                 # From here on a change may have reached the node, so it must not be tried at another one.
                 sent = method != "GET"
-                connection.request(method, self._sub_path() + target, content, headers)
+                connection.request(method, self._sub_path() + target, blocks, headers)
                 answer = connection.getresponse()
                 text = answer.read(ANSWER_BYTES_MAX + 1)
         except (OSError, http.client.HTTPException) as error:

@@ -21,7 +21,7 @@ import h11
 
 from rivven.core.tasks import Tasks
 from rivven.http.peer import SCOPE_KEY, HttpPeer
-from rivven.server.stalls import TransferProgress, undelivered_bytes
+from rivven.server.stalls import STEP_BYTES, TransferProgress, undelivered_bytes
 from rivven.server.transport import TlsTransport, Transport, WouldBlock, as_views
 from rivven.telemetry import get_logger
 
@@ -40,7 +40,8 @@ Limit (Admin API): time for the headers of a request, in seconds. Refusal: the c
 REQUEST_SECONDS_MAX = 120.0
 """Time limit from the headers to the last byte of the answer.
 
-It covers a slow body, the back-off of a failed login and a long answer to a slow reader.
+It covers the back-off of a failed login and a long answer to a slow reader. It begins anew with each
+`STEP_BYTES` of the request's body, whose size the application limits.
 
 Limit (Admin API): time until the end of an answer, in seconds. Refusal: the connection is closed.
 """
@@ -89,6 +90,8 @@ class HttpConnection:
         self._stopping = False
         self._head_only = False
         self._start_checked = False
+        self._step_bytes = 0
+        """The bytes of the request's body that have come since its time limit last began."""
         self._http = h11.Connection(h11.SERVER, HEAD_BYTES_MAX)
         self._loop = asyncio.get_running_loop()
         self._descriptor = transport.socket.fileno()
@@ -115,6 +118,7 @@ class HttpConnection:
             if not isinstance(request, h11.Request):
                 break
             self._limit(REQUEST_SECONDS_MAX)
+            self._step_bytes = 0
             self.answering, self._head_only = True, request.method == b"HEAD"
             self._answered.clear()
             # In a task of its own, a request does not inherit the audit context of the one before it.
@@ -212,11 +216,19 @@ class HttpConnection:
         with contextlib.suppress(OSError):
             event = await self._next_event()
             if isinstance(event, h11.Data):
+                self._note_body(len(event.data))
                 return {"type": "http.request", "body": bytes(event.data), "more_body": True}
             if isinstance(event, h11.EndOfMessage):
                 return {"type": "http.request", "body": b"", "more_body": False}
         self.close()
         return {"type": "http.disconnect"}
+
+    def _note_body(self, size: int) -> None:
+        """Give a request whose body keeps arriving more time, unless the server is stopping."""
+        self._step_bytes += size
+        if self._step_bytes >= STEP_BYTES and not self._stopping:
+            self._step_bytes = 0
+            self._limit(REQUEST_SECONDS_MAX)
 
     async def _send(self, message: MutableMapping[str, Any]) -> None:
         if message["type"] == "http.response.start":

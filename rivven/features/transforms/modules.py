@@ -37,6 +37,14 @@ Pool (Metadata): concurrent imports of Wasm modules at a node. Refusal: the requ
 root, and one for each tenant. Kept in: features.transforms.modules.
 """
 
+LAST_PLACE_SECONDS_MAX = 20.0
+"""A slow upload may take hours. So that slow ones cannot keep all other tenants waiting, the import that
+takes the last of the `IMPORTS_MAX` places has only this time.
+
+Limit (Admin API): time for the body of a request that takes the last free place to import a module, in
+seconds. Refusal: 408.
+"""
+
 CATCH_UP_SECONDS = 2.0
 
 
@@ -97,7 +105,7 @@ class WasmService:
     async def import_module(self, metadata: MetadataService, realm: str, call: AdminRequest) -> WasmModule:
         """Verifies and stores the module in the request's body. Raises RivvenError or Problem."""
         async with self._importing.setdefault(tenant_of(realm), asyncio.Lock()), self._imports:
-            data = await _file(call.body)
+            data = await _file(call.body, LAST_PLACE_SECONDS_MAX if self._imports.locked() else None)
             await self._private()  # Fails early if the cluster cannot countersign.
             await self.catch_up()
             vendors = [vendor.key for vendor in metadata.image.of(WasmModules).vendors.values()]
@@ -113,9 +121,15 @@ class WasmService:
             return metadata.image.of(WasmModules).usable(name, version)
 
 
-async def _file(read: Callable[[], Awaitable[bytes]]) -> bytes:
+async def _file(read: Callable[[], Awaitable[bytes]], seconds: float | None) -> bytes:
     try:
-        return await read()
+        async with asyncio.timeout(seconds):
+            return await read()
+    except TimeoutError:
+        reason = (
+            f"the module did not arrive within {seconds:g} s while the node was busy with others; try again"
+        )
+        raise Problem(408, reason) from None
     except Problem as problem:
         raise Problem(413, signatures.TOO_LARGE) if problem.status == 413 else problem from None
 

@@ -15,6 +15,7 @@ from typing import Any
 from rivven.http.admin.problems import MEDIA_TYPE, Problem
 from rivven.http.connection import HEAD_BYTES_MAX
 from rivven.http.public_urls import public_urls_in
+from rivven.server.stalls import STEP_BYTES
 
 BODY_BYTES_MAX = 1 << 20
 """The largest body: a hundred times a large policy.
@@ -33,9 +34,10 @@ DROP_BYTES_MAX, DROP_SECONDS_MAX = 4 << 20, 2.0
 """How much of an oversized body is read and discarded, and for how long."""
 
 BODY_SECONDS_MAX = 20.0
-"""The time in which a whole body must arrive.
+"""The time in which the next `STEP_BYTES` of a body must arrive, or its end. So a slow link carries a large
+body, and one that stops or trickles gives its memory back.
 
-Limit (Admin API): time for the body of a request, in seconds. Refusal: 408.
+Limit (Admin API): time for each 8 KiB of the body of a request, in seconds. Refusal: 408.
 """
 
 HEADERS_MAX = 64
@@ -170,8 +172,12 @@ class _Body:
             async with asyncio.timeout_at(self._deadline):
                 message = await self._receive()
         except TimeoutError:
-            raise Problem(408, f"the body did not arrive within {BODY_SECONDS_MAX:g} s") from None
+            reason = f"the body has grown by less than {STEP_BYTES} bytes in {BODY_SECONDS_MAX:g} s"
+            raise Problem(408, reason) from None
+        steps_before = self._bytes // STEP_BYTES
         self._bytes += len(message.get("body", b""))
+        if self._bytes // STEP_BYTES > steps_before:
+            self._deadline = None
         if not message.get("more_body", False):
             self.unread = False
         if self._bytes > self._bytes_max:

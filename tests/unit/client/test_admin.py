@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import http.client
 import socket
+import ssl
 from collections.abc import AsyncIterator, Callable
 from dataclasses import replace
 from pathlib import Path
@@ -128,6 +129,22 @@ async def test_admin_api_client_sends_keepalives_while_it_waits_for_a_response(s
     monkeypatch.setattr(http.client.HTTPConnection, "getresponse", noting_options)
     await called(AdminApi(profile_of(served, pki), 10).get, path("things", "a"))
     assert options == [True, 60]
+
+
+async def test_admin_api_client_gives_each_block_of_a_large_body_the_whole_timeout(served, pki, monkeypatch):
+    sizes = []
+    sendall = ssl.SSLSocket.sendall
+
+    def noting_size(sock, data):
+        sizes.append(len(data))  # A socket's timeout is for one call.
+        sendall(sock, data)
+
+    monkeypatch.setattr(ssl.SSLSocket, "sendall", noting_size)
+    api = AdminApi(profile_of(served, pki), 10)
+    assert await called(api.post, path("things"), {"name": "x" * 50_000}) == {
+        "name": "x" * 50_000 + " by BASIC"
+    }
+    assert max(sizes) <= 8192
 
 
 @pytest.mark.parametrize(

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 from collections.abc import AsyncIterator
 
 import pytest
 
 from rivven.api.permissions import Open, Reach, Self_
+from rivven.http import connection
 from rivven.http.admin import hygiene
 from rivven.http.admin.hygiene import BODY_BYTES_MAX, HEADERS_MAX, host_name
 from rivven.http.admin.routes import AdminRequest, Input, Media, Raw, Route
+from rivven.server.stalls import STEP_BYTES
 from tests.shipped.pki import Pki
 from tests.unit.http.admin.serving import ALICE, Served, serving
 
@@ -143,6 +146,54 @@ async def test_admin_request_whose_body_never_arrives_gets_408(
         head.encode() + b"Content-Type: application/json\r\nContent-Length: 9\r\n\r\n{"
     )
     assert (answer.status, answer.headers["connection"]) == (408, "close")
+
+
+class MovedTime:
+    """Lets the event loop's clock jump, so that a test does not wait for time limits."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self._ahead_s = 0.0
+        loop = asyncio.get_running_loop()
+        real = loop.time
+        monkeypatch.setattr(loop, "time", lambda: real() + self._ahead_s)
+
+    async def pass_time(self, seconds: float) -> None:
+        """Let the server read what was sent, move the clock, and let it act on the limits that are due."""
+        for ahead_s in (0.0, seconds):
+            self._ahead_s += ahead_s
+            for _ in range(20):
+                await asyncio.sleep(0)
+
+
+async def status_of_paced_body(pki: Pki, time: MovedTime, piece_bytes: int, pieces: int) -> int:
+    """Send a body in pieces, with half of the time limit after each, until it is answered."""
+    body = json.dumps({"text": "x" * (pieces * piece_bytes - 12)}).encode()
+    head = f"POST /v1/echo HTTP/1.1\r\nHost: localhost\r\nAuthorization: {ALICE}\r\n"
+    head += f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\n\r\n"
+    async with serving(ROWS, pki) as served:
+        await served.ask("/probe")  # The application is loaded at the first request.
+        reader, writer = await served.connect()
+        with contextlib.closing(writer):
+            writer.write(head.encode())
+            status_line = asyncio.ensure_future(reader.readline())
+            for start in range(0, len(body), piece_bytes):
+                if start:
+                    await time.pass_time(hygiene.BODY_SECONDS_MAX / 2)
+                if status_line.done():
+                    break
+                writer.write(body[start : start + piece_bytes])
+            return int((await status_line).split()[1])
+
+
+async def test_slow_but_steady_body_arrives_after_the_time_limit_of_a_request(
+    pki: Pki, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pieces = int(4 * connection.REQUEST_SECONDS_MAX / hygiene.BODY_SECONDS_MAX)
+    assert await status_of_paced_body(pki, MovedTime(monkeypatch), STEP_BYTES, pieces) == 200
+
+
+async def test_body_that_trickles_byte_by_byte_gets_408(pki: Pki, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert await status_of_paced_body(pki, MovedTime(monkeypatch), 1, 20) == 408
 
 
 GET = b"GET /v1/me HTTP/1.1\r\nHost: localhost\r\nAuthorization: " + ALICE.encode() + b"\r\n"
