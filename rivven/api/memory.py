@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Hashable
 
-from rivven.core.shares import Ledger, step_back
+from rivven.core.shares import Ledger, step_back, tenant_of_holder
 
 FAIR_SHARE = 4
 """Limits a single response to a quarter of the free response memory.
@@ -73,6 +73,24 @@ class MemoryBudget:
     @property
     def waiting(self) -> int:
         return sum(map(len, self._waiting.values()))
+
+    def waiting_for(self, holder: Hashable) -> int:
+        """How many of the waiting lease requests the memory of `holder` could help.
+
+        A principal that has used up its own share waits only for itself and for the others of its tenant.
+        """
+        tenant = tenant_of_holder(holder)
+        count = 0
+        for who, line in self._waiting.items():
+            shares_with_holder = who == holder or (tenant != "" and tenant_of_holder(who) == tenant)
+            if shares_with_holder or not self._exceeds_own_share(who, line[0][0]):
+                count += len(line)
+        return count
+
+    def _exceeds_own_share(self, who: Hashable, size: int) -> bool:
+        """Whether `size` more bytes would not fit even if everybody else gave back all memory."""
+        shares = self._shares
+        return shares.held_with_tenant(who) > 0 and size > shares.room_alone(who, self.total_bytes)
 
     def take_share(self, wanted: int, floor: int, who: Hashable = None) -> Lease:
         """Lease at most `wanted` bytes. `floor` is granted even over budget, so that no client starves.

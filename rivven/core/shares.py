@@ -83,6 +83,13 @@ class Ledger:
         parties = len(self.tenants) + (tenant not in self.tenants) + (used > self.of_tenants)
         return tenant_room(held, self.tenants.get(tenant, 0), parties, used, bound)
 
+    def room_alone(self, who: Hashable, bound: int) -> int:
+        """How much more this principal could take if nobody but itself and its tenant held anything."""
+        held, with_tenant = self.held(who), self.held_with_tenant(who)
+        if not tenant_of_holder(who):
+            return room(held, held, bound)
+        return tenant_room(held, with_tenant, 1, with_tenant, bound)
+
     def fits(self, who: Hashable, amount: int, bound: int) -> bool:
         """Whether this principal may take `amount` more. Taking nothing, or giving back, always fits."""
         # In a pool that stays three quarters empty, no share is reached.

@@ -363,7 +363,11 @@ class ClientConnection:
         if memory.progress is None:
             memory.progress = TransferProgress(now, received + unread)
         progress = memory.progress
-        progress.sample(now, received + unread, peers_turn=self._is_senders_turn(unread), throttled=throttled)
+        senders_turn = self._is_senders_turn(unread)
+        if memory.waiting and not senders_turn:
+            progress.sample_in_queue(now, received + unread, self.transport.held())
+        else:
+            progress.sample(now, received + unread, peers_turn=senders_turn, throttled=throttled)
         progress.heard_at(self.last_activity)
         fault = progress.request_fault()
         if fault is None or not memory.in_the_way:

@@ -52,8 +52,10 @@ class FrameMemory:
     @property
     def in_the_way(self) -> bool:
         """Whether this connection has memory, or a place in the queue for it, that another one waits for."""
+        if not self.expecting and not self.held:
+            return False
         own_waits = 1 if self.waiting else 0
-        return (self.expecting or bool(self.held)) and self._awaited_from.waiting > own_waits
+        return self._awaited_from.waiting_for(self._who) > own_waits
 
     def expect(self, size: int, *, known: bool, who: Hashable = None) -> None:
         """Reserves memory for an arriving frame of `size` bytes, from the share of the budget that

@@ -25,6 +25,15 @@ Limit (Requests and connections): silence within a large request while others wa
 Refusal: the connection is closed.
 """
 
+RESUME_SECONDS_MAX = 1.5
+"""A sender behind a full socket cannot show that it is alive, so this shows only once its request has the
+memory. A live one then goes on within a round trip. Those that have vanished get the memory one after the
+other, which is why they do not get `REQUEST_SILENT_SECONDS_MAX` again.
+
+Limit (Requests and connections): time to resume a large request that has stood still for 5 s in the queue for
+memory, in seconds. Refusal: the connection is closed.
+"""
+
 STEP_BYTES = 8 * 1024
 """The progress that a transfer must make in each `STEP_SECONDS_MAX`."""
 
@@ -54,12 +63,25 @@ _SO_NWRITE = 0x1024  # macOS has this option instead of TIOCOUTQ for sockets.
 class TransferProgress:
     """How long one transfer has not moved. `position` is a count of bytes from any origin."""
 
-    __slots__ = ("_position", "_sampled_at", "_step_bytes", "silent_s", "step_s", "throttled_s")
+    __slots__ = (
+        "_position",
+        "_queued_position",
+        "_queued_s",
+        "_sampled_at",
+        "_step_bytes",
+        "silent_s",
+        "step_s",
+        "throttled_s",
+    )
 
     def __init__(self, now: float, position: int) -> None:
         self._sampled_at = now
         self._position = position
         self._step_bytes = 0
+        self._queued_position = position
+        """How far the request can come with the bytes that had arrived when it was last in the queue."""
+        self._queued_s = 0.0
+        """The time in the queue for memory since the peer last showed that it is alive."""
         self.silent_s = 0.0
         """The time since the peer last did anything."""
         self.step_s = 0.0
@@ -78,10 +100,22 @@ class TransferProgress:
         if position > self._position:
             self.silent_s = 0.0
             self._step_bytes += position - self._position
+        if position > self._queued_position:
+            self._queued_s = 0.0
         self._position = position
         if self._step_bytes >= STEP_BYTES:
             self._step_bytes = 0
             self.step_s = 0.0
+
+    def sample_in_queue(self, now: float, position: int, read_ahead: int) -> None:
+        """Sample a request that waits for memory, and whose socket may hold the peer back.
+
+        TLS can have `read_ahead` more bytes, which it hands out later. They will be no sign of life.
+        """
+        self._queued_s += min(now - self._sampled_at, SAMPLE_SECONDS_MAX)
+        self._queued_position = self._position
+        self.sample(now, position, peers_turn=False)
+        self._queued_position = position + read_ahead
 
     def heard_at(self, moment: float) -> None:
         """Note a sign of life that the position does not show, such as a part of a TLS record."""
@@ -91,6 +125,8 @@ class TransferProgress:
         """Returns why an arriving request must not keep its memory from others, or None if it may."""
         if self.silent_s > REQUEST_SILENT_SECONDS_MAX:
             return f"has stopped arriving for {self.silent_s:.0f} s"
+        if self._queued_s >= REQUEST_SILENT_SECONDS_MAX and self.silent_s > RESUME_SECONDS_MAX:
+            return f"has stopped arriving during {self._queued_s:.0f} s in the queue, and has not resumed"
         if self.step_s > STEP_SECONDS_MAX:
             return f"has grown by less than {STEP_BYTES} bytes in {self.step_s:.0f} s"
         if self.throttled_s > THROTTLED_SECONDS_MAX:
@@ -99,8 +135,19 @@ class TransferProgress:
 
 
 def unread_bytes(sock: socket.socket) -> int:
-    """The bytes that have arrived at a socket and wait to be read."""
-    return _queue_bytes(sock, termios.FIONREAD) or 0
+    """The bytes that have arrived at a non-blocking socket and wait to be read.
+
+    Where the system does not tell, they are counted up to `UNREAD_BYTES_WITH_ROOM`. That is enough to know
+    whether the socket may hold its sender back.
+    """
+    unread = _queue_bytes(sock, termios.FIONREAD)
+    if unread is not None:
+        return unread
+    try:
+        # The base class, because a TLS socket refuses flags.
+        return len(socket.socket.recv(sock, UNREAD_BYTES_WITH_ROOM, socket.MSG_PEEK))
+    except OSError:
+        return 0  # Nothing has arrived, or the connection is lost.
 
 
 def undelivered_bytes(sock: socket.socket) -> int | None:

@@ -63,6 +63,32 @@ def test_producer_writes_although_vanished_clients_have_reserved_all_request_mem
 
 
 @pytest.mark.nightly
+@pytest.mark.parametrize("protocol", ["plaintext", "ssl"])
+def test_vanished_clients_with_filled_sockets_do_not_each_get_the_full_time(
+    tmp_path: Path, protocol: str
+) -> None:
+    request_bytes = 2_500_000  # There is room for only one.
+    limits = {"request_memory_bytes": 4 << 20, "max_batch_size": 3 << 20, "max_message_size": 3 << 20}
+    with (
+        ShippedBroker(tmp_path, protocols=(protocol,), extra={"limits": limits}) as broker,
+        contextlib.ExitStack() as stack,
+    ):
+        connection = broker.connection(protocol)
+        healthy, *vanished = (stack.enter_context(Client(connection)) for _ in range(11))
+        topic = healthy.create_topic()
+        for client in vanished:
+            client.sock.sendall(struct.pack(">i", request_bytes) + bytes(100_000))
+
+        errors = []
+        producer = Producer(connection.librdkafka(message_max_bytes=3_000_000, message_timeout_ms=50_000))
+        producer.produce(topic, bytes(request_bytes), on_delivery=lambda error, _: errors.append(error))
+        producer.flush(55)
+        del producer
+        assert errors == [None]
+        assert broker.logged().count("and has not resumed") > len(vanished) // 2
+
+
+@pytest.mark.nightly
 @pytest.mark.timeout(240)
 @pytest.mark.parametrize("protocol", ["plaintext", "ssl"])
 def test_consumers_that_do_not_read_lose_response_memory_and_a_slow_one_keeps_it(

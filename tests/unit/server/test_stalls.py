@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import fcntl
 import logging
 from collections.abc import AsyncIterator
 from typing import Any
@@ -15,7 +16,12 @@ from rivven.api.memory import Lease, MemoryBudget
 from rivven.clock import SystemClock
 from rivven.protocol import messages as m
 from rivven.server.listener import SWEEP_INTERVAL_S
-from rivven.server.stalls import REQUEST_SILENT_SECONDS_MAX, STEP_SECONDS_MAX, THROTTLED_SECONDS_MAX
+from rivven.server.stalls import (
+    REQUEST_SILENT_SECONDS_MAX,
+    RESUME_SECONDS_MAX,
+    STEP_SECONDS_MAX,
+    THROTTLED_SECONDS_MAX,
+)
 from tests.unit.server.world import Wired, metadata, produce
 from tests.unit.waiting import until
 
@@ -119,6 +125,57 @@ async def test_silent_requests_in_the_queue_for_memory_do_not_each_get_the_full_
     await healthy.arrived(1)
 
 
+async def test_vanished_clients_with_filled_sockets_each_get_only_the_time_to_resume(world: World) -> None:
+    vanished = [await world.client(REQUEST[:100_000]) for _ in range(10)]
+    healthy = await world.client(REQUEST[:100_000])
+    while not all(client.is_closed for client in vanished):
+        assert world.now < 2 * REQUEST_SILENT_SECONDS_MAX + 9 * (RESUME_SECONDS_MAX + SWEEP_INTERVAL_S)
+        world.sweep(SWEEP_INTERVAL_S)
+        await healthy.turn()
+    await healthy.send(REQUEST[100_000:])
+    await healthy.arrived(1)
+
+
+async def test_waiter_that_exceeds_its_own_share_closes_no_connection_of_another_user(world: World) -> None:
+    silent = await world.client(produce(1, 200_000)[:20_000])
+    world.requests.take_whole(len(REQUEST), lambda _lease: None, "another")
+    world.another_waits()
+    world.sweep(LONG_SECONDS)
+    assert not silent.is_closed
+
+    world.requests.take_whole(300_000, lambda _lease: None, "a third")
+    world.sweep(1)
+    assert silent.is_closed
+
+
+@pytest.mark.parametrize(
+    ("holder", "waiting"), [("@shop/User:a", 1), ("@shop/User:b", 1), ("@bank/User:a", 0), ("User:a", 0)]
+)
+def test_tenant_that_exceeds_its_share_waits_only_for_its_own_users(holder: str, waiting: int) -> None:
+    budget = MemoryBudget(BUDGET_BYTES)
+    budget.take_whole(len(REQUEST), lambda _lease: None, "@shop/User:b")
+    budget.take_whole(len(REQUEST), lambda _lease: None, "@shop/User:a")
+    assert budget.waiting_for(holder) == waiting
+
+
+async def test_waiters_are_told_apart_where_a_sandbox_forbids_counting_unread_bytes(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def forbidden(*_arguments: object) -> None:
+        raise PermissionError
+
+    monkeypatch.setattr(fcntl, "ioctl", forbidden)
+    held: list[Lease] = []
+    world.requests.take_whole(BUDGET_BYTES, held.append)
+    healthy = await world.client(REQUEST[:100_000])
+    silent = await world.client(REQUEST[:2_000])
+    world.sweep(LONG_SECONDS)
+    assert silent.is_closed
+    held[0].release()
+    await healthy.send(REQUEST[100_000:])
+    await healthy.arrived(1)
+
+
 async def test_request_that_waits_for_memory_with_a_filled_socket_is_not_blamed(world: World) -> None:
     held: list[Lease] = []
     world.requests.take_whole(BUDGET_BYTES, held.append)
@@ -127,8 +184,10 @@ async def test_request_that_waits_for_memory_with_a_filled_socket_is_not_blamed(
     world.sweep(LONG_SECONDS)
     held[0].release()
     await client.turn()
-    world.sweep(REQUEST_SILENT_SECONDS_MAX - 1)
-    await client.send(REQUEST[100_000:])
+    world.sweep(RESUME_SECONDS_MAX - SWEEP_INTERVAL_S)
+    await client.send(REQUEST[100_000:101_000])
+    world.sweep(REQUEST_SILENT_SECONDS_MAX - 1)  # It has shown that it is alive.
+    await client.send(REQUEST[101_000:])
     await client.arrived(1)
 
 
