@@ -435,7 +435,7 @@ limits:
   max_batch_size: 104857600
   # Maximum key bytes; every batch is then decoded.
   max_key_size: null
-  # Requests a second from one address; more are delayed.
+  # Kafka requests a second from one address; more are delayed.
   rate_limit_per_ip: null
   # Memory for requests in flight; connections wait when it is used up.
   request_memory_bytes: 268435456

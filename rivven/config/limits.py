@@ -57,7 +57,10 @@ class LimitsConfig(Strict):
         default=None, ge=0, le=INT_MAX, description="Maximum key bytes; every batch is then decoded."
     )
     rate_limit_per_ip: int | None = Field(
-        default=None, ge=1, le=INT_MAX, description="Requests a second from one address; more are delayed."
+        default=None,
+        ge=1,
+        le=INT_MAX,
+        description="Kafka requests a second from one address; more are delayed.",
     )
     request_memory_bytes: int = Field(
         default=_kafka_default("queued.max.request.bytes"),

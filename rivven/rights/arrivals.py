@@ -8,8 +8,19 @@ rate of the whole broker, and `hold` for the rate of the peer's address. `now` i
 
 from __future__ import annotations
 
+import logging
+import math
+
 from rivven.rights.networks import AllowedNetworks
-from rivven.rights.quotas import Allowances, Quotas
+from rivven.rights.quotas import CONNECTIONS, Allowances, Quotas
+
+_log = logging.getLogger("rivven.server")
+
+HOLD_S = 4.0
+"""The longest that a connection waits for its address's rate, because some clients give up after 5 s."""
+
+REPORT_INTERVAL_S = 60.0
+"""The time between two log lines of a listener about addresses above their rate."""
 
 
 class CreationRate:
@@ -32,6 +43,7 @@ class Arrivals:
         self._networks = networks
         self._quotas = quotas
         self._rate = rate
+        self._reported_at = -math.inf
 
     def refusal(self, host: str) -> str | None:
         """Why a peer address may not connect here at all, None if it may."""
@@ -43,7 +55,25 @@ class Arrivals:
         """Count a connection. Returns the seconds to wait before accepting the next, from any address."""
         return self._rate.use(now)
 
-    def hold(self, host: str, now: float) -> float:
-        """Count a connection from `host`. Returns the seconds to hold it unused before closing it, or 0 to
-        accept it. Closing at once would only make the peer retry at once."""
-        return self._quotas.use_connection(host, now) if self._quotas.active else 0.0
+    def hold(self, host: str, now: float) -> float | None:
+        """Count a connection from `host`. Returns the seconds to hold it unread before serving it.
+
+        Returns None if its turn would not come within `HOLD_S`. It is then held for that long and closed,
+        because closing at once would only make the peer retry at once.
+
+        Serving late matters: a client needs two connections in a row, one to bootstrap and one to work, and
+        starts over if the second is closed.
+        """
+        if not self._quotas.active:
+            return 0.0
+        wait_s = self._quotas.use_connection(host, now, HOLD_S)
+        if wait_s != 0 and now - self._reported_at >= REPORT_INTERVAL_S:
+            self._reported_at = now
+            _log.warning(
+                "%s connects faster than its quota %s allows: its new connections wait, or are closed"
+                " after %g s (a listener says this once a minute, whatever the address)",
+                host,
+                CONNECTIONS,
+                HOLD_S,
+            )
+        return wait_s

@@ -248,13 +248,24 @@ class Quotas:
             if rate is not None
         ]
 
-    def use_connection(self, address: str, now: float) -> float:
-        """Charge a new connection to its address; returns the seconds it must wait."""
+    def use_connection(self, address: str, now: float, patience_s: float = 0.0) -> float | None:
+        """Charges a new connection to its address, and returns the seconds that it must wait for its turn.
+
+        Returns None and charges nothing if that is longer than `patience_s`. The connection is then refused.
+        Clients retry, so charging their refused attempts would keep the address in debt for good.
+        """
         self._refresh()
         if CONNECTIONS not in self._keys:
             return 0.0
         limit = _of_one("ip", address, CONNECTIONS, self._table)
-        return 0.0 if limit is None else self._bucket(CONNECTIONS, limit).use(1, now)
+        if limit is None:
+            return 0.0
+        bucket = self._bucket(CONNECTIONS, limit)
+        wait_s = bucket.use(1, now)
+        if wait_s > patience_s:
+            bucket.use(-1, now)
+            return None
+        return wait_s
 
     def _bucket(self, key: str, limit: Limit, topic: str | None = None) -> RateBucket:
         quota = key if topic is None else f"topic_{key}"

@@ -24,7 +24,7 @@ from rivven.identity.sasl import SaslExchange
 from rivven.identity.sessions import Sessions
 from rivven.protocol.buffers import BufferPool
 from rivven.protocol.connection import SCRATCH_BYTES, ProtocolCore
-from rivven.rights.arrivals import Arrivals
+from rivven.rights.arrivals import HOLD_S, Arrivals
 from rivven.server.connection import ClientConnection, ConnectionState
 from rivven.server.first_answer import FirstAnswer
 from rivven.server.login_line import LoginLine
@@ -224,9 +224,14 @@ class Listener:
             self._refuse(sock, host, refused)
             return
         wait = self._arrivals.hold(host, self._clock.monotonic())
-        if wait > 0:
-            self._tasks.spawn(self._hold(sock, host, wait), "hold a connection above its address's rate")
-            return
+        if wait == 0:
+            self._serve(sock, host, port)
+        else:
+            self._tasks.spawn(
+                self._hold(sock, host, port, wait), "hold a connection above its address's rate"
+            )
+
+    def _serve(self, sock: socket.socket, host: str, port: int) -> None:
         try:
             sock.setblocking(False)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -311,14 +316,22 @@ class Listener:
             self._metrics.connection_refused(self.info.name)
         return refused
 
-    async def _hold(self, sock: socket.socket, host: str, seconds: float) -> None:
-        """Hold a connection that exceeded the connection rate for a while, unread, and then close it."""
-        self._metrics.connection_refused(self.info.name)
+    async def _hold(self, sock: socket.socket, host: str, port: int, turn_in_s: float | None) -> None:
+        """Hold a connection above its address's rate unread. Then serve it, or close it if it has no turn."""
+        serve = False
         try:
-            await asyncio.sleep(seconds)
+            if turn_in_s is None:
+                self._metrics.connection_refused(self.info.name)
+                await asyncio.sleep(HOLD_S)
+            else:
+                await asyncio.sleep(turn_in_s)
+                serve = bool(self._sockets)  # A listener that has stopped accepting begins no connection.
         finally:
-            self._admission.release(host)
-            sock.close()
+            if not serve:
+                self._admission.release(host)
+                sock.close()
+        if serve:
+            self._serve(sock, host, port)
 
     def _forget(self, connection: ClientConnection) -> None:
         self.connections.discard(connection)

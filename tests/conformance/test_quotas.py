@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from confluent_kafka import Producer
 
 from rivven.errors import ErrorCode as E
 from rivven.protocol import messages as m
@@ -210,23 +211,42 @@ def test_quotas_survive_a_restart_and_need_permissions(
 # -- addresses -----------------------------------------------------------------------------------------------
 
 
-def test_address_over_its_connection_rate_is_delayed_and_closed(
-    broker: ShippedBroker, plain: Connection
-) -> None:
-    host, _, port = plain.bootstrap.rpartition(":")
+@contextlib.contextmanager
+def connection_rate(plain: Connection, per_second: int) -> Iterator[None]:
     with Client(plain) as admin:
-        set_quotas(admin, (("ip", "127.0.0.1"),), connection_creation_rate=1)
+        set_quotas(admin, (("ip", "127.0.0.1"),), connection_creation_rate=per_second)
         try:
-            started = time.monotonic()  # The allowance recovers from the first connection on.
-            with socket.create_connection((host, int(port)), timeout=10):
-                pass
-            with socket.create_connection((host, int(port)), timeout=10) as late:
-                with contextlib.suppress(ConnectionResetError):
-                    late.sendall(b"\0\0\0\x0a")
-                    assert late.recv(1) == b""
-                assert time.monotonic() - started > 0.3
+            yield
         finally:
             set_quotas(admin, (("ip", "127.0.0.1"),), connection_creation_rate=None)
+
+
+@pytest.mark.slow
+def test_connection_that_gets_no_turn_is_held_and_closed(plain: Connection) -> None:
+    host, _, port = plain.bootstrap.rpartition(":")
+    started = time.monotonic()
+    with connection_rate(plain, 0), socket.create_connection((host, int(port)), timeout=30) as late:
+        with contextlib.suppress(ConnectionResetError):
+            late.sendall(b"\0\0\0\x0a")
+            assert late.recv(1) == b""
+        assert time.monotonic() - started > 0.3
+
+
+@pytest.mark.slow
+def test_producers_above_their_address_connection_rate_all_deliver(
+    broker: ShippedBroker, plain: Connection, admin: Client
+) -> None:
+    topic = admin.create_topic()
+    errors = []
+    with connection_rate(plain, 2), contextlib.ExitStack() as stack:
+        producers = [stack.enter_context(Producer(plain.librdkafka())) for _ in range(6)]
+        for producer in producers:
+            stack.callback(producer.purge)
+            producer.produce(topic, b"v", b"k", on_delivery=lambda error, _: errors.append(error))
+        for producer in producers:
+            assert producer.flush(60) == 0
+    assert errors == [None] * 6
+    assert broker.logs("127.0.0.1 connects faster than its quota connection_creation_rate")
 
 
 @pytest.mark.parametrize(

@@ -30,3 +30,10 @@ def test_accepting_pauses_while_the_total_connection_rate_is_exceeded() -> None:
     rules = arrivals(rate=2)
     assert [rules.pause(now=0) for _ in range(3)] == [0, 0, pytest.approx(0.5)]
     assert rules.pause(now=2) == 0
+
+
+def test_address_above_its_connection_rate_is_logged_once_a_minute(caplog: pytest.LogCaptureFixture) -> None:
+    rules = arrivals()
+    for tick in range(900):
+        rules.hold("10.0.0.1", now=tick / 10)
+    assert caplog.text.count(f"10.0.0.1 connects faster than its quota {CONNECTIONS}") == 2

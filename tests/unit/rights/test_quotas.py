@@ -114,9 +114,9 @@ def test_throttle_time_is_capped_but_the_quota_debt_remains(key: str, cap_s: flo
     assert limited.use(key, "u", "c", 0, now=cap_s) == WAIT_MAX_S
 
 
-def test_quota_of_zero_throttles_for_the_maximum_time() -> None:
+def test_connection_quota_of_zero_refuses_every_connection() -> None:
     limited = quotas({(("ip", "10.0.0.1"),): {CONNECTIONS: 0.0}})
-    assert limited.use_connection("10.0.0.1", now=0) == WAIT_MAX_S
+    assert limited.use_connection("10.0.0.1", now=0, patience_s=4) is None
     assert limited.use_connection("10.0.0.2", now=0) == 0
 
 
@@ -132,7 +132,7 @@ def test_topics_and_addresses_have_their_own_and_default_quotas() -> None:
     assert limited.use_topic(PRODUCE_BYTES, "b", 20, now=0) == 0
     assert limited.use_topic(FETCH_BYTES, "a", 1e9, now=0) == 0
     assert limited.use_connection("::1", now=0) == 0
-    assert limited.use_connection("::1", now=0) == pytest.approx(1.0)
+    assert limited.use_connection("::1", now=0, patience_s=4) == pytest.approx(1.0)
 
 
 def test_quota_manager_is_inactive_until_a_quota_is_set_and_follows_changes() -> None:
@@ -187,3 +187,11 @@ def test_changing_one_users_quota_does_not_reset_the_throttling_of_another() -> 
     assert limited.use(PRODUCE_BYTES, "u", "c", 0, now=0) == pytest.approx(5.0)
     stored.change({mine: {PRODUCE_BYTES: 20.0}})
     assert limited.use(PRODUCE_BYTES, "u", "c", 0, now=0) == 0, "its own change does"
+
+
+@pytest.mark.parametrize("patience_s", [0, 4])
+def test_address_that_keeps_retrying_is_admitted_at_its_connection_rate(patience_s: float) -> None:
+    limited = quotas({(("ip", None),): {CONNECTIONS: 2.0}})
+    turns = [limited.use_connection("10.0.0.1", tick / 16, patience_s) for tick in range(60 * 16 + 1)]
+    burst = 2
+    assert sum(turn is not None for turn in turns) == burst + 2 * (60 + patience_s)

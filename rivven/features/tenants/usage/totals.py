@@ -145,7 +145,7 @@ class ConnectionCounts:
         if connection in self._meters or (limits := self._limits_of(realm)) is None:
             return None
         # The namespace is known only after the login, so its per-address quota cannot be enforced earlier.
-        if limits.quotas.use_connection(host, self._clock.monotonic()):
+        if limits.quotas.use_connection(host, self._clock.monotonic()) is None:
             return f"the quota {CONNECTIONS} of address {host} is used up"
         try:
             limits.meter.take("connections")
