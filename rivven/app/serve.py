@@ -30,8 +30,7 @@ from rivven.app.storage import refusing_file_errors
 from rivven.app.systemd import notify
 from rivven.clock import SystemClock
 from rivven.config.models import Config
-from rivven.config.refusing_addresses import refusing_address_warnings
-from rivven.config.replaced_tls import replaced_tls_warnings
+from rivven.config.start_warnings import start_warnings
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.core.watched_files import reload_all
@@ -99,7 +98,7 @@ async def _serve(
         config, descriptors, SystemClock(), broker.role.wanted or 1, first=broker.role.beside is None
     )
     if broker.role.beside is None:  # The further processes of a machine have the same sections.
-        for warning in (*replaced_tls_warnings(config), *refusing_address_warnings(config)):
+        for warning in start_warnings(config):
             _log.warning("%s", warning)
     stop, reloads = broker.stopping, Tasks()
     install_signals(stop, lambda: reloads.spawn(_reload(), "reload"))

@@ -7,7 +7,7 @@ from typing import Annotated
 
 from pydantic import AfterValidator, Field
 
-from rivven.config.quotas import NETWORKS_MAX, Cidr
+from rivven.config.quotas import NETWORKS_MAX, Cidr, ipv4_form
 
 
 def _is_not_everybody(network: str) -> str:
@@ -18,7 +18,13 @@ def _is_not_everybody(network: str) -> str:
     return network
 
 
-TrustedProxies = Annotated[
-    list[Annotated[Cidr, AfterValidator(_is_not_everybody)]], Field(max_length=NETWORKS_MAX)
-]
+def _is_not_mapped(network: str) -> str:
+    if (plain := ipv4_form(network)) is not None:
+        raise ValueError(f"{network} would match no peer: write it as {plain}")
+    return network
+
+
+_ProxyNetwork = Annotated[Cidr, AfterValidator(_is_not_everybody), AfterValidator(_is_not_mapped)]
+
+TrustedProxies = Annotated[list[_ProxyNetwork], Field(max_length=NETWORKS_MAX)]
 """The addresses or networks of the proxies that may say who their client is."""

@@ -34,6 +34,17 @@ def _is_network(text: str) -> str:
 Cidr = Annotated[str, AfterValidator(_is_network)]
 
 
+def ipv4_form(text: str) -> str | None:
+    """Returns the IPv4 spelling of an IPv4-mapped network such as ``::ffff:10.0.0.9``, otherwise None.
+
+    Peers are compared by their IPv4 address, so the mapped spelling matches nobody.
+    """
+    network = ipaddress.ip_network(text)
+    if isinstance(network, ipaddress.IPv4Network) or network.network_address.ipv4_mapped is None:
+        return None
+    return f"{network.network_address.ipv4_mapped}/{network.prefixlen - 96}"
+
+
 class RateConfig(Strict):
     """A rate of requests."""
 

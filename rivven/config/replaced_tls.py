@@ -1,4 +1,4 @@
-"""Finds the demands of `server.tls` that another `tls` section drops without saying so. Pure.
+"""Finds the demands of `server.tls` that another `tls` section, or `tls_ends_at_proxy`, drops silently. Pure.
 
 The section of a listener or of `admin` replaces the whole of `server.tls`, so a key that it leaves out has
 its default. Inheriting the key instead would lock out the clients of existing files, so this only warns.
@@ -36,6 +36,22 @@ def replaced_tls_warnings(config: Config) -> Iterator[str]:
                     f"and {dropped.effect}; repeat the setting in this section, "
                     f"or write `{dropped.key}: {dropped.default}` there if that is intended"
                 )
+    if shared.client_auth == "required":
+        for where in _ports_behind_proxies(config):
+            yield (
+                f"{where}: server.tls.client_auth does not apply here, so the broker asks these clients for"
+                " no certificate; let the proxy demand one, or move the demand from server.tls to the"
+                " `tls` sections of the other ports"
+            )
+
+
+def _ports_behind_proxies(config: Config) -> Iterator[str]:
+    """Yields the keys of the ports whose TLS ends at a proxy."""
+    for index, listener in enumerate(config.listeners):
+        if listener.tls_ends_at_proxy:
+            yield f"listeners[{index}].tls_ends_at_proxy ({listener.name})"
+    if config.takes_http_logins and config.admin is not None and config.admin.tls_ends_at_proxy:
+        yield "admin.tls_ends_at_proxy"
 
 
 def _own_sections(config: Config) -> dict[str, TlsConfig]:

@@ -36,19 +36,14 @@ def check(file: Path | None, dev: bool, keys_only: bool, output: str) -> None:
     Certificates, users, roles, policies and whatever else it names are read too. For Kafka's
     server.properties, it says what to write for each line.
     """
-    from rivven.config.refusing_addresses import refusing_address_warnings
-    from rivven.config.replaced_tls import replaced_tls_warnings
+    from rivven.config.start_warnings import start_warnings
 
     if file is not None and file.suffix == ".properties":
         _advise(file)
     loaded = load_config(file, dev)
     if not keys_only:
         _check_start(loaded if has_data(loaded.data_dir) else load_with_data(file, None, dev=dev))
-    for warning in (
-        *loaded.authorization.warnings(),
-        *replaced_tls_warnings(loaded),
-        *refusing_address_warnings(loaded),
-    ):
+    for warning in (*loaded.authorization.warnings(), *start_warnings(loaded)):
         warn(warning)
     facts = {
         "valid": True,

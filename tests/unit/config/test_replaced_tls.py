@@ -47,3 +47,11 @@ def test_own_tls_section_is_warned_of_each_demand_that_it_leaves_out(
 
 def test_listener_without_a_section_and_disabled_admin_api_get_no_warning() -> None:
     assert warnings(MUTUAL, admin={"enabled": False, "tls": FILES}) == []
+
+
+def test_port_whose_tls_ends_at_a_proxy_is_warned_of_required_client_certificates() -> None:
+    proxied = {"trusted_proxies": ["127.0.0.9"], "tls_ends_at_proxy": True}
+    sections = {"listeners": [LISTENER | proxied | {"protocol": "sasl_plaintext"}], "admin": proxied}
+    named = [warning.partition(": server.tls.client_auth")[0] for warning in warnings(MUTUAL, **sections)]
+    assert named == ["listeners[0].tls_ends_at_proxy (outer)", "admin.tls_ends_at_proxy"]
+    assert warnings(MUTUAL | {"client_auth": "optional"}, **sections) == []
