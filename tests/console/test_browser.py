@@ -700,3 +700,25 @@ def test_console_offers_to_grant_produce_to_a_denied_producer(console, broker, k
     command = next(text for text in console.texts(".card code") if text.startswith("rivven "))
     rivven_as(broker, None, *command.split()[1:], check=True)
     rivven_as(broker, user, "produce", "returns", "one", check=True)
+
+
+def test_console_on_a_silent_link_says_that_the_broker_does_not_answer(console):
+    console.go("overview")
+    console.sees("Healthy")
+    # Chromium holds every request back, and the page's timers run ten times as fast.
+    console.call("Fetch.enable", patterns=[{"urlPattern": "*/api/*"}])
+    console.run("""window.realTimeout = setTimeout;
+        window.setTimeout = (action, ms) => realTimeout(action, ms / 10);
+        import("./api.js").then(({ get }) => setInterval(() => get("/me").catch(() => {}), 2000))""")
+    try:
+        console.sees("What this page shows may be out of date")
+        console.loses("Healthy")
+        console.click("Topics")
+        console.sees("The broker does not answer", "Try again")
+    finally:
+        console.call("Fetch.disable")
+        console.call("Page.reload")
+        console.until("!window.realTimeout && !!document.querySelector('aside')")
+    console.go("overview")
+    console.sees("Healthy")
+    assert "does not answer" not in console.text()

@@ -20,18 +20,55 @@ for (const event of ["pointerdown", "keydown", "wheel"]) {
   addEventListener(event, () => (active = true), { capture: true, passive: true });
 }
 
+// A dead link gives no error, so every request has a time-out. Some take the broker up to two minutes.
+// The probe never does, so its time-out means that the link is dead, and ends the other reads too.
+const PROBE = "api/me";
+const PROBE_MS = 15_000;
+const REQUEST_MS = 130_000;
+const reads = new Set();
+
+// Returns the response with its whole body, because a link can also die in the middle of that.
+async function exchange(url, options) {
+  const control = new AbortController();
+  const isRead = options.method === "GET";
+  if (isRead) reads.add(control);
+  const timer = url === PROBE
+    ? setTimeout(() => reads.forEach((read) => read.abort()), PROBE_MS)
+    : setTimeout(() => control.abort(), REQUEST_MS);
+  try {
+    const response = await fetch(url, { ...options, signal: control.signal });
+    const text = await response.text();
+    dispatchEvent(new Event("answered"));
+    return { response, text };
+  } catch {
+    if (url === PROBE) dispatchEvent(new Event("silent"));
+    const doubt = control.signal.aborted && !isRead ? ", but may have carried out the request" : "";
+    throw new Problem(0, { detail: `the broker does not answer${doubt}` });
+  } finally {
+    clearTimeout(timer);
+    reads.delete(control);
+  }
+}
+
+// A proxy's error page is no JSON.
+function problemIn(text) {
+  try {
+    return JSON.parse(text);
+  } catch {
+    return {};
+  }
+}
+
 export async function request(method, url, body, headers) {
-  const response = await fetch(url, {
+  const { response, text } = await exchange(url, {
     method,
     body: body && JSON.stringify(body),
     headers: { "Content-Type": "application/json", "X-CSRF-Token": localStorage.getItem(TOKEN), ...headers },
-  }).catch(() => {
-    throw new Problem(0, { detail: "the broker does not answer" });
   });
-  if (!response.ok) throw new Problem(response.status, await response.json().catch(() => ({})));
+  if (!response.ok) throw new Problem(response.status, problemIn(text));
   const unheard = response.headers.get("Rivven-Unheard-Nodes");
   if (unheard) dispatchEvent(new CustomEvent("unheard", { detail: unheard }));
-  return response.status === 204 ? null : response.json();
+  return response.status === 204 ? null : JSON.parse(text);
 }
 
 export async function send(method, route, body) {

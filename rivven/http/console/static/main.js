@@ -135,13 +135,16 @@ addEventListener("unheard", ({ detail: nodes }) => {
   warning.classList.add("unheard");
   app.querySelector("main").prepend(warning);
 });
+const silence = notice("bad", "The broker does not answer. What this page shows may be out of date.");
+addEventListener("silent", () => app.querySelector("main")?.prepend(silence));
+addEventListener("answered", () => silence.remove());
 addEventListener("keydown", (event) => {
   const search = app.querySelector("[type=search]");
   if (event.key !== "/" || !search || event.target.closest("input, textarea, select, dialog")) return;
   event.preventDefault();
   search.focus();
 });
-// A page that never refreshes must not stay on the screen after its session. Other failures do not matter here.
+// A page that never refreshes must not stay on the screen after its session, nor look current on a dead link.
 setInterval(() => hasSession() && get("/me").catch(() => {}), 30_000);
 root.dataset.theme = localStorage.getItem("theme") ?? "";
 start();
