@@ -21,7 +21,8 @@ from rivven_cli.produce.json_records import record_from_json
 from rivven_cli.produce.lines import blocks_of_lines, chunks_of_text, with_warnings
 from rivven_cli.progress import Progress
 from rivven_cli.session import CliSession, pass_session
-from rivven_client.failures import ClientFailed
+from rivven_client.failure_codes import FailureCode
+from rivven_client.failures import ClientFailed, FailureKind
 
 if TYPE_CHECKING:
     from rivven_cli.schema.records import RecordEncoders
@@ -137,6 +138,12 @@ def produce(
             raise _too_large(session, topic, failure) from None
         if failure.code == "_UNKNOWN_PARTITION":
             raise _no_such_partition(session, topic, failure) from None
+        if failure.kind is FailureKind.TIMEOUT and failure.code != FailureCode.ADVERTISED_UNREACHABLE:
+            hint = (
+                "some of the records may be stored, so look before you send them again; "
+                f"on a slow link, wait longer with `rivven --timeout SECONDS` (now {session.timeout_s:g})"
+            )
+            raise CommandFailed(failure.reason, hint, from_client(failure).code) from None
         if failure.code != "INVALID_RECORD":
             raise
         # librdkafka drops the broker's text, which names the rule and the field.

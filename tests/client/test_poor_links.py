@@ -240,3 +240,15 @@ def test_reader_of_the_commands_gets_its_backlog_over_a_narrow_link(site, group,
         reader = RecordReader(connection, ["backlog"], start=Start("earliest"), group=group, to_the_end=True)
         with closing(reader):
             assert_whole_backlog(reader)
+
+
+@pytest.mark.nightly
+def test_produce_that_times_out_on_a_narrow_link_says_that_records_may_be_stored(site):
+    with sync.Admin(**site.far) as admin:
+        admin.create_topic("narrow", partitions=1)
+    site.link.quality = Quality(bytes_per_s=20_000)
+    words = [*site.client_file(site.far_settings()), "--timeout", "8", "produce", "narrow"]
+    done = execute([RIVVEN, *words], input=os.urandom(400_000).hex() + "\n", timeout=90)
+    assert done.returncode == Exit.TIMEOUT, done.stderr
+    assert "may be stored" in done.stderr
+    assert "--timeout" in done.stderr
