@@ -70,7 +70,7 @@ def complain(line: str, level: str = "ERROR") -> None:
 
 def from_client(failure: ClientFailed) -> CommandFailed:
     """Converts a ClientFailed into a CommandFailed with the hint and exit code of its kind."""
-    hint = failure.kind.value
+    hint = failure.hint or failure.kind.value
     if failure.code == FailureCode.ADVERTISED_UNREACHABLE:
         hint = "clients go on to the advertised address after their first request; `rivven doctor` tries each"
     return CommandFailed(failure.reason, hint, _BY_KIND[failure.kind])

@@ -133,6 +133,8 @@ class CliSession:
     def hint_for(self, failure: ClientFailed, ctx: click.Context) -> str:
         """Returns a hint for a failure that fits what the command has tried, or "" if the failure's
         general hint is to be used."""
+        if failure.hint:
+            return failure.hint
         if failure.kind is FailureKind.DENIED:
             from rivven_cli.hints import denial_hint, needs_of
 

@@ -39,6 +39,15 @@ NEEDS_ADMIN_SECTION = (
     "`admin: {bind: '127.0.0.1:9094'}`"
 )
 
+_SUB_PATH_HINT = (
+    "check the address and the path in admin.url: behind a proxy it ends with the proxy's sub-path"
+)
+_TURNED_AWAY_HINT = (
+    "check the port in admin.url, and that the broker allows your network; "
+    "with admin.tls_ends_at_proxy, use the proxy's URL"
+)
+_NETWORK_HINT = "connect from an allowed network, or have the operator add yours; no right is missing"
+
 ANSWER_BYTES_MAX = 64 << 20
 """The response size limit. A page has some 100 KB; this stops a wrong address from filling memory."""
 
@@ -309,10 +318,13 @@ class AdminApi:
             reason = getattr(error, "verify_message", "") or f"TLS failed: {words}"
             closed = "EOF" in (error.reason or "")  # OpenSSL's code, such as UNEXPECTED_EOF_WHILE_READING.
             code = FailureCode.TLS_CLOSED if closed else ""
-            return ClientFailed(f"{self.url}: {reason}", FailureKind.TLS, code=code)
+            saw_no_certificate = closed or error.reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
+            hint = _TURNED_AWAY_HINT if saw_no_certificate else ""
+            return ClientFailed(f"{self.url}: {reason}", FailureKind.TLS, code=code, hint=hint)
+        hint = _TURNED_AWAY_HINT if isinstance(error, ConnectionResetError) and not sent else ""
         reason = getattr(error, "strerror", None) or "it gave no complete HTTP answer"
         return (OutcomeUnknown if sent else Unavailable)(
-            f"cannot talk to the Admin API at {self.url} ({reason})", FailureKind.UNREACHABLE
+            f"cannot talk to the Admin API at {self.url} ({reason})", FailureKind.UNREACHABLE, hint=hint
         )
 
     def _answer(self, status: int, text: bytes) -> Any:
@@ -320,11 +332,11 @@ class AdminApi:
             raise ClientFailed(
                 f"{self.url}: the Admin API sent an answer of more than {ANSWER_BYTES_MAX} bytes"
             )
-        if status == 404 and self._sub_path() and not _problem_in(text):
-            raise ClientFailed(
-                f"{self.url}: status 404; remove the path from admin.url, unless it is a proxy's sub-path",
-                FailureKind.NOT_FOUND,
-            )
+        if status == 404 and not _problem_in(text):
+            reason = f"{self.url}: status 404"
+            if self._sub_path():
+                reason += "; remove the path from admin.url, unless it is a proxy's sub-path"
+            raise ClientFailed(reason, FailureKind.NOT_FOUND, code="HTTP_404", hint=_SUB_PATH_HINT)
         if status >= 400:
             _raise_problem(status, _problem_in(text))
         try:
@@ -410,4 +422,5 @@ def _raise_problem(status: int, problem: Mapping[str, Any]) -> NoReturn:
     for wrong in problem.get("fields") or ():
         reason += f"; {wrong.get('field')}: {wrong.get('reason')}"
         fields[str(wrong.get("field"))] = wrong.get("code") or code_of_older_field(str(wrong.get("reason")))
-    raise ClientFailed(reason, kind, code=code, facts=facts, fields=fields)
+    hint = _NETWORK_HINT if code == FailureCode.NETWORK_NOT_ALLOWED else ""
+    raise ClientFailed(reason, kind, code=code, facts=facts, fields=fields, hint=hint)

@@ -21,6 +21,7 @@ class FailureCode(StrEnum):
     RIGHT_MISSING = "RIGHT_MISSING"
     ERASURE_NOT_ALLOWED = "ERASURE_NOT_ALLOWED"
     NO_BUCKET = "NO_BUCKET"
+    NETWORK_NOT_ALLOWED = "NETWORK_NOT_ALLOWED"
 
     # These narrow down an error code of Kafka's protocol.
     TOO_FEW_BROKERS = "TOO_FEW_BROKERS"

@@ -41,6 +41,7 @@ class ClientFailed(Exception):
     `reason` is for people, and may be reworded. Programs decide by `code`: a `FailureCode`, or the name of a
     Kafka error, or `HTTP_` and a status. It is empty if the failure has none. `facts` has the names that
     belong to the code, and `fields` has a `FieldCode` for each field that the Admin API has refused.
+    `hint` says what to check where the general hint of `kind` would mislead, and is otherwise empty.
     """
 
     def __new__(cls, reason: str = "", kind: FailureKind = FailureKind.OTHER, **_named: Any) -> Self:
@@ -54,6 +55,7 @@ class ClientFailed(Exception):
         code: str = "",
         facts: Mapping[str, str] | None = None,
         fields: Mapping[str, str] | None = None,
+        hint: str = "",
     ) -> None:
         super().__init__(reason)
         self.reason = " ".join(reason.split())
@@ -61,19 +63,21 @@ class ClientFailed(Exception):
         self.code = str(code)
         self.facts = dict(facts or {})
         self.fields = dict(fields or {})
+        self.hint = hint
 
     def with_code_of(self, cause: ClientFailed) -> Self:
         """Takes over the code of a failure that this one rewords or puts into another class."""
         self.code = cause.code
         self.facts = cause.facts
         self.fields = cause.fields
+        self.hint = cause.hint
         return self
 
     def __reduce__(self) -> tuple[Any, ...]:  # for pickling, as in a process pool
         return (
             type(self),
             (self.reason, self.kind),
-            {"code": self.code, "facts": self.facts, "fields": self.fields},
+            {"code": self.code, "facts": self.facts, "fields": self.fields, "hint": self.hint},
         )
 
 

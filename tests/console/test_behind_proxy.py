@@ -13,6 +13,7 @@ from dataclasses import replace
 
 import pytest
 
+from rivven_cli.exits import Exit, from_client
 from rivven_client.admin import AdminApi
 from rivven_client.discovery import find_admin_url
 from rivven_client.failures import ClientFailed
@@ -213,6 +214,32 @@ def test_wrong_sub_path_names_its_cure_and_an_unknown_route_keeps_the_right_one(
         assert right.url.endswith("/rivven")
 
 
+def failed_command(broker, admin_url, code):
+    settings = broker.connection().librdkafka_file(broker.directory / "client.properties")
+    where = ["--command-config", str(settings), "--admin-url", admin_url, "--timeout", "60"]
+    return run_command([*where, "session", "list"], code).err
+
+
+def test_hints_behind_a_proxy_name_the_sub_path_and_the_network(broker, tmp_path):
+    changes = {"location /rivven/": "location / { return 404; }\nlocation /rivven/"}
+    with documented_proxy("nginx", tmp_path, broker.pki, broker.admin_port, broker.proxy_port, changes):
+        for url in (broker.origin, f"{broker.origin}/rivvn"):
+            said = failed_command(broker, url, Exit.NOT_FOUND)
+            assert f"{url}: status 404" in said
+            assert "hint: check the address and the path in admin.url" in said
+        said = failed_command(broker, f"{broker.origin}/rivven", Exit.DENIED)
+        assert "hint: connect from an allowed network" in said
+
+
+def test_https_to_a_port_whose_tls_ends_at_a_proxy_is_told_to_use_the_proxy(broker):
+    profile = Profile(
+        "test", broker.connection().librdkafka(), admin_url=f"https://localhost:{broker.admin_port}"
+    )
+    with pytest.raises(ClientFailed) as failed:
+        AdminApi(profile, 60).get("/v1/whoami")
+    assert "use the proxy's URL" in from_client(failed.value).hint
+
+
 def test_port_that_names_no_proxy_warns_and_its_broker_passes_the_probes(tmp_path, monkeypatch):
     broker = behind_proxy(tmp_path / "broker")
     monkeypatch.setenv(
@@ -295,3 +322,20 @@ def test_browser_logs_in_by_sso_and_by_password_under_a_sub_path(name, tmp_path)
             console.click("Log in")
             console.sees("Log out", "The last hour")
             assert not console.errors
+
+
+@pytest.mark.nightly
+@pytest.mark.cluster
+def test_node_that_a_command_cannot_reach_gets_a_hint_on_its_advertised_url(tmp_path):
+    dead = f"https://localhost:{free_port()}"
+    cluster = ShippedCluster(
+        tmp_path, 2, extra=lambda _: {"admin": {"bind": "127.0.0.1:0", "advertised_url": dead + "/{node}"}}
+    )
+    try:
+        cluster.start()
+        cluster[1].until(lambda: f"{dead}/2" in str(web_of(cluster[1]).get("/v1/cluster").json))
+        said = failed_command(cluster[1], cluster[1].admin_url(), Exit.UNREACHABLE)
+    finally:
+        for node_id in cluster.running:
+            cluster[node_id].kill()
+    assert "set that node's admin.advertised_url" in said

@@ -80,6 +80,7 @@ Nodes of 0.5.0 and earlier send no `code`.
 | `RIGHT_MISSING` | 403 | the caller lacks a right that the answer may name | `operation`, `resource` |
 | `ERASURE_NOT_ALLOWED` | 422 | the topic lacks `erasure.enable=true` | `topic` |
 | `NO_BUCKET` | 404 | the node has no `storage.remote` | |
+| `NETWORK_NOT_ALLOWED` | 403 | the client of a proxy is outside the allowed networks | |
 
 Any other problem has a general code: the same as its `error`, such as `TOPIC_ALREADY_EXISTS`, or else its
 status, such as `HTTP_403`. A later release may give such a problem a code of its own, and keeps its `status`

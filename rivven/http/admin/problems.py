@@ -41,6 +41,7 @@ class ProblemCode(StrEnum):
     RIGHT_MISSING = "RIGHT_MISSING"
     ERASURE_NOT_ALLOWED = "ERASURE_NOT_ALLOWED"
     NO_BUCKET = "NO_BUCKET"
+    NETWORK_NOT_ALLOWED = "NETWORK_NOT_ALLOWED"
 
 
 class FieldProblem(BaseModel):

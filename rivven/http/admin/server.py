@@ -173,16 +173,16 @@ class AdminServer(HttpListener):
     def _admit_client(self, connection: HttpConnection, scope: Scope) -> HttpPeer:
         """Find the client of a proxy's request, and count it as one connection. Raises Problem."""
         from rivven.http.admin.probes import PATHS
-        from rivven.http.admin.problems import Problem
+        from rivven.http.admin.problems import Problem, ProblemCode
         from rivven.http.forwarded import UnknownClient
 
         assert self._admission is not None and self._proxies is not None
         proxy = connection.peer
 
-        def refusal(status: int, host: str, reason: str) -> Problem:
+        def refusal(status: int, host: str, reason: str, code: ProblemCode | None = None) -> Problem:
             _log.info("refused a request to the admin listener", host=host, proxy=proxy.host, reason=reason)
             headers = [("Retry-After", "1")] if status == 429 else []
-            return Problem(status, f"the request is refused: {reason}", headers=headers)
+            return Problem(status, f"the request is refused: {reason}", code=code, headers=headers)
 
         try:
             hop = self._proxies.client_in(scope["headers"])
@@ -193,7 +193,7 @@ class AdminServer(HttpListener):
         # the proxy leaves out the header.
         is_health_check = hop is None and scope["path"] in PATHS
         if not is_health_check and not self._networks.allow(host):
-            raise refusal(403, host, NETWORK_REFUSED)
+            raise refusal(403, host, NETWORK_REFUSED, ProblemCode.NETWORK_NOT_ALLOWED)
         if hop is not None and hop.unencrypted and self._proxies.end_tls:
             raise refusal(400, host, "it came to the proxy without TLS; change any password or token in it")
         if full := self._make_room_at(host, port_is_full=False) or self._admission.admit(host):
