@@ -8,13 +8,10 @@ rate of the whole broker, and `hold` for the rate of the peer's address. `now` i
 
 from __future__ import annotations
 
-import logging
 import math
 
 from rivven.rights.networks import AllowedNetworks
-from rivven.rights.quotas import CONNECTIONS, Allowances, Quotas
-
-_log = logging.getLogger("rivven.server")
+from rivven.rights.quotas import Allowances, Quotas
 
 HOLD_S = 4.0
 """The longest that a connection waits for its address's rate, because some clients give up after 5 s."""
@@ -64,16 +61,11 @@ class Arrivals:
         Serving late matters: a client needs two connections in a row, one to bootstrap and one to work, and
         starts over if the second is closed.
         """
-        if not self._quotas.active:
-            return 0.0
-        wait_s = self._quotas.use_connection(host, now, HOLD_S)
-        if wait_s != 0 and now - self._reported_at >= REPORT_INTERVAL_S:
-            self._reported_at = now
-            _log.warning(
-                "%s connects faster than its quota %s allows: its new connections wait, or are closed"
-                " after %g s (a listener says this once a minute, whatever the address)",
-                host,
-                CONNECTIONS,
-                HOLD_S,
-            )
-        return wait_s
+        return self._quotas.use_connection(host, now, HOLD_S) if self._quotas.active else 0.0
+
+    def take_report(self, now: float) -> bool:
+        """Whether a held connection may be logged now. If so, the next may after `REPORT_INTERVAL_S`."""
+        if now - self._reported_at < REPORT_INTERVAL_S:
+            return False
+        self._reported_at = now
+        return True

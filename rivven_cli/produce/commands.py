@@ -134,23 +134,33 @@ def produce(
     try:
         _write(session, topic, blocks, compression, output)
     except ClientFailed as failure:
-        if failure.code == "MSG_SIZE_TOO_LARGE":
-            raise _too_large(session, topic, failure) from None
-        if failure.code == "_UNKNOWN_PARTITION":
-            raise _no_such_partition(session, topic, failure) from None
-        if failure.kind is FailureKind.TIMEOUT and failure.code != FailureCode.ADVERTISED_UNREACHABLE:
-            hint = (
-                "some of the records may be stored, so look before you send them again; "
-                f"on a slow link, wait longer with `rivven --timeout SECONDS` (now {session.timeout_s:g})"
-            )
-            raise CommandFailed(failure.reason, hint, from_client(failure).code) from None
-        if failure.code != "INVALID_RECORD":
-            raise
+        raise _explained(session, topic, failure) from None
+
+
+def _explained(session: CliSession, topic: str, failure: ClientFailed) -> CommandFailed | ClientFailed:
+    """Returns an error with a hint that fits producing, or the failure itself if its general hint does."""
+    if failure.code == "MSG_SIZE_TOO_LARGE":
+        return _too_large(session, topic, failure)
+    if failure.code == "_UNKNOWN_PARTITION":
+        return _no_such_partition(session, topic, failure)
+    if failure.kind is FailureKind.TIMEOUT and failure.code != FailureCode.ADVERTISED_UNREACHABLE:
+        return _timed_out(session, failure)
+    if failure.code == "INVALID_RECORD":
         # librdkafka drops the broker's text, which names the rule and the field.
         hint = (
             f"a compacted topic needs keys; `rivven rules test --topic {topic} --value V` names a broken rule"
         )
-        raise CommandFailed(failure.reason, hint, from_client(failure).code) from None
+        return CommandFailed(failure.reason, hint, from_client(failure).code)
+    return failure
+
+
+def _timed_out(session: CliSession, failure: ClientFailed) -> CommandFailed:
+    """Returns an error whose hint says that the outcome is open: the records may still be on their way."""
+    hint = (
+        "some of the records may be stored, so look before you send them again; "
+        f"on a slow link, wait longer with `rivven --timeout SECONDS` (now {session.timeout_s:g})"
+    )
+    return CommandFailed(failure.reason, hint, from_client(failure).code)
 
 
 def _no_such_partition(session: CliSession, topic: str, failure: ClientFailed) -> CommandFailed:

@@ -32,8 +32,6 @@ def test_accepting_pauses_while_the_total_connection_rate_is_exceeded() -> None:
     assert rules.pause(now=2) == 0
 
 
-def test_address_above_its_connection_rate_is_logged_once_a_minute(caplog: pytest.LogCaptureFixture) -> None:
+def test_held_connections_are_reported_once_a_minute() -> None:
     rules = arrivals()
-    for tick in range(900):
-        rules.hold("10.0.0.1", now=tick / 10)
-    assert caplog.text.count(f"10.0.0.1 connects faster than its quota {CONNECTIONS}") == 2
+    assert [second for second in range(150) if rules.take_report(second)] == [0, 60, 120]
