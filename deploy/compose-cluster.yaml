@@ -11,7 +11,7 @@ services:
     environment:
       RIVVEN_DEV_HOST: rivven-2
       RIVVEN_DEV_NODES: rivven-1,rivven-2,rivven-3
-      RIVVEN_LISTENERS__0__ADVERTISED: localhost:9102
+      RIVVEN_LISTENERS__0__ADVERTISED: 127.0.0.1:9102
     ports: ["127.0.0.1:9102:9092"]
     volumes: ["cluster:/var/lib/rivven"]
   rivven-3:
@@ -19,7 +19,7 @@ services:
     environment:
       RIVVEN_DEV_HOST: rivven-3
       RIVVEN_DEV_NODES: rivven-1,rivven-2,rivven-3
-      RIVVEN_LISTENERS__0__ADVERTISED: localhost:9112
+      RIVVEN_LISTENERS__0__ADVERTISED: 127.0.0.1:9112
     ports: ["127.0.0.1:9112:9092"]
     volumes: ["cluster:/var/lib/rivven"]
 volumes: {cluster: {}, clients: {}}

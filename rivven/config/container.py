@@ -7,7 +7,7 @@ the files that it names.
 A Kafka client is told where to connect next, and that address depends on where the client runs. So each
 place has a listener:
 
-    listeners[0]  host        port 9092, published by the engine; advertised as localhost:9092
+    listeners[0]  host        port 9092, published by the engine; advertised as 127.0.0.1:9092
     listeners[1]  containers  port 19092; advertised under the container's name
     listeners[2]  commands    port 9091, for `rivven` inside the container; always with TLS and a login
 
@@ -42,6 +42,8 @@ NODES_PORT = 9393
 SECRET_FILE = "cluster-secret"  # noqa: S105 - the name of a file
 
 _EVERY_ADDRESS = "0.0.0.0"  # noqa: S104 - the engine decides which ports leave the container's network
+_PUBLISHED_AT = "127.0.0.1"
+"""Not `localhost`: that is also ::1, where nothing is published, and kcat ends at a refused address."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,7 +120,7 @@ def _listeners(host: str, *, plaintext: bool, clustered: bool) -> list[dict[str,
     # A single broker's commands work even where the container cannot resolve its own name.
     commands = _reached_as(host, COMMANDS_PORT) if clustered else {"bind": f"127.0.0.1:{COMMANDS_PORT}"}
     return [
-        {"name": "host", **_reached_as("localhost", DEV_PORT), **chosen},
+        {"name": "host", **_reached_as(_PUBLISHED_AT, DEV_PORT), **chosen},
         {"name": "containers", **_reached_as(host, CONTAINERS_PORT), **chosen},
         {"name": "commands", **commands, **secure},
     ]

@@ -1,5 +1,7 @@
 """Runs the image's command with a recipe's variables, as a process on loopback instead of in a container.
 
+That is quick enough for CI. `test_container_engine.py` runs the recipes under Docker, at night.
+
 What an engine would provide is replaced. The image's paths are below a temporary directory. Every port is a
 free one on 127.0.0.1. `resolve_only` plays the network: it leads a client from an advertised address to
 that port, if the recipe makes it reachable from where the client runs.
@@ -8,6 +10,7 @@ that port, if the recipe makes it reachable from where the client runs.
 from __future__ import annotations
 
 import ast
+import asyncio
 import json
 import os
 import re
@@ -50,7 +53,7 @@ def _published(mappings: list[str]) -> dict[int, int]:
     return {int(outside): int(inside) for _, outside, inside in parts}
 
 
-def _block(language: str, containing: str) -> str:
+def page_block(language: str, containing: str) -> str:
     [block] = [each for each in re.findall(rf"(?s)```{language}\n(.*?)```", PAGE) if containing in each]
     return block
 
@@ -61,7 +64,7 @@ def compose_recipes(file: str) -> list[Recipe]:
 
 
 def docker_run_recipe() -> Recipe:
-    words = shlex.split(_block("sh", "docker run").splitlines()[-1])
+    words = shlex.split(page_block("sh", "docker run").splitlines()[-1])
     assert words[-1].startswith("rivven:"), "the line keeps the image's command"
 
     def values(option: str) -> list[str]:
@@ -72,17 +75,17 @@ def docker_run_recipe() -> Recipe:
 
 
 def github_recipe() -> Recipe:
-    [(name, service)] = yaml.safe_load(_block("yaml", "runs-on"))["jobs"]["test"]["services"].items()
+    [(name, service)] = yaml.safe_load(page_block("yaml", "runs-on"))["jobs"]["test"]["services"].items()
     return Recipe(name, service["env"], _published(service["ports"]))
 
 
 def gitlab_recipe() -> Recipe:
-    [service] = yaml.safe_load(_block("yaml", "alias"))["test"]["services"]
+    [service] = yaml.safe_load(page_block("yaml", "alias"))["test"]["services"]
     return Recipe(service["alias"], service["variables"], {})
 
 
 def generic_container_recipe() -> Recipe:
-    code = _block("python", "DockerContainer")
+    code = page_block("python", "DockerContainer")
     assert READY in code
     variables = dict(map(ast.literal_eval, re.findall(r"\.with_env(.*)", code)))
     inside, (address, outside) = ast.literal_eval(re.findall(r"\.with_bind_ports(.*)", code)[0])
@@ -181,7 +184,7 @@ class Container:
 def on_the_host(*containers: Container) -> dict[tuple[str, int], int]:
     """The real ports by the addresses that the host reaches."""
     return {
-        ("localhost", outside): each.ports[inside]
+        ("127.0.0.1", outside): each.ports[inside]
         for each in containers
         for outside, inside in each.recipe.published.items()
     }
@@ -202,3 +205,9 @@ def resolve_only(monkeypatch, reachable: dict[tuple[str, int], int]) -> None:
         return [(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP, "", address)]
 
     monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
+    # asyncio does not ask for an address that needs no resolving, such as the host's.
+    is_resolved = asyncio.base_events._ipaddr_info
+    monkeypatch.setattr(
+        "asyncio.base_events._ipaddr_info",
+        lambda host, port, *rest: is_resolved(host, port, *rest) if port in reachable.values() else None,
+    )

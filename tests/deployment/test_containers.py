@@ -139,7 +139,7 @@ def test_librdkafka_on_the_host_reads_its_copy_when_another_address_is_advertise
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("folder", "host"), [("", "rivven"), ("host", "localhost")])
+@pytest.mark.parametrize(("folder", "host"), [("", "rivven"), ("host", "127.0.0.1")])
 def test_console_and_admin_api_answer_at_the_url_in_the_clients_folder(broker, monkeypatch, folder, host):
     port = broker.ports[9094]
     resolve_only(monkeypatch, {(host, port): port})
@@ -235,9 +235,9 @@ def test_renamed_container_keeps_its_password_and_data_under_a_new_authority(tmp
 @pytest.mark.parametrize(
     ("recipe", "place", "address"),
     [
-        (github_recipe, on_the_host, "localhost:9092"),
+        (github_recipe, on_the_host, "127.0.0.1:9092"),
         (gitlab_recipe, on_the_network, "rivven:19092"),
-        (generic_container_recipe, on_the_host, "localhost:29092"),
+        (generic_container_recipe, on_the_host, "127.0.0.1:29092"),
     ],
 )
 def test_ci_recipe_serves_a_client_that_knows_only_the_address(tmp_path, monkeypatch, recipe, place, address):
