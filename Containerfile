@@ -1,5 +1,5 @@
-# podman build -t rivven:0.6.0 .      another base, for instance one of your own registry: --build-arg BASE=...
-# podman keeps the health check only with --format docker.
+# podman build --format docker -t rivven:0.6.0 .      (in its own format, podman drops the health check)
+# Another base, for instance one of your own registry: --build-arg BASE=...
 # Without the extra `query`: --target slim
 # It is built from the lock file: what is in the image is what the tests ran with.
 ARG BASE=docker.io/library/python:3.13-slim

@@ -89,7 +89,7 @@ jobs:
           cp -r dist "$RUNNER_TEMP/files"
           for target in full slim; do
             docker build --file Containerfile --build-context engine=dist --build-context broker=dist \
-              --target "$target" --tag "rivven:$target" .
+              --provenance=false --target "$target" --tag "rivven:$target" .
             docker run --rm --user 1000680000:0 --entrypoint python "rivven:$target" \
               -c 'import rivven_raft; from rivven.rules.engine import COMPILED; assert COMPILED'
             docker save --output "$RUNNER_TEMP/files/$target-$MACHINE.tar" "rivven:$target"

@@ -174,7 +174,7 @@ def test_release_publishes_one_image_manifest_for_both_architectures(tmp_path):
             made = run(*buildah, "from", "scratch").strip()
             run(*buildah, "copy", made, ROOT / "LICENSE", f"/{target}")
             run(*buildah, "config", "--arch", architecture, "--label", f"target={target}", made)
-            run(*buildah, "commit", made, f"docker-archive:{tmp_path}/{machine}/{target}-{machine}.tar")
+            run(*buildah, "commit", made, f"oci-archive:{tmp_path}/{machine}/{target}-{machine}.tar")
     (tmp_path / "tools").symlink_to(ROOT / "tools")
     with pytest.raises(AssertionError, match="are for amd64 and amd64"):
         twice = ("x86_64/full-x86_64.tar", "x86_64/slim-x86_64.tar")
