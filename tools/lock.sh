@@ -23,5 +23,6 @@ compile requirements/lowest.lock pyproject.toml --extra all --group lowest --res
 for tool in bytewax clickhouse quix; do
     compile "tests/ecosystem/tools/$tool/requirements.lock" "tests/ecosystem/tools/$tool/requirements.in"
 done
+compile tests/deployment/testcontainers/requirements.lock tests/deployment/testcontainers/requirements.in
 compile benches/queues/requirements.lock benches/queues/requirements.in
 python3 tools/wheels.py

@@ -185,6 +185,12 @@ NIGHTLY_PARTS = {
 }
 """The nightly tests of a file are one job, or this many."""
 
+NIGHTLY_SECONDS = {
+    "tests/deployment/test_container_engine.py": 2400,
+    "tests/deployment/test_kubelet.py": 2400,
+}
+"""These run in an emulated machine, so a short soak must not begin them."""
+
 FURTHER_AREAS = {
     "tests/cluster/test_going_back.py": f"{GROUPS} {TRANSACTIONS} audit",
     "tests/durability/test_aged_broker.py": f"{GROUPS} {TRANSACTIONS} audit cluster benches/",
@@ -268,7 +274,7 @@ def folder_jobs(folder: str, files: list[str]) -> list[Job]:
             for part in range(1, parts + 1):
                 name = f"nightly-{name_of(path)}" + (f"-{part}" if parts > 1 else "")
                 command = pytest("-m", "nightly", path, *([f"--part={part}/{parts}"] if parts > 1 else []))
-                jobs.append(Job(name, command, areas, 2, 120, may_be_empty=True))
+                jobs.append(Job(name, command, areas, 2, NIGHTLY_SECONDS.get(path, 120), may_be_empty=True))
     return jobs
 
 

@@ -1,7 +1,7 @@
 """A real kube-apiserver and etcd, in a network namespace that has nothing but loopback.
 
 There is no controller and no kubelet. The jobs that Helm waits for are run as pods, and no broker ever runs:
-to Helm and the jobs, the cluster is down.
+to Helm and the jobs, the cluster is down. `test_kubelet.py` has a whole cluster, which is far slower.
 """
 
 from __future__ import annotations

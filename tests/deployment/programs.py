@@ -29,6 +29,8 @@ SOURCES = {
     "helm": ("kubernetes-helm=4.2.0", None),
     "etcd": ("etcd=3.4.16", None),
     "kube-apiserver": ("kubernetes-server=1.34.3", None),
+    "coredns": ("coredns=1.8.4", None),
+    "kubectl": ("kubernetes-client=1.34.3", None),
 }
 
 

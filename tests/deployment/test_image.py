@@ -3,29 +3,22 @@
 from __future__ import annotations
 
 import json
-import os
-import shutil
-import subprocess
-import sys
-from functools import partial
 from pathlib import Path
 
 import pytest
 import yaml
 
 from tests.architecture.source import ROOT
+from tests.deployment.images import ON_THE_BASE, buildah_with_base, prebuilt_wheels
 from tests.deployment.pods import openshift_ids, stop
-from tests.deployment.programs import required, run
+from tests.deployment.programs import run
 from tests.deployment.sites import Site
-from tests.shipped.file_systems import off_overlay
 from tests.shipped.issuer import ScriptedIssuer
 from tests.shipped.openbao import OpenBao, openbao_program
 from tests.shipped.pki import make_pki
-from tools.environment import Environment
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly, pytest.mark.timeout(1800)]
 
-AUTHORITIES = "/etc/ssl/certs/ca-certificates.crt"
 POLICY = '@id("alice") permit (principal == User::"idp-alice", action == Action::"Write", resource is Topic);'
 # Produces one record with the JWT on standard input, and prints the error's name or "stored".
 PRODUCE = """
@@ -48,45 +41,16 @@ OPTIONAL = (
 
 
 @pytest.fixture
-def store(tmp_path_factory):
-    """A folder for buildah's layers, which are overlays themselves."""
-    if os.geteuid():
-        pytest.skip("making the base image takes root")
-    with off_overlay(tmp_path_factory.mktemp("buildah"), 16 << 10) as disk:
-        (disk / "store").mkdir()
-        yield disk / "store"
-
-
-@pytest.fixture
-def buildah(store, release):
-    """buildah with a store of its own, which holds the image `localhost/base`."""
-    options = ["--root", store / "images", "--runroot", store / "run", "--storage-driver", "overlay"]
-    buildah = partial(run, required("buildah"), *options)
-    try:
-        base = buildah("from", "scratch").strip()
-        root = buildah("mount", base).strip()
-        options = ["--variant=apt", "--include=python3-venv", "--dpkgopt=force-unsafe-io"]
-        options += [f"--dpkgopt=path-exclude=/usr/share/{unused}/*" for unused in ("doc", "locale")]
-        run(required("mmdebstrap"), *options, release, root)
-        shutil.copy(AUTHORITIES, root + AUTHORITIES)  # Package mirrors are trusted as on this machine.
-        buildah("config", "--env", f"PIP_CERT={AUTHORITIES}", "--env", "PATH=/usr/sbin:/usr/bin", base)
-        buildah("commit", "--rm", base, "localhost/base")
+def buildah(tmp_path_factory, release):
+    with buildah_with_base(tmp_path_factory.mktemp("buildah"), release) as buildah:
         yield buildah
-    finally:
-        buildah("rm", "--all")
-        subprocess.run(["umount", "--quiet", store / "images/overlay"], check=False)
-        shutil.rmtree(store)
 
 
 @pytest.mark.parametrize(("release", "engine"), [("bookworm", "prebuilt"), ("trixie", "compiled")])
 def test_container_image_bootstraps_a_cluster_on_a_read_only_root_as_any_user(buildah, tmp_path, engine):
-    options = ["--isolation=chroot", "--pull-never", "--build-arg=BASE=localhost/base"]
+    options = list(ON_THE_BASE)
     if engine == "prebuilt":
-        options.append(
-            f"--build-context=engine={Path(Environment(sys.prefix).engine_wheel(optimised=False)).parent}"
-        )
-        run(sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", tmp_path / "dist", cwd=ROOT)
-        options.append(f"--build-context=broker={tmp_path / 'dist'}")
+        options += prebuilt_wheels(tmp_path)
     image, root = built(buildah, "full", *options)
     assert image["User"] == "1000:1000" and not (root / "usr/bin/gcc").exists()
     home = (root / "var/lib/rivven").stat()

@@ -1,0 +1,72 @@
+"""Builds the Containerfile with buildah on a Debian base that mmdebstrap makes. No image is pulled."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from tests.architecture.source import ROOT
+from tests.deployment.programs import required, run
+from tests.shipped.file_systems import off_overlay
+from tools.environment import Environment
+
+AUTHORITIES = "/etc/ssl/certs/ca-certificates.crt"
+ON_THE_BASE = ("--isolation=chroot", "--pull-never", "--build-arg=BASE=localhost/base")
+QUICK_AND_SMALL = (
+    "--dpkgopt=force-unsafe-io",
+    "--dpkgopt=path-exclude=/usr/share/doc/*",
+    "--dpkgopt=path-exclude=/usr/share/locale/*",
+)
+"""Options of mmdebstrap."""
+
+
+@contextmanager
+def buildah_with_base(directory, release):
+    """buildah with a store of its own, which holds the image `localhost/base`."""
+    if os.geteuid():
+        pytest.skip("making the base image takes root")
+    with off_overlay(directory, 16 << 10) as disk:  # buildah's layers are overlays themselves.
+        store = disk / "store"
+        store.mkdir()
+        options = ["--root", store / "images", "--runroot", store / "run", "--storage-driver", "overlay"]
+        buildah = partial(run, required("buildah"), *options)
+        try:
+            _make_base(buildah, release)
+            yield buildah
+        finally:
+            buildah("rm", "--all")
+            subprocess.run(["umount", "--quiet", store / "images/overlay"], check=False)
+            shutil.rmtree(store)
+
+
+def _make_base(buildah, release):
+    base = buildah("from", "scratch").strip()
+    root = buildah("mount", base).strip()
+    run(required("mmdebstrap"), "--variant=apt", "--include=python3-venv", *QUICK_AND_SMALL, release, root)
+    shutil.copy(AUTHORITIES, root + AUTHORITIES)  # Package mirrors are trusted as on this machine.
+    buildah("config", "--env", f"PIP_CERT={AUTHORITIES}", "--env", "PATH=/usr/sbin:/usr/bin", base)
+    buildah("commit", "--rm", base, "localhost/base")
+
+
+def prebuilt_wheels(directory):
+    """The options of `buildah build` that take the engine and the broker from wheels, as a release does."""
+    engine = Path(Environment(sys.prefix).engine_wheel(optimised=False)).parent
+    run(sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", directory / "dist", cwd=ROOT)
+    return [f"--build-context=engine={engine}", f"--build-context=broker={directory / 'dist'}"]
+
+
+def image_archive(directory, name):
+    """The full image under this name, as a file that an engine can load."""
+    archive = directory / "image.tar"
+    with buildah_with_base(directory, "bookworm") as buildah:
+        options = [*ON_THE_BASE, *prebuilt_wheels(directory), "--format=docker"]
+        buildah("build", *options, "--tag=localhost/full", ROOT)
+        buildah("push", "localhost/full", f"docker-archive:{archive}:{name}")
+    return archive
