@@ -30,8 +30,8 @@ from rivven.http.admin.hygiene import (
     Scope,
     Send,
     header_values,
-    read_body,
 )
+from rivven.http.admin.late_bodies import AdmittedBody
 from rivven.http.admin.mounts import REGISTRY_ROOT
 from rivven.http.admin.problems import Problem
 from rivven.http.admin.routes import DRY_RUN_ROOT, AdminRequest, Media, Raw, Route
@@ -91,14 +91,24 @@ class RegistryApplication:
         if dry_run := path != scope["path"]:
             route = route.as_dry_run()
         agent = "".join(header(b"user-agent")[:1])
-        call = await self._dispatch.admit(route, peer_in(scope), parameters, header(b"authorization"), agent)
+        admit = partial(
+            self._dispatch.admit, route, peer_in(scope), parameters, header(b"authorization"), agent
+        )
+        call = await admit()
         call.dry_run = dry_run
         query = parse_qs(scope["query_string"].decode("ascii", "replace"), keep_blank_values=True)
         request = call.body = RegistryRequest(call, self._backend, query, context)
         _authorize(row, request)
         if row.method in ("POST", "PUT"):
             _check_type(header(b"content-type"), header(b"content-encoding"))
-        request.body = _as_utf8(await read_body(receive), header(b"content-type"))
+
+        async def admit_again() -> AdminRequest:
+            again = await admit()
+            _authorize(row, RegistryRequest(again, self._backend, query, context))
+            return again
+
+        body = await AdmittedBody(receive, call, admit_again).read()
+        request.body = _as_utf8(body, header(b"content-type"))
         answer = await self._dispatch.perform(route, call)
         assert isinstance(answer, Raw)
         return answer, call.request_id

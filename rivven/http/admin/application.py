@@ -21,6 +21,7 @@ from rivven.http.admin.dispatch import AdminDispatch
 from rivven.http.admin.document import PATH, OpenApiDocument
 from rivven.http.admin.hygiene import AsgiApplication, Hygiene, Receive, Scope, Send, read_body, require_json
 from rivven.http.admin.isolation import QUORUM_HEADER, UNHEARD_FIELD, UNHEARD_HEADER
+from rivven.http.admin.late_bodies import AdmittedBody
 from rivven.http.admin.mounts import CONSOLE_ROOT, LateMount
 from rivven.http.admin.oauth import as_oauth, check_head, read_form
 from rivven.http.admin.places import other_paths, plain_path
@@ -114,11 +115,13 @@ class Router:
         raise Problem(404, f"there is no such page; {PATH} lists them", code=ProblemCode.NO_SUCH_ROUTE)
 
     async def _serve(self, row: Route, request: Request) -> Response:
-        call = await _admitted(row, self._admit, request)
+        admit = partial(_admitted, row, self._admit, request)
+        call = await admit()
+        arriving = AdmittedBody(request.receive, call, admit)
         call.dry_run = request.scope["path"].startswith(DRY_RUN_ROOT)
-        body = await read_body(request.receive) if row.method in UNSAFE and not row.reads_body else b""
+        body = await arriving.read() if row.method in UNSAFE and not row.reads_body else b""
         if row.raw_body:
-            call.body = partial(read_body, request.receive) if row.reads_body else body
+            call.body = arriving.read if row.reads_body else body
         elif row.request is None and body.strip() not in (b"", b"{}"):
             raise Problem(422, "this route takes no body")
         answer = await self._perform(row, call, request, body)

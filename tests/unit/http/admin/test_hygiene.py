@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import json
 from collections.abc import AsyncIterator
+from dataclasses import replace
 
 import pytest
 
@@ -14,9 +15,10 @@ from rivven.http import connection
 from rivven.http.admin import hygiene
 from rivven.http.admin.hygiene import BODY_BYTES_MAX, HEADERS_MAX, host_name
 from rivven.http.admin.routes import AdminRequest, Input, Media, Raw, Route
+from rivven.identity.authenticator import Authenticated, Rejected
 from rivven.server.stalls import STEP_BYTES
 from tests.shipped.pki import Pki
-from tests.unit.http.admin.serving import ALICE, Served, serving
+from tests.unit.http.admin.serving import ALICE, Doors, Served, serving
 
 JSON = {"Content-Type": "application/json", "Authorization": ALICE}
 
@@ -190,6 +192,21 @@ async def test_slow_but_steady_body_arrives_after_the_time_limit_of_a_request(
 ) -> None:
     pieces = int(4 * connection.REQUEST_SECONDS_MAX / hygiene.BODY_SECONDS_MAX)
     assert await status_of_paced_body(pki, MovedTime(monkeypatch), STEP_BYTES, pieces) == 200
+
+
+@pytest.mark.parametrize(
+    ("later_login", "status"), [(Rejected("revoked"), 401), (replace(Doors.alice, groups=()), 408)]
+)
+async def test_slow_body_is_refused_if_its_login_changed_meanwhile(
+    pki: Pki, monkeypatch: pytest.MonkeyPatch, later_login: Authenticated | Rejected, status: int
+) -> None:
+    logins = iter([Doors.alice, later_login])
+
+    async def verify(*_arguments: object) -> Authenticated | Rejected:
+        return next(logins)
+
+    monkeypatch.setattr(Doors.Passwords, "verify", verify)
+    assert await status_of_paced_body(pki, MovedTime(monkeypatch), STEP_BYTES, 8) == status
 
 
 async def test_body_that_trickles_byte_by_byte_gets_408(pki: Pki, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,0 +1,43 @@
+"""Checks a caller again whose request's body has come late.
+
+A caller is admitted before the body is read, and a slow body may take hours. Without a second check, a
+request that was begun in time would outlast the revocation of its credential or its rights by that long.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+
+from rivven.audit.requests import CURRENT
+from rivven.http.admin.hygiene import BODY_SECONDS_MAX, Receive, read_body
+from rivven.http.admin.problems import Problem
+from rivven.http.admin.routes import AdminRequest
+
+
+class AdmittedBody:
+    """The body of the request `call`, which `admit` has accepted just now."""
+
+    def __init__(
+        self, receive: Receive, call: AdminRequest, admit: Callable[[], Awaitable[AdminRequest]]
+    ) -> None:
+        self._receive = receive
+        self._call = call
+        self._admit = admit
+        self._admitted_at = asyncio.get_running_loop().time()
+
+    async def read(self) -> bytes:
+        """Returns the whole body. Raises Problem, also if the caller would no longer be admitted."""
+        body = await read_body(self._receive)
+        if asyncio.get_running_loop().time() - self._admitted_at > BODY_SECONDS_MAX:
+            await self._admit_again()
+        return body
+
+    async def _admit_again(self) -> None:
+        try:
+            again = await self._admit()
+        finally:
+            CURRENT.set(self._call)  # What follows is audited under the request's first number.
+        # The handler goes on to decide with the groups of the first login.
+        if again.subject.groups != self._call.subject.groups:
+            raise Problem(408, "your groups changed while the body arrived; send the request again")
