@@ -92,6 +92,8 @@ class Session:
     """
     closer: Callable[[str], None] | None = None
     """The callback that tells the connection that its session has ended."""
+    mute: Callable[[int], None] | None = None
+    """A callback that stops reading from the connection for some milliseconds, once it has begun."""
     overlap: Callable[[], None] = lambda: None
     """A callback by which a long Produce says that its appends have begun, so the next request may start."""
     take_place: Callable[[Session, Principal], str | None] | None = None

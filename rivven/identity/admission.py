@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import ipaddress
 from collections import OrderedDict
-from collections.abc import Hashable
+from collections.abc import Callable, Hashable
 from typing import Protocol
 
 from rivven.core.shares import Ledger
@@ -84,8 +84,13 @@ class PendingConnection(Protocol):
 class TenantConnections(Protocol):
     """Counts the Kafka connections of tenants against their quotas."""
 
-    def take(self, connection: Hashable, realm: str, host: str) -> str | None:
-        """Count a connection that has logged in, or name the quota that refuses it."""
+    def take(
+        self, connection: Hashable, realm: str, host: str, mute: Callable[[int], None] | None
+    ) -> str | None:
+        """Count a connection that has logged in, or name the quota that refuses it.
+
+        `mute` lets it wait some milliseconds for its turn. Without that, it is refused instead.
+        """
         ...
 
     def release(self, connection: Hashable) -> None: ...

@@ -232,6 +232,7 @@ class ClientConnection:
     def begin(self) -> None:
         """Attach the connection to its session, and start reading (or the TLS handshake)."""
         self.session.closer = self._session_ended
+        self.session.mute = self._throttle
         self.session.overlap = self._overlap
         self.session.spans_from_bytes = ANSWER_BYTES_MIN
         self._set_reader(True)

@@ -310,7 +310,7 @@ class Listener:
     def _take_place(self, session: Session, principal: Principal) -> str | None:
         refused = self._admission.shares.take(session, principal, session.host)
         if refused is None and principal.realm and (tenants := self._admission.tenants) is not None:
-            refused = tenants.take(session, principal.realm, session.host)
+            refused = tenants.take(session, principal.realm, session.host, session.mute)
             session.over_quota = refused is not None
         if refused is not None:
             self._metrics.connection_refused(self.info.name)

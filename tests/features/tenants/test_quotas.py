@@ -196,6 +196,15 @@ def test_namespace_limits_the_login_rate_of_a_client_address(broker):
     Client(tenant.connection("default")).close()
 
 
+def test_logins_above_a_namespaces_connection_rate_wait_for_their_turn(broker):
+    tenant = make_tenant(broker, "patient")
+    assert tenant.rivven("quota", "set", "--ip", "127.0.0.1", "connection_creation_rate=2").returncode == 0
+    # Only a wait keeps this many below the rate: without one, the debt would get the later ones refused.
+    for _ in range(14):
+        with Client(tenant.connection()) as client:
+            client.create_topic()
+
+
 def test_full_tenant_storage_quota_refuses_only_producers(broker):
     tenant = make_tenant(broker, "full", quotas={"storage": "100KB"})
     producer = Producer(tenant.connection().librdkafka() | {"transactional.id": "t"})

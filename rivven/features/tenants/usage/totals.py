@@ -6,6 +6,7 @@ A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is every
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable
 
@@ -20,6 +21,7 @@ from rivven.cluster.replicas import Replicas
 from rivven.core.turns import pausing
 from rivven.errors import RivvenError
 from rivven.protocol.namespaces import realm_of
+from rivven.rights.arrivals import HOLD_S
 from rivven.rights.meters import REPORT_S, Meter, Meters
 from rivven.rights.quotas import CONNECTIONS
 
@@ -141,17 +143,23 @@ class ConnectionCounts:
         self._limits_of, self._clock = limits_of, clock
         self._meters: dict[Hashable, Meter] = {}
 
-    def take(self, connection: Hashable, realm: str, host: str) -> str | None:
+    def take(
+        self, connection: Hashable, realm: str, host: str, mute: Callable[[int], None] | None
+    ) -> str | None:
         if connection in self._meters or (limits := self._limits_of(realm)) is None:
             return None
         # The namespace is known only after the login, so its per-address quota cannot be enforced earlier.
-        if limits.quotas.use_connection(host, self._clock.monotonic()) is None:
+        patience_s = 0.0 if mute is None else HOLD_S
+        turn_in_s = limits.quotas.use_connection(host, self._clock.monotonic(), patience_s)
+        if turn_in_s is None:
             return f"the quota {CONNECTIONS} of address {host} is used up"
         try:
             limits.meter.take("connections")
         except RivvenError as error:
             return error.message
         self._meters[connection] = limits.meter
+        if mute is not None and turn_in_s > 0:
+            mute(math.ceil(1000 * turn_in_s))
         return None
 
     def release(self, connection: Hashable) -> None:
