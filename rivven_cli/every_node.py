@@ -15,11 +15,6 @@ from rivven_client.failures import ClientFailed, FailureKind
 if TYPE_CHECKING:
     from rivven_client.admin import AdminApi
 
-_OTHER_NODE_HINT = (
-    "check that the node runs; if this machine cannot use its address, as behind a proxy,"
-    " set that node's admin.advertised_url"
-)
-
 
 class EveryNode:
     """Asks the Admin API of all nodes for their local state. Every method raises ClientFailed.
@@ -85,8 +80,10 @@ class EveryNode:
             except ClientFailed as failure:
                 if url is None:
                     raise
+                from rivven_client.nodes import OTHER_NODE_HINT
+
                 reason = f"the {self._noun} of node {prefix[:-1]} are missing: {failure.reason}"
-                self._missed = ClientFailed(reason, FailureKind.UNREACHABLE, hint=_OTHER_NODE_HINT)
+                self._missed = ClientFailed(reason, FailureKind.UNREACHABLE, hint=OTHER_NODE_HINT)
         return found
 
     def report_gaps(self) -> None:

@@ -19,6 +19,11 @@ DOWN_SECONDS = 5.0
 """The timeout of the first request to a node that counts as down."""
 THREADS_MAX = 32
 
+OTHER_NODE_HINT = (
+    "check that the node runs; if this machine cannot use its address, as behind a proxy,"
+    " set that node's admin.advertised_url"
+)
+
 
 class NodeFinder:
     """Finds the Admin API of each node of the cluster, so that all can be asked.
@@ -56,6 +61,8 @@ class NodeFinder:
             url = others[key]["admin"]
             reason = f"another node answers at {url}" if url else "it has no Admin API"
             self.missing[key] = failures.get(url) or ClientFailed(reason, FailureKind.UNREACHABLE)
+            if url and self.missing[key].kind in (FailureKind.UNREACHABLE, FailureKind.TIMEOUT):
+                self.missing[key].hint = OTHER_NODE_HINT
         self._apis = {key: self._apis[key] for key in sorted(self._apis) if only is None or key in only}
 
     def _look_at(self, api: AdminApi, urls: Mapping[str, float | None]) -> dict[str, ClientFailed]:

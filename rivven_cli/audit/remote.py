@@ -138,5 +138,8 @@ def _nodes(admin: AdminApi, only: tuple[int, ...]) -> NodeFinder:
 
 def _say_missing(nodes: NodeFinder, said: set[int]) -> set[int]:
     for node in sorted(nodes.missing.keys() - said):
-        warn(f"the audit trail of node {node} is missing: {nodes.missing[node].reason}")
+        failure = nodes.missing[node]
+        warn(f"the audit trail of node {node} is missing: {failure.reason}")
+        if failure.hint:
+            warn(f"hint: {failure.hint}")
     return set(nodes.missing)

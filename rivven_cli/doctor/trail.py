@@ -79,7 +79,8 @@ def trail_findings(session: CliSession, find_nodes: Callable[[], NodeFinder]) ->
         yield CheckFinding("audit", _TRIED, SKIPPED, failure.reason)
         return
     for node, why in sorted(missing.items()):
-        yield CheckFinding("audit", _TRIED, SKIPPED, f"node {node}: {why.reason}", "start or upgrade it")
+        cure = why.hint or "start or upgrade it"
+        yield CheckFinding("audit", _TRIED, SKIPPED, f"node {node}: {why.reason}", cure)
     if partly := not all(whole for _, whole in results):
         yield CheckFinding(
             "audit", _TRIED, SKIPPED, "older lines are not searched", "give a longer --timeout"
