@@ -88,7 +88,8 @@ def generic_container_recipe() -> Recipe:
     code = page_block("python", "DockerContainer")
     assert READY in code
     variables = dict(map(ast.literal_eval, re.findall(r"\.with_env(.*)", code)))
-    inside, (address, outside) = ast.literal_eval(re.findall(r"\.with_bind_ports(.*)", code)[0])
+    [(inside, published)] = re.findall(r'\.ports\["(\d+)"\] = (.*)', code)
+    address, outside = ast.literal_eval(published)
     return Recipe("rivven", variables, _published([f"{address}:{outside}:{inside}"]))
 
 

@@ -9,7 +9,8 @@ if [ "$1" = ipv4 ]; then
 else
     node=fd00:1::1 node_in_url='[fd00:1::1]' pods=fd00:244::/64 services=fd00:96::/112 everywhere=::/0
 fi
-mkdir -p /etc/kubernetes /etc/cni/net.d /root/.kube
+KUBECONFIG=$HOME/.kube/config
+mkdir -p /etc/kubernetes /etc/cni/net.d "$HOME/.kube"
 cd /etc/kubernetes
 
 service() { # PROGRAM ARGUMENTS...
@@ -46,7 +47,7 @@ control_plane() {
     token=$(openssl rand -hex 16)
     echo "$token,admin,1,system:masters" >tokens.csv
     openssl genrsa -out accounts.key 2048
-    cat >/root/.kube/config <<END
+    cat >"$KUBECONFIG" <<END
 {apiVersion: v1, kind: Config, current-context: c, contexts: [{name: c, context: {cluster: c, user: c}}],
  clusters: [{name: c, cluster: {server: "https://$node_in_url:6443", certificate-authority: $PWD/apiserver.crt}}],
  users: [{name: c, user: {token: "$token"}}]}
@@ -58,9 +59,9 @@ END
         --service-account-key-file "$PWD/accounts.key" --service-account-signing-key-file "$PWD/accounts.key" \
         --kubelet-preferred-address-types InternalIP
     until kubectl get --raw /readyz >/dev/null 2>&1; do sleep 3; done
-    service kube-controller-manager --kubeconfig /root/.kube/config --leader-elect=false \
+    service kube-controller-manager --kubeconfig "$KUBECONFIG" --leader-elect=false \
         --root-ca-file "$PWD/apiserver.crt" --service-account-private-key-file "$PWD/accounts.key"
-    service kube-scheduler --kubeconfig /root/.kube/config --leader-elect=false
+    service kube-scheduler --kubeconfig "$KUBECONFIG" --leader-elect=false
 }
 
 node_services() {
@@ -68,13 +69,13 @@ node_services() {
 . {
     bind $node
     kubernetes cluster.local in-addr.arpa ip6.arpa {
-        kubeconfig /root/.kube/config c
+        kubeconfig $KUBECONFIG c
     }
 }
 END
     service coredns -conf "$PWD/Corefile"
-    service kube-proxy --kubeconfig /root/.kube/config --cluster-cidr "$pods" --proxy-mode nftables
-    service kubelet --kubeconfig /root/.kube/config --node-ip "$node" --cgroup-driver systemd \
+    service kube-proxy --kubeconfig "$KUBECONFIG" --cluster-cidr "$pods" --proxy-mode nftables
+    service kubelet --kubeconfig "$KUBECONFIG" --node-ip "$node" --cgroup-driver systemd \
         --cluster-dns "$node" --cluster-domain cluster.local
     kubectl wait --for=create node/machine --timeout 10m
     kubectl wait --for=condition=Ready node/machine --timeout 10m

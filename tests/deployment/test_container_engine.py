@@ -157,18 +157,19 @@ def test_gitlab_service_serves_the_container_of_a_job(host):
     start_service(host, gitlab_recipe())
     host.write("plain.properties", "bootstrap.servers=rivven:19092\nsecurity.protocol=PLAINTEXT\n")
     host.run("mkdir clients; mv plain.properties clients/client.properties")
-    rivven = client("job", "/root/clients")
+    rivven = client("job", "$PWD/clients")
     host.run(f"{rivven} topic create orders; {rivven} produce orders one")
     assert host.run(f"{rivven} consume orders --from-beginning --count 1") == "one\n"
 
 
 def test_testcontainers_snippet_serves_the_host(host):
     kcat = "kcat -b 127.0.0.1:29092 -t orders"
-    use = f"import os; os.system('echo one | {kcat} -P && {kcat} -C -e -q')"
+    use = f"import os; os.system('echo one | {kcat} -P && {kcat} -C -e -q && docker port $(docker ps -q)')"
     host.write("snippet.py", page_block("python", "DockerContainer").replace("...", use))
     # Ryuk, which removes forgotten containers, is an image that would have to be pulled.
     variables = "PYTHONPATH=/opt/testcontainers TESTCONTAINERS_RYUK_DISABLED=true"
-    assert host.run(f"{variables} python3 -W error::DeprecationWarning:__main__ snippet.py") == "one\n"
+    printed = host.run(f"{variables} python3 -W error::DeprecationWarning:__main__ snippet.py")
+    assert printed.splitlines() == ["one", "9092/tcp -> 127.0.0.1:29092"]
 
 
 def test_configured_broker_is_healthy_on_a_read_only_root_and_its_volume_needs_its_file(host):
