@@ -330,6 +330,8 @@ def leave_work_unfinished(broker):
         worker = Sharer(client, "work", "workers")
         assert worker.wait() and worker.acknowledge((0, 0, REJECT)) == 0
         broker.until(lambda: client.values("dlq.work"))
+        # A member that timed out would change the offsets log during some dry run.
+        assert worker.beat(member_epoch=-1).error_code == 0
         client.create_topic("pending")
         assert Transactional(client, "idle").init() == 0
         producer = Transactional(client, "open")
