@@ -7,10 +7,13 @@ Terms:
 - A *member* (`JobMember`) is one share consumer. It cannot fetch again until it has acknowledged every job of
   its last fetch, with accept, release or reject. `Holding` looks after those jobs.
 - A *note* renews or ends a job's lock without the member (`job_notes`). It needs share.jobs.enable.
+- A *suspect* may have killed an earlier worker, and a *guarded* job keeps its worker from fetching
+  (`job_suspects`).
 
-In a `Holding`, a job is first *waiting* (for a slot, a schema or a key), then *running*. If it fails, it is
-*pausing* until its release. With notes, a job that is slow or has failed is *taken over* instead: the notes
-keep its lock, and the member only *owes* librdkafka an acknowledgement, which frees it to fetch again.
+In a `Holding`, a job is first *waiting* (for a slot, a schema, a key, or as a suspect for other jobs to end),
+then *running*. If it fails, it is *pausing* until its release. With notes, a job that is slow or has failed
+is *taken over* instead: the notes keep its lock, and the member only *owes* librdkafka an acknowledgement,
+which frees it to fetch again.
 
 The consumer is not thread-safe, so only the member's thread uses it. Handlers report through a queue, which
 that thread empties. After `Holding.leave_member`, the handlers that still run settle their jobs themselves
@@ -38,6 +41,7 @@ from rivven_client.failures import ClientFailed, NotAllowed, Refused, from_kafka
 from rivven_client.formats import Format
 from rivven_client.job_group import GroupTerms, outlasts_retention
 from rivven_client.job_notes import STOPPED, JobEnding, JobLock, JobNotes, failed
+from rivven_client.job_suspects import DRAIN_S, Suspects
 from rivven_client.jobs import Job, Reject, WorkerOptions
 from rivven_client.payload_format import HEADER, PayloadDamaged, PayloadNotSealed
 from rivven_client.profile import Profile
@@ -49,6 +53,8 @@ from rivven_keys.provider import ProviderUnavailable
 
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError, KafkaException, Message, TopicPartition
+
+    from rivven_client.job_runs import JobRuns
 
 Outcome = tuple[Job[Any], BaseException | None]
 Report = Callable[[Outcome], None]
@@ -80,6 +86,8 @@ RETRY_AFTER_S = 10.0
 Each pause doubles, so with a queue's ten deliveries they add up to 85 minutes.
 """
 PAUSE_S_MAX = 1e9
+CONFIRM_S = 5.0
+"""How long a member waits for the broker to confirm the outcome of a guarded job."""
 
 _DEFAULTS = {
     "fetch.wait.max.ms": 100,  # The library asks one broker at a time, while another may have jobs.
@@ -105,6 +113,7 @@ class WorkerState:
         self._payloads = options.get("payloads")
         self._decoding = threading.Lock()
         self.terms = GroupTerms()
+        self.suspects = Suspects()
         self.notes: JobNotes | None = None
         """Sends lock renewals and job outcomes to the coordinator. None unless the group has
         share.jobs.enable.
@@ -192,10 +201,14 @@ class JobMember:
         """Whether this share consumer has no jobs, and waits until the worker lets it fetch again."""
         self.used = False
         """Whether the member has ever fetched a job."""
+        self.guarding = False
+        """Whether the member holds a guarded job, so that no member of the worker may fetch."""
+        self.unreachable = False
+        """Whether the member has ever failed to reach a broker."""
         self.retired = False
         """Whether this share consumer is to close, to make room for one with another fetch size."""
         self.refused = False
-        """Whether the member is to close, because the group is full or its settings were refused."""
+        """Whether the member is to close, because the group is full, or it was refused or cannot connect."""
         self._connection = Connection(state.profile, program="rivven-client")
         self._files = Watched(self._connection.files())
         self._unconfirmed: dict[tuple[str | None, int | None, int | None], tuple[float, Message]] = {}
@@ -281,6 +294,7 @@ class JobMember:
             if connection.outage.since is not None:
                 self.state.warn("waiting for a broker", connection.unreachable())
                 connection.outage.end()
+                self.unreachable = True
         return []
 
     def _failed(self, error: KafkaError) -> None:
@@ -304,6 +318,17 @@ class JobMember:
             self._acknowledged({}, raised)
         self._repeat_accepts(_now() - self.state.quick_s)
 
+    def commit_and_wait(self) -> None:
+        """Sends the acknowledgements, and waits for the broker's answer."""
+        from confluent_kafka import KafkaException
+
+        try:
+            errors = self.client.commit_sync(CONFIRM_S).values()
+        except KafkaException as raised:
+            self._acknowledged({}, raised)
+        else:
+            self._acknowledged({}, next(filter(None, errors), None))
+
     def rest(self) -> None:
         """Waits until the worker lets this share consumer fetch again, or no longer needs it."""
         deadline = _now() + IDLE_S
@@ -319,8 +344,8 @@ class Holding:
     Jobs whose locks `JobNotes` renews may run on after the consumer has fetched again.
     """
 
-    def __init__(self, member: JobMember, messages: list[Message], start: Start, lost: Lost) -> None:
-        self._member, self._state, self._start, self._lost = member, member.state, start, lost
+    def __init__(self, member: JobMember, messages: list[Message], runs: JobRuns, lost: Lost) -> None:
+        self._member, self._state, self._runs, self._lost = member, member.state, runs, lost
         self._taken_at = self._committed_at = _now()
         self._waiting = deque(messages)
         self._running: dict[int, tuple[Job[Any], Message]] = {}
@@ -340,6 +365,16 @@ class Holding:
         self._freed: Callable[[], None] | None = None
         self._decode_at = 0.0
         self._expired = False
+        suspects, limit = self._state.suspects, self._state.terms.deliveries_max
+        self._guarded = {id(each): each for each in messages if suspects.is_guarded(each, limit)}
+        """The guarded jobs that still keep the worker from fetching, by the `id` of their messages."""
+        self._suspects = {key for key, each in self._guarded.items() if suspects.is_suspect(each, limit)}
+        """The `id` of each suspect's message."""
+        if self._suspects:
+            self._waiting = deque(sorted(messages, key=lambda each: id(each) in self._suspects))
+        for message in self._guarded.values():
+            text = "job %s is in delivery %d, so the worker takes no other job until it ends"
+            _log.info(text, _name(message), message.delivery_count())
         if len(messages) > member.size:
             self._state.warn("the broker hands out more jobs than can start", "send jobs in smaller batches")
 
@@ -351,14 +386,21 @@ class Holding:
         """
         return min(len(self._running) + len(self._waiting), self._member.size)
 
-    def step(self, may_release: Callable[[], bool]) -> bool:
+    @property
+    def guards(self) -> bool:
+        """Whether one of these jobs keeps the worker from fetching."""
+        return bool(self._guarded)
+
+    def step(self, may_release: Callable[[], bool], *, crowded: bool) -> bool:
         """Starts and acknowledges the jobs that are due, and waits a moment.
 
-        Returns whether these jobs still need their share consumer.
+        `crowded` says whether the worker has jobs of other fetches. Returns whether these jobs still need
+        their share consumer.
         """
         state = self._state
+        stopping = state.stopping  # Read once, so that a suspect starts before a stop releases what waits.
         if self._waiting and not state.abandoned and _now() > self._decode_at:
-            self._start_waiting()
+            self._start_waiting(crowded)
         with suppress(Empty):
             self._settle(*self._outcomes.get(timeout=TICK_S))
             while self._running:
@@ -369,7 +411,7 @@ class Holding:
         if not self._expired and now - self._taken_at > state.terms.lock_s:
             self._expired = True
             self._warn_of_expiry()
-        if state.stopping:
+        if stopping:
             # Hold these back until no member fetches. Else the stopping worker could get them again, and use
             # up their deliveries.
             self._pausing += [(math.inf, message) for message in self._waiting]
@@ -379,8 +421,10 @@ class Holding:
             self._running.clear()
         if self._pausing or self._owed:
             self._release(math.inf if state.stopping and may_release() else now)
+        if self._guarded:
+            self._end_guards()
         # A running job that the notes have taken over no longer needs the member.
-        left = bool(self._waiting or self._pausing or self._owed)
+        left = bool(self._waiting or self._pausing or self._owed or self._guarded)
         left = left or any(id(message) not in self._locks for _, message in self._running.values())
         if left and now - self._committed_at > TICK_S:
             self._committed_at = now
@@ -406,6 +450,40 @@ class Holding:
                 return
             self._settle(*outcome)
         freed()
+
+    def _end_guards(self) -> None:
+        """Stops guarding the jobs whose outcome the broker has, or whose lock is lost.
+
+        The end of the handler is too early: the next job might kill the process before the accept is sent.
+        """
+        if self._state.stopping:  # It fetches no more anyway.
+            self._guarded.clear()
+        unfinished = {id(message) for message in self._waiting}
+        unfinished.update(id(message) for _, message in self._running.values())
+        for key, message in list(self._guarded.items()):
+            lock = self._locks.get(key)
+            with_notes = lock is not None and lock.state != "left"
+            if self._unlocked(message):  # With notes, that also follows from a confirmed outcome.
+                del self._guarded[key]
+            elif key not in unfinished and not with_notes:
+                self._member.commit_and_wait()
+                del self._guarded[key]
+
+    def _must_wait(self, message: Message, crowded: bool) -> bool:
+        """Whether the job is a suspect that is to wait until it has the worker to itself."""
+        state = self._state
+        if id(message) not in self._suspects or state.notes is None:
+            return False
+        if state.stopping:  # A stop releases the jobs that wait, which would use up a delivery.
+            return False
+        lock = self._locks.get(id(message))
+        if lock is not None and lock.state in ("left", "over"):  # Nothing renews its lock.
+            return False
+        if self._runs.has(Job(message, None)):  # It would wait for its own run, whose outcome it is to get.
+            return False
+        if any(id(running) in self._suspects for _, running in self._running.values()):
+            return True
+        return (crowded or bool(self._running)) and _now() - self._taken_at < DRAIN_S
 
     def _take_over(self) -> None:
         for message in self._waiting:
@@ -440,9 +518,11 @@ class Holding:
                     *(_name(message), self._state.terms.lock_s),
                 )
 
-    def _start_waiting(self) -> None:
+    def _start_waiting(self, crowded: bool) -> None:
         jobs, state = [], self._state
         while self._waiting and len(self._running) < self._member.size:
+            if self._must_wait(self._waiting[0], crowded):
+                break
             message = self._waiting.popleft()
             if (error := message.error()) is not None:
                 self._retry(message, ClientFailed, error.str())
@@ -470,7 +550,7 @@ class Holding:
                     self._running[id(job)] = job, message
                     jobs.append(job)
         if jobs:
-            self._start(jobs, self._report)
+            self._runs.start(jobs, self._report)
 
     def _settle(self, job: Job[Any], error: BaseException | None) -> None:
         """Turns the outcome of a handler into an accept, a reject or a retry."""
@@ -496,6 +576,7 @@ class Holding:
     def _retry(self, message: Message, kind: type, why: str, error: BaseException | None = None) -> None:
         """Releases a failed job after its pause, or gives it up if it can have no further delivery."""
         state, deliveries = self._state, message.delivery_count() or 1
+        state.suspects.explain(message)
         pause_s = state.pause_s(deliveries)
         if state.notes is None:
             pause_s = max(0, min(pause_s, self._last_release() - _now()))
@@ -516,10 +597,11 @@ class Holding:
     def _end(self, message: Message, ending: JobEnding) -> None:
         """Reports a job's outcome to the broker.
 
-        It goes through `JobNotes` if that holds the job's lock or there is an error to report, and otherwise
-        through the share consumer.
+        It goes through `JobNotes` if that holds the job's lock, the job is guarded, or there is an error to
+        report. Otherwise it goes through the share consumer.
         """
-        if self._state.notes is not None and (ending.error or id(message) in self._locks):
+        needs_note = ending.error or id(message) in self._locks or id(message) in self._guarded
+        if self._state.notes is not None and needs_note:
             self._lock_of(message, ending)
         elif ending.verdict == "release":
             self._pausing.append((ending.at, message))

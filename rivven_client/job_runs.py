@@ -87,6 +87,11 @@ class JobRuns:
         if new:
             self._start(new, partial(self._ended, keys))
 
+    def has(self, job: Job[Any]) -> bool:
+        """Whether a handler still runs for any delivery of this job."""
+        with self._lock:
+            return job.identity in self._runs
+
     def watch(self) -> None:
         """Cancels the running jobs that have exceeded their time limit. Call it often."""
         with self._lock:

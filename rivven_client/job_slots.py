@@ -10,7 +10,7 @@ member that fetches, or taken by a job. `_hand_out` reserves a member's whole si
 `_serve` gives back what the fetch did not fill, and then each slot whose job ends.
 
 `JobSlots.run` has one thread and each member has another. `_lock` guards the count of free slots and the list
-of members. `job_member` describes the life of a job.
+of members. `job_member` describes the life of a job, and `job_suspects` when a job gets the worker to itself.
 """
 
 from __future__ import annotations
@@ -195,12 +195,16 @@ class JobSlots:
         """Reserves the worker's free concurrency slots for the share consumer whose fetch size fits them
         best.
 
-        Does nothing if another consumer is already waiting for jobs.
+        Does nothing while another consumer waits for jobs, or holds a guarded one.
         """
         free = self._free - self.runs.hung
-        if free <= 0 or self.state.stopping or any(each.fetching and each.used for each in self._members):
+        if free <= 0 or self.state.stopping or any(each.guarding for each in self._members):
             return
         idle = [each for each in self._members if each.idle and not each.retired]
+        if fetcher := next((each for each in self._members if each.fetching), None):
+            if idle and fetcher.unreachable and not fetcher.used:
+                fetcher.refused = True  # The broker may take no more connections, while the old ones work.
+            return
         best = max((each for each in idle if each.size <= free), key=lambda each: each.size, default=None)
         size = free if free == self.concurrency else 2 ** int(math.log2(free))  # Few sizes, for reuse.
         size = min(size, FETCH_MAX)
@@ -225,18 +229,20 @@ class JobSlots:
                 self._began = True
                 while self._await_turn(member) and (messages := member.fetch()):
                     slots = min(len(messages), member.size)
+                    holding = Holding(member, messages, self.runs, self._lost)
                     with self._lock:
                         member.fetching, member.used, self._fetched_at = False, True, _now()
+                        member.guarding = holding.guards
                         self._free += member.size - slots
-                    holding = Holding(member, messages, self.runs.start, self._lost)
-                    while holding.step(self._may_release):
+                    while holding.step(self._may_release, crowded=self._taken_slots() > slots):
                         with self._lock:
+                            member.guarding = holding.guards
                             self._free += slots - holding.slots
                         slots = holding.slots
                     slots -= holding.leave_member(self._free_slot)
                     with self._lock:
                         self._free += slots
-                        member.idle = True
+                        member.idle, member.guarding = True, False
                         self._hand_out()
         except BaseException as error:  # noqa: BLE001 - `run` raises it
             if self._began and isinstance(error, Refused) and error.kind is FailureKind.SETTINGS:
@@ -250,6 +256,11 @@ class JobSlots:
                 self._free += member.size if member.fetching else 0
                 if member.refused:
                     self._add_at = _now() + REFUSED_S
+
+    def _taken_slots(self) -> int:
+        """How many slots are reserved or taken, apart from those of hung jobs, which may never end."""
+        with self._lock:
+            return self.concurrency - self._free
 
     def _free_slot(self) -> None:
         with self._lock:

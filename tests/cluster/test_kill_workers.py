@@ -27,6 +27,8 @@ SEEDS = seeds(1)
 ROUNDS, JOBS_PER_ROUND, DELIVERIES = 4, 300, 8
 LOCK_S, LONG_S, TIME_LIMIT_S = 4, 17, 22
 """A long job outlasts even a lock that was taken over, unless that is renewed."""
+FATAL_S, CRASHED = 3, 9
+"""When a fatal job ends its process, and with which exit code."""
 SETTINGS = OFTEN | {
     "offsets.topic.num.partitions": 3,
     "group.share.min.record.lock.duration.ms": 1000,
@@ -35,7 +37,7 @@ SETTINGS = OFTEN | {
 }
 
 PROGRAM = """
-import asyncio, json, time
+import asyncio, json, os, time
 from rivven_client import TLS, Reject, Worker, sync
 from rivven_client.job_notes import PREFIX, NoteLine
 
@@ -57,10 +59,14 @@ def begin(job):
     write("place", f"{{job.partition}}@{{job.offset}}={{job.value.decode()}}", job.deliveries)
     if job.value.startswith(b"hung") and job.deliveries == 1:
         return {hung_s}
+    if job.value.startswith(b"fatal"):
+        return {fatal_s}
     return {long_s} if job.value.startswith(b"long") else job.offset % 10 / 100
 
 def end(job):
     kind = job.value.decode().partition("-")[0]
+    if kind == "fatal":
+        os._exit({crashed})
     if kind == "rejected":
         raise Reject
     if job.deliveries <= dict(failing=99, retried=3, flaky=1, hung=1).get(kind, 0):
@@ -106,6 +112,8 @@ class JobLedger:
                 options=self.login | self._options,
                 asynchronous=number % 2,
                 long_s=LONG_S,
+                fatal_s=FATAL_S,
+                crashed=CRASHED,
                 hung_s=TIME_LIMIT_S + 30,
             )
             with self._log.open("a") as log:
@@ -136,12 +144,20 @@ class JobLedger:
         self.cluster.wait_whole()
         self.start_workers()
 
+    def replace_crashed_workers(self):
+        """Starts the workers anew that a fatal job has ended, as a supervisor does."""
+        if crashed := [number for number, worker in self._workers.items() if worker.poll() == CRASHED]:
+            for number in crashed:
+                del self._workers[number]
+            self.start_workers()
+
     def tail(self):
         return self._log.read_text()[-3000:]
 
     def events(self, wanted):
         """Each event's job, delivery count and time."""
-        assert all(worker.poll() is None for worker in self._workers.values()), self.tail()
+        self.replace_crashed_workers()
+        assert all(worker.poll() in (None, CRASHED) for worker in self._workers.values()), self.tail()
         rows = (line.split() for line in self._path.read_text().split("\n")[:-1])
         return [(job, int(delivery), float(at)) for event, job, delivery, at in rows if event == wanted]
 
@@ -202,6 +218,29 @@ def test_every_job_is_done_or_dead_lettered_after_worker_and_node_kills(tmp_path
             ledger.mend()
         ledger.wait_for_all()
         assert set(dict(ledger.letters())) == ledger.of_kinds("rejected", "failing")
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_job_that_kills_its_workers_costs_no_long_job_its_last_delivery(tmp_path, seed):
+    chance, deliveries = random.Random(seed), 4
+    with ShippedCluster(tmp_path, settings=SETTINGS) as cluster, ExitStack() as stack:
+        ledger = JobLedger(stack, cluster, chance, concurrency=12)
+        limit = {"share.delivery.count.limit": str(deliveries)}
+        with admin_of(cluster[1]) as admin:
+            create_queue(admin.connection, "jobs", group="workers", partitions=3, of_group=limit)
+        kinds = ["fatal", *["long"] * 5]
+        chance.shuffle(kinds)
+        with sync.PipelinedClient(**ledger.login) as producer:  # The first fetch there takes them all.
+            for kind in kinds:
+                ledger.jobs.append(job := f"{kind}-{len(ledger.jobs)}")
+                producer.submit("jobs", job.encode(), partition=0)
+        ledger.start_workers()
+        until(lambda: ledger.events("start"), 120, ledger.tail)
+        ledger.queue({"good": 1})
+        ledger.wait_for_all()
+        assert set(dict(ledger.letters())) == ledger.of_kinds("fatal")
+        runs = Counter(job for job, _, _ in ledger.events("start"))
+        assert max(runs[job] for job in ledger.of_kinds("long")) > 1, "no crash has hit a long job"
 
 
 KINDS = {"good": 55, "delayed": 20, "retried": 8, "rejected": 4, "failing": 3, "long": 1.5, "hung": 1}

@@ -336,10 +336,11 @@ def _split_redeliverable(runs: Iterable[Run], offer: Offer) -> tuple[list[Run], 
 def _throttled_count(runs: Sequence[Run], wanted: int, terms: Terms) -> int:
     """Returns how many records a share fetch may take if the first of `runs` has failed often.
 
-    The fetches get smaller with each failure, to single out the bad record.
+    The fetches get smaller with each failure, to single out the bad record. A group of jobs singles it out at
+    once: its workers run such jobs one by one, and those that waited would lose a delivery in a crash.
     """
     deliveries = runs[0].deliveries
-    if deliveries + 1 >= terms.deliveries_max:
+    if terms.jobs or deliveries + 1 >= terms.deliveries_max:
         return min(wanted, 1)
     suspects = size(run for run in runs if run.deliveries == deliveries)
     share = min(wanted >> halvings(deliveries, terms), suspects // 2)

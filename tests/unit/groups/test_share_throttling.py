@@ -17,11 +17,11 @@ from tests.unit.moments import at
 TOPIC = UUID(int=1)
 
 
-def work_through(limit, partitions, batch, bad, *, exact=False, crashes=False):
+def work_through(limit, partitions, batch, bad, *, exact=False, crashes=False, jobs="false"):
     """A worker fails every fetch that has the bad record. Returns its fetches, and what it processed."""
     image, now = new_image(), 1
     image.apply(TopicCreated("t", TOPIC, partitions, {}, False))
-    image.apply(GroupConfigsChanged("g", {"share.delivery.count.limit": limit}))
+    image.apply(GroupConfigsChanged("g", {"share.delivery.count.limit": limit, "share.jobs.enable": jobs}))
     machine = GroupMachine(GroupSettings(), lambda: image)
 
     def ask(command):
@@ -65,6 +65,11 @@ def test_share_group_redelivery_discards_only_the_poison_record(limit, partition
 def test_share_fetches_are_halved_once_half_of_the_delivery_attempts_are_used():
     fetches, _ = work_through(5, 1, 20, (0, 0))
     assert [len(records) for records in fetches[:5]] == [20, 20, 20, 10, 1]
+
+
+def test_group_of_jobs_delivers_jobs_singly_once_half_of_the_delivery_attempts_are_used():
+    fetches, _ = work_through(5, 1, 20, (0, 0), jobs="true")
+    assert [len(records) for records in fetches[:5]] == [20, 20, 20, 1, 1]
 
 
 def test_each_share_redelivery_has_half_the_records_of_the_previous_one():

@@ -1,0 +1,218 @@
+"""A job that may have killed a worker gets a worker to itself, and an ordinary failing job does not."""
+
+import subprocess
+import sys
+import threading
+import time
+from contextlib import ExitStack
+
+import pytest
+
+from rivven_client import job_member
+from tests.conformance.client import Client
+from tests.conformance.sharing import RELEASE, Sharer, configure
+from tests.features.dead_letters.queues import letters, queue
+from tests.shipped.broker import ShippedBroker
+from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.waiting import until
+from tests.shipped.workers import login_of, working
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+
+SETTINGS = {"offsets.topic.num.partitions": 1, "group.share.min.record.lock.duration.ms": 1000}
+CRASHED = 9
+
+PROGRAM = """
+import os, time
+from rivven_client import TLS, sync
+
+def handle(job):
+    if job.value == b"fatal":
+        time.sleep(0.5)
+        os._exit({crashed})
+    time.sleep(1.5)
+
+sync.Worker({name!r}, group={name!r}, handler=handle, concurrency=10, **{login!r}).run()
+"""
+
+
+@pytest.fixture(scope="module")
+def current(tmp_path_factory):
+    with ShippedBroker(tmp_path_factory.mktemp("broker"), settings=SETTINGS).unharmed() as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def released(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("released")
+    broker = ShippedBroker(directory, settings=SETTINGS)
+    broker.program = program_of(RELEASED, directory)
+    with broker:
+        yield broker
+
+
+class WornQueue:
+    """A queue whose jobs can lose deliveries before a worker sees them, as they do when workers die."""
+
+    def __init__(self, wire, broker, *values, limit, notes="true", lock_ms=60_000):
+        self.wire, self.login, self.name = wire, login_of(broker), queue(wire, *values)
+        settings = {"jobs_enable": notes, "delivery_count_limit": limit, "record_lock_duration_ms": lock_ms}
+        assert configure(wire, self.name, **settings) == 0
+        self.member = Sharer(wire, self.name)
+
+    def wear(self, first, last, deliveries):
+        """Uses up that many deliveries of these offsets, but holds the last one until `release`."""
+        for delivery in range(deliveries):
+            if delivery:
+                self.release(first, last)
+            assert len(self.member.wait()) == last - first + 1
+
+    def release(self, first, last):
+        assert self.member.acknowledge((first, last, RELEASE)) == 0
+
+    def put(self, *values):
+        self.wire.produced(self.name, *values)
+
+    def is_empty(self):
+        return self.member.progress()[1] == 0
+
+    def working(self, handler, **options):
+        return working(self.name, handler, concurrency=8, **self.login | options)
+
+
+class Company:
+    """A handler that notes which jobs ran together. A job named `long` runs until the gate opens."""
+
+    def __init__(self, seconds=0.0):
+        self.gate, self.begun, self.beside = threading.Event(), [], {}
+        self._seconds, self._running, self._lock = seconds, set(), threading.Lock()
+
+    def __call__(self, job):
+        with self._lock:
+            self._running.add(job.value)
+            for value in self._running:
+                self.beside.setdefault(value, set()).update(self._running - {value})
+            self.begun.append((job.value, job.deliveries))
+        if job.value == b"long":
+            self.gate.wait(120)
+        time.sleep(self._seconds)
+        with self._lock:
+            self._running.remove(job.value)
+
+
+@pytest.fixture
+def wire(current):
+    with Client(current.connection()) as client:
+        yield client
+
+
+@pytest.mark.nightly_variants
+@pytest.mark.parametrize("release", ["current", "released"])
+@pytest.mark.parametrize("notes", ["false", "true"])
+def test_job_that_kills_its_process_becomes_the_only_dead_letter(request, release, notes):
+    broker = request.getfixturevalue(release)
+    with Client(broker.connection()) as wire, ExitStack() as stack:
+        jobs = WornQueue(wire, broker, b"good", b"fatal", b"good", limit=3, notes=notes, lock_ms=6000)
+        jobs.wear(0, 2, deliveries=1)
+        jobs.release(0, 2)
+        code = PROGRAM.format(crashed=CRASHED, name=jobs.name, login=jobs.login)
+        workers = []
+
+        def supervise():
+            if not workers or workers[-1].poll() == CRASHED:
+                workers.append(stack.enter_context(subprocess.Popen([sys.executable, "-c", code])))
+                stack.callback(workers[-1].kill)
+            assert workers[-1].poll() in (None, CRASHED)
+            return jobs.is_empty()
+
+        until(supervise, 200)
+        assert [letter["value"] for letter in letters(wire, jobs.name)] == [b"fatal"]
+
+
+@pytest.mark.nightly_variants
+@pytest.mark.parametrize("release", ["current", "released"])
+def test_suspects_run_one_at_a_time_and_their_wait_costs_no_delivery(request, release):
+    broker, handler = request.getfixturevalue(release), Company(seconds=0.3)
+    suspects = [b"a", b"b", b"c", b"d"]
+    with Client(broker.connection()) as wire:
+        jobs = WornQueue(wire, broker, *suspects, limit=5)
+        jobs.wear(0, 3, deliveries=3)
+        jobs.release(0, 3)
+        jobs.put(b"new")
+        with jobs.working(handler):
+            until(jobs.is_empty)
+    assert sorted(handler.begun) == [*((value, 4) for value in suspects), (b"new", 1)]
+    assert not any(handler.beside.values())
+
+
+def has_arrived(caplog, jobs, offset):
+    return f"{jobs.name}-0@{offset} is in delivery" in caplog.text
+
+
+def test_suspect_waits_for_a_running_job_and_the_worker_takes_no_new_one(current, wire, caplog):
+    caplog.set_level("INFO", "rivven_client")
+    jobs, handler = WornQueue(wire, current, b"suspect", limit=3), Company()
+    jobs.wear(0, 0, deliveries=2)
+    jobs.put(b"long")
+    with jobs.working(handler), ExitStack() as stack:
+        stack.callback(handler.gate.set)
+        until(lambda: handler.begun)
+        jobs.release(0, 0)
+        until(lambda: has_arrived(caplog, jobs, 0))
+        jobs.put(b"new")
+        time.sleep(0.5)  # Time in which a wrong worker would start either job.
+        handler.gate.set()
+        until(jobs.is_empty)
+    assert handler.begun == [(b"long", 1), (b"suspect", 3), (b"new", 1)]
+    assert not any(handler.beside.values())
+
+
+@pytest.mark.nightly
+def test_wait_of_a_suspect_counts_towards_neither_its_time_limit_nor_its_lock(released):
+    """0.5.0 puts half of the suspects into one fetch, so the last of these waits for longer than both."""
+    handler, suspects = Company(seconds=1), [b"%d" % number for number in range(16)]
+    with Client(released.connection()) as wire:
+        jobs = WornQueue(wire, released, *suspects, limit=5, lock_ms=5000)
+        jobs.wear(0, 15, deliveries=3)
+        jobs.release(0, 15)
+        with working(jobs.name, handler, concurrency=16, time_limit_s=5, **jobs.login):
+            until(jobs.is_empty, 120)
+    assert sorted(handler.begun) == sorted((value, 4) for value in suspects)
+
+
+@pytest.mark.parametrize("reason", ["the wait is over", "no notes", "a stop"])
+def test_suspect_starts_beside_a_running_job_if_it_cannot_wait(current, wire, caplog, monkeypatch, reason):
+    caplog.set_level("INFO", "rivven_client")
+    if reason == "the wait is over":
+        monkeypatch.setattr(job_member, "DRAIN_S", 0.2)
+    notes = "false" if reason == "no notes" else "true"
+    jobs, handler = WornQueue(wire, current, b"suspect", limit=3, notes=notes), Company()
+    jobs.wear(0, 0, deliveries=2)
+    jobs.put(b"long")
+    with jobs.working(handler) as worker, ExitStack() as stack:
+        stack.callback(handler.gate.set)
+        until(lambda: handler.begun)
+        jobs.release(0, 0)
+        until(lambda: has_arrived(caplog, jobs, 0))
+        if reason == "a stop":
+            worker.stop()
+        until(lambda: (b"suspect", 3) in handler.begun)
+    assert handler.beside[b"suspect"] == {b"long"}
+
+
+def test_job_that_raises_in_this_worker_waits_for_no_other_job(current, wire):
+    jobs, company, failures = WornQueue(wire, current, b"long", b"failing", limit=5), Company(), []
+
+    def handle(job):
+        if job.value == b"failing":
+            failures.append(job.deliveries)
+            raise OSError
+        company(job)
+
+    with jobs.working(handle, retry_after_s=0), ExitStack() as stack:
+        stack.callback(company.gate.set)
+        until(lambda: letters(wire, jobs.name))
+        jobs.put(b"new")
+        until(lambda: (b"new", 1) in company.begun)
+    assert failures == [1, 2, 3, 4, 5]
+    assert company.beside[b"new"] == {b"long"}
