@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, WrongArgument, from_kafka_error
+from rivven_client.greenlets import call_blocking, poll
 from rivven_client.greetings import GREET_AFTER_S, Greeter
 from rivven_client.outages import Outage
 from rivven_client.process import make, tell_of_fork
@@ -122,6 +123,7 @@ class Connection:
 
     def after_fork(self) -> None:
         """Drops the inherited admin client in a forked child, which then creates its own."""
+        self._admin = None
         self.close()
         self._greeter.after_fork()
 
@@ -162,7 +164,10 @@ class Connection:
 
     def close(self) -> None:
         """Let go of the administration client; the next use makes another."""
+        last_reference = [] if self._admin is None else [self._admin]
         self._admin, self._stuck, self.compared = None, False, False
+        if last_reference:
+            call_blocking(last_reference.clear)  # The destructor waits for librdkafka's threads.
 
     def producer(self, settings: Mapping[str, Any] | None = None) -> Producer:
         """Creates a librdkafka producer that is idempotent and waits for all in-sync replicas."""
@@ -219,7 +224,7 @@ class Connection:
             codes = [error.args[0].code() for error in errors if isinstance(error, KafkaException)]
             if KafkaError._DESTROY_BROKER not in codes or time.monotonic() + POLL_S > deadline:
                 return futures
-            admin.poll(POLL_S)
+            poll(admin, POLL_S)
             self._check_request()
 
     def _error_of(self, admin: AdminClient, future: Future[Any], deadline: float) -> BaseException | None:
@@ -243,7 +248,7 @@ class Connection:
         deadline, slice_s = time.monotonic() + self.timeout_s, FIRST_SLICE_S
         while True:
             try:
-                return function(*arguments, timeout=min(slice_s, self.timeout_s), **options)
+                return call_blocking(function, *arguments, timeout=min(slice_s, self.timeout_s), **options)
             except KafkaException as error:
                 # Each slice asks anew, so one of them must be long enough for a slow broker's answer.
                 slow = error.args[0].code() == KafkaError._TIMED_OUT and self._down_since is None
@@ -278,7 +283,9 @@ class Connection:
         if self._admin is None or not self._greeter.answering():
             return False
         try:
-            metadata = self._admin.list_topics(timeout=min(OTHER_BROKER_WAIT_S, self.timeout_s))
+            metadata = call_blocking(
+                self._admin.list_topics, timeout=min(OTHER_BROKER_WAIT_S, self.timeout_s)
+            )
         except KafkaException:
             return False
         return bool(metadata.orig_broker_id >= 0)  # A bootstrap connection has no broker id.
@@ -442,7 +449,7 @@ class Connection:
         if end > min(time.monotonic() + CAUSE_WAIT_S, _deadline.get()):
             return
         while time.monotonic() < end and not self._greeter.silent_advertised():
-            client.poll(POLL_S)
+            poll(client, POLL_S)
 
     def _unreachable_advertised(self) -> str:
         """Lists the addresses that do not work, and that the user has never typed."""

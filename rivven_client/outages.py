@@ -10,6 +10,7 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING
 
+from rivven_client.greenlets import call_blocking
 from rivven_client.greetings import GREET_AFTER_S, Greeter
 
 if TYPE_CHECKING:
@@ -84,7 +85,7 @@ class Outage:
         began = time.monotonic()
         try:
             # A bootstrap response does not count: the brokers may advertise addresses that do not work.
-            connected: bool = client.list_topics(topic, timeout=wait_s).orig_broker_id >= 0
+            connected: bool = call_blocking(client.list_topics, topic, timeout=wait_s).orig_broker_id >= 0
         except KafkaException as raised:
             # Only a wait that ran to its end shows that there was no connection all the time.
             whole = time.monotonic() - began >= 0.9 * wait_s

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from typing import Final, TypeVar
 
 from rivven_client.payload_format import KEY_BYTES, KeyHeader, PayloadDamaged, PayloadSeal, SealingRules
+from rivven_client.process import ProcessLock
 from rivven_keys.provider import (
     GCP_VERSIONS,
     KeyMismatch,
@@ -81,8 +82,8 @@ class PayloadKeys:
         self._sealing: OrderedDict[str, _SealInUse] = OrderedDict()
         self._opening: OrderedDict[tuple[str, bytes], PayloadSeal] = OrderedDict()
         self._renewals: dict[str, threading.Thread] = {}
-        self._lock = threading.Lock()
-        self._making = threading.Lock()
+        self._lock = ProcessLock()
+        self._making = ProcessLock()
         """Held while a first key is made, so that other threads wait for the same key."""
 
     # -- to seal with ----------------------------------------------------------------------------------------

@@ -9,6 +9,7 @@ from __future__ import annotations
 import atexit
 import os
 import sys
+import threading
 from collections.abc import Callable
 from functools import cache
 from typing import Any, Protocol, TypeVar, cast
@@ -26,6 +27,13 @@ class Owner(Protocol):
         """Is called in the child process after a fork."""
 
 
+class Preparing(Protocol):
+    """An object that prepares for a fork."""
+
+    def before_fork(self) -> None:
+        """Is called in the parent, on the thread that forks."""
+
+
 class Finishing(Protocol):
     """An object that may hold unsent records when the process exits."""
 
@@ -33,8 +41,28 @@ class Finishing(Protocol):
         """Called when the program ends."""
 
 
+class ProcessLock:
+    """A lock that each process makes anew on first use.
+
+    A parent's lock may be held for ever in the child. And if gevent patches `threading` after the fork, a
+    lock from before would stop all greenlets.
+    """
+
+    def __init__(self) -> None:
+        self._by_process: dict[int, threading.Lock] = {}
+
+    def __enter__(self) -> None:
+        process = os.getpid()
+        lock = self._by_process.get(process) or self._by_process.setdefault(process, threading.Lock())
+        lock.acquire()
+
+    def __exit__(self, *_: object) -> None:
+        self._by_process[os.getpid()].release()
+
+
 _clients: WeakSet[Any] = WeakSet()
 _owners: WeakSet[Owner] = WeakSet()
+_preparing: WeakSet[Preparing] = WeakSet()
 _finishing: WeakSet[Finishing] = WeakSet()
 
 
@@ -53,6 +81,11 @@ def _with_weak_references(kind: type) -> type:
 def tell_of_fork(owner: Owner) -> None:
     """Registers an object whose `after_fork` is called in every forked child process."""
     _owners.add(owner)
+
+
+def tell_before_fork(preparing: Preparing) -> None:
+    """Registers an object whose `before_fork` is called before every fork."""
+    _preparing.add(preparing)
 
 
 def tell_of_exit(finishing: Finishing) -> None:
@@ -83,6 +116,11 @@ def _at_exit() -> None:
         finishing.at_exit()
 
 
+def _before_fork() -> None:
+    for preparing in list(_preparing):
+        preparing.before_fork()
+
+
 def _after_fork() -> None:
     for client in list(_clients):
         import ctypes
@@ -96,4 +134,4 @@ def _after_fork() -> None:
 
 atexit.register(_at_exit)  # Early, so that it runs after the handlers of the program, which may send.
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_after_fork)
+    os.register_at_fork(before=_before_fork, after_in_child=_after_fork)

@@ -24,6 +24,7 @@ from rivven_client.arguments import check
 from rivven_client.failures import ClientFailed, FailureKind, Refused
 from rivven_client.formats import BYTES, Format, Sendable
 from rivven_client.inputs import BlockOutcome
+from rivven_client.process import tell_of_fork
 from rivven_client.records import Sent
 from rivven_client.sending import (
     NO_OPTIONS,
@@ -35,6 +36,7 @@ from rivven_client.sending import (
     SendingOptions,
     check_pipeline,
     record_options,
+    without_linger,
 )
 from rivven_client.transactions import ProducerTransactions, Transaction, outcome_of
 from rivven_client.worker import ClientWorker
@@ -57,6 +59,13 @@ class _Producing:
         self._waiters: list[asyncio.Future[None]] = []
         """The futures of the tasks that wait for the next poll of delivery reports."""
         self._closed = False
+        tell_of_fork(self)
+
+    def after_fork(self) -> None:
+        """Forgets the parent's event loop, so that the producer belongs to that of its next use."""
+        self._loop = self._timer = None
+        self._idle = True
+        self._waiters = []
 
     async def __aenter__(self) -> Self:
         return self
@@ -158,7 +167,7 @@ class Producer(_Producing, Generic[Sendable]):
         transactional_id: str | None = None,
         **options: Unpack[SendingOptions],
     ) -> None:
-        super().__init__({"values": values, **options}, transactional_id)
+        super().__init__(without_linger({"values": values, **options}), transactional_id)
         self._transactions = ProducerTransactions(
             self._sender, time.sleep
         )  # The event loop serves meanwhile.

@@ -1,7 +1,11 @@
 """The core of all producers: a librdkafka producer that is replaced when its certificate changes.
 
 It never blocks: `begin` queues a record, and `turn` serves delivery reports. Records wait here, in order,
-while librdkafka's queue is full or the client is being replaced. One thread at a time may use it.
+while librdkafka's queue is full or the client is being replaced. One thread at a time may use it,
+except that `poll` may run beside the other methods.
+
+A *dormant* sender has no librdkafka client, and makes one for its next record. That is how a producer gets
+through a fork: the child leaves the parent's client and records alone, and starts anew.
 """
 
 from __future__ import annotations
@@ -33,6 +37,7 @@ from rivven_client.failures import (
     from_kafka_error,
 )
 from rivven_client.formats import BYTES, Format
+from rivven_client.greenlets import call_blocking, poll
 from rivven_client.outages import Outage
 from rivven_client.payload_format import PayloadError
 from rivven_client.process import inherited, tell_of_exit, tell_of_fork
@@ -107,7 +112,7 @@ class SendingOptions(Login, total=False):
     payloads: Payloads
     """Encrypts record values end to end before they are sent."""
     linger_ms: float
-    """How long a record may wait for others to go with, 1 by default: more of it is more throughput."""
+    """How long a record may wait for others to go with. The default is 0, and 1 for a `PipelinedClient`."""
     compression: str
     """none, gzip, snappy, lz4 or zstd."""
     delivery_timeout_s: float
@@ -125,6 +130,21 @@ class ProducerOptions(SendingOptions, total=False):
     values: Format[Any]
     """The format in which values are serialized: bytes by default, or `TEXT`, `JSON`, `Model(...)`,
     `Avro(...)` and so on."""
+
+
+def without_linger(options: ProducerOptions) -> ProducerOptions:
+    """Returns the options of a producer whose callers wait for each record, whom lingering only delays.
+
+    A burst still goes in batches, because records gather while earlier ones are in flight.
+    """
+    settings = options.get("settings", {})
+    if "linger_ms" in options or not isinstance(settings, Mapping):  # The sender refuses such settings.
+        return options
+    if "linger.ms" in settings or "queue.buffering.max.ms" in settings:
+        return options
+    # librdkafka derives this from the linger. At 0 it would scatter a burst without keys over all partitions.
+    sticky = {"sticky.partitioning.linger.ms": 2}
+    return {**options, "linger_ms": 0, "settings": {**sticky, **settings}}
 
 
 def producer_settings(options: ProducerOptions, transactional_id: str | None) -> dict[str, Any]:
@@ -151,46 +171,23 @@ class Sender:
         check("transactional_id", transactional_id, str | None)
         if transactional_id == "":
             raise WrongArgument("transactional_id must not be empty")
-        self._connection = Connection(profile_for(options), program="rivven-client")
-        self._outage = self._connection.outage
-        self._outage.allow(options.get("unreachable_after_s"), options.get("delivery_timeout_s"))
+        self._profile = profile_for(options)
+        self._patience_s = options.get("unreachable_after_s"), options.get("delivery_timeout_s")
         from confluent_kafka import KafkaException
 
         self._broken = KafkaException
         self._settings = producer_settings(options, transactional_id)
-        if transactional_id is not None:
-            self._settings.setdefault("throttle_cb", self._connection.throttled)
+        self.transactional = "transactional.id" in self._settings
         values = options.get("values", BYTES)
-        self._codec = codec_of(values, self._connection.profile)
+        self._codec = codec_of(values, self._profile)
         self._dump = None if values is BYTES else self._codec.encode if self._codec else values.dump
-        self._registering: tuple[str, Future[bytes]] | None = None
-        """The topic whose schema id a background thread is fetching, and the future of that id."""
-        self._unregistered: dict[str, ClientFailed] = {}
-        """The failed look-ups of schema ids, by topic.
-
-        One failure fails all of the topic's waiting records, so that they do not each wait for the registry.
-        """
         self._payloads = options.get("payloads")
-        self._asked: tuple[str, Future[None]] | None = None
-        """The topic whose data key a background thread is preparing, and its future."""
-        self._retentions = Retentions(self._connection.profile)
-        self._files = Watched(self._connection.files())
-        self._handed_over = self._answered = 0
-        self._use(self._connection.producer(self._settings))
-        self.ended = False
-        """Whether librdkafka's producer is unusable, as after a fatal error, and must be replaced."""
-        self._next: Producer | None = None
-        self._next_since = 0.0
         self._waiting: deque[tuple[str, bytes | None, bytes | str | None, Mapping[str, Any], Answer]] = (
             deque()
         )
-        self._refusal: ClientFailed | None = None
-        self._refused = 0
-        self._looked = time.monotonic()
         self._free = False
         """Whether new records may be passed straight to librdkafka, without waiting in the sender's own
         queue."""
-        self.transactional = "transactional.id" in self._settings
         self._admits = not self.transactional
         self.sent_in_block = False
         self.gap = False
@@ -201,7 +198,39 @@ class Sender:
         self._failures = 0
         self.untold = 0
         """The number of pipeline failures that have not been reported to the application."""
-        self.closed = self.forked = False
+        self.closed = False
+        self.forked = False
+        """Whether this is a transactional sender in a forked child, which refuses everything."""
+        self._start()
+        tell_of_fork(self)
+
+    def _start(self) -> None:
+        """Makes the client, and all state that belongs to one process. Raises ClientFailed."""
+        self._connection = Connection(self._profile, program="rivven-client")
+        self._outage = self._connection.outage
+        self._outage.allow(*self._patience_s)
+        if self.transactional:
+            self._settings.setdefault("throttle_cb", self._connection.throttled)
+        self._registering: tuple[str, Future[bytes]] | None = None
+        """The topic whose schema id a background thread is fetching, and the future of that id."""
+        self._unregistered: dict[str, ClientFailed] = {}
+        """The failed look-ups of schema ids, by topic.
+
+        One failure fails all of the topic's waiting records, so that they do not each wait for the registry.
+        """
+        self._asked: tuple[str, Future[None]] | None = None
+        """The topic whose data key a background thread is preparing, and its future."""
+        self._retentions = Retentions(self._profile)
+        self._files = Watched(self._connection.files())
+        self._handed_over = self._answered = 0
+        self._use(self._connection.producer(self._settings))
+        self.ended = False
+        """Whether librdkafka's producer is unusable, as after a fatal error, and must be replaced."""
+        self._next: Producer | None = None
+        self._next_since = 0.0
+        self._refusal: ClientFailed | None = None
+        self._refused = 0
+        self._looked = time.monotonic()
         self._topic: str | None = None
         """The first topic that this producer sent to.
 
@@ -212,7 +241,7 @@ class Sender:
         self._unsent: tuple[float | None, float] = None, math.inf
         """The start of the current outage, and the time from which queued records are known not to have
         reached a broker."""
-        tell_of_fork(self)
+        self._dormant = False
         tell_of_exit(self)
 
     def _use(self, client: Producer) -> None:
@@ -228,10 +257,37 @@ class Sender:
         if self.closed:
             raise Refused("the producer is closed", FailureKind.INVALID)
 
+    def rest_if_unused(self) -> None:
+        """Ends the client of a sender that has had no record yet. Call it before a fork.
+
+        A new client is connecting, and the child would inherit the locks that its threads hold in the
+        resolver and in OpenSSL. A server that loads its application and then forks meets just that moment.
+        """
+        if not self.transactional and not self.sent_in_block:
+            self._release_client()
+
     def after_fork(self) -> None:
-        """Closes the sender in a forked child. The parent sends the waiting records."""
-        self.forked = self.closed = True
-        self._free = False
+        """Leaves the client, the records and their failures to the parent.
+
+        A transactional sender closes, because a second client with its id would fence the parent's.
+        """
+        self._release_client()
+        self._waiting = deque()
+        _holding.discard(self)
+        self.sent_in_block = False
+        self.untold, self.first_failure = 0, None
+        if self.transactional:
+            self.forked = self.closed = True
+
+    def _release_client(self) -> None:
+        if not self._dormant:
+            self._dormant, self._free, self._next = True, False, None
+            del self._client, self._produce
+
+    @property
+    def holds_back(self) -> bool:
+        """Whether records wait here, which only `advance` passes on."""
+        return bool(self._waiting)
 
     @property
     def client(self) -> Producer:
@@ -276,7 +332,7 @@ class Sender:
 
     def __len__(self) -> int:
         """Returns the number of records without a delivery report."""
-        return 0 if self.closed else len(self._client) + len(self._waiting)
+        return 0 if self._dormant else len(self._client) + len(self._waiting)
 
     def begin(
         self, topic: str, value: Any, key: bytes | str | None, options: Mapping[str, Any], answer: Answer
@@ -308,6 +364,8 @@ class Sender:
             raise Refused(
                 "a producer with a transactional_id sends only inside transaction()", FailureKind.INVALID
             )
+        if self._dormant:
+            self._start()
         self.sent_in_block = True
         if self._topic is None and isinstance(topic, str) and topic.isascii() and topic.isprintable():
             self._topic = topic
@@ -337,9 +395,14 @@ class Sender:
     def turn(self, wait_s: float = 0.0) -> int:
         """Serves delivery reports, waiting up to `wait_s`, and passes waiting records to librdkafka. Returns
         the number of records without a report."""
-        if self.closed:
+        self.poll(wait_s)
+        return self.advance()
+
+    def advance(self) -> int:
+        """Acts on what `poll` has found, and passes waiting records to librdkafka. Returns the number of
+        records without a report."""
+        if self._dormant:
             return 0
-        self._poll(wait_s)
         now = time.monotonic()
         if not len(self._client):
             self._all_answered = self._handed_over
@@ -379,9 +442,13 @@ class Sender:
         client = getattr(self, "_client", None)  # Another thread may close it.
         return client is None or self._outage.ask(client, self._topic)
 
-    def _poll(self, wait_s: float) -> None:
+    def poll(self, wait_s: float) -> None:
+        """Serves delivery reports and errors, waiting up to `wait_s` for the first."""
+        client = getattr(self, "_client", None)  # Another thread may close it.
+        if client is None:
+            return
         try:
-            self._client.poll(wait_s)
+            poll(client, wait_s)
         except self._broken as error:  # an error after which librdkafka's producer does nothing more
             self.ended = True
             # A broker gives no producer id to a user who may write nowhere.
@@ -389,12 +456,12 @@ class Sender:
 
     def drop(self) -> None:
         """Purges and fails all records that have no delivery report yet."""
-        self._client.purge()
+        call_blocking(self._client.purge)
         self._fail_waiting(self._refusal or Unavailable("the record was not sent: the producer was closed"))
-        self._poll(0)
+        self.poll(0)
         deadline = time.monotonic() + DROP_S
         while len(self._client) and time.monotonic() < deadline:
-            self._poll(0.01)
+            self.poll(0.01)
 
     def _fail_waiting(self, failure: ClientFailed) -> None:
         waiting, self._waiting = self._waiting, deque()
@@ -420,19 +487,19 @@ class Sender:
 
     def at_exit(self) -> None:
         """Flushes at process exit, unless transactional: uncommitted records would never be visible."""
-        if self.closed or self.transactional:
+        if self._dormant or self.transactional:
             return
         with self.report_losses("when the program ended"):
             deadline = time.monotonic() + EXIT_S
             while self.turn() and time.monotonic() < deadline:
                 with suppress(self._broken):
                     self._client.flush(0.1)  # Unlike a poll, it does not wait for `linger_ms`.
-                self._poll(0.01 if self._waiting else 0)
+                self.poll(0.01 if self._waiting else 0)
 
     def close(self) -> None:
         """End librdkafka's threads, which can take a moment. Nothing may be used afterwards."""
-        self.closed, self._free, self._next = True, False, None
-        del self._client, self._produce
+        self.closed = True
+        call_blocking(self._release_client)
 
     def renew(self) -> bool:
         """Replaces the client after a certificate change, a fatal error or a sequence gap, and returns
@@ -589,7 +656,7 @@ class Sender:
         self._answered = self._handed_over - len(self._client)
         if self._next is not None:
             if now - self._next_since > CHANGE_S_MAX:
-                self._client.purge()
+                call_blocking(self._client.purge)
         elif not self.transactional and (self._files.changed() or self.ended):
             try:
                 self._next, self._free = self._connection.producer(self._settings), False
@@ -681,6 +748,11 @@ class Pipeline:
         self._failure: Exception | None = None
         self._until_turn = TURN_EVERY
         self.unanswered = 0
+        tell_of_fork(self)
+
+    def after_fork(self) -> None:
+        """Forgets the parent's records."""
+        self.unanswered, self._failure = 0, None
 
     def begin(self, topic: str, value: Any, key: bytes | str | None, options: Mapping[str, Any]) -> None:
         """Send a record."""

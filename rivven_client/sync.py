@@ -8,6 +8,7 @@ with Producer(servers="broker:9093", auth=("shop", "...")) as producer:
 from __future__ import annotations
 
 import inspect
+import os
 import signal
 import threading
 import time
@@ -28,6 +29,7 @@ from rivven_client.failures import ClientFailed, OutcomeUnknown, WrongArgument
 from rivven_client.formats import BYTES, Format, Sendable
 from rivven_client.inputs import BlockOutcome
 from rivven_client.jobs import Job, WorkerOptions
+from rivven_client.process import tell_before_fork
 from rivven_client.reading import BatchReading
 from rivven_client.record_values import loader, record_of
 from rivven_client.records import Record, Sent
@@ -41,7 +43,9 @@ from rivven_client.sending import (
     SendingOptions,
     check_pipeline,
     record_options,
+    without_linger,
 )
+from rivven_client.shared_sender import SLICE_S, SharedSender
 from rivven_client.transactions import ProducerTransactions, Transaction, outcome_of
 
 if TYPE_CHECKING:
@@ -53,16 +57,36 @@ __all__ = ["Admin", "Cache", "Consumer", "PipelinedClient", "Producer", "Resilie
 
 Value = TypeVar("Value")
 
-SLICE_S = 0.1
-"""How long a call waits at a time, so that Ctrl-C ends it."""
-
 
 class _BlockingProducing:
-    """The base of the blocking producers. Any waiting thread serves delivery reports for all."""
+    """The base of the blocking producers. Threads may share one, and a forked child may go on with it."""
+
+    _locked_callbacks = False
 
     def __init__(self, options: ProducerOptions, transactional_id: str | None = None) -> None:
         self._sender = Sender(options, transactional_id)
-        self._lock = threading.RLock()
+        self._shared_by_process: dict[int, SharedSender] = {}
+        tell_before_fork(self)
+
+    @property
+    def _shared(self) -> SharedSender:
+        """This process's locks. A parent's may be held for ever, and a child makes its own only on first use,
+        because gevent may patch `threading` after the fork."""
+        process = os.getpid()
+        try:
+            return self._shared_by_process[process]
+        except KeyError:
+            made = SharedSender(self._sender, locked_callbacks=self._locked_callbacks)
+            return self._shared_by_process.setdefault(process, made)
+
+    def before_fork(self) -> None:
+        """Ends the threads of a client that has not been used yet."""
+        lock = self._shared.lock
+        if lock.acquire(blocking=False):  # Otherwise it is in use.
+            try:
+                self._sender.rest_if_unused()
+            finally:
+                lock.release()
 
     def __enter__(self) -> Self:
         return self
@@ -83,7 +107,7 @@ class _BlockingProducing:
         """Blocks until every record is acknowledged or has failed."""
         if self._sender.forked:
             self._sender.check_open()
-        self._wait(lambda: not len(self))
+        self._shared.wait(lambda: not len(self))
 
     def close(self, timeout_s: float = 30) -> None:
         """Flushes for up to `timeout_s`, and then closes the producer. Records still unsent fail."""
@@ -91,12 +115,12 @@ class _BlockingProducing:
         if self._sender.closed:
             return
         deadline = time.monotonic() + timeout_s
-        with self._lock:
+        with self._shared.lock:
             if self._sender.closed:  # Another thread has closed it meanwhile.
                 return
             try:
                 with self._sender.report_losses("when the producer was closed"):
-                    self._wait(lambda: not len(self) or time.monotonic() > deadline)
+                    self._shared.wait(lambda: not len(self) or time.monotonic() > deadline)
                 self._finish()
             finally:
                 self._sender.close()
@@ -105,18 +129,7 @@ class _BlockingProducing:
         """A hook for subclasses, which `close` calls after the final flush."""
 
     def _serve(self, wait_s: float) -> None:
-        with self._lock:
-            self._sender.turn(wait_s)
-
-    def _wait(self, enough: Callable[[], bool]) -> None:
-        """Serves delivery reports until `enough()` is true. One thread at a time polls for all."""
-        while not enough():
-            if self._lock.acquire(timeout=SLICE_S):
-                try:
-                    if not enough():
-                        self._sender.turn(SLICE_S)
-                finally:
-                    self._lock.release()
+        self._shared.serve(wait_s)
 
 
 class _Answer:
@@ -159,7 +172,7 @@ class Producer(_BlockingProducing, Generic[Sendable]):
         transactional_id: str | None = None,
         **options: Unpack[SendingOptions],
     ) -> None:
-        super().__init__({"values": values, **options}, transactional_id)
+        super().__init__(without_linger({"values": values, **options}), transactional_id)
         self._transactions = ProducerTransactions(self._sender, self._serve)
 
     def send(
@@ -175,13 +188,14 @@ class Producer(_BlockingProducing, Generic[Sendable]):
     ) -> Sent:
         """Send a record and return where it was written. Raises ClientFailed."""
         answer = _Answer(self._sender)
-        self._sender.check_open()  # A child may have inherited the lock while it was held.
-        with self._lock:
-            self._sender.turn()  # Notice an outage first, to know that the record was never sent.
+        self._sender.check_open()
+        shared = self._shared
+        shared.serve(0)  # Notice an outage first, to know that the record was never sent.
+        with shared.lock:
             self._sender.begin(
                 topic, value, key, record_options(headers, partition, timestamp_ms, delay), answer
             )
-        self._wait(lambda: answer.result is not None or self._sender.closed)
+        shared.wait(lambda: answer.result is not None or self._sender.closed)
         if isinstance(answer.result, Sent):
             return answer.result
         raise answer.result or OutcomeUnknown(f"{topic}: the producer was closed before the answer came")
@@ -192,14 +206,14 @@ class Producer(_BlockingProducing, Generic[Sendable]):
         OutcomeUnknown if the commit gets no response."""
         steps = self._transactions
         self._sender.check_open()
-        with self._lock:
+        with self._shared.lock:
             transaction = steps.enter()
         outcome = BlockOutcome.ABORTED
         try:
             steps.begin(transaction)
             steps.open()
             yield transaction
-            with self._lock:
+            with self._shared.lock:
                 self.flush()
                 steps.seal(transaction)
             steps.prepare(transaction)
@@ -213,7 +227,7 @@ class Producer(_BlockingProducing, Generic[Sendable]):
         except BaseException as error:
             if self._sender.closed:
                 raise
-            with self._lock:
+            with self._shared.lock:
                 self._sender.close_block()
             steps.abort()
             if (explained := steps.explained(error)) is not error:
@@ -232,6 +246,8 @@ class PipelinedClient(_BlockingProducing, Generic[Sendable]):
     `submit` waits while the pipeline is full, and `drain` waits for all records. The next of these calls
     raises the first failure. `on_failure` is called with each failure and its record.
     """
+
+    _locked_callbacks = True  # They count records, and call `on_failure`.
 
     @overload
     def __init__(
@@ -284,9 +300,9 @@ class PipelinedClient(_BlockingProducing, Generic[Sendable]):
             self._serve(0)
             pipeline.check()
         if pipeline.unanswered >= self._in_flight:
-            self._wait(lambda: pipeline.unanswered < self._in_flight or self._sender.closed)
+            self._shared.wait(lambda: pipeline.unanswered < self._in_flight or self._sender.closed)
             pipeline.check()
-        with self._lock:
+        with self._shared.lock:
             pipeline.begin(topic, value, key, record_options(headers, partition, timestamp_ms, delay))
 
     def drain(self) -> None:

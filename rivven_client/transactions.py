@@ -26,6 +26,7 @@ from rivven_client.failures import (
     WrongArgument,
     from_kafka_error,
 )
+from rivven_client.greenlets import call_blocking
 from rivven_client.inputs import BlockOutcome, ConsumerInput
 from rivven_client.sending import Sender
 from rivven_client.worker import in_thread
@@ -175,7 +176,7 @@ class ProducerTransactions:
         """Commits the transaction. Raises OutcomeUnknown if no broker reports the outcome."""
         self._owed = "commit"
         try:
-            self._call(self._sender.client.commit_transaction, TRANSACTION_S_MAX)
+            self._call(self._commit, TRANSACTION_S_MAX)
         except _MustAbort as failure:
             self._owed = "abort"
             self.abort()
@@ -237,12 +238,12 @@ class ProducerTransactions:
         return Unavailable(error.reason, error.kind) if isinstance(error, _MustAbort) else error
 
     def _take_the_id(self, seconds: float, asker: Transaction | None = None) -> None:
-        self._call(self._sender.client.init_transactions, seconds, asker)
+        self._call(partial(call_blocking, self._sender.client.init_transactions), seconds, asker)
         self._ready = True
 
     def _add_offsets(self, places: list[TopicPartition], group: Any, slice_s: float) -> None:
         send = self._sender.client.send_offsets_to_transaction
-        self._adding = in_thread(partial(send, places, group, slice_s))
+        self._adding = in_thread(partial(call_blocking, send, places, group, slice_s))
         self._wait_for_offsets(self._adding)
 
     def _wait_for_offsets(self, adding: Future[None]) -> None:
@@ -282,7 +283,7 @@ class ProducerTransactions:
                 self._wait_for_offsets(self._adding)
         if self._owed == "commit":
             try:
-                self._call(self._sender.client.commit_transaction, seconds, asker)
+                self._call(self._commit, seconds, asker)
             except _MustAbort:
                 self._owed = "abort"
         if self._owed == "abort":
@@ -291,11 +292,14 @@ class ProducerTransactions:
                 self._renew()
         self._owed = None
 
+    def _commit(self, slice_s: float) -> None:
+        call_blocking(self._sender.client.commit_transaction, slice_s)
+
     def _abort(self, slice_s: float) -> None:
         from confluent_kafka import KafkaException
 
         try:
-            self._sender.client.abort_transaction(slice_s)
+            call_blocking(self._sender.client.abort_transaction, slice_s)
         except KafkaException as raised:
             error = raised.args[0]
             if error.name() == "INVALID_TXN_STATE":

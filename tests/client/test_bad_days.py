@@ -310,16 +310,18 @@ def test_sdk_transaction_recovers_when_librdkafka_gives_up_on_its_coordinator(no
 FORKING = """
 producer, pipeline = sync.Producer(**login), sync.PipelinedClient(linger_ms=60_000, **login)
 awaited, admin = c.Producer(**login), sync.Admin(**login)
+transactional = sync.Producer(transactional_id="forked", **login)
 begun, fresh = sync.Consumer("forked", group="g", **login), sync.Consumer("forked", **login)
 # What connects in the background comes first. A thread that is resolving a name at the fork keeps its lock.
 pipeline.submit("forked", b"c"), admin.topics()
 producer.send("forked", b"a"), producer.send("forked", b"b"), next(begun)
 async def send():
-    await awaited.send("forked", b"!")
+    await awaited.send("forked", b"awaited")
 if not os.fork():
-    for call in (lambda: producer.send("forked", b"!"), lambda: pipeline.submit("forked", b"!"),
-                 pipeline.drain, producer.transaction().__enter__, lambda: asyncio.run(send()),
-                 begun.__next__, begun.commit):
+    pipeline.drain()  # The parent's record is not the child's to wait for, or to send.
+    producer.send("forked", b"sent"), pipeline.submit("forked", b"submitted"), asyncio.run(send())
+    for call in (lambda: transactional.send("forked", b"!"), transactional.flush,
+                 transactional.transaction().__enter__, begun.__next__, begun.commit):
         try:
             call()
         except c.Refused as refused:
@@ -333,5 +335,6 @@ producer.send("forked", b"d"), begun.close()
 
 
 def test_sdk_client_created_before_a_fork_works_or_explains_why_not(broker):
-    assert run(FORKING, broker.bootstrap_servers).stdout.split() == ["True"] * 9
-    assert sorted(record.value for record in broker.records("forked")) == [b"a", b"b", b"c", b"d"]
+    assert run(FORKING, broker.bootstrap_servers).stdout.split() == ["True"] * 7
+    written = sorted(record.value for record in broker.records("forked"))
+    assert written == [b"a", b"awaited", b"b", b"c", b"d", b"sent", b"submitted"]
