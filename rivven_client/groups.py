@@ -89,6 +89,8 @@ class JobsInfo:
     unwritten: int
     """Failed jobs whose dead letters are not yet written."""
     unwritten_reason: str | None
+    lost: int | None = None
+    """Jobs that were removed from their topic before any delivery, and have no dead letter yet."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,7 +149,7 @@ def group_from_api(connection: Connection, group: str) -> GroupInfo | None:
         for row in found["offsets"]
     )
     counts = found.get("jobs")  # An older broker has none.
-    jobs = JobsInfo(*(counts[each.name] for each in fields(JobsInfo))) if counts else None
+    jobs = JobsInfo(*(counts.get(each.name) for each in fields(JobsInfo))) if counts else None
     state, node = found["state"].lower(), f"node {found['coordinator']}"
     return GroupInfo(group, state, "", node, members, offsets, found["kind"], jobs)
 

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 _START = "share.auto.offset.reset"
 _ISOLATION = "share.isolation.level"
 JOBS = "share.jobs.enable"
+MASKED = "share.jobs.masked"
 _DEAD_LETTERS = "errors.deadletterqueue.topic.name"
 
 _log = logging.getLogger("rivven_client")

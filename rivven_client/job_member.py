@@ -40,6 +40,7 @@ from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, NotAllowed, Refused, from_kafka_error
 from rivven_client.formats import Format
 from rivven_client.job_group import GroupTerms, outlasts_retention
+from rivven_client.job_masks import UNMASKED_WORKER, MaskWatch
 from rivven_client.job_notes import STOPPED, JobEnding, JobLock, JobNotes, failed
 from rivven_client.job_suspects import DRAIN_S, Suspects
 from rivven_client.jobs import Job, Reject, WorkerOptions
@@ -124,6 +125,7 @@ class WorkerState:
         """Whether the worker no longer waits for its running jobs either. It implies `stopping`."""
         self.failure: BaseException | None = None
         self._warned: dict[str, float] = {}
+        self.masks = MaskWatch(profile, self.topics, self.warn)
 
     @property
     def quick_s(self) -> float:
@@ -226,6 +228,8 @@ class JobMember:
             "max.poll.records": self.size,
             "share.acknowledgement.mode": "explicit",
         }
+        if state.options.get("refuse_masked"):
+            own["client.id"] = UNMASKED_WORKER
         self.client = self._connection.share_consumer(
             {**_DEFAULTS, **state.options.get("settings", {}), **own}
         )
@@ -284,6 +288,7 @@ class JobMember:
             try:
                 if messages := list(self.client.poll(POLL_S)):
                     connection.accepted()
+                    self.state.masks.fetched()
                     return messages
             except KafkaException as raised:
                 self._failed(raised.args[0])
@@ -302,6 +307,8 @@ class JobMember:
         if error.name() == "GROUP_MAX_SIZE_REACHED":
             self.refused = True
             self.state.warn("the group is full, so slots stay idle", "raise group.share.max.size")
+        elif error.name() == "TOPIC_AUTHORIZATION_FAILED" and self.state.masks.explains_refusal():
+            time.sleep(TICK_S)
         elif isinstance(failure, NotAllowed) or error.fatal():
             raise failure from None
         else:

@@ -136,6 +136,7 @@ class JobSlots:
         if state.terms.takes_notes:
             line = NoteLine(state.profile, state.group, state.terms.lock_s)
             state.notes = JobNotes(state, line, self._may_release)
+        state.masks.start()
         try:
             while not state.stopping:
                 self.runs.watch()
@@ -153,6 +154,7 @@ class JobSlots:
                 _log.warning("the worker has stopped without the broker's answer, so jobs may run again")
             if state.notes is not None:
                 state.notes.close()
+            state.masks.close()
         if state.failure is not None:
             raise state.failure
 

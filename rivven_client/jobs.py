@@ -61,6 +61,9 @@ class WorkerOptions(Login, total=False):
     """How long a job may run before it fails, without a limit by default."""
     stop_timeout_s: float
     """How long a stop waits for running jobs before it releases them, 20 by default."""
+    refuse_masked: bool
+    """Takes no job while a mask applies to it, whatever the group's share.jobs.masked says. The worker then
+    has the client id rivven-unmasked."""
     payloads: Payloads
     """Decrypts values that the producer has encrypted end to end."""
     settings: Mapping[str, Any]
@@ -84,6 +87,8 @@ def check_worker_arguments(
         raise WrongArgument("time_limit_s must be above 0: leave it out for no limit")
     if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
         raise WrongArgument("handler must not yield: calling a generator function would not run its body")
+    if options.get("refuse_masked") and "client.id" in options.get("settings", {}):
+        raise WrongArgument("a worker with refuse_masked sets client.id by itself: leave it out")
     for name in _OWN_SETTINGS:
         if name in options.get("settings", {}):
             raise WrongArgument(f"a worker sets {name} by itself: leave it out")

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -13,8 +14,14 @@ from functools import partial
 from rivven_client.connection import Connection
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind, Refused
-from rivven_client.groups import alter_group, group_from_api, group_settings
-from rivven_client.job_group import JOBS
+from rivven_client.groups import (
+    alter_group,
+    group_from_api,
+    group_settings,
+    set_start_offsets,
+    target_offsets,
+)
+from rivven_client.job_group import JOBS, MASKED
 from rivven_client.own_rights import may
 from rivven_client.security import allowed_on_cluster
 from rivven_client.topics import (
@@ -31,6 +38,8 @@ TAKES_LETTERS = "errors.deadletterqueue.group.enable"
 _START, _ISOLATION = "share.auto.offset.reset", "share.isolation.level"
 _DELIVERIES = "share.delivery.count.limit"
 _DAY_MS = 86_400_000
+_NEW_TOPIC_S = 5.0
+"""How long the group's coordinator may take to learn of a topic that was just created."""
 
 GROUP_SETTINGS = {_START: "earliest", _ISOLATION: "read_committed", JOBS: "true", _DELIVERIES: "10"}
 """The default settings of a work queue's share group, apart from its dead-letter topic.
@@ -101,6 +110,7 @@ def create_queue(
                 )
     if not dry_run:
         _make(connection, report, partitions, copies)
+        _fix_start(connection, report)
     return report
 
 
@@ -132,6 +142,8 @@ def _plan_group(connection: Connection, name: str, group: str, given: Mapping[st
     own, everything = group_settings(connection, group)
     if DEAD_LETTER_TOPIC not in everything:
         raise Refused("this broker has no share groups with dead letters", FailureKind.INVALID)
+    if MASKED in given and MASKED not in everything:
+        raise Refused(f"this broker lacks {MASKED}, which needs Rivven 0.6.0", FailureKind.INVALID)
     described = connection.read(lambda admin: admin.describe_consumer_groups([group])[group], group)
     if described.state.name != "DEAD":
         raise Refused(f"{group} is a consumer group: give the queue another group", FailureKind.INVALID)
@@ -278,3 +290,40 @@ def _make(connection: Connection, report: QueueReport, partitions: int | None, c
             made = " and ".join([*steps][:done])
             reason = f"{failure.reason}. The queue is half made: it has {made}, and another run adds the rest"
             raise ClientFailed(reason, failure.kind) from None
+
+
+def _fix_start(connection: Connection, report: QueueReport) -> None:
+    """Stores where the group starts, or warns if that cannot be done.
+
+    Otherwise the first fetch would start at the oldest job that is left by then, and nothing would tell of
+    those that retention had removed before.
+    """
+    group, topic = report.group, report.topic
+    try:
+        if group_settings(connection, group)[1][_START] != "earliest":
+            return
+        # An existing group may have worked on an existing topic, and must never be set back.
+        if topic not in report.new_topics and group_from_api(connection, group) is not None:
+            return
+        if may(connection, "READ", f"group:{group}") and may(connection, "READ", f"topic:{topic}"):
+            _start_at_oldest(connection, group, topic)
+            return
+        reason = "that needs Read on both"
+    except ClientFailed as failure:
+        reason = failure.reason
+    report.warnings.append(
+        f"the start of group {group} in {topic} is not stored, so jobs that expire before the first worker "
+        f"starts leave no dead letter: {reason}"
+    )
+
+
+def _start_at_oldest(connection: Connection, group: str, topic: str) -> None:
+    deadline = time.monotonic() + _NEW_TOPIC_S
+    while True:
+        try:
+            set_start_offsets(connection, group, target_offsets(connection, [topic], to="earliest"))
+            return
+        except ClientFailed as failure:
+            if failure.kind is not FailureKind.NOT_FOUND or time.monotonic() > deadline:
+                raise
+            time.sleep(0.1)

@@ -19,6 +19,7 @@ from rivven.api.context import RequestContext
 from rivven.api.encryption_rule import EncryptionRule
 from rivven.api.hooks import BridgeAdmission
 from rivven.api.listing import matching_names
+from rivven.api.masking import MASKS_RESOURCE, RulesOf, described_masking
 from rivven.api.permissions import DENIED, Each, Require
 from rivven.api.tenant_settings import (
     NO_TOPIC_LIMITS,
@@ -157,6 +158,7 @@ class ConfigHandlers:
     """
 
     bridges: Callable[[], BridgeAdmission]
+    rules_of: RulesOf
     with_writer: Callable[[RequestContext, AlterGroupConfigs], AlterGroupConfigs]
     """Records the caller as the login with whose permissions a group's dead letters are written.
 
@@ -219,6 +221,11 @@ class ConfigHandlers:
                 result.configs = [_encoded(entry, False, False) for entry in entries]
                 continue
             try:
+                name = local(asked.resource_name)
+                if asked.resource_type == ConfigResource.TOPIC and name.startswith(MASKS_RESOURCE):
+                    masking = described_masking(context, name.removeprefix(MASKS_RESOURCE), self.rules_of)
+                    result.configs = [_Entry(name="masked", value=masking.value, read_only=True)]
+                    continue
                 if context.bridged and (terms := await self._terms(context, asked)) is not None:
                     result.configs = [_Entry(name=name, value=text, read_only=True) for name, text in terms]
                     continue

@@ -21,6 +21,7 @@ class TopicDataRules(Protocol):
 
     masks: Rules
     on_write: Rules
+    stores_masked: bool
 
     async def write(self, subject: Subject, records: memoryview, max_bytes: int) -> memoryview: ...
     async def seal_key(self) -> bytes: ...

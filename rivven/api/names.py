@@ -142,6 +142,11 @@ class Names:
         """The name by which the caller knows a topic that it may list."""
         return stored if self._translation is None else self._translation.local_topic(stored)
 
+    def stored_topic(self, name: str) -> str | None:
+        """The stored name of the topic or import that the caller knows by this name, if one exists."""
+        stored = (self._translation or ROOT_TRANSLATION).stored_topic(name)
+        return stored if stored in self._image().topics else None
+
     def storage_quota(self) -> int | None:
         """The bytes that the caller's namespace may store, by its own quota and that of its tenant."""
         realms, realm = self._image().realms, realm_of(self.prefix)

@@ -133,6 +133,7 @@ def build_handlers(s: Services, handles: TopicHandles, responses: MemoryBudget) 
         limits,
         s.admin_url,
     )
+    configs.rules_of = handles.rules_of
     quorum = QuorumHandlers(metadata, membership)
     group_offsets = GroupOffsetHandlers(groups, metadata.partition_count)
     versions = partial(quorum.versions, telemetry=sink is not None)

@@ -127,7 +127,11 @@ def _show_jobs(jobs: _Row) -> None:
         due["next due"] = (
             f"{datetime.fromtimestamp(min(due_ms // 1000, _LAST_DATE_S), UTC):%Y-%m-%dT%H:%M:%SZ}"
         )
-    show_rows("table", [jobs | due], ("waiting", "delayed", "running", "retrying", "dead", "unwritten", *due))
+    lost = ["lost"] if jobs["lost"] else []
+    states = "waiting", "delayed", "running", "retrying", "dead", "unwritten", *lost
+    show_rows("table", [jobs | due], (*states, *due))
+    if lost:
+        warn(f"warning: jobs were removed from their topic before they ran, as by retention: {jobs['lost']}")
     if jobs["unwritten_reason"]:
         warn(f"warning: dead letters cannot be written: {jobs['unwritten_reason']}")
     if jobs["full"]:

@@ -34,6 +34,11 @@ def queue() -> None:
     metavar="NAME=VALUE",
     help="A setting of the topic NAME, as retention.ms=90d; repeatable.",
 )
+@click.option(
+    "--refuse-masked",
+    is_flag=True,
+    help="Give a worker no job while a mask applies to it (share.jobs.masked=refuse).",
+)
 @dry_run_option
 @output_option
 @pass_session
@@ -44,10 +49,12 @@ def create(
     partitions: int | None,
     replication_factor: int | None,
     settings: tuple[str, ...],
+    refuse_masked: bool,
     dry_run: bool,
     output: str,
 ) -> None:
     """Create the topic NAME, its dead-letter topic and a group's settings. It adds only what is missing."""
+    from rivven_client.job_group import MASKED
     from rivven_client.queues import create_queue
 
     report = create_queue(
@@ -57,6 +64,7 @@ def create(
         partitions=partitions,
         copies=replication_factor,
         settings=plain_settings(name_values(settings, "--set")),
+        of_group={MASKED: "refuse"} if refuse_masked else None,
         dry_run=dry_run,
     )
     create, change = ("would create", "would set") if dry_run else ("created", "set")

@@ -6,14 +6,18 @@ from pathlib import Path
 
 import pytest
 import yaml
+from confluent_kafka import TopicPartition
 
 from rivven.testing import Broker
 from rivven_client import sync
+from rivven_client.queues import create_queue
 from rivven_client.security import Rule
 from tests.conformance.client import fresh
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account
 from tests.shipped.tenants import admin_of, make_tenant, rivven_as
+from tests.shipped.waiting import until
+from tests.shipped.workers import login_of, working
 
 pytestmark = pytest.mark.slow
 
@@ -50,6 +54,12 @@ def run(broker, line, code=0, account=None, file=None):
 
 def settings(admin, topic):
     return admin.topic(topic).settings
+
+
+def remove_jobs(admin, topic, before):
+    """Moves the start of the topic's first partition, as retention does."""
+    [asked] = admin.connection.admin().delete_records([TopicPartition(topic, 0, before)]).values()
+    admin.connection.result(asked)
 
 
 def test_queue_create_command_sets_safe_defaults_and_is_idempotent(broker, admin):
@@ -108,7 +118,8 @@ def test_queue_create_command_works_with_documented_rights_and_refuses_a_consume
         allow("topic", topic, "create", "describe", "describe-configs")
     assert "you may not produce" in run(broker, f"queue create {name}", 12, user).stderr
     allow("topic", f"dlq.{name}", "write")
-    assert "wait until you may read" in run(broker, f"queue create {name}", account=user).stderr
+    said = run(broker, f"queue create {name}", account=user).stderr
+    assert "wait until you may read" in said and "leave no dead letter: that needs Read on both" in said
     admin.reset_group(readers := fresh(), name)
     assert "is a consumer group" in run(broker, f"queue create {name} --group {readers}", 16).stderr
 
@@ -162,3 +173,31 @@ def test_documented_work_queue_test_passes_and_the_fixture_creates_queues_for_te
         worker = sync.Worker("jobs", group="workers", handler=lambda _: 1 / 0, retry_after_s=0, **login)
         worker.run(until_empty=True)
         assert [each.value for each in broker.records("dlq.jobs", namespace="acme/default")] == [b"fails"]
+
+
+def test_jobs_removed_before_the_first_worker_show_as_lost_and_become_dead_letters(broker, admin):
+    run(broker, f"queue create {(name := fresh())} --partitions 1")
+    with sync.Producer(**login_of(broker)) as producer:
+        for number in range(5):
+            producer.send(name, b"%d" % number)
+    assert admin.group(name).jobs.waiting == 5
+    remove_jobs(admin, name, 3)
+    run(broker, f"queue create {name}")  # A second run must not move the start past the lost jobs.
+    jobs = admin.group(name).jobs
+    assert (jobs.waiting, jobs.lost) == (2, 3)
+    assert "before they ran, as by retention: 3" in run(broker, f"group describe {name}").stderr
+    done = []
+    with working(name, done.append, **login_of(broker)):
+        until(lambda: len(done) == 2 and admin.group(name).jobs.dead == 3)
+    assert admin.group(name).jobs.lost == 0
+
+
+def test_queue_on_an_existing_topic_starts_at_its_oldest_record_and_counts_no_earlier_loss(broker, admin):
+    admin.create_topic(name := fresh(), partitions=1)
+    with sync.Producer(**login_of(broker)) as producer:
+        for number in range(3):
+            producer.send(name, b"%d" % number)
+    remove_jobs(admin, name, 2)
+    create_queue(admin.connection, name)
+    jobs = admin.group(name).jobs
+    assert (jobs.waiting, jobs.lost) == (1, 0)

@@ -137,6 +137,7 @@ FEATURES: Final = (
         "a redrive [passes over](../use/dead-letters.md#during-an-erasure) records that wait for erasure",
         "it stops at the first",
     ),
+    Feature("MASKED_JOBS_LEVEL", "a queue can [refuse masked jobs](../use/work-queue.md#masks)"),
     Feature(
         "DOUBTS_LEVEL",
         "after a crash, [the longest log leads](../reference/cluster.md#after-a-crash)",

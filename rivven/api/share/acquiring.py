@@ -9,11 +9,11 @@ from contextlib import suppress
 from rivven.api.fetch import MAX_WAIT_MS
 from rivven.api.memory import MemoryBudget
 from rivven.api.share.answer import Answer
-from rivven.api.share.partition_reader import Found, Reading, is_behind
+from rivven.api.share.partition_reader import Found, MaskedJobsRefused, Reading, is_behind
 from rivven.api.share.relay import Relay
 from rivven.api.share.sessions import LOOK_SECONDS, ShareSession
-from rivven.api.topic_handle import TopicHandles
-from rivven.cluster.metadata.group_configs import ISOLATION, OFFSET_RESET, GroupConfigs
+from rivven.api.topic_handle import UNMASKED_READER, TopicHandles
+from rivven.cluster.metadata.group_configs import ISOLATION, JOBS, MASKED_JOBS, OFFSET_RESET, GroupConfigs
 from rivven.cluster.partition import Partition
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, OffsetOutOfRange, RivvenError
@@ -32,6 +32,9 @@ USUAL_RECORDS = 500
 That version, which librdkafka speaks, has no acquire mode and no lock renewal, so the locks of a whole
 batch would otherwise expire behind a few slow jobs.
 """
+
+WARN_EVERY_SECONDS = 60.0
+"""How often a node logs that one group's jobs are masked."""
 
 PLACES_PER_LOOK = 64
 PLACES_PER_COMMAND = 16
@@ -60,7 +63,8 @@ class Acquisition:
         self._group_id, self._member_id = request.group_id or "", request.member_id or ""
         configs, group_id = relay.image().of(GroupConfigs), self._group_id
         committed_only = configs.text(group_id, ISOLATION) == "read_committed"
-        self._reading = Reading(handles, answer.context, configs.text(group_id, OFFSET_RESET), committed_only)
+        offset_reset = configs.text(group_id, OFFSET_RESET)
+        self._reading = Reading(handles, answer.context, offset_reset, committed_only, self._refuses_masked)
         self._configs = configs
         self._commits = handles.commits
         self._tried: dict[Place, SharePosition] = {}
@@ -212,6 +216,10 @@ class Acquisition:
                         finds[place] = found
                         used += sum(map(len, found.batches))
                         wanted -= found.ready(context.now_ms)
+                except MaskedJobsRefused:
+                    # The fetch still waits its time, so that a refused member does not ask without a pause.
+                    self._answer.entry(place).error_code = ErrorCode.TOPIC_AUTHORIZATION_FAILED
+                    self._warn_of_masks(partition, "gets no jobs of %s, because they would be masked for %s")
                 except OffsetOutOfRange:
                     pass  # Retention has just moved the log start, which the next attempt follows.
                 except RivvenError as error:
@@ -224,6 +232,19 @@ class Acquisition:
             await self._offer(finds)
         finally:
             lease.settle(sum(self.sent.values()))
+
+    def _refuses_masked(self) -> bool:
+        if self._answer.context.client_id == UNMASKED_READER:
+            return True
+        return self._relay.image().of(GroupConfigs).text(self._group_id, MASKED_JOBS) == "refuse"
+
+    def _warn_of_masks(self, partition: Partition, text: str) -> None:
+        """Tells the operator of a masked queue, since only Rivven's own workers can say so themselves."""
+        line, now = self._session.line, asyncio.get_running_loop().time()
+        if now >= line.warn_of_masks_at:
+            line.warn_of_masks_at = now + WARN_EVERY_SECONDS
+            principal = self._answer.context.principal
+            _log.warning("the group %r " + text, self._group_id, partition.topic_name, principal)
 
     def _is_masked_enough(self, place: Place, found: Found) -> bool:
         """Whether the acquired records were masked by every data rule that applies now.
@@ -264,6 +285,8 @@ class Acquisition:
                 self.sent[name] = self.sent.get(name, 0) + len(records)
                 if (partition := finds[place].partition) is not None:
                     partition.traffic.fetched_bytes += len(records)
+                    if finds[place].masked and self._configs.text(self._group_id, JOBS) == "true":
+                        self._warn_of_masks(partition, "runs jobs of %s that are masked for %s")
                 session.delivered(place)
                 if this_turn().over():
                     await this_turn().next()

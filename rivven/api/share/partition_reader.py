@@ -7,13 +7,14 @@ The *share window* is the range of offsets whose delivery state the coordinator 
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import islice
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from rivven.api.context import RequestContext
+from rivven.api.masking import Masking, masking_of
 from rivven.api.topic_handle import TopicHandles
 from rivven.cluster.metadata.group_configs import duration_ms
 from rivven.cluster.partition import Partition
@@ -32,6 +33,10 @@ BATCHES_MAX = 500
 """The byte and batch limits of one read, which keep its work on the event loop near a millisecond."""
 
 
+class MaskedJobsRefused(Exception):
+    """The records would be masked for a member that must not get masked ones. Nothing was read."""
+
+
 class Found(NamedTuple):
     offer: Offer
     batches: Sequence[bytes] = ()
@@ -39,6 +44,8 @@ class Found(NamedTuple):
     missing: tuple[Span, ...] = ()
     """The offset ranges within the batches read whose records were removed, or are withheld from this reader.
     """
+    masked: bool = False
+    """Whether a mask applied to the topic and this reader."""
 
     @property
     def without_missing(self) -> Offer:
@@ -93,6 +100,8 @@ class Reading(NamedTuple):
     context: RequestContext
     offset_reset: str
     committed_only: bool
+    refuses_masked: Callable[[], bool]
+    """Whether the member must not get masked records. The answer may change while a fetch waits."""
 
     def bound(self, partition: Partition) -> int:
         return partition.last_stable_offset if self.committed_only else partition.high_watermark
@@ -190,6 +199,10 @@ class Reading(NamedTuple):
             self.handles.get(self.context, partition.topic_name),
             min(bytes_max, READ_BYTES_MAX),
         )
+        # Nothing is awaited between this check and the read's choice of masks, so no mask can slip in.
+        masked = masking_of(self.context, topic.name, topic.rules) is not Masking.NEVER
+        if masked and self.refuses_masked():
+            raise MaskedJobsRefused
         buffers, _, listed = await topic.read(
             partition,
             offset,
@@ -221,6 +234,7 @@ class Reading(NamedTuple):
         if gaps and not (lossy or self.handles.replicas.has_erased(partition)):
             gaps = []  # A mirror's gaps may be the markers of its source, and so no jobs.
         offer = replace(offer, end=end, batches=tuple(spans), gaps=tuple(gaps))
+        found = Found(offer, batches, partition, masked=masked)
         if thinned:
-            return await self._with_missing(Found(offer, batches, partition), b"".join(thinned))
-        return Found(offer, batches, partition) if end > offset else None
+            return await self._with_missing(found, b"".join(thinned))
+        return found if end > offset else None

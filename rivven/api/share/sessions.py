@@ -57,6 +57,8 @@ class FetchQueue(asyncio.Lock):
 
         That interval ends at `look_at`.
         """
+        self.warn_of_masks_at = 0.0
+        """When the node may next log that the group's jobs are masked."""
         self._due: dict[Place, asyncio.TimerHandle] = {}
 
     def due_in(self, place: Place, seconds: float) -> None:

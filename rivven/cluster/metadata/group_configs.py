@@ -41,11 +41,15 @@ HELD_LETTERS_LEVEL = 10
 copies a record that an erasure order lists into a dead letter.
 """
 
+MASKED_JOBS_LEVEL = 10
+"""From this cluster level on, every node obeys `share.jobs.masked`. An older one would ignore it."""
+
 STANDBYS = "streams.num.standby.replicas"
 OFFSET_RESET, ISOLATION = "share.auto.offset.reset", "share.isolation.level"
 _RACK_TAGS = "streams.rack.aware.assignment.tags"
 RENEW = "share.renew.acknowledge.enable"
 JOBS = "share.jobs.enable"
+MASKED_JOBS = "share.jobs.masked"
 DEAD_LETTER_TOPIC = "errors.deadletterqueue.topic.name"
 DEAD_LETTER_COPY = "errors.deadletterqueue.copy.record.enable"
 
@@ -109,6 +113,13 @@ GROUP_SETTINGS = {
         type=SettingKind.BOOLEAN,
         default=False,
         doc="Whether jobs may be delayed, and Rivven's workers may keep, pause and explain them.",
+    ),
+    MASKED_JOBS: Setting(
+        name=MASKED_JOBS,
+        type=SettingKind.STRING,
+        default="warn",
+        doc="Whether a member of a share group gets masked records with a warning, or gets none.",
+        choices=("warn", "refuse"),
     ),
     OFFSET_RESET: Setting(
         name=OFFSET_RESET,
@@ -221,6 +232,8 @@ class GroupConfigs:
                 image.of(Nodes).require_level(DEAD_LETTERS_LEVEL, f"groups with {name}")
             if name == JOBS:
                 image.of(Nodes).require_level(JOBS_LEVEL, f"groups with {name}")
+            if name == MASKED_JOBS:
+                image.of(Nodes).require_level(MASKED_JOBS_LEVEL, f"groups with {name}")
             if name == DEAD_LETTER_TOPIC and text.startswith("__"):
                 raise InvalidConfig(f"{name}: DLQ topic name must not start with '__'")
             if name == _RACK_TAGS and text:

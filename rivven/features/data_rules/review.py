@@ -18,6 +18,7 @@ from rivven.cluster.metadata.topic_names import RESERVED_TOPICS
 from rivven.core.turns import this_turn
 from rivven.errors import RivvenError
 from rivven.features.data_rules.mask_review import MaskReview, RulesFor
+from rivven.features.data_rules.reached_queues import reached_queues
 from rivven.http.admin.problems import FieldProblem, Problem
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.relay.kafka import Kafka, stored_topic
@@ -119,6 +120,10 @@ class RuleReview:
             found += await MaskReview(self._kafka, self._workers, call, self._rules_for).warnings(rules)
         found += await self._broken_schemas(call, metadata, rules)
         return found[:WARNINGS_MAX]
+
+    async def queue_warnings(self, call: AdminRequest, rules: Sequence[DataRule]) -> list[str]:
+        """Returns a warning for each work queue that these new or changed rules would mask."""
+        return await reached_queues(self._kafka, call, rules)
 
     async def _broken_schemas(
         self, call: AdminRequest, metadata: MetadataService, rules: Sequence[DataRule]

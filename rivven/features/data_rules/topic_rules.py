@@ -17,7 +17,7 @@ from rivven.records.batch import iterate_batches
 from rivven.rights.access import Access
 from rivven.rights.authorizer import Subject
 from rivven.rules.outcomes import Finding, Masked, RecordRefusal, RuleCounts, Scanned, Written, mark_of
-from rivven.rules.rule import DataRule, MaskField
+from rivven.rules.rule import DataRule, DetectPii, MaskField
 from rivven.types import Operation, ResourceType
 
 READ_BYTES_MAX: Final = 1 << 20
@@ -41,6 +41,8 @@ class TopicRules:
         self._topic = topic
         self.masks = tuple(rule for rule in rules if _masks_on_read(rule))
         self.on_write = tuple(rule for rule in rules if not _masks_on_read(rule))
+        self.stores_masked = any(map(masks_on_write, rules))
+        """Whether a rule may mask records before they are stored, and so for every reader."""
 
     # -- writing ---------------------------------------------------------------------------------------------
 
@@ -181,3 +183,10 @@ def _findings(plain: Sequence[tuple[tuple[str, ...], int]]) -> dict[Finding, int
 
 def _masks_on_read(rule: DataRule) -> bool:
     return isinstance(rule.config, MaskField) and rule.config.when == "read"
+
+
+def masks_on_write(rule: DataRule) -> bool:
+    """Whether a data rule may mask a record before it is stored."""
+    if isinstance(rule.config, DetectPii):
+        return any(action.type == "mask" for action in rule.config.actions)
+    return isinstance(rule.config, MaskField) and rule.config.when != "read"

@@ -18,5 +18,9 @@ class JobCounts(BaseModel):
         default=None, description="The records of the dead-letter topic that no redrive has passed."
     )
     dead_letter_topic: str | None = Field(default=None, description="Null unless the caller may describe it.")
+    lost: int | None = Field(
+        default=None,
+        description="Removed from the topic before any delivery. The next fetch makes them dead letters.",
+    )
     unwritten: int = Field(default=0, description="Failed jobs whose dead letters are not yet written.")
     unwritten_reason: str | None = Field(default=None, description="Why the last attempt has failed.")

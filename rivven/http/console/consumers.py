@@ -93,7 +93,7 @@ class Consumers:
     async def positions(self, call: AdminRequest, groups: Mapping[str, Any]) -> dict[str, Offsets]:
         """Returns each group's committed offsets, or its start offsets if it is a share group."""
         shares = {name async for name in pausing(groups) if is_share(groups[name])}
-        return await self.committed(call, groups.keys() - shares) | await self._starts(call, shares)
+        return await self.committed(call, groups.keys() - shares) | await self.start_offsets(call, shares)
 
     async def positions_of(self, call: AdminRequest, name: str, group: Any) -> Offsets:
         if (committed := (await self.positions(call, {name: group})).get(name)) is None:
@@ -110,7 +110,8 @@ class Consumers:
             for entry in checked(response).responses[0].partitions:
                 checked(entry)
 
-    async def _starts(self, call: AdminRequest, names: Iterable[str]) -> dict[str, Offsets]:
+    async def start_offsets(self, call: AdminRequest, names: Iterable[str]) -> dict[str, Offsets]:
+        """Returns the start offsets of these share groups."""
         kind, found = m.DescribeShareGroupOffsetsRequest, dict[str, Offsets]()
         for node, led in (await self._by_coordinator(call, names)).items():
             with suppress(RivvenError):

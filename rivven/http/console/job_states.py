@@ -51,9 +51,10 @@ class JobStates:
         except RivvenError:
             return None
         starts, ends = await kafka.offsets(call, parts, EARLIEST), await kafka.offsets(call, parts, LATEST)
-        found, waiting = JobCounts(dead_letter_topic=self.letter_topic), 0
+        found, waiting, lost = JobCounts(dead_letter_topic=self.letter_topic), 0, 0
         async for at, part in pausing(parts.items()):
             waiting += part.ready + max(0, ends.get(at, 0) - max(part.end, starts.get(at, 0)))
+            lost += max(0, starts.get(at, 0) - part.end)
             found.delayed += part.delayed
             found.running += part.running
             found.retrying += part.retrying
@@ -63,6 +64,7 @@ class JobStates:
             if part.due_ms is not None:
                 found.next_due_ms = min(part.due_ms, found.next_due_ms or part.due_ms)
         found.waiting = waiting if len(starts) == len(ends) == len(parts) else None
+        found.lost = lost if len(starts) == len(parts) else None
         reads_settings = call.access.sees(
             Operation.DESCRIBE_CONFIGS, ResourceType.GROUP, call.stored(self._group)
         )

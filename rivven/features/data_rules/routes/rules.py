@@ -247,7 +247,9 @@ class _Handlers:
         warnings += await self._review().warnings(call, self._metadata(call), command.rules)
         difference = _difference(before, command.rules)
         new = {*difference["added"], *difference["changed"]}
-        warnings += await self._earlier_copies(call, [rule for rule in command.rules if rule.name in new])
+        new_rules = [rule for rule in command.rules if rule.name in new]
+        warnings += await self._review().queue_warnings(call, new_rules)
+        warnings += await self._earlier_copies(call, new_rules)
         if call.body.dry_run:
             revision = command.after
             warnings += [f"this would be refused: {refusal}"] if refusal else []

@@ -1,0 +1,56 @@
+"""Tells whether a caller gets a topic's records masked.
+
+A share fetch asks before it reads for a member that must not get masked jobs. A worker asks too, in order to
+warn. It sends DescribeConfigs for the reserved topic name `rivven:masks:TOPIC`, because it may have no way to
+the Admin API. That needs Read on the topic, and the answer names no rule and no field.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from enum import StrEnum
+from typing import Final
+
+from rivven.api.context import RequestContext
+from rivven.api.hooks import TopicDataRules
+from rivven.api.permissions import DENIED
+from rivven.errors import ErrorCode, RivvenError
+from rivven.types import Operation, ResourceType
+
+MASKS_RESOURCE: Final = "rivven:masks:"
+"""The beginning of the reserved names. No topic can have a colon in its name."""
+
+RulesOf = Callable[[str], TopicDataRules | None]
+
+
+class Masking(StrEnum):
+    """When a topic's records are masked for one caller."""
+
+    NEVER = "never"
+    ON_READ = "read"
+    ON_WRITE = "write"
+    """No right lifts such a mask, so this is the answer if there are both kinds."""
+
+
+def masking_of(context: RequestContext, stored: str, rules: TopicDataRules | None) -> Masking:
+    """Returns how the topic with this stored name, and these data rules, is masked for the caller now."""
+    if rules is None:
+        return Masking.NEVER
+    if rules.stores_masked:
+        return Masking.ON_WRITE
+    if context.names.owns(stored):
+        masks = rules.masks_for(context.access, audited=False)
+    else:  # An importer's permissions never lift a mask.
+        masks = rules.masks_through(context.names.export_of(stored))
+    return Masking.ON_READ if masks else Masking.NEVER
+
+
+def described_masking(context: RequestContext, topic: str, rules_of: RulesOf) -> Masking:
+    """Answers a client, which names the topic as its namespace knows it.
+
+    Raises RivvenError, and the same one for a topic that is missing as for one that the caller may not read.
+    """
+    stored = context.names.stored_topic(topic)
+    if stored is None or context.names.revoked(Operation.READ, ResourceType.TOPIC, stored):
+        raise RivvenError(DENIED, ErrorCode.TOPIC_AUTHORIZATION_FAILED)
+    return masking_of(context, stored, rules_of(stored))
