@@ -188,7 +188,7 @@ def test_jobs_removed_before_the_first_worker_show_as_lost_and_become_dead_lette
     assert "before they ran, as by retention: 3" in run(broker, f"group describe {name}").stderr
     done = []
     with working(name, done.append, **login_of(broker)):
-        until(lambda: len(done) == 2 and admin.group(name).jobs.dead == 3)
+        until(lambda: len(done) == 2 and admin.group(name).jobs.dead == 1)  # One letter names all three.
     assert admin.group(name).jobs.lost == 0
 
 
