@@ -5,7 +5,7 @@ import os
 import sys
 import time
 
-from rivven_client import JSON, Producer, Worker
+from rivven_client import JSON, Producer, Worker, sync
 from rivven_client.taskiq import RivvenBroker
 
 QUEUE, HELD = os.environ["QUEUE"], int(os.environ["HELD"])
@@ -39,6 +39,13 @@ async def main(role):
     elif role == "kiq":
         async with broker:
             await serve(job.kiq)
+    elif role == "blocking":
+        with sync.Producer(values=JSON, **LOGIN) as blocking:
+
+            async def send(text):
+                blocking.send(QUEUE, text)
+
+            await serve(send)
     else:
         async with Producer(values=JSON, **LOGIN) as producer:
             await serve(lambda text: producer.send(QUEUE, text))

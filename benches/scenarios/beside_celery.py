@@ -35,6 +35,7 @@ REDIS = {
     "`appendfsync everysec`": (("--appendonly", "yes", "--appendfsync", "everysec"), "a second or two"),
     "`appendfsync always`": (("--appendonly", "yes", "--appendfsync", "always"), "nothing"),
 }
+SYNCING_PEER = "Celery on Redis, `appendfsync always`"
 HEAD = [
     "queue",
     "worked off, jobs/s",
@@ -128,6 +129,16 @@ def measure(report: Report, directory: Path, seconds: float) -> None:
         rounds=ROUNDS,
     )
     report.section("jobs beside Celery", f"{table(HEAD, rows)}\n\n{method}")
+    _report_queueing(report, {name: [queueing for _, queueing in rounds] for name, rounds in turns.items()})
+
+
+def _report_queueing(report: Report, rates: dict[str, list[float]]) -> None:
+    """Sets each of our senders beside the Celery that loses as little, round by round."""
+    group, case = "queueing beside Celery", "jobs queued one by one, to Celery on a Redis that syncs"
+    for name, ours in rates.items():
+        if not name.startswith("Celery"):
+            ratios = [own / peer for own, peer in zip(ours, rates[SYNCING_PEER], strict=True)]
+            report.add(group, name, case, median(ratios), "x", ">= 1")
 
 
 def _on_rivven(stack: ExitStack, folder: Path) -> dict[str, Entry]:
@@ -135,6 +146,7 @@ def _on_rivven(stack: ExitStack, folder: Path) -> dict[str, Entry]:
     stack.callback(server.shipped.end)
     address = server.connection("plaintext").bootstrap
     ours = [sys.executable, "on_rivven.py"]
+    workers = PROCESSES * [[*ours, "worker"]]
     taskiq = [sys.executable, "-m", "taskiq", "worker", "on_rivven:broker", "--log-level=WARNING"]
 
     def crash() -> None:
@@ -154,7 +166,8 @@ def _on_rivven(stack: ExitStack, folder: Path) -> dict[str, Entry]:
 
     return {
         "Taskiq on Rivven, as shipped": entry("tasks", "kiq", [[*taskiq, f"--workers={PROCESSES}"]]),
-        "Rivven's own `Worker`, as shipped": entry("jobs", "send", PROCESSES * [[*ours, "worker"]]),
+        "Rivven's own `Worker`, as shipped": entry("jobs", "send", workers),
+        "The same, queued by `sync.Producer`": entry("views", "blocking", workers),
     }
 
 

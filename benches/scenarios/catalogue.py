@@ -38,6 +38,7 @@ from benches.scenarios import (
     record_checks,
     remote_reads,
     replication,
+    sends,
     suites,
     tenants,
     tiering,
@@ -112,6 +113,10 @@ class Scenarios:
     def celery(self) -> None:
         """Jobs a second beside Celery on Redis, with the durability of each."""
         beside_celery.measure(self._report, self._directory / "celery", self._seconds)
+
+    def sends(self) -> None:
+        """Confirmed sends beside bare confluent-kafka: one by one, from threads, and in bursts."""
+        sends.measure(self._report, self._directory / "sends", self._seconds)
 
     def waiting_jobs(self) -> None:
         """Quick and due jobs in a queue with 100,000 waiting ones."""
