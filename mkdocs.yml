@@ -54,6 +54,7 @@ nav:
       - use/transactions.md
       - use/work-queue.md
       - use/taskiq.md
+      - use/flask.md
       - use/share-groups.md
       - use/dead-letters.md
       - use/streams-groups.md

@@ -85,7 +85,7 @@ def test_only_a_pipeline_lingers_unless_the_program_asks(nobody, kind, options, 
 UNDER_GEVENT = """
 from gevent import monkey
 monkey.patch_all()
-import json, sys, gevent
+import json, socket, sys, gevent
 from rivven_client import ClientFailed, sync
 login = dict(servers=sys.argv[1], tls=False)
 """
@@ -132,10 +132,14 @@ def failure_of(call):
 producer = sync.Producer(unreachable_after_s=1, **login)
 transactional = sync.Producer(transactional_id="down", unreachable_after_s=1, **login)
 admin = sync.Admin(timeout_s=1, **login)
+silent = socket.create_server(("127.0.0.1", 0))
+url = f"http://127.0.0.1:{silent.getsockname()[1]}"
+cache = sync.Cache("green", timeout_s=1, admin_url=url, **login)
 calls = {
     "send": lambda: producer.send("green", b"x"),
     "transaction": transactional.transaction().__enter__,
     "topics": admin.topics,
+    "cache": lambda: cache.get("key"),
 }
 print(json.dumps({name: turns_of_others(call) for name, call in calls.items()}))
 producer.close(), transactional.close(), admin.close()
