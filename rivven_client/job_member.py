@@ -30,7 +30,7 @@ import math
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from contextlib import suppress
 from functools import partial
 from queue import Empty, SimpleQueue
@@ -121,9 +121,13 @@ class WorkerState:
         """
         self.stopping = False
         """Whether the worker starts no more jobs."""
+        self.retiring = False
+        """Whether the stopping worker waits for its running jobs however long they take."""
         self.abandoned = False
         """Whether the worker no longer waits for its running jobs either. It implies `stopping`."""
         self.failure: BaseException | None = None
+        self.no_retry: set[Hashable] = set()
+        """The identities of the running jobs whose handler wants a failure to be their last."""
         self._warned: dict[str, float] = {}
         self.masks = MaskWatch(profile, self.topics, self.warn)
 
@@ -142,6 +146,13 @@ class WorkerState:
         pause_s = self.pause_s(deliveries)
         return pause_s > QUICK_S and outlasts_retention(self.terms, message, pause_s)
 
+    def take_no_retry(self, job: Job[Any]) -> bool:
+        """Removes a job from `no_retry`, and returns whether it was there."""
+        if not self.no_retry or job.identity not in self.no_retry:
+            return False
+        self.no_retry.discard(job.identity)
+        return True
+
     def text_of(self, error: BaseException) -> str:
         """The error's text for a dead letter.
 
@@ -157,8 +168,15 @@ class WorkerState:
         It takes no lock, because signal handlers call it.
         """
         self.stopping = True
+        self.retiring = False
         if at_once:
             self.abandoned = True
+
+    def retire(self) -> None:
+        """Asks the worker to stop once its running jobs have ended. Only a `stop` limits that wait."""
+        if not self.stopping:
+            self.retiring = True
+            self.stopping = True
 
     def fail(self, error: BaseException) -> None:
         self.failure = self.failure or error
@@ -564,6 +582,7 @@ class Holding:
         if (running := self._running.pop(id(job), None)) is None:
             return  # A stop has given it up.
         lock = self._locks.get(id(message := running[1]))
+        is_last = self._state.take_no_retry(job)
         if error is None:
             self._end(message, _ACCEPT)
         elif isinstance(error, Reject):
@@ -572,7 +591,7 @@ class Holding:
             self._end(message, JobEnding("release", math.inf) if lock is None else STOPPED)
         else:
             if lock is None or lock.state != "over":
-                self._retry(message, type(error), type(error).__name__, error)
+                self._retry(message, type(error), type(error).__name__, error, is_last)
             if isinstance(error, (SystemExit, KeyboardInterrupt)):
                 self._state.fail(error)
 
@@ -580,7 +599,14 @@ class Holding:
         _log.warning("job %s is rejected: %s", _name(message), why)
         self._end(message, failed("reject", 0, kind, text))
 
-    def _retry(self, message: Message, kind: type, why: str, error: BaseException | None = None) -> None:
+    def _retry(
+        self,
+        message: Message,
+        kind: type,
+        why: str,
+        error: BaseException | None = None,
+        is_last: bool = False,
+    ) -> None:
         """Releases a failed job after its pause, or gives it up if it can have no further delivery."""
         state, deliveries = self._state, message.delivery_count() or 1
         state.suspects.explain(message)
@@ -591,6 +617,8 @@ class Holding:
         fate = f"released in {pause_s:.2f} s"
         if deliveries >= state.terms.deliveries_max:
             pause_s, fate = 0, "given up"
+        elif is_last:
+            verdict, pause_s, fate = "reject", 0, "given up, because it allows no further retry"
         elif state.is_last(message):
             verdict, pause_s, fate = "reject", 0, "given up, because retention would remove it in its pause"
         text = "job %s has failed in delivery %d, and is %s: %s"

@@ -102,6 +102,20 @@ class JobRuns:
                 else:
                     self._hang(run)
 
+    def stop_clock(self, job: Job[Any]) -> None:
+        """Suspends a job's time limit, while it waits for something that is not its own work."""
+        self._set_due(job, math.inf)
+
+    def restart_clock(self, job: Job[Any]) -> None:
+        """Counts a job's time limit from now."""
+        self._set_due(job, _now() + self._limit_s)
+
+    def _set_due(self, job: Job[Any], due: float) -> None:
+        with self._lock:
+            run = self._runs.get(job.identity)
+            if run is not None and run.job is job and run.verdict is None:
+                run.due = due
+
     def give_up(self, job: Job[Any], why: BaseException) -> None:
         """Cancels a running job if possible, and reports `why` as its outcome.
 

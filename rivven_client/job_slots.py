@@ -146,6 +146,7 @@ class JobSlots:
                     if _now() - self._fetched_at > TICK_S:  # Quick jobs end first, and keep their member.
                         self._hand_out()
                 time.sleep(TICK_S)
+            self._wait(math.inf, lambda: not state.retiring)
             self._wait(self._stop_timeout_s, lambda: state.abandoned)
         finally:
             state.stop(at_once=True)
