@@ -423,4 +423,6 @@ def _raise_problem(status: int, problem: Mapping[str, Any]) -> NoReturn:
         reason += f"; {wrong.get('field')}: {wrong.get('reason')}"
         fields[str(wrong.get("field"))] = wrong.get("code") or code_of_older_field(str(wrong.get("reason")))
     hint = _NETWORK_HINT if code == FailureCode.NETWORK_NOT_ALLOWED else ""
-    raise ClientFailed(reason, kind, code=code, facts=facts, fields=fields, hint=hint)
+    # A 503 passes, but may come after a change was made, as when too few replicas confirm a write.
+    failure = OutcomeUnknown if status == 503 else ClientFailed
+    raise failure(reason, kind, code=code, facts=facts, fields=fields, hint=hint)

@@ -20,7 +20,7 @@ from rivven.http.admin.routes import AdminRequest, Input, Media, Raw, Route
 from rivven.keys.operations import KeysBusy
 from rivven_cli.exits import Exit, from_client
 from rivven_client.admin import AdminApi, path
-from rivven_client.failures import ClientFailed, FailureKind
+from rivven_client.failures import ClientFailed, FailureKind, OutcomeUnknown
 from rivven_client.profile import Profile
 from tests.shipped.authority import Authority
 from tests.shipped.client_certificates import ClientAuthority
@@ -198,6 +198,11 @@ async def test_admin_api_problem_responses_map_to_failure_kinds(
 ) -> None:
     found = await failure(AdminApi(profile_of(served, pki), 10).get, path("failing", str(status)))
     assert (found.reason, found.kind) == ("as it is", kind)
+
+
+async def test_admin_api_status_503_raises_outcome_unknown(served: Served, pki: Pki) -> None:
+    found = await failure(AdminApi(profile_of(served, pki), 10).get, path("failing", "503"))
+    assert isinstance(found, OutcomeUnknown)
 
 
 async def test_admin_api_busy_error_is_not_reported_as_a_name_conflict(served: Served, pki: Pki) -> None:
