@@ -30,7 +30,7 @@ CLIENT_PACKAGES: Final = {
     "json-schema": ("jsonschema-rs",),
     "passphrases": ("argon2-cffi",),
     "protobuf": ("protobuf",),
-    "taskiq": ("taskiq",),
+    "taskiq": ("taskiq==0.13.*",),
     "tracing": ("opentelemetry-api",),
 } | {extra: PACKAGES[extra] for extra in ("aws", "gcp", "pkcs11", "query", "vault")}
 """What each extra of rivven-client installs."""

@@ -15,6 +15,7 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from rivven.core.registry_extra import has_registry_extra
+from rivven_client.taskiq import SERIES
 from rivven_shared import extras
 from tests.architecture.source import ROOT
 from tests.cluster.machines import until
@@ -144,7 +145,10 @@ def test_a_missing_extra_prints_the_line_that_installs_it(project, tmp_path):
     )
     silent = {}
     for extra, some in USES[project].items():
-        line = shlex.join([sys.executable, "-m", "pip", "install", *(p.name for p in EXTRAS[project][extra])])
+        packages = [each.name for each in EXTRAS[project][extra]]
+        if extra == "taskiq":  # The adapter refuses every other series.
+            packages = [f"taskiq=={SERIES}*"]
+        line = shlex.join([sys.executable, "-m", "pip", "install", *packages])
         silent |= {
             use: said[use] for use in some if not re.search(rf"{re.escape(line)}(?![ \w-]*\w)", said[use])
         }
