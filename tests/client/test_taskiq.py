@@ -8,6 +8,7 @@ import subprocess
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, contextmanager, suppress
 from datetime import timedelta
 
@@ -22,6 +23,7 @@ from taskiq.kicker import AsyncKicker
 from taskiq.receiver import Receiver
 
 from rivven_client import TLS, JobTimedOut, NotAllowed, Payloads, Refused, Reject, sync
+from rivven_client.admin import AdminApi
 from rivven_client.consuming import RecordReader, Start
 from rivven_client.queues import create_queue
 from rivven_client.security import Rule
@@ -36,7 +38,11 @@ from tests.shipped.waiting import until
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(200)]
 
 WAIT = {"timeout": 60, "check_interval": 0.1}
-SETTINGS = {"group.share.min.record.lock.duration.ms": 100, "offsets.topic.num.partitions": 1}
+SETTINGS = {
+    "auto.create.topics.enable": True,
+    "group.share.min.record.lock.duration.ms": 100,
+    "offsets.topic.num.partitions": 1,
+}
 
 
 @pytest.fixture(scope="module")
@@ -210,6 +216,149 @@ async def test_hung_taskiq_tasks_occupy_one_slot_each(site):
     assert calls == [1]
 
 
+@pytest.mark.parametrize(
+    ("threads", "tasks"), [(1, 100), pytest.param(10, 1, marks=pytest.mark.nightly)], ids=["thread", "task"]
+)
+async def test_taskiq_time_limit_does_not_count_the_wait_for_a_place(site, threads, tasks):
+    broker, calls = site.broker(time_limit_s=3), []
+    task = broker.register_task(
+        lambda number: (calls.append(number), time.sleep(0.4)), "sleeps", max_retries=0
+    )
+    sent = await asyncio.gather(*(task.kiq(number) for number in range(10)))
+    with ThreadPoolExecutor(threads) as pool:
+        async with working(broker, executor=pool, max_async_tasks=tasks):
+            assert [(await each.wait_result(**WAIT)).error for each in sent] == 10 * [None]
+    assert sorted(calls) == list(range(10))
+
+
+@pytest.mark.nightly
+async def test_taskiq_worker_ends_when_jobs_wait_behind_threads_that_all_hang(site):
+    broker, gate = site.broker(time_limit_s=1, stop_timeout_s=0.1), threading.Event()
+    task = broker.register_task(lambda: gate.wait(150), "blocks")
+    await asyncio.gather(task.kiq(), task.kiq())
+    with ThreadPoolExecutor(1) as pool, pytest.raises(ExceptionGroup) as group:
+        async with working(broker, executor=pool, wait_tasks_timeout=0.1) as listening:
+            await asyncio.wait([listening], timeout=90)
+            gate.set()
+    assert group.group_contains(JobTimedOut, match="tasks hang in all")
+
+
+async def test_retiring_taskiq_worker_lets_a_task_run_beyond_the_stop_timeout(site):
+    broker = site.broker(stop_timeout_s=0.05)
+
+    @broker.task
+    async def long():
+        await asyncio.sleep(1.5)
+        return "ended"
+
+    sent = await long.kiq()
+    async with working(broker, max_tasks_to_execute=1) as listening:
+        await asyncio.wait([listening], timeout=60)
+        assert (await sent.get_result()).return_value == "ended"
+
+
+async def test_stop_of_a_retiring_taskiq_worker_cancels_its_task(site):
+    broker, began = site.broker(stop_timeout_s=0.05), asyncio.Event()
+
+    @broker.task
+    async def endless():
+        began.set()
+        await asyncio.Event().wait()
+
+    await endless.kiq()
+    async with working(broker, max_tasks_to_execute=1) as listening:
+        await asyncio.wait_for(began.wait(), 60)
+    assert listening.done() and not listening.cancelled()
+
+
+async def test_taskiq_task_runs_once_although_the_cache_is_down_for_longer_than_its_time_limit(
+    site, monkeypatch
+):
+    broker, calls = site.broker(time_limit_s=2), []
+    outage = [(503, b'{"error": "NOT_ENOUGH_REPLICAS"}'), (429, b""), (502, b"")]
+    put_bytes = AdminApi.put_bytes
+
+    def put_after_the_outage(api, *given, **named):  # One node has no replica to lose.
+        return api._answer(*outage.pop(0)) if outage else put_bytes(api, *given, **named)
+
+    monkeypatch.setattr(AdminApi, "put_bytes", put_after_the_outage)
+    task = broker.register_task(lambda: calls.append(1), "note")
+    async with working(broker):
+        assert not (await (await task.kiq()).wait_result(**WAIT)).is_err
+    assert calls == [1] and outage == []
+
+
+async def test_taskiq_label_max_retries_limits_the_runs_of_a_failing_task(site, caplog):
+    site.admin.alter_group(site.name, {"share.delivery.count.limit": "3"})
+    broker, calls = site.broker(), []
+    task = broker.register_task(lambda limit: (calls.append(limit), 1 / 0), "fails")
+    runs = {0: 1, 1: 1, 2: 2, 9: 3, "many": 3}
+    async with working(broker):
+        sent = [await task.kicker().with_labels(max_retries=limit).kiq(limit) for limit in runs]
+        for each in sent:
+            assert isinstance((await each.wait_result(**WAIT)).error, ZeroDivisionError)
+        assert await asyncio.to_thread(site.dead, 5) == 5 * ["ZeroDivisionError"]
+    assert {limit: calls.count(limit) for limit in runs} == runs
+    assert "above share.delivery.count.limit" in caplog.text and "no whole number" in caplog.text
+
+
+async def test_taskiq_task_with_manual_acknowledgement_is_retried_until_it_acknowledges(site):
+    broker, calls = site.broker(), []
+
+    @broker.task
+    async def work(acks_in_run: int, context: Context = TaskiqDepends()) -> None:  # noqa: B008
+        calls.append(acks_in_run)
+        if calls.count(acks_in_run) == acks_in_run:
+            await context.ack()
+
+    async with working(broker, ack_type=taskiq.acks.AcknowledgeType.MANUAL):
+        await work.kiq(1)
+        await work.kiq(2)
+        await work.kicker().with_labels(ack_type="manual").kiq(3)
+        assert await asyncio.to_thread(site.dead, 1) == ["NotAcknowledged"]
+        await come(lambda: len(calls) == 5)
+    assert sorted(calls) == [1, 2, 2, 3, 3] and len(site.records("dlq.")) == 1
+
+
+async def test_taskiq_labels_without_effect_get_one_warning_each_and_all_labels_arrive(site, caplog):
+    labels = {"priority": 9, "queue_name": "urgent", "team": "shop"}
+    async with (broker := site.broker()):
+        task = broker.register_task(lambda: None, "nothing", **labels)
+        await asyncio.gather(task.kiq(), task.kiq())
+    assert [caplog.text.count(f"label {name} is ignored") for name in labels] == [1, 1, 0]
+    assert [json.loads(each.value)["labels"].keys() for each in site.records()] == 2 * [labels.keys()]
+
+
+VIEWS = """
+import asyncio, os, sys
+from concurrent.futures import ThreadPoolExecutor
+
+from rivven_client.connection import Connection
+from rivven_client.taskiq import RivvenBroker
+
+made, make = [], Connection.producer
+Connection.producer = lambda *given: (made.append(os.getpid()), make(*given))[1]
+task = RivvenBroker(sys.argv[1]).register_task(lambda: None, "nothing")
+
+def serve():
+    with ThreadPoolExecutor(4) as threads:
+        list(threads.map(lambda _: asyncio.run(task.kiq()), range(10)))
+    print(made.count(os.getpid()), flush=True)
+
+serve()
+if child := os.fork():
+    assert os.waitpid(child, 0)[1] == 0
+serve()
+"""
+
+
+def test_taskiq_tasks_from_many_event_loops_share_one_connection_in_each_process(site, tmp_path):
+    words = [sys.executable, "-c", VIEWS, site.name]
+    said = subprocess.check_output(words, env=environment(site, tmp_path), text=True, timeout=120)
+    assert said.split() == ["1", "1", "1"]
+    assert len(site.records()) == 30
+
+
 @pytest.mark.nightly
 async def test_taskiq_task_may_run_longer_than_its_lock(site):
     site.admin.alter_group(site.name, {"share.record.lock.duration.ms": "6000"})
@@ -286,7 +435,7 @@ async def test_taskiq_worker_can_run_inside_the_application_process(site):
         await asyncio.wait_for(broker.run_until_empty(), 60)  # It would refuse a second worker.
 
 
-async def test_taskiq_broker_error_names_a_missing_prerequisite(site):
+async def test_taskiq_broker_error_names_a_missing_prerequisite(site, caplog):
     async def fails(kind, text, broker):
         async with broker:
             with pytest.raises(kind, match=text):
@@ -299,6 +448,7 @@ async def test_taskiq_broker_error_names_a_missing_prerequisite(site):
         with pytest.raises(SendTaskError) as raised:
             await AsyncKicker("any", lost, {}).kiq()
     assert "rivven queue create none" in str(raised.value.__cause__)
+    assert "queue none: it does not exist" in caplog.text
 
     site.admin.put_user(*(auth := (site.name, "Wonder-land 42!")))
     site.admin.add_rules(Rule(f"User:{site.name}", "*", "topic", site.name, "literal", "read", "allow"))
@@ -322,7 +472,7 @@ def test_taskiq_settings_that_would_lose_jobs_are_refused(monkeypatch):
 
 
 PROGRAM = """
-import asyncio, json, os, threading
+import asyncio, json, os, threading, time
 from pathlib import Path
 
 from taskiq import TaskiqScheduler
@@ -346,17 +496,26 @@ async def wait_for(name):
     return name
 
 @broker.task
+def block_until(name):
+    Path(f"{name}.started").touch()
+    while not Path(name).exists():
+        time.sleep(0.05)
+    return os.getppid()
+
+@broker.task
+def die():
+    os.kill(os.getpid(), 9)
+
+@broker.task
 def hang():
     Path(f"hangs.{os.getpid()}").touch()
     threading.Event().wait()
 """
 
 
-@contextmanager
-def command(site, folder, *words, **options):
-    (folder / "program.py").write_text(PROGRAM)
+def environment(site, folder, **options):
     login = site.login
-    env = {name: value for name, value in os.environ.items() if not name.startswith("RIVVEN_")} | {
+    return {name: value for name, value in os.environ.items() if not name.startswith("RIVVEN_")} | {
         "HOME": str(folder),
         "XDG_CONFIG_HOME": str(folder),
         "RIVVEN_SERVERS": login["servers"],
@@ -366,11 +525,16 @@ def command(site, folder, *words, **options):
         "RIVVEN_ADMIN_URL": login["admin_url"],
         "OPTIONS": json.dumps({"queue": site.name, "results": site.name, "retry_after_s": 0} | options),
     }
+
+
+@contextmanager
+def command(site, folder, *words, **options):
+    (folder / "program.py").write_text(PROGRAM)
     with (log := folder / f"{words[0]}.log").open("w") as out:
         process = subprocess.Popen(
             [sys.executable, "-m", "taskiq", *words],
             cwd=folder,
-            env=env,
+            env=environment(site, folder, **options),
             stdout=out,
             stderr=out,
             start_new_session=True,
@@ -418,6 +582,29 @@ async def test_taskiq_process_with_hung_threads_is_replaced_and_can_be_stopped(s
             worker.terminate()
             assert await asyncio.to_thread(worker.wait, 90) == 0
     assert len(site.dead(1)) == 1
+
+
+@pytest.mark.nightly
+async def test_taskiq_task_that_breaks_the_process_pool_fails_alone_and_the_worker_is_replaced(
+    site, tmp_path
+):
+    pool = ("--use-process-pool", "--max-process-pool-processes", "2")
+    only_once = {"max_retries": 0}
+    async with (broker := site.broker()):
+        blocks = AsyncKicker("program:block_until", broker, only_once)
+        with command(
+            site, tmp_path, "worker", "program:broker", "--workers", "1", *pool, stop_timeout_s=0.05
+        ):
+            neighbour = await blocks.kiq("gate")
+            await come((tmp_path / "gate.started").exists)
+            culprit = await AsyncKicker("program:die", broker, only_once).kiq()
+            assert type((await culprit.wait_result(**WAIT)).error).__name__ == "BrokenProcessPool"
+            (tmp_path / "gate").touch()
+            first = await neighbour.wait_result(**WAIT)
+            later = await (await blocks.kiq("gate")).wait_result(**WAIT)
+    assert not first.is_err and not later.is_err
+    assert first.return_value != later.return_value
+    assert site.dead(1) == ["BrokenProcessPool"]
 
 
 def test_taskiq_signup_example_passes_its_own_tests(tmp_path):

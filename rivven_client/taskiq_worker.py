@@ -1,0 +1,300 @@
+"""The worker of a work queue whose handler lets Taskiq run each job.
+
+Terms:
+
+- The *receiver* is Taskiq's object that runs tasks. It has a limit of tasks at once, and a *pool* of threads
+  or processes for plain functions. Both may be smaller than the worker's concurrency.
+- A *place* is the room for one task within such a limit. A job waits for its places here, off the clock of
+  its time limit, and so never waits inside Taskiq.
+- A process pool is *broken* once one of its processes has died. That fails all its tasks, and does not tell
+  which was at fault. So each runs again within the same delivery, in a process of its own, where only the
+  culprit fails. Taskiq never renews its pool, so the worker then retires.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import copy
+import inspect
+import logging
+import math
+import multiprocessing
+import os
+from collections.abc import Callable
+from concurrent.futures.process import BrokenProcessPool, ProcessPoolExecutor
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from rivven_client.failures import FailureKind, Refused
+from rivven_client.job_worker import Worker
+from rivven_client.jobs import Job, JobTimedOut, Reject
+from rivven_client.taskiq_results import CachedResults, failure_result
+from rivven_client.taskiq_runs import CURRENT_RUN, TaskOutcomes, TaskRun, UnknownTask
+from rivven_client.taskiq_sending import with_remedy
+from rivven_shared.extras import CLIENT_PACKAGES, importing
+
+with importing("taskiq", CLIENT_PACKAGES):
+    from taskiq import TaskiqMessage
+    from taskiq.exceptions import TaskRejectedError
+    from taskiq.receiver import Receiver
+
+if TYPE_CHECKING:
+    from rivven_client.taskiq import RivvenBroker
+
+SHUTDOWN_S = 5.0
+LOOK_S = 1.0
+"""How often a job that waits for a place checks whether hung tasks hold them all."""
+
+_log = logging.getLogger("rivven_client")
+
+
+class _TaskPlaces:
+    """The places within one of the receiver's limits."""
+
+    def __init__(self, size: int) -> None:
+        self.size = size
+        self.free = asyncio.Semaphore(size)
+        self.holders: set[TaskRun] = set()
+
+    def release(self, run: TaskRun) -> None:
+        if run in self.holders:
+            self.holders.remove(run)
+            self.free.release()
+
+
+class TaskWorker(Worker[bytes]):
+    """A work queue's worker whose handler lets Taskiq run each job.
+
+    `receiver` is the one that listens, if it is known. `begin` passes a job to it, without waiting.
+    """
+
+    def __init__(
+        self,
+        broker: RivvenBroker,
+        outcomes: TaskOutcomes,
+        receiver: Receiver | None = None,
+        begin: Callable[[TaskRun], None] | None = None,
+    ) -> None:
+        super().__init__(broker.queue, group=broker.group, handler=self._handle, **broker.options)
+        others = [each for each in broker.middlewares if each is not outcomes]
+        broker.middlewares = []  # A program may have changed the list directly.
+        broker.add_middlewares(outcomes, *others)
+        self.begin = begin or self.begin_here
+        self._broker, self._outcomes = broker, outcomes
+        concurrency = self._slots.concurrency
+        self._receiver = receiver or Receiver(broker, max_async_tasks=concurrency)
+        # Neither asyncio nor the executors have a public way to tell these sizes.
+        limit = None if receiver is None else receiver.sem
+        self._task_places = _TaskPlaces(concurrency if limit is None else limit._value)
+        # Without a pool, Taskiq takes the event loop's, which has the default size.
+        threads = min(32, (os.cpu_count() or 1) + 4)
+        self._pool_places = _TaskPlaces(getattr(self._receiver.executor, "_max_workers", threads))
+        self._begun_here: set[asyncio.Task[None]] = set()
+        self._unfinished = 0
+
+    def retire(self) -> None:
+        """Takes no more jobs, and waits for the running ones until they end or `stop` is called."""
+        self._slots.state.retire()
+
+    def begin_here(self, run: TaskRun, receiver: Receiver | None = None) -> None:
+        """Starts a job's task directly, and not through Taskiq's listening."""
+
+        async def call() -> None:
+            CURRENT_RUN.set(run)
+            await (receiver or self._receiver).callback(run.ackable)
+
+        if not run.given_up:
+            run.task = task = asyncio.create_task(call())
+            self._begun_here.add(task)
+            task.add_done_callback(self._begun_here.discard)
+            task.add_done_callback(run.finish)
+
+    async def work(self, *, until_empty: bool = False) -> None:
+        if self._outcomes.in_use:
+            raise Refused("this Taskiq broker object has a worker already", FailureKind.INVALID)
+        self._outcomes.in_use = True
+        try:
+            if isinstance(results := self._broker.result_backend, CachedResults):
+                await results.check_writable()
+            try:
+                await self.run(until_empty=until_empty)
+            except Refused as refusal:
+                raise with_remedy(refusal, f"rivven queue create {self._broker.queue}") from None
+        finally:
+            self._outcomes.in_use = False
+            self._outcomes.expected.clear()
+
+    async def serve(self) -> None:
+        """Runs the worker on behalf of the command `taskiq worker`, or of a program that calls
+        `taskiq.api.run_receiver_task`."""
+        supervised = multiprocessing.current_process().name.startswith("worker-")
+        try:
+            await self.work()
+        except Exception:
+            if not supervised:
+                await asyncio.sleep(1)  # `run_receiver_task` listens again at once.
+            raise
+        finally:
+            if self._unfinished and supervised:
+                await self._exit()
+            if self._begun_here and not self._unfinished:
+                # These have acknowledged early. Taskiq waits only for the tasks that it has begun.
+                await asyncio.wait(self._begun_here, timeout=self._receiver.wait_tasks_timeout)
+
+    async def _exit(self) -> None:
+        """Ends the process because some tasks cannot be stopped.
+
+        Otherwise Taskiq and Python would wait for the hung threads forever, while the worker takes no jobs.
+        """
+        _log.error("the worker's process exits, because %d of its tasks cannot be stopped", self._unfinished)
+        try:
+            await asyncio.wait([asyncio.create_task(self._broker.shutdown())], timeout=SHUTDOWN_S)
+            for child in multiprocessing.active_children():  # as of --use-process-pool
+                child.kill()
+            logging.shutdown()
+        finally:
+            os._exit(1)
+
+    async def _handle(self, job: Job[bytes]) -> None:
+        try:
+            message = self._broker.formatter.loads(job.value)
+            message.parse_labels()
+        except Exception as error:  # noqa: BLE001 - formats are plug-ins, and their errors quote the value
+            raise Reject(f"the job is not a Taskiq message ({type(error).__name__})") from None
+        state = self._slots.state
+        is_last_attempt = job.deliveries >= self._attempts_of(message)
+        if is_last_attempt:
+            state.no_retry.add(job.identity)
+
+        def is_last() -> bool:
+            return is_last_attempt or state.is_last(job._message)
+
+        run = TaskRun(job, message.task_id, self._slots.runs, is_last)
+        if (task := self._broker.find_task(message.task_name)) is None:
+            run.error = UnknownTask(f"this worker has no task {message.task_name!r}: is its module imported?")
+        elif inspect.iscoroutinefunction(task.original_func):
+            await self._follow(run, is_plain=False)
+        else:
+            await self._follow(run, is_plain=True)
+            if run.error is not None and not run.accepted and run.is_pool_failure(run.error):
+                run = run.again()
+                await self._follow(run, is_plain=True)
+        if run.error is None or run.accepted:
+            return
+        if state.terms.deliveries_max == math.inf:
+            state.warn("failed tasks get no result", "the worker cannot read the group's limit of deliveries")
+        if run.is_final(run.error) and not run.saved:
+            await self._save_failure(run, run.error)
+        if isinstance(run.error, TaskRejectedError):
+            raise Reject(str(run.error)) from run.error
+        raise run.error
+
+    def _attempts_of(self, message: TaskiqMessage) -> float:
+        """Returns the label `max_retries`, which in Taskiq's own middlewares counts the first run too."""
+        if "max_retries" not in message.labels:
+            return math.inf
+        state = self._slots.state
+        try:
+            attempts = int(message.labels["max_retries"])
+        except (TypeError, ValueError, OverflowError):
+            state.warn("a label max_retries is no whole number, and is ignored", message.task_name)
+            return math.inf
+        if attempts > state.terms.deliveries_max:
+            state.warn(
+                "a label max_retries is above share.delivery.count.limit, which wins", message.task_name
+            )
+        return attempts
+
+    async def _follow(self, run: TaskRun, *, is_plain: bool) -> None:
+        """Passes a job to Taskiq and waits for its task to end, even after a cancellation.
+
+        A task that hangs thus keeps counting against the worker's concurrency.
+        """
+        own_pool = None
+        self._unfinished += 1
+        try:
+            if is_plain:
+                await self._take_place(self._pool_places, run)
+            await self._take_place(self._task_places, run)
+            if is_plain and self._notice_broken_pool():
+                alone = copy.copy(self._receiver)
+                alone.executor = own_pool = ProcessPoolExecutor(1)
+                self.begin_here(run, alone)
+            else:
+                if is_plain:
+                    run.is_pool_failure = self._is_pool_failure
+                self.begin(run)
+            await run.ended.wait()
+        except asyncio.CancelledError:
+            run.given_up = True
+            if run.task is not None and not is_plain:  # Of a thread, this would only end the wait for it.
+                run.task.cancel()
+            with suppress(asyncio.CancelledError):
+                if run.is_last() and not run.saved:
+                    why = "the task was given up for its time limit, a lost lock or a stop"
+                    await self._save_failure(run, JobTimedOut(why))
+            while run.task is not None and not run.ended.is_set():
+                with suppress(asyncio.CancelledError):
+                    await run.ended.wait()
+            raise
+        finally:
+            self._unfinished -= 1
+            self._release_when_done(run, own_pool)
+
+    async def _take_place(self, places: _TaskPlaces, run: TaskRun) -> None:
+        if not places.free.locked():
+            await places.free.acquire()
+            places.holders.add(run)
+            return
+        with run.off_the_clock():
+            # A task of its own, so that the job keeps its turn between the checks.
+            turn = asyncio.create_task(places.free.acquire())
+            try:
+                while not turn.done():
+                    await asyncio.wait([turn], timeout=LOOK_S)
+                    if self._slots.runs.hung >= places.size and all(each.given_up for each in places.holders):
+                        why = "tasks hang in all of Taskiq's threads, processes or tasks: restart the process"
+                        self._slots.state.fail(JobTimedOut(why))
+            finally:
+                if not turn.cancel():
+                    places.holders.add(run)
+
+    def _release_when_done(self, run: TaskRun, own_pool: ProcessPoolExecutor | None) -> None:
+        """Frees a job's places at the end of its task, which runs on if it has acknowledged early."""
+
+        def release(_: object = None) -> None:
+            self._task_places.release(run)
+            self._pool_places.release(run)
+            if own_pool is not None:
+                own_pool.shutdown(wait=False)
+
+        if run.task is None or run.task.done():
+            release()
+        else:
+            run.task.add_done_callback(release)
+
+    def _is_pool_failure(self, error: BaseException) -> bool:
+        # A task may also raise this for a pool of its own.
+        return isinstance(error, BrokenProcessPool) and self._notice_broken_pool()
+
+    def _notice_broken_pool(self) -> bool:
+        """Returns whether Taskiq's process pool is broken, and if so makes the worker retire and fail."""
+        pool: Any = self._receiver.executor
+        if not self._receiver.is_process_pool or not pool._broken:
+            return False
+        # They have inherited Taskiq's handler of SIGTERM, so they would run on beside their tasks' next runs.
+        for process in list((pool._processes or {}).values()):
+            process.kill()
+        state = self._slots.state
+        if state.failure is None:
+            why = "a process of Taskiq's pool has died: the worker ends once its tasks have run"
+            _log.error(why)
+            state.failure = BrokenProcessPool(why)
+        self.retire()
+        return True
+
+    async def _save_failure(self, run: TaskRun, error: BaseException) -> None:
+        try:
+            await self._broker.result_backend.set_result(run.task_id, failure_result(error))
+        except Exception as failure:  # noqa: BLE001 - the dead letter must name the task's own failure
+            self._slots.state.warn("the result of a failed task is lost", failure)
