@@ -21,7 +21,7 @@ from rivven_client.credentials import Login
 from rivven_client.failures import ClientFailed, FailureKind, OutcomeUnknown, Refused
 from rivven_client.jobs import WorkerOptions
 from rivven_client.process import tell_of_fork
-from rivven_client.sending import ProducerOptions, Sender, record_options
+from rivven_client.sending import ProducerOptions, Sender, record_options, without_linger
 from rivven_client.worker import in_thread
 
 if TYPE_CHECKING:
@@ -141,10 +141,10 @@ class TaskSender:
         return thread.ended
 
     def _producer_options(self, options: WorkerOptions) -> ProducerOptions:
-        found = cast(ProducerOptions, {**login_of(options), "linger_ms": 0, "settings": self._settings})
+        found = cast(ProducerOptions, {**login_of(options), "settings": self._settings})
         if "payloads" in options:
             found["payloads"] = options["payloads"]
-        return found
+        return without_linger(found)
 
 
 def login_of(options: WorkerOptions) -> Login:
