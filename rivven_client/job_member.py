@@ -146,6 +146,10 @@ class WorkerState:
         pause_s = self.pause_s(deliveries)
         return pause_s > QUICK_S and outlasts_retention(self.terms, message, pause_s)
 
+    def is_last_delivery(self, job: Job[Any]) -> bool:
+        """Like `is_last`, for a handler, which has the job and not its record."""
+        return self.is_last(job._message)
+
     def take_no_retry(self, job: Job[Any]) -> bool:
         """Removes a job from `no_retry`, and returns whether it was there."""
         if not self.no_retry or job.identity not in self.no_retry:

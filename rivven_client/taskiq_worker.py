@@ -167,7 +167,7 @@ class TaskWorker(Worker[bytes]):
             state.no_retry.add(job.identity)
 
         def is_last() -> bool:
-            return is_last_attempt or state.is_last(job._message)
+            return is_last_attempt or state.is_last_delivery(job)
 
         run = TaskRun(job, message.task_id, self._slots.runs, is_last)
         if (task := self._broker.find_task(message.task_name)) is None:

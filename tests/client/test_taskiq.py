@@ -329,6 +329,25 @@ async def test_taskiq_labels_without_effect_get_one_warning_each_and_all_labels_
     assert [json.loads(each.value)["labels"].keys() for each in site.records()] == 2 * [labels.keys()]
 
 
+async def test_taskiq_worker_with_refuse_masked_runs_no_task_until_it_may_unmask(site, caplog):
+    name, admin, calls = site.name, site.admin, []
+    admin.put_user(*(auth := (name, "Wonder-land 42!")))
+    admin.create_role(name, {f"topic:{name}": ["consume", "describe"], f"group:{name}": ["join", "describe"]})
+    admin.grant(name, f"user:{name}")
+    config = {"when": "read", "fields": ["kwargs.amount"]}
+    admin.add_data_rules([{"name": name, "topics": [name], "type": "MaskField", "config": config}])
+    async with (sender := site.broker()):
+        await AsyncKicker("refund", sender, {}).kiq(amount=5)
+    broker = site.broker(auth=auth, results=None, refuse_masked=True)
+    broker.register_task(lambda amount: calls.append(amount), "refund")
+    async with working(broker):
+        await come(lambda: "they would be masked" in caplog.text)
+        admin.create_role(unmasking := fresh(), {f"rule:{name}": ["unmask"]})
+        admin.grant(unmasking, f"user:{name}")
+        await come(lambda: calls)
+    assert calls == [5]
+
+
 VIEWS = """
 import asyncio, os, sys
 from concurrent.futures import ThreadPoolExecutor
