@@ -229,6 +229,8 @@ class JobMember:
         """Whether the member holds a guarded job, so that no member of the worker may fetch."""
         self.unreachable = False
         """Whether the member has ever failed to reach a broker."""
+        self.closing_since = math.inf
+        """When the share consumer began to close, on the monotonic clock."""
         self.retired = False
         """Whether this share consumer is to close, to make room for one with another fetch size."""
         self.refused = False
@@ -264,6 +266,7 @@ class JobMember:
         if self._unconfirmed:  # Closing may wait for a broker that hangs, and it releases the member's locks.
             self.commit()
             self._repeat_accepts(math.inf)
+        self.closing_since = _now()
         with suppress(KafkaException):  # The callback has told of lost acknowledgements.
             self.client.close()
         del self.client

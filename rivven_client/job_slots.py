@@ -50,6 +50,8 @@ CLOSE_S = 10.0
 
 The locks of jobs that it could not release expire by themselves.
 """
+LAST_FETCH_S = 3.0
+"""How long a share consumer that closes may still have a fetch under way."""
 EMPTY_S = 0.1
 """How often a worker that runs until its queue is empty asks for the backlog."""
 
@@ -284,7 +286,11 @@ class JobSlots:
     def _may_release(self) -> bool:
         """Whether a stopping worker may release its jobs: only once none of its share consumers fetches.
 
-        Such a consumer would get the released jobs again, and use up their deliveries.
+        Such a consumer would get the released jobs again, and use up their deliveries. One that is slow to
+        close is not waited for: librdkafka may take longer than `CLOSE_S`, and the jobs would stay locked.
         """
         with self._lock:
-            return not any(each.fetching for each in self._members)
+            now = _now()
+            return not any(
+                each.fetching and now - each.closing_since < LAST_FETCH_S for each in self._members
+            )

@@ -10,7 +10,8 @@ import time
 import pytest
 
 from rivven.cluster.metadata.group_configs import JOBS_LEVEL
-from rivven_client import JSON, Payloads, Reject, job_member, sync
+from rivven_client import JSON, Payloads, Reject, job_member, job_slots, sync
+from rivven_client.connection import Connection
 from rivven_client.job_notes import NoteLine
 from rivven_keys.keyring_file import keyring_at
 from tests.cluster.served import coordinator
@@ -104,6 +105,34 @@ def test_long_jobs_keep_their_worker_slots_and_stopping_the_worker_releases_them
     with jobs.working(handler):
         jobs.wait_until_left(0)
     assert sorted(handler.runs) == [(b"long", 1), (b"long", 2), (b"quick", 1)]
+
+
+def test_stopping_worker_releases_its_job_although_a_member_hangs_while_it_closes(broker, monkeypatch):
+    jobs, handler, made = JobQueue(broker, b"long"), Gated(), []
+    share_consumer = Connection.share_consumer
+
+    class SlowToClose:
+        def __init__(self, connection, settings):
+            self._consumer = share_consumer(connection, settings)
+            made.append(self)
+
+        def __getattr__(self, name):
+            return getattr(self._consumer, name)
+
+        def close(self):
+            self._consumer.close()
+            handler.gate.wait(120)
+
+    monkeypatch.setattr(Connection, "share_consumer", lambda *arguments: SlowToClose(*arguments))
+    monkeypatch.setattr(job_slots, "LAST_FETCH_S", 0.1)
+    with jobs.working(handler, concurrency=2, stop_timeout_s=0) as worker, jobs.wire() as wire:
+        try:
+            until(lambda: handler.runs and len(made) == 2)  # The second member fetches for the free slot.
+            worker.stop()
+            member = Sharer(wire, jobs.name)
+            assert len(until(member.fetch, 45)) == 1  # The lock would last for 60 s.
+        finally:
+            handler.gate.set()
 
 
 def test_retrying_jobs_block_no_others_and_keep_waiting_after_the_worker_stops(broker, caplog):
