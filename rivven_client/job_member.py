@@ -34,7 +34,7 @@ from collections.abc import Callable, Hashable, Sequence
 from contextlib import suppress
 from functools import partial
 from queue import Empty, SimpleQueue
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any, Literal, Protocol
 
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, NotAllowed, Refused, from_kafka_error
@@ -54,8 +54,6 @@ from rivven_keys.provider import ProviderUnavailable
 
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError, KafkaException, Message, TopicPartition
-
-    from rivven_client.job_runs import JobRuns
 
 Outcome = tuple[Job[Any], BaseException | None]
 Report = Callable[[Outcome], None]
@@ -101,6 +99,14 @@ _UNDECODED = "it cannot be decoded"
 
 _now = time.monotonic
 _log = logging.getLogger("rivven_client")
+
+
+class JobRunner(Protocol):
+    """The part of `job_runs.JobRuns` that a `Holding` needs."""
+
+    def start(self, jobs: list[Job[Any]], report: Report) -> None: ...
+
+    def has(self, job: Job[Any]) -> bool: ...
 
 
 class WorkerState:
@@ -376,7 +382,7 @@ class Holding:
     Jobs whose locks `JobNotes` renews may run on after the consumer has fetched again.
     """
 
-    def __init__(self, member: JobMember, messages: list[Message], runs: JobRuns, lost: Lost) -> None:
+    def __init__(self, member: JobMember, messages: list[Message], runs: JobRunner, lost: Lost) -> None:
         self._member, self._state, self._runs, self._lost = member, member.state, runs, lost
         self._taken_at = self._committed_at = _now()
         self._waiting = deque(messages)
