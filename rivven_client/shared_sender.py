@@ -19,7 +19,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable
-from contextlib import nullcontext, suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 
 from rivven_client.sending import Sender
 
@@ -54,7 +54,7 @@ class SharedSender:
     def __init__(self, sender: Sender, *, locked_callbacks: bool) -> None:
         self._sender = sender
         self.lock = threading.RLock()
-        self._callback_lock = self.lock if locked_callbacks else nullcontext()
+        self._callback_lock: AbstractContextManager[object] = self.lock if locked_callbacks else nullcontext()
         self._poller = threading.RLock()  # A callback may send.
         self._waiting: dict[_Alarm, Callable[[], bool]] = {}
         """What each waiting thread waits for."""
