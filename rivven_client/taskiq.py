@@ -18,7 +18,7 @@ from rivven_client.credentials import Login
 from rivven_client.failures import FailureKind, Refused, WrongArgument
 from rivven_client.jobs import WorkerOptions, check_worker_arguments
 from rivven_client.taskiq_results import CachedResults
-from rivven_client.taskiq_runs import NotAcknowledged, TaskOutcomes, TaskRun, UnknownTask
+from rivven_client.taskiq_runs import NotAcknowledged, QueueBroker, TaskOutcomes, TaskRun, UnknownTask
 from rivven_client.taskiq_sending import TaskSender, with_remedy
 from rivven_client.taskiq_worker import TaskWorker
 from rivven_shared.extras import CLIENT_PACKAGES, importing
@@ -47,7 +47,7 @@ _IGNORED_LABELS = {
 _log = logging.getLogger("rivven_client")
 
 
-class RivvenBroker(taskiq.AsyncBroker):
+class RivvenBroker(QueueBroker):
     """A Taskiq broker on the work queue `queue`. It takes the options of a `Worker`.
 
     `results` names a cache for results and progress. `producer_settings` are librdkafka's, for sending.

@@ -7,11 +7,11 @@ import logging
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import nullcontext
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from rivven_client.cache_client import Cache
 from rivven_client.failures import ClientFailed, FailureKind, OutcomeUnknown, Refused, Unavailable
-from rivven_client.taskiq_runs import CURRENT_RUN
+from rivven_client.taskiq_runs import CURRENT_RUN, QueueBroker
 from rivven_client.taskiq_sending import login_of, with_remedy
 from rivven_shared.extras import CLIENT_PACKAGES, importing
 
@@ -20,9 +20,6 @@ with importing("taskiq", CLIENT_PACKAGES):
     from taskiq import TaskiqResult
     from taskiq.depends.progress_tracker import TaskProgress
     from taskiq.exceptions import ResultGetError
-
-if TYPE_CHECKING:
-    from rivven_client.taskiq import RivvenBroker
 
 PAUSES_S = (0.5, 1, 2, 4, 8)
 """The pauses between attempts to reach the cache of task results.
@@ -46,7 +43,7 @@ class CachedResults(taskiq.AsyncResultBackend[Any]):
     If no cache is configured, reads fail, because Taskiq's default backend would report a success.
     """
 
-    def __init__(self, broker: RivvenBroker, name: str | None) -> None:
+    def __init__(self, broker: QueueBroker, name: str | None) -> None:
         self._broker, self._name = broker, name
         self._cache: Cache[bytes] | None = None
 

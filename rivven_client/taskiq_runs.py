@@ -14,13 +14,21 @@ from contextvars import ContextVar
 from typing import Any
 
 from rivven_client.job_runs import JobRuns
-from rivven_client.jobs import Job, Reject
+from rivven_client.jobs import Job, Reject, WorkerOptions
 from rivven_shared.extras import CLIENT_PACKAGES, importing
 
 with importing("taskiq", CLIENT_PACKAGES):
     import taskiq
     from taskiq import AckableMessage, TaskiqMessage, TaskiqResult
     from taskiq.exceptions import NoResultError, ResultSetError, TaskRejectedError
+
+
+class QueueBroker(taskiq.AsyncBroker):
+    """What the worker and the store of results know of a `RivvenBroker`."""
+
+    queue: str
+    group: str
+    options: WorkerOptions
 
 
 class UnknownTask(LookupError):

@@ -24,13 +24,13 @@ from collections.abc import Callable
 from concurrent.futures import ProcessPoolExecutor
 from concurrent.futures.process import BrokenProcessPool
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from rivven_client.failures import FailureKind, Refused
 from rivven_client.job_worker import Worker
 from rivven_client.jobs import Job, JobTimedOut, Reject
 from rivven_client.taskiq_results import CachedResults, failure_result
-from rivven_client.taskiq_runs import CURRENT_RUN, TaskOutcomes, TaskRun, UnknownTask
+from rivven_client.taskiq_runs import CURRENT_RUN, QueueBroker, TaskOutcomes, TaskRun, UnknownTask
 from rivven_client.taskiq_sending import with_remedy
 from rivven_shared.extras import CLIENT_PACKAGES, importing
 
@@ -38,9 +38,6 @@ with importing("taskiq", CLIENT_PACKAGES):
     from taskiq import TaskiqMessage
     from taskiq.exceptions import TaskRejectedError
     from taskiq.receiver import Receiver
-
-if TYPE_CHECKING:
-    from rivven_client.taskiq import RivvenBroker
 
 SHUTDOWN_S = 5.0
 LOOK_S = 1.0
@@ -71,7 +68,7 @@ class TaskWorker(Worker[bytes]):
 
     def __init__(
         self,
-        broker: RivvenBroker,
+        broker: QueueBroker,
         outcomes: TaskOutcomes,
         receiver: Receiver | None = None,
         begin: Callable[[TaskRun], None] | None = None,
