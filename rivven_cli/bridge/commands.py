@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from functools import cache, partial
 from pathlib import Path
 from typing import Any
@@ -137,6 +138,8 @@ def describe(session: CliSession, name: str, output: str) -> None:
         if rows := [{kind: key, "problem": text} for key, text in found[f"{kind}_problems"].items()]:
             click.echo()
             show_rows(output, rows, (kind, "problem"))
+    for warning in found.get("queue_warnings", ()):
+        warn(warning)
 
 
 @bridge.command("pause")
@@ -183,24 +186,36 @@ def export(session: CliSession, source: Path, output: str) -> None:
     show_default=True,
     help="How long to wait for the promotion.",
 )
+@yes_option
 @dry_run_option
 @output_option
 @pass_session
-def promote(session: CliSession, name: str, force: bool, wait_ms: int, dry_run: bool, output: str) -> None:
+def promote(
+    session: CliSession, name: str, force: bool, wait_ms: int, yes: bool, dry_run: bool, output: str
+) -> None:
     """Make the topics of the bridge NAME writable once all is copied. Stop the source's producers first."""
+    status = rest.get_bridge(session.admin, name)
+    warnings = status.get("queue_warnings", [])  # An older broker has none.
+    for warning in warnings:
+        warn(warning)
     if dry_run:
         rest.promote_bridge(session.admin.dry_run(), name, force)
-        lag = rest.get_bridge(session.admin, name)["lag"]
+        lag = status["lag"]
         would(
             output,
             f"promote the bridge {name}, whose lag is {'unknown' if lag is None else lag}",
-            {"name": name, "lag": lag},
+            {"name": name, "lag": lag, "queue_warnings": warnings},
         )
         return
+    if warnings and sys.stdin.isatty():  # A script goes on, since the source may be about to vanish.
+        confirm(f"Promote the bridge {name} all the same?", yes)
     tell = cache(lambda text: warn(text) if text and output == "table" else None)
     found = bridges.promote(session.admin, name, force, wait_ms / 1000, tell)
-    if found["note"]:
-        warn(found["note"])
+    note = found["note"]
+    for warning in warnings:
+        note = note.replace(f"{warning}; ", "").removesuffix(warning).removesuffix("; ")
+    if note:
+        warn(note)
     done(output, f"promoted the bridge {name}: its topics take producers", found)
 
 

@@ -139,6 +139,11 @@ FEATURES: Final = (
     ),
     Feature("MASKED_JOBS_LEVEL", "a queue can [refuse masked jobs](../use/work-queue.md#masks)"),
     Feature(
+        "QUEUES_LEVEL",
+        "a bridge copies [the progress of queues](../reference/bridges.md#queues-and-share-groups)",
+        "their finished jobs run again",
+    ),
+    Feature(
         "DOUBTS_LEVEL",
         "after a crash, [the longest log leads](../reference/cluster.md#after-a-crash)",
         "a crashed node is trusted at once",

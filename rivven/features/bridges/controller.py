@@ -2,7 +2,7 @@
 
 The records themselves are copied by the partitions' leaders, in `partition_mirror`. This task works in
 *rounds*: it asks the source for its topics, end offsets and groups, changes the mirrors to match, asks the
-leaders how far they have copied, and stores the groups' offsets.
+leaders how far they have copied, and stores the groups' offsets. `queues` does the same for share groups.
 
 | bridge's state | what the task does                                                                       |
 |----------------|------------------------------------------------------------------------------------------|
@@ -23,7 +23,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
@@ -45,11 +45,11 @@ from rivven.cluster.metadata.mirrors.bridges import (
     StopMirror,
 )
 from rivven.cluster.metadata.service import MetadataService
-from rivven.errors import DiskFull, ErrorCode, RivvenError
+from rivven.errors import DiskFull, RivvenError
 from rivven.features.bridges.copy_audit import CopyAudit
 from rivven.features.bridges.mirroring import MirrorReport
 from rivven.features.bridges.nodes import HAS_MEMBERS, NO_COORDINATOR, BridgeFindings, BridgeNodes
-from rivven.features.bridges.plan import NAME_TAKEN, mirrored_topics, plan_topics
+from rivven.features.bridges.plan import NAME_TAKEN, PASSING_ERRORS, mirrored_topics, plan_topics
 from rivven.features.bridges.policy_sync import UnwelcomeSource
 from rivven.features.bridges.promotion import (
     LEFT_BEHIND,
@@ -60,6 +60,7 @@ from rivven.features.bridges.promotion import (
     promotion_step,
     some_of,
 )
+from rivven.features.bridges.queues import STALE_PROGRESS, QueueMover, QueuePlan
 from rivven.features.bridges.rule_check import RULE_WAIT
 from rivven.features.bridges.source import SourceCluster
 from rivven.features.bridges.source_metadata import SourceGroups, Survey
@@ -77,11 +78,6 @@ _STEP_SECONDS: Final = 0.5
 _PATIENCE_SECONDS: Final = 5.0
 """How long a promotion waits for a failing source before it gives up."""
 
-_PASSING: Final = (ErrorCode.REQUEST_TIMED_OUT, ErrorCode.NOT_CONTROLLER, ErrorCode.BROKER_NOT_AVAILABLE)
-"""The errors of a metadata command that are temporary, and say nothing about the topic that the command
-concerns.
-"""
-
 
 @dataclass(frozen=True)
 class BridgeParts:
@@ -91,6 +87,7 @@ class BridgeParts:
     clock: Clock
     entropy: Callable[[int], bytes]
     nodes: BridgeNodes
+    queues: QueueMover
     metrics: BridgeMetrics
     audit: CopyAudit
     source_of: Callable[[Bridge], Awaitable[SourceCluster]]
@@ -109,6 +106,7 @@ class _Round:
     copied: dict[Position, int]
     groups: SourceGroups = field(default_factory=SourceGroups)
     all_topics: set[str] = field(default_factory=set)
+    queues: QueuePlan = field(default_factory=QueuePlan)
 
 
 class BridgeFollower:
@@ -180,10 +178,13 @@ class BridgeFollower:
             ends = {at: ends[at] for at in live if at in ends}
             # The mirrors are asked after the source, so that a mirror that is level shows no lag.
             seen = _Round(live, ends, await self._copied(), groups, survey.all_topics)
+            await self._copy_queues(source, seen, topics)
             await self._store_offsets(seen, renew=bridge.forced)
             silent = [f"{name}-{index}" for name, index in seen.partitions if (name, index) not in seen.ends]
-            found.problem = groups.failure or (
-                f"no leader at the source for {some_of(silent)}" if silent else ""
+            found.problem = (
+                groups.failure
+                or seen.queues.failure
+                or (f"no leader at the source for {some_of(silent)}" if silent else "")
             )
         except RivvenError as error:
             found.problem = error.message
@@ -233,7 +234,7 @@ class BridgeFollower:
         for (name, _), reply in zip(
             commands, await metadata.submit_all([each for _, each in commands]), strict=True
         ):
-            if isinstance(reply, RivvenError) and reply.code not in _PASSING:
+            if isinstance(reply, RivvenError) and reply.code not in PASSING_ERRORS:
                 plan.problems[name] = f"it cannot follow here: {reply.message}"
             elif isinstance(reply, BaseException):
                 raise reply
@@ -253,18 +254,37 @@ class BridgeFollower:
         self._compared = {position for position, (_, report) in reports.items() if report.compared}
         return {position: report.end for position, (_, report) in reports.items()}
 
-    async def _store_offsets(self, seen: _Round, *, renew: bool) -> None:
-        """Stores the source's group offsets in this cluster, except for partitions where the source may have
-        been truncated: there the groups would skip records.
+    def _trusted_ends(self, seen: _Round) -> dict[Position, int]:
+        """Returns the mirrors' end offsets, except for partitions where the source may have been truncated:
+        there the source's groups would skip records.
         """
-        offsets, stopped, ends = seen.groups.offsets, self._stopped() | self._stopped(ended=True), {}
+        stopped, ends = self._stopped() | self._stopped(ended=True), {}
         for (name, index), end in seen.copied.items():
             stop = stopped.get(f"{name}-{index}", "")
             unsure = self.bridge.fetches and not stop and (name, index) not in self._compared
             if not unsure and not stop.startswith(TRUNCATED):
                 ends[name, index] = end
-        self._found.groups = await self._parts.nodes.store_offsets(self.bridge, offsets, ends, renew=renew)
-        self._found.copied_groups = len(offsets) - len(self._found.groups)
+        return ends
+
+    async def _copy_queues(self, source: SourceCluster, seen: _Round, topics: Collection[str]) -> None:
+        bridge, queues = self.bridge, self._parts.queues
+        # A promotion names the share groups that stay behind, even if the bridge copies no group.
+        if bridge.state == "paused" or not topics or (bridge.state == "following" and not bridge.groups):
+            return
+        seen.queues = await queues.plan(bridge, source, topics)
+        # A topic that was made anew at the source is not among `topics`: its offsets name other records.
+        ends = {position: end for position, end in self._trusted_ends(seen).items() if position[0] in topics}
+        await queues.copy(bridge, source, seen.queues, ends)
+        if not bridge.groups:
+            seen.queues.failure = ""
+
+    async def _store_offsets(self, seen: _Round, *, renew: bool) -> None:
+        """Stores the source's group offsets in this cluster, and notes the groups that do not follow."""
+        offsets, ends = seen.groups.offsets, self._trusted_ends(seen)
+        problems = await self._parts.nodes.store_offsets(self.bridge, offsets, ends, renew=renew)
+        self._found.groups = problems | seen.queues.problems
+        queues = {follower.group.name for follower in seen.queues.followers}
+        self._found.copied_groups = len((offsets.keys() | queues) - self._found.groups.keys())
 
     def _mirrors(self) -> dict[str, Mirror]:
         image = self._metadata.image
@@ -383,10 +403,15 @@ class BridgeFollower:
         }
         left = {
             f"{LEFT_BEHIND}, topics": seen.all_topics - self._mirrors().keys() - taken,
-            f"{LEFT_BEHIND}, groups": seen.groups.left | self._found.groups.keys() - {*members},
+            f"{LEFT_BEHIND}, groups": (
+                seen.groups.left | seen.queues.left | self._found.groups.keys() - {*members}
+            ),
         }
         none = "no offsets were copied: no group that matches and that the login sees has any"
-        return "; ".join(filter(None, (note_of(kinds), "" if seen.groups.offsets else none, note_of(left))))
+        if seen.groups.offsets or seen.queues.followers:
+            none = ""
+        parts = [note_of(kinds), none, *seen.queues.warnings, note_of(left)]
+        return "; ".join(filter(None, parts))
 
     async def _close(self) -> None:
         """The last step of promoting a bridge's mirrors to ordinary topics: waits until all partition leaders
@@ -396,6 +421,7 @@ class BridgeFollower:
         # A forced promotion has skipped `_promote`, so try once to copy the newest group offsets.
         if bridge.forced and not bridge.deleted:
             note = "the source did not answer, so groups have the offsets that were copied before"
+            note += f"; {STALE_PROGRESS}"
             with suppress(TimeoutError):
                 async with asyncio.timeout(_PATIENCE_SECONDS):
                     if (seen := await self._round()) is not None:
@@ -408,7 +434,9 @@ class BridgeFollower:
             self._found.waiting = step.reason
             if step.action == "close":
                 losses = await self._losses({f"{n}-{i}": report for (n, i), (_, report) in reports.items()})
-                await self._move("promoted", "; ".join(filter(None, (losses, note))))
+                letters = self._parts.queues.waiting_letters(bridge)
+                parts = (losses, "" if letters in note else letters, note)
+                await self._move("promoted", "; ".join(filter(None, parts)))
             await asyncio.sleep(_STEP_SECONDS / 5)
 
     async def _losses(self, reports: Mapping[str, MirrorReport]) -> str:

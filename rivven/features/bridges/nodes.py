@@ -1,4 +1,4 @@
-"""The controller's calls to other nodes for a bridge: collect mirror reports, and store group offsets.
+"""The controller's calls to other nodes for a bridge: collect mirror reports, and store groups' progress.
 
 A copied offset is stored under the principal `Bridge:NAME`. Only such an offset may move back, so it can
 follow a reset at the source.
@@ -15,24 +15,28 @@ from uuid import UUID
 from msgspec import Struct, msgpack
 
 from rivven.cluster.links import Buffers, Call, Links, Peer, decoded
-from rivven.cluster.metadata.mirrors.bridges import Bridge, Bridges
+from rivven.cluster.metadata.mirrors.bridges import QUEUES_LEVEL, Bridge, Bridges
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.bridges.mirroring import MirrorReport
 from rivven.features.bridges.plan import copier_of, is_copied, mirrored_topics
 from rivven.features.bridges.promotion import Position
-from rivven.groups.commands import CommitOffsets, OffsetToCommit
+from rivven.groups.commands import CommitOffsets, MemberRefused, OffsetToCommit, ShareRequest
 from rivven.groups.service import GroupCoordinator
+from rivven.groups.share.commands import CopyProgress, Place
+from rivven.groups.share.progress import ShareProgress
 from rivven.protocol.namespaces import Translation
 
 T = TypeVar("T")
 
 HAS_MEMBERS: Final = "the group has members here"
+IN_USE: Final = "it is in use here"
 NO_COORDINATOR: Final = "its coordinator here does not answer"
 
 _ASK_SECONDS: Final = 3.0
 _GROUPS_AT_ONCE: Final = 100
+_PARTITIONS_AT_ONCE: Final = 32
 _PASSING: Final = (
     *(ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS),
     *(ErrorCode.REQUEST_TIMED_OUT, ErrorCode.NOT_ENOUGH_REPLICAS),
@@ -51,14 +55,23 @@ class BridgeFindings(Struct):
     copied_groups: int = 0
 
 
+class CopiedProgress(Struct, frozen=True):
+    """The source's progress of a share group. Without partitions, it only asks whether the group follows."""
+
+    group: str
+    partitions: list[tuple[Place, ShareProgress]]
+
+
 class BridgeQuestion(Struct, frozen=True):
     """A request from one node to another about a bridge. With `offsets` (by group), the receiver commits
-    those group offsets. Without, it returns its state of the bridge as a `BridgeAnswer`.
+    those group offsets. With `progress`, it stores that, and returns why it cannot, or "". Without either, it
+    returns its state of the bridge as a `BridgeAnswer`.
     """
 
     bridge: str
     offsets: dict[str, _Offsets] | None = None
     renew: bool = False
+    progress: CopiedProgress | None = None
 
 
 class BridgeAnswer(Struct, frozen=True):
@@ -111,10 +124,9 @@ class BridgeNodes:
     ) -> dict[str, str]:
         """Commits the source's group offsets here, capped at `ends`. Returns failures by group."""
         image, by_node = self._metadata.image, defaultdict[int, dict[str, _Offsets]](dict)
-        topics, rows = mirrored_topics(bridge, image), image.topics[GROUP_TOPIC].rows
+        topics = mirrored_topics(bridge, image)
         for group, own in offsets.items():
-            shard = self._groups.shard_of(self._stored(bridge, group))
-            by_node[rows[shard].leader if rows else self._metadata.node_id][group] = [
+            by_node[self._coordinator(bridge, group)][group] = [
                 (topics[name].topic_id, index, min(offset, ends[name, index]), text)
                 for (name, index), (offset, text) in own.items()
                 if name in topics and (name, index) in ends
@@ -129,6 +141,39 @@ class BridgeNodes:
 
         await asyncio.gather(*(store_at(node, [*groups.items()]) for node, groups in by_node.items()))
         return problems
+
+    async def check_progress(self, bridge: Bridge, group: str) -> str:
+        """Returns why a share group here would not take the source's progress, or ""."""
+        nodes = self._metadata.image.nodes
+        if nodes.by_id and nodes.level < QUEUES_LEVEL:
+            return ""  # An older node cannot be asked, and gets no progress.
+        return await self._send_progress(bridge, CopiedProgress(group, []))
+
+    async def store_progress(
+        self, bridge: Bridge, group: str, progress: Mapping[Position, ShareProgress]
+    ) -> str:
+        """Stores the source's progress of a share group. Returns why that has failed, or ""."""
+        topics = mirrored_topics(bridge, self._metadata.image)
+        partitions = [
+            ((topics[name].topic_id, index), each)
+            for (name, index), each in sorted(progress.items())
+            if name in topics
+        ]
+        for start in range(0, len(partitions), _PARTITIONS_AT_ONCE):
+            some = CopiedProgress(group, partitions[start : start + _PARTITIONS_AT_ONCE])
+            if problem := await self._send_progress(bridge, some):
+                return problem
+        return ""
+
+    async def _send_progress(self, bridge: Bridge, progress: CopiedProgress) -> str:
+        question = BridgeQuestion(bridge.name, progress=progress)
+        problem = await self._ask(self._coordinator(bridge, progress.group), question, str)
+        return NO_COORDINATOR if problem is None else problem
+
+    def _coordinator(self, bridge: Bridge, group: str) -> int:
+        rows = self._metadata.image.topics[GROUP_TOPIC].rows
+        shard = self._groups.shard_of(self.stored_group(bridge, group))
+        return rows[shard].leader if rows else self._metadata.node_id
 
     async def _ask(self, node: int, question: BridgeQuestion, kind: type[T]) -> T | None:
         try:
@@ -145,6 +190,8 @@ class BridgeNodes:
         return [await self._answer(decoded(request, BridgeQuestion))]
 
     async def _answer(self, question: BridgeQuestion) -> bytes:
+        if question.progress is not None:
+            return msgpack.encode(await self._store_progress(question.bridge, question.progress))
         if question.offsets is None:
             mirrors = self._metadata.image.mirrors
             known = (each for each in self._reports() if each.topic_id in mirrors)
@@ -154,15 +201,38 @@ class BridgeNodes:
         problems = zip(question.offsets, await asyncio.gather(*storing), strict=True)
         return msgpack.encode({group: problem for group, problem in problems if problem})
 
-    def _stored(self, bridge: Bridge, group: str) -> str:
+    def stored_group(self, bridge: Bridge, group: str) -> str:
         """Returns the stored group id. With tenants, a root id that looks like a tenant's is escaped."""
         return Translation(bridge.prefix).stored(group) if self._metadata.image.realms.last_number else group
+
+    def is_in_namespace(self, bridge: Bridge, stored: str) -> bool:
+        return not self._metadata.image.realms.last_number or Translation(bridge.prefix).owns(stored)
+
+    async def _store_progress(self, name: str, copied: CopiedProgress) -> str:
+        bridges = self._metadata.image.of(Bridges)
+        mirrors = frozenset(mirror.topic_id for mirror in bridges.mirrors_of(name))
+        # After a promotion, late progress must not be stored for a topic that is now independent.
+        due = {place: progress for place, progress in copied.partitions if place[0] in mirrors}
+        command = CopyProgress(
+            {place: progress.window for place, progress in due.items()},
+            {place: progress.pages() for place, progress in due.items()},
+            mirrors,
+        )
+        try:
+            group = self.stored_group(bridges.bridge(name), copied.group)
+            writable = self._groups.writable(self._groups.shard_of(group))
+            reply = await self._groups.submit(ShareRequest(group, command, writable, copier_of(name)))
+            if isinstance(reply, MemberRefused):
+                raise RivvenError(reply.message, reply.error)
+        except RivvenError as error:
+            return NO_COORDINATOR if error.code in _PASSING else error.message
+        return "" if reply else IN_USE
 
     async def _store(self, question: BridgeQuestion, group: str, offsets: _Offsets) -> str:
         """Commits one group's offsets, with no await after the comparison, so no client commit intervenes."""
         image, copier = self._metadata.image, copier_of(question.bridge)
         try:
-            group = self._stored(image.of(Bridges).bridge(question.bridge), group)
+            group = self.stored_group(image.of(Bridges).bridge(question.bridge), group)
             self._groups.committed_offsets(group)  # Raises unless this node coordinates the group.
             here = next(filter(None, (each.offsets_of(group) for each in self._groups.deciding())), {})
             due = []

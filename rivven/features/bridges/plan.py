@@ -28,15 +28,26 @@ from rivven.cluster.metadata.mirrors.bridges import (
     ForMirror,
     StopMirror,
 )
+from rivven.cluster.metadata.nodes import DEAD_LETTERS_LEVEL
 from rivven.cluster.metadata.topic_names import RESERVED_TOPICS
+from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS
 from rivven.cluster.metadata.topics import Topic
 from rivven.config.settings import INT_MAX, LONG_MAX
 from rivven.config.topic_settings import TOPIC_DEFAULTS, TOPIC_SETTINGS
-from rivven.errors import InvalidConfig
+from rivven.errors import ErrorCode, InvalidConfig
 from rivven.groups.events import CommittedOffset
 from rivven.protocol.namespaces import local, looks_stored
 
 NAME_TAKEN: Final = "a topic of this name is here already, and is left alone"
+
+PASSING_ERRORS: Final = (
+    ErrorCode.REQUEST_TIMED_OUT,
+    ErrorCode.NOT_CONTROLLER,
+    ErrorCode.BROKER_NOT_AVAILABLE,
+)
+"""The errors of a metadata command that are temporary, and say nothing about what the command
+concerns.
+"""
 
 _NO_LIMIT: Final = {
     **dict.fromkeys(("retention.ms", "retention.bytes"), -1),
@@ -97,6 +108,7 @@ def plan_topics(
     for name in mirrored.keys() - found.keys() - ended:
         reason = "the topic was deleted at the source, or the login may not see it any more"
         plan.missing[name] = StopMirror(mirrored[name].topic_id, WHOLE_TOPIC, reason)
+    knows_dead_letters = not image.nodes.by_id or image.nodes.level >= DEAD_LETTERS_LEVEL
     for name, theirs in sorted(found.items()):
         own, stored = mirrored.get(name), bridge.prefix + name
         if own is None and stored in image.topics:
@@ -116,7 +128,7 @@ def plan_topics(
         else:
             source_id = theirs.topic_id if own is None else image.mirrors[own.topic_id].source_id
             try:
-                for command in _changes(stored, theirs, own, defaults, new_id):
+                for command in _changes(stored, theirs, own, defaults, new_id, knows_dead_letters):
                     whole = ForMirror(bridge.name, bridge.bridge_id, source_id, command)
                     plan.commands.append((name, whole))
             except InvalidConfig as error:
@@ -130,6 +142,7 @@ def _changes(
     own: Topic | None,
     defaults: Mapping[str, str],
     new_id: Callable[[], UUID],
+    knows_dead_letters: bool,
 ) -> Iterator[CreateTopic | CreatePartitions | AlterTopicConfigs]:
     """Yields the commands that align a mirror with its source, even in defaults such as retention."""
     count = theirs.partitions
@@ -141,6 +154,10 @@ def _changes(
         wanted |= {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
     wanted = {name: _nearest(name, text) for name, text in wanted.items()}
     differing = [(name, text) for name, text in wanted.items() if present.get(name) != text]
+    # A dead-letter topic stays one, unless somebody has decided otherwise here.
+    undecided = own is None or TAKES_DEAD_LETTERS not in own.configs
+    if knows_dead_letters and undecided and theirs.settings.get(TAKES_DEAD_LETTERS) == "true":
+        differing.append((TAKES_DEAD_LETTERS, "true"))
     if own is None:
         yield CreateTopic(stored, new_id(), count, configs=tuple(differing))
     elif differing:

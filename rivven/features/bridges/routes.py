@@ -24,7 +24,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.routes import AdminRequest, Input, Route
 from rivven.protocol.namespaces import local
-from rivven.types import Operation
+from rivven.types import Operation, ResourceType
 
 if TYPE_CHECKING:
     from rivven.features.bridges.service import BridgeService
@@ -119,6 +119,9 @@ class BridgeStatusInfo(BridgeInfo):
     topic_problems: dict[str, str] = Field(description="Topics that do not follow the source, and why.")
     group_problems: dict[str, str] = Field(description="Groups whose offsets are not copied, and why.")
     copied_groups: int = Field(description="How many groups have their offsets copied.")
+    queue_warnings: list[str] = Field(
+        description="What a promotion would now cost the source's share groups. Empty without `ask_source`."
+    )
 
 
 def _facts(call: AdminRequest) -> dict[str, Fact]:
@@ -171,10 +174,24 @@ class _BridgeHandlers:
         call.outcome = {"address": changed.address}
         return self._shown(changed)
 
-    async def move(self, state: BridgeState, call: AdminRequest) -> BridgeInfo:
+    async def pause(self, call: AdminRequest) -> BridgeInfo:
         bridge = self._named(call)
+        return self._shown(await self._metadata.submit(MoveBridge(bridge.name, bridge.bridge_id, "paused")))
+
+    async def promote(self, call: AdminRequest) -> BridgeInfo:
+        from rivven.features.bridges.queues import Promoter
+
+        def may_write(group: str, topic: str) -> bool:
+            alters = call.access.allowed(Operation.ALTER_CONFIGS, ResourceType.GROUP, group)
+            return alters and call.access.allowed(Operation.WRITE, ResourceType.TOPIC, call.stored(topic))
+
+        bridge, service = self._named(call), self._service()
         forced = call.body is not None and call.body.force
-        command = MoveBridge(bridge.name, bridge.bridge_id, "closing" if forced else state, forced=forced)
+        writer = service.writer_of(call.subject, call.identity.credential.kind)
+        await service.prepare_promotion(bridge, Promoter(writer, may_write, forced, call.dry_run))
+        command = MoveBridge(
+            bridge.name, bridge.bridge_id, "closing" if forced else "promoting", forced=forced
+        )
         return self._shown(await call.submit(self._metadata, command))
 
     async def resume(self, call: AdminRequest) -> BridgeInfo:
@@ -235,13 +252,13 @@ def routes(metadata: MetadataService, service: Callable[[], BridgeService], regi
             "PATCH", one, handler=own.update, request=BridgeUpdate,
             summary="Replace a bridge's credentials or patterns",
         ),
-        change("pause")("POST", f"{one}/pause", handler=partial(own.move, "paused"), summary="Stop copying"),
+        change("pause")("POST", f"{one}/pause", handler=own.pause, summary="Stop copying"),
         change("resume")(
             "POST", f"{one}/resume", handler=own.resume, request=BridgeResumption, optional_body=True,
             summary="Go on copying, and try stopped partitions again",
         ),
         change("promote")(
-            "POST", f"{one}/promote", handler=partial(own.move, "promoting"), request=BridgePromotion,
+            "POST", f"{one}/promote", handler=own.promote, request=BridgePromotion,
             optional_body=True, status=202,
             summary="Begin to make the mirrors writable; the bridge's state tells the outcome",
             rehearses=True,

@@ -22,10 +22,12 @@ from rivven.features.bridges.credentials import opened_properties
 from rivven.features.bridges.mirroring import Mirroring
 from rivven.features.bridges.nodes import BridgeNodes
 from rivven.features.bridges.policy_sync import SourceLifts, agree, client_id
+from rivven.features.bridges.queues import QueueMover
 from rivven.features.bridges.rule_check import RuleCheck
 from rivven.features.bridges.service import BridgeService
 from rivven.features.bridges.source import SourceCluster
 from rivven.features.data_rules.start import DataRulesFeature
+from rivven.features.dead_letters.rights import writer_of
 from rivven.keys.agreed_secret import AgreedSecret
 from rivven.protocol.namespaces import realm_of
 from rivven.rights.meters import Meter
@@ -55,6 +57,7 @@ class LiveBridges:
             s.clock,
             os.urandom,
             self.nodes,
+            QueueMover(s.metadata, self.nodes),
             s.metrics.bridges,
             audit,
             self._source_of,
@@ -62,7 +65,13 @@ class LiveBridges:
         )
         ports = [listener.info.advertised_port for listener in s.network.listeners]
         self.service = BridgeService(
-            self._parts, secret.get, self._connect, self._check_regions, ports, data_rules.own
+            self._parts,
+            secret.get,
+            self._connect,
+            self._check_regions,
+            ports,
+            data_rules.own,
+            partial(writer_of, s),
         )
         self._changed = asyncio.Event()
         s.metadata.on_commit(self._committed)

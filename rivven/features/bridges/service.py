@@ -12,6 +12,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from rivven.api.cluster_ids import is_id_of
+from rivven.cluster.metadata.group_configs import DeadLetterWriter
 from rivven.cluster.metadata.mirrors.bridges import WHOLE_TOPIC, Bridge, ChangeBridge, CreateBridge
 from rivven.cluster.metadata.mirrors.write_rules import WAITS, can_hold_up
 from rivven.errors import InvalidRequest, RivvenError
@@ -21,9 +22,11 @@ from rivven.features.bridges.credentials import opened_properties, sealed_proper
 from rivven.features.bridges.plan import NAME_TAKEN, is_wanted, mirrored_topics
 from rivven.features.bridges.promotion import Position, some_of
 from rivven.features.bridges.properties import source_settings
+from rivven.features.bridges.queues import STALE_PROGRESS, Promoter, QueuePlan
 from rivven.features.bridges.rule_check import Rules
 from rivven.features.bridges.source import SourceCluster
 from rivven.features.bridges.source_metadata import Survey
+from rivven.rights.authorizer import Subject
 
 _TRY_SECONDS: Final = 12.0
 """The timeout for validating a source. It is below the 15 seconds that a CLI command waits for a response."""
@@ -57,6 +60,7 @@ class BridgeStatus(Struct, frozen=True):
     topic_problems: dict[str, str]
     group_problems: dict[str, str]
     copied_groups: int
+    queue_warnings: list[str] = []
 
 
 class BridgeService:
@@ -70,7 +74,9 @@ class BridgeService:
         check_regions: Callable[[Bridge, str, str], None],
         ports: Collection[int],
         own_rules: Callable[[str], Rules],
+        writer_of: Callable[[Subject, str], DeadLetterWriter],
     ) -> None:
+        self.writer_of = writer_of
         self._parts, self._metadata = parts, parts.metadata
         self._secret, self._connect, self._check_regions = secret, connect, check_regions
         self._own_ports = {(self._metadata.node_id, port) for port in ports}
@@ -188,6 +194,33 @@ class BridgeService:
                 survey = await Survey.of(source, bridge, mirrored_topics(bridge, self._metadata.image))
                 return survey, await survey.ends(survey.topics)
 
+    async def _plan_queues(self, bridge: Bridge) -> QueuePlan:
+        """Returns what a promotion would now do with the source's share groups."""
+        try:
+            async with _within(_LOOK_SECONDS, bridge.address):
+                with closing(self._connect(opened_properties(bridge, await self._secret()))) as source:
+                    mirrored = mirrored_topics(bridge, self._metadata.image)
+                    survey = await Survey.of(source, bridge, mirrored)
+                    taken = self._metadata.image.topics
+                    topics = {n for n in survey.topics if n in mirrored or bridge.prefix + n not in taken}
+                    return await self._parts.queues.plan(bridge, source, topics)
+        except RivvenError as error:
+            return QueuePlan(failure=error.message)
+
+    async def prepare_promotion(self, bridge: Bridge, promoter: Promoter) -> None:
+        """Checks the promoter's rights on the dead letters of share groups, and makes them their writer."""
+        plan = QueuePlan()
+        # The source may have groups that the controller has not copied yet.
+        if bridge.groups and bridge.state in ("following", "paused") and not promoter.forces:
+            plan = await self._plan_queues(bridge)
+        await self._parts.queues.adopt_dead_letters(bridge, plan, promoter)
+
+    async def _queue_warnings(self, bridge: Bridge, *, source_answers: bool) -> list[str]:
+        if not source_answers:
+            return [STALE_PROGRESS]
+        plan = await self._plan_queues(bridge)
+        return [*plan.warnings, STALE_PROGRESS] if plan.failure else plan.warnings
+
     async def access(self, properties: Mapping[str, str]) -> SourceAccess:
         """Returns a source's ACLs and quotas. Needs no bridge, so deny ACLs can precede the mirrors."""
         _check_size(properties)
@@ -228,11 +261,13 @@ class BridgeService:
         if bridge.state == "promoted":
             return BridgeStatus(0, "", "", [], {}, {}, 0)
         survey, ends, problem = None, dict[Position, int](), ""
+        queue_warnings = []
         if ask_source and bridge.state in ("following", "paused"):  # A promotion polls the source itself.
             try:
                 survey, ends = await self._look(bridge)
             except RivvenError as error:
                 problem = error.message
+            queue_warnings = await self._queue_warnings(bridge, source_answers=not problem)
         reports, findings = await self._parts.nodes.gather(bridge)
         image, rows, lags = self._metadata.image, [], list[int | None]()
         topics, skipped = mirrored_topics(bridge, image), dict(findings.topics)
@@ -273,6 +308,7 @@ class BridgeService:
             skipped,
             findings.groups,
             findings.copied_groups,
+            queue_warnings,
         )
 
 

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from rivven.cluster.metadata.mirrors.bridges import FOLLOWED_SETTINGS, Bridge
 from rivven.cluster.metadata.topic_names import RESERVED_TOPICS
+from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.bridges.connection import error_name
 from rivven.features.bridges.plan import SourceTopic, is_wanted
@@ -31,8 +32,7 @@ class SourceGroups:
     active: set[str] = field(default_factory=set)
     """The groups in `offsets` that have members at the source."""
     left: set[str] = field(default_factory=set)
-    """The groups that are not mirrored: unmatched ones, share groups, and those with offsets only elsewhere.
-    """
+    """The groups that are not mirrored: unmatched ones, and those with offsets only elsewhere."""
     failure: str = ""
     """The reason why some groups may be missing, or ""."""
 
@@ -74,7 +74,7 @@ class Survey:
                 DescribeConfigsRequest.DescribeConfigsResource(
                     resource_type=ResourceType.TOPIC,
                     resource_name=name,
-                    configuration_keys=[*FOLLOWED_SETTINGS],
+                    configuration_keys=[*FOLLOWED_SETTINGS, TAKES_DEAD_LETTERS],
                 )
                 for name in names[start : start + _TOPICS_AT_ONCE]
             ]
@@ -144,7 +144,9 @@ class Survey:
     async def _groups_at(self, node: int, topics: Mapping[str, object], found: SourceGroups) -> None:
         for group in await self._source.groups_at(node):
             name = group.group_id
-            if group.protocol_type == "share" or not self._bridge.takes_group(name):
+            if group.protocol_type == "share":
+                continue  # `queues` copies these, or says why it cannot.
+            if not self._bridge.takes_group(name):
                 found.left.add(name)
                 continue
             every, codes = await self._source.committed(node, name)

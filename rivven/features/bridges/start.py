@@ -59,10 +59,13 @@ class BridgesFeature:
 
     @cached_property
     def readers(self) -> BridgeReaders:
+        from rivven.api.share.relay import Relay
         from rivven.features.bridges.serving.readers import BridgeReaders
+        from rivven.features.bridges.serving.share_groups import ServedShareGroups
 
         s = self._s
-        readers = BridgeReaders(s.metadata, s.handles, s.regions, s.trail)
+        share_groups = ServedShareGroups(s.groups, Relay(s.metadata.node_id, s.groups, s.replicas, None))
+        readers = BridgeReaders(s.metadata, s.handles, s.regions, s.trail, share_groups)
         s.tasks.spawn(readers.audit_each_minute(), "audit of bridged reads")
         s.on_stop(Stage.WORK, readers.flush)
         return readers

@@ -54,14 +54,18 @@ def with_writer(s: Services, context: RequestContext, command: AlterGroupConfigs
             raise RivvenError(reason, ErrorCode.TOPIC_AUTHORIZATION_FAILED)
         if problem := unusable(s, stored):  # Kafka accepts this, so scripts may create the topic later.
             _log.warning("dead letters of the group %r will wait: %s", command.group_id, problem)
-    who = context.subject
-    assert who is not None
+    assert context.subject is not None
+    return replace(command, writer=writer_of(s, context.subject, context.session.credential.kind))
+
+
+def writer_of(s: Services, who: Subject, credential_kind: str) -> DeadLetterWriter:
+    """Returns what is stored of a login in whose name dead letters are written."""
     user = _local_user(s, who.principal)
     groups = None if user and user.enabled and set(who.groups) <= set(user.groups) else who.groups
-    if context.session.credential.kind in ("jwt", "certificate"):
+    if credential_kind in ("jwt", "certificate"):
         groups = who.groups  # Such a login must not gain the groups of a local user with its name.
     login = who.host, who.listener, who.mechanism, who.tls, who.scope
-    return replace(command, writer=DeadLetterWriter(str(who.principal), *login, groups))
+    return DeadLetterWriter(str(who.principal), *login, groups)
 
 
 def access_of(s: Services, group_id: str, writer: DeadLetterWriter) -> Access:

@@ -61,6 +61,18 @@ class SetWindows(Struct, frozen=True):
     windows: dict[Place, Window | None]
 
 
+class CopyProgress(Struct, frozen=True):
+    """A bridge replaces the delivery state of partitions with that of its source. Answered with whether the
+    group follows the bridge. One that is in use here does not, and stays as it is.
+    """
+
+    windows: dict[Place, Window]
+    pages: dict[Place, list[bytes]]
+    """The waiting jobs of each partition in `windows`."""
+    mirrors: frozenset[UUID]
+    """The ids of the bridge's topics."""
+
+
 class FindArchiving(Struct, frozen=True):
     """Asks which failed records wait to be written to the dead-letter topic. Answered with a `Window` that
     has only those records.

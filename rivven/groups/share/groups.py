@@ -51,6 +51,7 @@ from rivven.groups.share.commands import (
     Acquire,
     ApplyNotes,
     Beat,
+    CopyProgress,
     Describe,
     FindArchiving,
     FindCauses,
@@ -65,6 +66,7 @@ from rivven.groups.share.commands import (
 from rivven.groups.share.delivery import Offer, Run, Terms, Window
 from rivven.groups.share.group import Causes, ShareGroup, has_jobs, setting, terms_of, windows_at_once
 from rivven.groups.share.notes import FailureCause
+from rivven.groups.share.progress import is_in_use
 from rivven.groups.share.waiting import PAGE_JOBS, PageChanges
 from rivven.machine.state_machine import Moment, Outcome
 from rivven.machine.timers import Timers
@@ -292,6 +294,8 @@ class ShareGroups:
                     changes.update(windows.items())
                     changes.update((key, None) for key, _ in group.pages(windows))
                 return None
+            case CopyProgress():
+                return self._copy_progress(group, command, changes)
             case FindArchiving(place):
                 terms = terms_of(self._image(), group.group_id, "", steady_ms)
                 found = group.archiving(self._image(), place, terms)
@@ -314,6 +318,22 @@ class ShareGroups:
         if isinstance(command, FindPositions):
             return _look(group, member, command.places, changes, terms, turn)
         return self._acquire(group, command, changes, terms, turn)
+
+    def _copy_progress(self, group: ShareGroup, command: CopyProgress, changes: _Changes) -> bool:
+        """Stores only what differs, because a bridge sends all of a group's progress every few seconds."""
+        if is_in_use(group, command.mirrors, self._image().topics_by_id):
+            return False
+        for place, window in command.windows.items():
+            if window != group.windows.get(place):
+                changes[place] = window
+            old = dict(group.pages([place]))
+            new = {(*place, number): page for number, page in enumerate(command.pages[place])}
+            changes.update((key, None) for key in old.keys() - new.keys())
+            changes.update((key, page) for key, page in new.items() if page != old.get(key))
+        if not command.windows.keys() <= group.windows.keys():
+            changes[None] = group.epoch + 1
+            changes.update(self._around(group, dict(command.windows)).items())
+        return True
 
     def _job_turn(self, group: ShareGroup, member_id: str, now: Moment) -> _JobTurn:
         if not group.waiting:

@@ -24,6 +24,7 @@ PAGES_AT_ONCE = 8
 
 _JOB = Struct(">qqB")
 """The packed form of a waiting job: its offset, the date at which it is due, and its delivery count."""
+JOB_BYTES = _JOB.size
 
 
 class WaitingJob(NamedTuple):

@@ -50,6 +50,10 @@ GAPS_LEVEL = 7
 id.
 """
 
+QUEUES_LEVEL = 10
+"""From this cluster level on, every coordinator can store the progress of share groups that a bridge copies.
+"""
+
 BRIDGES_MAX = 100
 """The limit on bridges. Each has connections on every node, and its own metric series.
 

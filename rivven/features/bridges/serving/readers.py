@@ -33,6 +33,7 @@ from rivven.features.bridges.serving.policy import (
     TopicTerms,
     terms_of,
 )
+from rivven.features.bridges.serving.share_groups import SHARE_GROUPS_KEY, ServedShareGroups
 from rivven.features.data_rules.plans import owner_of, subjects_of
 from rivven.protocol.namespaces import local
 from rivven.rights.regions import RegionGuard
@@ -71,8 +72,14 @@ class BridgeReaders:
     """Authorizes and audits the requests of bridges at the source. Runs on the event loop."""
 
     def __init__(
-        self, metadata: MetadataService, handles: TopicHandles, guard: RegionGuard, trail: AuditTrail
+        self,
+        metadata: MetadataService,
+        handles: TopicHandles,
+        guard: RegionGuard,
+        trail: AuditTrail,
+        share_groups: ServedShareGroups,
     ) -> None:
+        self._share_groups = share_groups
         self._metadata = metadata
         self._handles = handles
         self._guard = guard
@@ -144,15 +151,16 @@ class BridgeReaders:
     # -- DescribeConfigs -------------------------------------------------------------------------------------
 
     async def settings(self, context: RequestContext, topic: str | None, asked: str) -> list[tuple[str, str]]:
-        """Returns a topic's or the cluster's config entries for `TERMS_KEY`. Raises RivvenError."""
+        """Returns a topic's or the cluster's config entries for the key `asked`. Raises RivvenError."""
         reader = self._admit(context)
+        if topic is None and asked.startswith(SHARE_GROUPS_KEY):
+            return _pieces(SHARE_GROUPS_KEY, await self._share_groups.answer(context, asked))
         if topic is None:
             return [(REGION_KEY, self._guard.region or "")]
         _, stamp = self._terms_for(context, reader, topic)
         known = asked in (TERMS_KEY, f"{TERMS_KEY}={stamp}")
         text = "" if known else await self._newest_terms(context, reader, topic)
-        step = PIECE_CHARACTERS if text.isascii() else PIECE_CHARACTERS // 4
-        found = [(TERMS_KEY, text[start : start + step]) for start in range(0, len(text) + 1, step)]
+        found = _pieces(TERMS_KEY, text)
         try:
             self._check_unmask(context, reader, topic)
         except RivvenError as error:
@@ -258,6 +266,11 @@ class BridgeReaders:
                 self._trail.event(in_realm(event, reader.realm))
             if moved:
                 self._readings[reader, topic] = {i: _Span(each.position, each.position) for i, each in moved}
+
+
+def _pieces(key: str, text: str) -> list[tuple[str, str]]:
+    step = PIECE_CHARACTERS if text.isascii() else PIECE_CHARACTERS // 4
+    return [(key, text[start : start + step]) for start in range(0, len(text) + 1, step)]
 
 
 def _is_target(context: RequestContext) -> bool:

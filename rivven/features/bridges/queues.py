@@ -1,0 +1,339 @@
+"""Lets the share groups of a bridge's source follow, so that a work queue survives its move.
+
+`QueueMover.plan` decides which groups follow, and says what becomes of the others. It changes nothing, so a
+bridge's status can show its warnings before a promotion. The controller carries the plan out in each round,
+so that a promotion without the source finds the state of a few seconds ago.
+
+Why no job is lost or starts early
+----------------------------------
+- A group's settings are stored before its progress, so its delays count from the first fetch.
+- A partition's progress is replaced by one command, and never passes the mirror's end (`share/progress`).
+  Every round starts from the source's state, so one that is cut off leaves nothing to repair.
+- A group that is in use here is left alone.
+- Nobody's rights are lent to the source. A copied dead-letter topic has the bridge as its writer, which has
+  no rights, so that letters wait. The promoter takes its place in `adopt_dead_letters`.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from rivven.cluster.metadata.commands import ConfigChange, ConfigOperation
+from rivven.cluster.metadata.group_configs import (
+    DEAD_LETTER_COPY,
+    DEAD_LETTER_TOPIC,
+    JOBS,
+    MASKED_JOBS,
+    NAME_CHARACTERS_MAX,
+    AlterGroupConfigs,
+    DeadLetterWriter,
+    GroupConfigs,
+)
+from rivven.cluster.metadata.mirrors.bridges import QUEUES_LEVEL, Bridge
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS
+from rivven.errors import ErrorCode, RivvenError
+from rivven.features.bridges.nodes import NO_COORDINATOR, BridgeNodes
+from rivven.features.bridges.plan import PASSING_ERRORS, copier_of, mirrored_topics
+from rivven.features.bridges.promotion import LEFT_BEHIND, Position, note_of
+from rivven.features.bridges.serving.share_groups import (
+    COPIED_WAITING_MAX,
+    FOLLOWED_PREFIXES,
+    SourceShareGroup,
+)
+from rivven.features.bridges.source import SourceCluster
+from rivven.features.bridges.source_queues import SourceQueues, read_progress, read_queues
+
+STALE_PROGRESS: Final = (
+    "share groups, if there are any, have the state that was copied last: jobs that were finished since then"
+    " run again, and a queue that was never copied ignores delays until `rivven queue create`"
+)
+
+_RUN_AGAIN: Final = "finished jobs run again"
+_FROM_SCRATCH: Final = (
+    f"a worker here starts from the beginning, so {_RUN_AGAIN} and retries do not wait;"
+    " run `rivven queue create` before any worker, or delays and dead letters may be ignored"
+)
+_UNTOLD: Final = (
+    f"{LEFT_BEHIND}, share groups whose state it cannot tell, as Kafka and Rivven 0.5.0 ({_FROM_SCRATCH})"
+)
+_UNTOLD_LETTERS: Final = (
+    "dead-letter topics of queues whose settings the source cannot tell"
+    " (run `rivven queue create` for each queue before any worker, or delays may be ignored)"
+)
+_BELOW_LEVEL: Final = f"share groups that follow only after `rivven cluster upgrade` ({_FROM_SCRATCH})"
+_NOT_TAKEN: Final = f"{LEFT_BEHIND}, share groups outside the bridge's --groups ({_FROM_SCRATCH})"
+_NO_CONSENT: Final = f"topics with a share group outside the source's consent ({_FROM_SCRATCH})"
+_KEPT: Final = f"share groups that keep what they have here, so that {_RUN_AGAIN} and delays may be ignored"
+_AT_WORK: Final = "share groups with members at the source, whose jobs in progress and later ones run again"
+_CROWDED: Final = (
+    f"share groups with more than {COPIED_WAITING_MAX} waiting jobs, beyond which {_RUN_AGAIN}"
+    " and retries do not wait"
+)
+_TRUNCATED: Final = f"share groups in a topic that was truncated or has stopped, where {_RUN_AGAIN}"
+_REFUSED_SETTINGS: Final = "settings of share groups that are refused here, so that this cluster's apply"
+_NO_LETTER_TOPIC: Final = "share groups whose dead letters wait until `rivven queue create` makes their topic"
+_NO_WRITER: Final = (
+    f"share groups whose dead letters wait until a user of their namespace sets {DEAD_LETTER_TOPIC} again"
+)
+
+
+class _Follower(NamedTuple):
+    node: int
+    """Its coordinator at the source."""
+    group: SourceShareGroup
+
+
+@dataclass
+class QueuePlan:
+    followers: list[_Follower] = field(default_factory=list)
+    settings: dict[str, dict[str, str]] = field(default_factory=dict)
+    """By group: the settings that are still to be stored here."""
+    consequences: defaultdict[str, list[str]] = field(default_factory=lambda: defaultdict(list))
+    """By the text of a warning: the groups or topics that it concerns."""
+    left: set[str] = field(default_factory=set)
+    """The groups that read only topics which are not copied."""
+    problems: dict[str, str] = field(default_factory=dict)
+    """By group: why it should follow, but has not. These hold a promotion up."""
+    failure: str = ""
+    """The reason why some of the source's groups may be missing, or ""."""
+
+    @property
+    def warnings(self) -> list[str]:
+        """Those that may name other tenants' groups come last, where a tenant's audit trail omits them."""
+        lines = [note_of({text: names}) for text, names in self.consequences.items() if names]
+        return sorted(lines, key=lambda line: line.startswith(LEFT_BEHIND))
+
+
+class QueueMover:
+    """Copies the share groups of bridges. Runs on any node. Methods raise RivvenError."""
+
+    def __init__(self, metadata: MetadataService, nodes: BridgeNodes) -> None:
+        self._metadata = metadata
+        self._nodes = nodes
+
+    async def plan(self, bridge: Bridge, source: SourceCluster, topics: Collection[str]) -> QueuePlan:
+        """Decides about the source's share groups. `topics` are those that the bridge copies."""
+        found = await read_queues(source)
+        plan = QueuePlan(failure=found.failure)
+        await self._plan_untold(bridge, found, plan)
+        for node, listing in found.listings.items():
+            plan.consequences[_NO_CONSENT] += [name for name in listing.read_by_others if name in topics]
+            for group in listing.groups:
+                if not group.has_begun or any(name in topics for name in group.topics):
+                    await self._plan_group(bridge, _Follower(node, group), topics, plan)
+                else:
+                    plan.left.add(group.name)
+        return plan
+
+    async def _plan_untold(self, bridge: Bridge, found: SourceQueues, plan: QueuePlan) -> None:
+        """Plans for the share groups whose state the source cannot tell.
+
+        Any of a Rivven's may be a queue, and so honours delays here. Kafka has no delays.
+        """
+        plan.consequences[_UNTOLD] += found.untold
+        if not found.is_rivven:
+            return
+        for name in found.untold:
+            undecided = _is_taken(bridge, name) and JOBS not in self._settings_here(bridge, name)
+            if undecided and not await self._nodes.check_progress(bridge, name):
+                await self._plan_settings(bridge, name, {JOBS: "true"}, plan)
+        # Such a source does not even list a queue whose first worker has not started.
+        if not found.listings and not found.failure:
+            mirrors = mirrored_topics(bridge, self._metadata.image).items()
+            letters = [name for name, topic in mirrors if topic.configs.get(TAKES_DEAD_LETTERS) == "true"]
+            plan.consequences[_UNTOLD_LETTERS] += letters
+
+    async def _plan_group(
+        self, bridge: Bridge, follower: _Follower, topics: Collection[str], plan: QueuePlan
+    ) -> None:
+        group, image = follower.group, self._metadata.image
+        name = group.name
+        if not _is_taken(bridge, name):
+            plan.consequences[_NOT_TAKEN].append(name)
+            return
+        obstacle = await self._nodes.check_progress(bridge, name)
+        if obstacle == NO_COORDINATOR:
+            plan.problems[name] = obstacle
+            return
+        if obstacle:
+            plan.consequences[_KEPT].append(f"{name} ({obstacle})")
+            return
+        await self._plan_settings(bridge, name, group.settings, plan)
+        if image.nodes.by_id and image.nodes.level < QUEUES_LEVEL:
+            plan.consequences[_BELOW_LEVEL].append(name)
+            return
+        plan.followers.append(follower)
+        if group.has_members:
+            plan.consequences[_AT_WORK].append(name)
+        if group.waiting_jobs > COPIED_WAITING_MAX:
+            plan.consequences[_CROWDED].append(name)
+        if not self._unreliable_topics(bridge).isdisjoint(group.topics):
+            plan.consequences[_TRUNCATED].append(name)
+        if (letters := group.settings.get(DEAD_LETTER_TOPIC)) and not self._has_writer(bridge, name):
+            if letters not in topics and bridge.prefix + letters not in image.topics:
+                plan.consequences[_NO_LETTER_TOPIC].append(name)
+            if bridge.realm:
+                plan.consequences[_NO_WRITER].append(name)
+
+    async def _plan_settings(
+        self, bridge: Bridge, name: str, theirs: Mapping[str, str], plan: QueuePlan
+    ) -> None:
+        own = self._settings_here(bridge, name)
+        # Whoever writes a group's dead letters has chosen where they go, and what they contain.
+        chosen = (DEAD_LETTER_TOPIC, DEAD_LETTER_COPY) if self._has_writer(bridge, name) else ()
+        due = {
+            key: text
+            for key, text in theirs.items()
+            if key.startswith(FOLLOWED_PREFIXES) and key not in chosen and own.get(key) != text
+        }
+        if own.get(MASKED_JOBS) == "refuse":  # The source must not lift a guard of this cluster.
+            due.pop(MASKED_JOBS, None)
+        if due and await self._refusal(bridge, name, due):
+            for key in list(due):
+                if reason := await self._refusal(bridge, name, {key: due[key]}):
+                    plan.consequences[_REFUSED_SETTINGS].append(f"{key} of {name} ({reason})")
+                    del due[key]
+        if due:
+            plan.settings[name] = due
+
+    async def _refusal(self, bridge: Bridge, name: str, settings: Mapping[str, str]) -> str:
+        """Returns why this cluster would not store these settings, or ""."""
+        try:
+            stored = self._nodes.stored_group(bridge, name)
+            await self._metadata.submit(AlterGroupConfigs(stored, _changes(settings), validate_only=True))
+        except RivvenError as error:
+            if error.code in PASSING_ERRORS:
+                raise
+            return error.message
+        return ""
+
+    async def store_settings(self, bridge: Bridge, plan: QueuePlan) -> None:
+        for name, settings in plan.settings.items():
+            stored = self._nodes.stored_group(bridge, name)
+            # A new topic must never be written with the rights of a user who has not chosen it.
+            writer = _stand_in(bridge) if DEAD_LETTER_TOPIC in settings else None
+            if writer is not None and self._has_writer(bridge, name):
+                continue  # The plan is outdated, and the next round has another.
+            try:
+                await self._metadata.submit(AlterGroupConfigs(stored, _changes(settings), writer=writer))
+            except RivvenError as error:
+                if error.code in PASSING_ERRORS:
+                    raise
+                plan.problems[name] = f"its settings are refused here: {error.message}"
+
+    async def copy(
+        self, bridge: Bridge, source: SourceCluster, plan: QueuePlan, ends: Mapping[Position, int]
+    ) -> None:
+        """Stores the planned settings, and the groups' progress in the partitions of `ends`, up to there."""
+        await self.store_settings(bridge, plan)
+        truncated = self._truncated(bridge)
+        for node, group in plan.followers:
+            if not group.has_begun or group.name in plan.problems:
+                continue
+            try:
+                theirs = await read_progress(source, node, group.name)
+            except RivvenError as error:
+                plan.failure = f"the source does not tell the progress of {group.name}: {error.message}"
+                continue
+            progress = {
+                (topic, index): each.below(ends[topic, index])
+                for topic, partitions in theirs.items()
+                for index, each in partitions.items()
+                if (topic, index) in ends and (topic, index) not in truncated
+            }
+            if problem := await self._nodes.store_progress(bridge, group.name, progress):
+                plan.problems[group.name] = problem
+
+    def _truncated(self, bridge: Bridge) -> set[Position]:
+        """Returns the partitions in which an offset may name another record than it does at the source."""
+        image = self._metadata.image
+        return {
+            (name, index)
+            for name, topic in mirrored_topics(bridge, image).items()
+            for index, gaps in image.mirrors[topic.topic_id].gaps.items()
+            if any(gap.cause == "truncated" for gap in gaps)
+        }
+
+    def _unreliable_topics(self, bridge: Bridge) -> set[str]:
+        """Returns the topics in which progress may not be copied to the end."""
+        image = self._metadata.image
+        topics = mirrored_topics(bridge, image).items()
+        stopped = {name for name, topic in topics if image.mirrors[topic.topic_id].stopped}
+        return stopped | {name for name, _ in self._truncated(bridge)}
+
+    def _settings_here(self, bridge: Bridge, name: str) -> Mapping[str, str]:
+        return self._metadata.image.of(GroupConfigs).by_group.get(self._nodes.stored_group(bridge, name), {})
+
+    # -- the writer of dead letters --------------------------------------------------------------------------
+
+    def _has_writer(self, bridge: Bridge, name: str) -> bool:
+        writers = self._metadata.image.of(GroupConfigs).writers
+        return writers.get(self._nodes.stored_group(bridge, name)) not in (None, _stand_in(bridge))
+
+    def without_writer(self, bridge: Bridge) -> dict[str, str]:
+        """Returns the dead-letter topic of each group whose letters wait for a promoter, by stored name."""
+        configs = self._metadata.image.of(GroupConfigs)
+        return {
+            group: configs.by_group[group][DEAD_LETTER_TOPIC]
+            for group, writer in configs.writers.items()
+            if writer == _stand_in(bridge) and self._nodes.is_in_namespace(bridge, group)
+        }
+
+    def waiting_letters(self, bridge: Bridge) -> str:
+        """Returns the warning about the groups that have no writer, or ""."""
+        names = [group.removeprefix(bridge.prefix) for group in self.without_writer(bridge)]
+        return note_of({_NO_WRITER: names})
+
+    async def adopt_dead_letters(self, bridge: Bridge, plan: QueuePlan, promoter: Promoter) -> None:
+        """Makes the promoter the writer of the copied groups' dead letters, and of those in `plan`.
+
+        Without the rights for one of them, nothing changes, unless the promotion is forced.
+        """
+        # A tenant's letters are written by a user of the tenant, who may have the operator's name.
+        if bridge.realm:
+            return
+        letters = self.without_writer(bridge)
+        for name, settings in plan.settings.items():
+            if topic := settings.get(DEAD_LETTER_TOPIC):
+                letters[self._nodes.stored_group(bridge, name)] = topic
+        permitted = {group: topic for group, topic in letters.items() if promoter.may_write(group, topic)}
+        if len(permitted) < len(letters) and not promoter.forces:
+            lacking = [f"{group} ({topic})" for group, topic in letters.items() if group not in permitted]
+            reason = (
+                "dead letters will be written with your rights, so you need AlterConfigs on each of these"
+                " share groups, and Write on its dead-letter topic"
+            )
+            raise RivvenError(note_of({reason: lacking}), ErrorCode.TOPIC_AUTHORIZATION_FAILED)
+        if promoter.rehearses:
+            return
+        await self.store_settings(bridge, plan)
+        for group, topic in permitted.items():
+            # The command names the topic that was checked, in case the source has changed it meanwhile.
+            changes = _changes({DEAD_LETTER_TOPIC: topic})
+            await self._metadata.submit(AlterGroupConfigs(group, changes, writer=promoter.writer))
+
+
+class Promoter(NamedTuple):
+    """The caller who promotes a bridge."""
+
+    writer: DeadLetterWriter
+    may_write: Callable[[str, str], bool]
+    """Whether the caller may have this group's dead letters written to this topic."""
+    forces: bool
+    rehearses: bool
+
+
+def _is_taken(bridge: Bridge, group: str) -> bool:
+    return bridge.takes_group(group) and len(group) <= NAME_CHARACTERS_MAX
+
+
+def _stand_in(bridge: Bridge) -> DeadLetterWriter:
+    return DeadLetterWriter(copier_of(bridge.name))
+
+
+def _changes(settings: Mapping[str, str]) -> tuple[ConfigChange, ...]:
+    return tuple(ConfigChange(key, ConfigOperation.SET.value, text) for key, text in settings.items())
