@@ -23,7 +23,7 @@ MASKS_RESOURCE: Final = "rivven:masks:"
 RulesOf = Callable[[str], TopicDataRules | None]
 
 
-class Masking(StrEnum):
+class MaskingTime(StrEnum):
     """When a topic's records are masked for one caller."""
 
     NEVER = "never"
@@ -32,20 +32,20 @@ class Masking(StrEnum):
     """No right lifts such a mask, so this is the answer if there are both kinds."""
 
 
-def masking_of(context: RequestContext, stored: str, rules: TopicDataRules | None) -> Masking:
+def masking_of(context: RequestContext, stored: str, rules: TopicDataRules | None) -> MaskingTime:
     """Returns how the topic with this stored name, and these data rules, is masked for the caller now."""
     if rules is None:
-        return Masking.NEVER
+        return MaskingTime.NEVER
     if rules.stores_masked:
-        return Masking.ON_WRITE
+        return MaskingTime.ON_WRITE
     if context.names.owns(stored):
         masks = rules.masks_for(context.access, audited=False)
     else:  # An importer's permissions never lift a mask.
         masks = rules.masks_through(context.names.export_of(stored))
-    return Masking.ON_READ if masks else Masking.NEVER
+    return MaskingTime.ON_READ if masks else MaskingTime.NEVER
 
 
-def described_masking(context: RequestContext, topic: str, rules_of: RulesOf) -> Masking:
+def described_masking(context: RequestContext, topic: str, rules_of: RulesOf) -> MaskingTime:
     """Answers a client, which names the topic as its namespace knows it.
 
     Raises RivvenError, and the same one for a topic that is missing as for one that the caller may not read.

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from rivven.api.context import RequestContext
-from rivven.api.masking import Masking, masking_of
+from rivven.api.masking import MaskingTime, masking_of
 from rivven.api.topic_handle import TopicHandles
 from rivven.cluster.metadata.group_configs import duration_ms
 from rivven.cluster.partition import Partition
@@ -200,7 +200,7 @@ class Reading(NamedTuple):
             min(bytes_max, READ_BYTES_MAX),
         )
         # Nothing is awaited between this check and the read's choice of masks, so no mask can slip in.
-        masked = masking_of(self.context, topic.name, topic.rules) is not Masking.NEVER
+        masked = masking_of(self.context, topic.name, topic.rules) is not MaskingTime.NEVER
         if masked and self.refuses_masked():
             raise MaskedJobsRefused
         buffers, _, listed = await topic.read(
