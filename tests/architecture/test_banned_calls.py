@@ -150,6 +150,7 @@ RULES = (
             "rivven.workers.threads": "the I/O threads",
             "rivven_client.job_slots": "one for each share consumer of a worker, 64 at most",
             "rivven_client.job_notes": "one for each worker, so that no job can delay a renewal",
+            "rivven_client.job_masks": "one for each worker, so that a question about masks delays no job",
             "rivven_client.sync": "one for each slot of a worker",
             "rivven_client.nodes": "asks all nodes at once, so that the dead ones do not add up",
             "rivven.remote.s3_worker": "one for each call, of which the broker makes few at once",
